@@ -6,11 +6,12 @@
     peers/                   messages between nodes
     snapshots/               sends snapshot files between nodes
     status_socket            answers status requests, in its own thread (socket_thread.py)
-    sockets                  creates all ZeroMQ sockets; dialing.py and host_names.py connect them
+    sockets                  creates all ZeroMQ sockets; dialing.py connects them
     free_ports               finds free ports for local nodes
     poller                   waits until a socket has messages
-    addresses, urls          addresses of MetaStore, and URLs of etcd
-    encryption/              checks the keys of connections; refusals.py counts refused ones
+    addresses                the addresses of nodes, of sockets and of HTTP servers
+    encryption/              keys, the cluster secret and tokens
+    handshakes               checks the keys of new connections; connection_guard.py limits them
     limits, errors           all limits and exceptions; counters.py counts by peer and reason
 
 This package does not depend on Raft.

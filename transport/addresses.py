@@ -5,6 +5,8 @@ Sockets and member records use the form of ZeroMQ, "tcp://host:port" (Address).
 
 To connect, dialing.py resolves a host name at every attempt. To listen, this module resolves the
 host name once: libzmq refuses to listen on a name, and the reason that it gives is unhelpful.
+
+Servers for HTTP and gRPC have URLs as in etcd, "http://host:port" (HttpUrl).
 """
 
 import errno

@@ -5,6 +5,7 @@ frames, so that the loop gets only frames that follow the protocol.
 """
 
 import hmac
+from collections import Counter
 from collections.abc import Callable, Sequence
 from enum import Enum
 from typing import Any, NamedTuple
@@ -13,7 +14,6 @@ import zmq
 
 from metastore.base import clock
 from metastore.transport import limits
-from metastore.transport.counters import ANYBODY, Counters
 from metastore.transport.encryption.curve_keys import CurveServer, Keys
 from metastore.transport.errors import Malformed
 from metastore.transport.limits import LARGE_ANSWER_BYTES, UNSENT_BYTES_MAX
@@ -98,7 +98,7 @@ class ClientSocket:
         # The key of a replaced secret. Its connections are closed, and their clients repeat the
         # requests that were still queued. An error reply would end these calls.
         self.ignored_key: str | None = None
-        self._dropped = Counters()
+        self._dropped: Counter[str] = Counter()
         self._received_count = 0
         self._replied_count = 0
         self._unsent = UnsentReplies()
@@ -161,11 +161,11 @@ class ClientSocket:
                 self._refuse(identity, error)
 
     def _refuse(self, identity: bytes, error: Malformed) -> None:
-        self._dropped.count(ANYBODY, MALFORMED)
+        self._dropped[MALFORMED] += 1
         self.reply(identity, (encode_error(error.request_id, error.code, error.reason),))
 
     def _deny(self, identity: bytes, request_id: int, reason: str, text: str) -> None:
-        self._dropped.count(ANYBODY, reason)
+        self._dropped[reason] += 1
         self.reply(identity, (encode_error(request_id, ErrorCode.PERMISSION_DENIED, text),))
 
     def reply(self, identity: bytes, frames: Sequence[bytes]) -> Delivery:
@@ -182,12 +182,12 @@ class ClientSocket:
             else:
                 self._unsent.send(self._router, (identity, *frames))
         except zmq.Again:
-            self._dropped.count(ANYBODY, SLOW)
+            self._dropped[SLOW] += 1
             return Delivery.SLOW
         except zmq.ZMQError as error:
             if error.errno != zmq.EHOSTUNREACH:
                 raise
-            self._dropped.count(ANYBODY, GONE)
+            self._dropped[GONE] += 1
             return Delivery.GONE
         self._replied_count += len(frames)
         return Delivery.SENT
@@ -207,7 +207,7 @@ class ClientSocket:
         return {
             "received": self._received_count,
             "replied": self._replied_count,
-            "dropped": self._dropped.as_dict().get(ANYBODY, {}),
+            "dropped": dict(self._dropped),
         }
 
     def close(self) -> None:

@@ -1,6 +1,6 @@
 """Closes new connections before they use up the descriptors or the memory of the process.
 
-libzmq accepts every connection, and offers no way to refuse one. So handshake_monitor.py reports
+libzmq accepts every connection, and offers no way to refuse one. So handshakes.py reports
 each accepted connection, and the guard shuts down those above a limit. libzmq then closes them. A
 flood can be ahead of the guard for a moment, so storage also waits for a descriptor.
 """

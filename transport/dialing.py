@@ -1,6 +1,7 @@
 """Connects a ZeroMQ socket to an endpoint, which may contain a host name.
 
-sockets.py and the client use this module.
+Names are resolved on separate threads, because a DNS server may take many seconds to answer. libzmq
+would resolve them on its only I/O thread, and all connections of the process would stop meanwhile.
 """
 
 import os
@@ -19,7 +20,7 @@ from metastore.transport.errors import BadAddress
 
 FRESH_S = 0.5  # seconds for which the result of a lookup is used again
 # Seconds of a lookup after which the addresses of the previous lookup are used.
-PATIENCE_S = 0.5
+SLOW_LOOKUP_S = 0.5
 
 LOOKUP_S_MAX = 1.0  # seconds that `connect_socket` waits for the lookup of a host name
 REACH_S_MAX = 0.3  # seconds for a test of each address of this name, except the last
@@ -67,7 +68,7 @@ class Lookup:
         """Returns the IP addresses that are known by now, the best one first.
 
         If the lookup takes long or fails, these are the addresses of the previous one."""
-        if not self.is_done and clock.now() - self._started_at < PATIENCE_S:
+        if not self.is_done and clock.now() - self._started_at < SLOW_LOOKUP_S:
             return ()
         return self._addresses
 

@@ -1,26 +1,19 @@
 """The transport's exceptions, with what must be done about each.
 
-    TransportError
-    ├── BadAddress   (also ValueError)  fix the setting
-    ├── SecretFileInvalid               fix the file; the node must not start
-    ├── UrlInvalid   (also ValueError)  fix the URL
-    ├── BindFailed                      free the port or fix the setting; the node must not start
-    └── Malformed                       count it, reply with an error if possible, and continue
-    InvariantViolated                   a bug in MetaStore: stop the process
-
-Imports nothing else of the project.
+BadAddress   (also ValueError)  fix the setting
+SecretFileInvalid               fix the file; the node must not start
+UrlInvalid   (also ValueError)  fix the URL
+BindFailed                      free the port or fix the setting; the node must not start
+Malformed                       count it, reply with an error if possible, and continue
+InvariantViolated               a bug in MetaStore: stop the process
 """
 
 
-class TransportError(Exception):
-    """The base class of all exceptions that this package raises, except InvariantViolated."""
-
-
-class BadAddress(TransportError, ValueError):
+class BadAddress(ValueError):
     """A text is not a valid address. The message contains the text and the reason."""
 
 
-class SecretFileInvalid(TransportError):
+class SecretFileInvalid(Exception):
     """The secret file `path` cannot be used. `reason` never contains text from the file."""
 
     def __init__(self, path: object, reason: str) -> None:
@@ -29,11 +22,11 @@ class SecretFileInvalid(TransportError):
         self.reason = reason
 
 
-class UrlInvalid(TransportError, ValueError):
+class UrlInvalid(ValueError):
     """A text is not a valid URL of a cluster. The message never contains the text."""
 
 
-class BindFailed(TransportError):
+class BindFailed(Exception):
     """A socket cannot listen on `address`. `reason` comes from the operating system."""
 
     def __init__(self, address: str, reason: str) -> None:
@@ -42,7 +35,7 @@ class BindFailed(TransportError):
         self.reason = reason
 
 
-class Malformed(TransportError):
+class Malformed(Exception):
     """Received bytes break the protocol.
 
     `request_id` is 0 if it could not be read. `code` is the error code for the reply."""

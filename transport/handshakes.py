@@ -1,8 +1,14 @@
-"""Counts and logs connections that fail before they send a key, and so never reach zap.py.
+"""Checks the key of each new connection, and counts and logs the connections that are refused.
 
-A thread reads libzmq's monitor events for the listening sockets, and also passes them to the limits
-of connection_guard.py. The event of a failure does not name the connection.
-But libzmq's only I/O thread reports the closing of that connection next, with its file descriptor.
+ZapHandler answers the requests of libzmq (RFC 27) on its own thread, because every handshake waits
+for the answer. Each ZeroMQ context has one handler.
+
+    request  [connection, "", "1.0", request id, domain, address, routing id, "CURVE", key]
+    reply    [connection, "", "1.0", request id, status, text, user id, metadata]
+
+HandshakeMonitor finds the connections that fail before they send a key, and passes all events to
+connection_guard.py. The event of a failure does not name the connection. But libzmq's only I/O
+thread reports the closing of that connection next, with its file descriptor.
 """
 
 import errno
@@ -39,7 +45,7 @@ _log = logging.getLogger("metastore.transport.handshakes")
 PLAINTEXT = "it does not use a key (plaintext), or left before it could show one"
 OTHER_SERVER_KEY = "it expects another server key than this node's"
 BROKEN_HANDSHAKE = "its handshake breaks the protocol"
-NOT_ZMTP = "it does not speak the protocol (or an old, plaintext version of it)"
+NOT_ZMTP = "it uses another protocol, or an old plaintext version of ZMTP"
 SILENT = "it did not finish its handshake in time"
 
 # Probes of the port and a rotation of the secret cause these two in a healthy cluster.
@@ -71,7 +77,9 @@ _TEXT_BYTES_MAX = 255
 
 
 class Refusals:
-    """The refused connections of one thread. `clock` returns seconds."""
+    """The refused connections of one thread. `clock` returns seconds.
+
+    Hostile connections cannot make the memory or the log grow without limit."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
@@ -118,7 +126,7 @@ class Refusals:
             return True
         if self._full_since is None:
             self._full_since = self._clock()
-            _log.warning("refused many others: for a while they are only counted")
+            _log.warning("many connections were refused; further ones are only counted for an hour")
         elif self._clock() - self._full_since >= STRANGERS_FORGOTTEN_SECONDS:
             self._logged.clear()
             self._full_since = None
@@ -163,7 +171,7 @@ class WatchedSocket:
             case zmq.EVENT_HANDSHAKE_SUCCEEDED:
                 self.guard.on_handshake()
                 self._key_count += 1
-            # zap.py logs the refused key. The connection closes some time later.
+            # ZapHandler logs the refused key. The connection closes some time later.
             case zmq.EVENT_HANDSHAKE_FAILED_AUTH:
                 self._key_count += 1
             case zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL:
@@ -326,10 +334,7 @@ class ZapHandler:
             if answer is None:
                 self._refusals.count("", MALFORMED)
                 continue
-            try:
-                self._router.send_multipart(answer, zmq.NOBLOCK)
-            except zmq.Again:  # cannot happen, because the queue has no limit
-                self._refusals.count("", "unanswered")
+            self._router.send_multipart(answer, zmq.NOBLOCK)  # the queue has no limit
 
     def _answer_or_none(self, question: Sequence[bytes]) -> list[bytes] | None:
         """Returns the frames of the reply, or None if the request is too malformed to answer."""

@@ -16,14 +16,6 @@ Died = Callable[[BaseException], None]
 """Called once, from the thread, if an exception ends the thread."""
 
 
-def _no_limit() -> int | None:
-    return None
-
-
-def _do_nothing() -> None:
-    return
-
-
 class SocketThread:
     """Calls `serve` in its own thread whenever a socket is readable.
 
@@ -44,8 +36,8 @@ class SocketThread:
         serve: Callable[[], None],
         died: Died,
         *,
-        wait_ms: Callable[[], int | None] = _no_limit,
-        finish: Callable[[], None] = _do_nothing,
+        wait_ms: Callable[[], int | None] = lambda: None,
+        finish: Callable[[], None] = lambda: None,
         also: Sequence[Socket] = (),
         leaves_open: bool = False,
     ) -> None:

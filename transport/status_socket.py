@@ -7,13 +7,13 @@ because malformed input can leave it waiting for a reply that never comes.
 
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 import msgpack
 import zmq
 
 from metastore.transport import limits
-from metastore.transport.counters import ANYBODY, Counters
 from metastore.transport.encryption.curve_keys import CurveServer, Keys
 from metastore.transport.errors import Malformed
 from metastore.transport.socket_thread import Died, SocketThread
@@ -68,7 +68,6 @@ class StatusServer:
     ) -> None:
         self._answer = answer
         self._is_known = is_known
-        self._counters = Counters()
         self._router, self.address = open_router(
             context,
             bind,
@@ -80,12 +79,6 @@ class StatusServer:
         )
         self._thread = SocketThread(context, self._router, "status", self._serve_one, died)
         self._thread.start()
-
-    def counters(self) -> dict[str, int]:
-        """Returns a copy of the counters: {"answered" | "malformed" | "unknown_method" |
-        "internal" | "permission_denied" | "gone": count}. "gone" counts replies that could not be
-        sent."""
-        return self._counters.as_dict().get(ANYBODY, {})
 
     def change_key(self, keys: Keys) -> None:
         """Listens with other keys in a moment, and closes all connections."""
@@ -106,16 +99,12 @@ class StatusServer:
             reply = self._reply_to(parts[len(envelope) :])
         else:  # the handshake accepts any key, because a token can be new or revoked
             reply = self._error(PERMISSION_DENIED, NO_LONGER_KNOWN)
-        try:
+        with suppress(zmq.ZMQError):  # the client has disconnected, or does not read
             self._router.send_multipart([*envelope, reply], zmq.NOBLOCK)
-        except zmq.ZMQError:
-            self._counters.count(ANYBODY, "gone")
 
     def _reply_to(self, body: list[bytes]) -> bytes:
         try:
-            reply = msgpack.packb(self._answer(decode_method(body)))
-            self._counters.count(ANYBODY, "answered")
-            return bytes(reply)
+            return bytes(msgpack.packb(self._answer(decode_method(body))))
         except Malformed as error:
             return self._error(MALFORMED, error.reason)
         except UnknownMethod as error:
@@ -125,7 +114,6 @@ class StatusServer:
             return self._error(INTERNAL, f"{type(error).__name__}: {error}")
 
     def _error(self, code: str, message: str) -> bytes:
-        self._counters.count(ANYBODY, code)
         return bytes(msgpack.packb({"error": {"code": code, "message": message}}))
 
 

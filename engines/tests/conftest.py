@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from metastore.engines.tests.engines_under_test import ENGINES, OPEN
-from metastore.engines.tests.simulated_engines import forget_disks
 from metastore.testing.simulator.machine.disk import PowerLost, SimulatedDisk
 
 
@@ -32,7 +31,7 @@ def power_cuts() -> Callable[[Callable[[], object]], bool]:
     return run
 
 
-@pytest.fixture(params=ENGINES)
+@pytest.fixture(params=["memory", "rocksdb"])
 def open_store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[OPEN]:
     """Returns a function that opens a named store of the engine. An open store with the same name
     is closed first.
@@ -48,7 +47,6 @@ def open_store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[OPEN]
     yield open_
     for store in opened.values():
         store.close()
-    forget_disks()
 
 
 @pytest.fixture

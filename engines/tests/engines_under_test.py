@@ -1,6 +1,6 @@
 """The stores that the contract tests run against, and operations on them.
 
-An engine in ENGINES runs through every test of test_contract*.py.
+Every test runs with both engines. Tests marked `every_binding` also use the second binding.
 """
 
 import queue
@@ -10,10 +10,11 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from metastore.engines.contract import LogRecord, RaftStatus, SnapshotMeta
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.rocksdb.store import RocksStore
-from metastore.engines.tests.simulated_engines import SimulatedMemoryStore, SimulatedRocksStore
 from metastore.transport.protocol.schema import (
     Op,
     Operation,
@@ -26,10 +27,9 @@ from metastore.transport.protocol.schema import (
 OPEN = Callable[..., Any]
 # name -> function that opens a store in a directory, with the arguments node_id and raft
 ENGINES: dict[str, OPEN] = {"memory": MemoryStore, "rocksdb": RocksStore}
-ENGINES["memory-simulated"] = SimulatedMemoryStore
-ENGINES["rocksdb-simulated"] = SimulatedRocksStore
 if find_spec("rocksdb") is not None:  # the other binding, if installed
     ENGINES["rocksdb-module"] = partial(RocksStore, binding_name="rocksdb")
+every_binding = pytest.mark.parametrize("open_store", ENGINES, indirect=True)
 
 ALL = (b"\x00", b"\x00")
 TERM = 3

@@ -30,7 +30,7 @@ def write(
     parts = {
         "versions": [(b"k%05d" % place, b"v", 2, 3, 1, 0) for place in range(count)],
         "order": (),
-        "facts": state.meta_rows(),
+        "meta_rows": state.meta_rows(),
     }
     write_snapshot(path, disk, SnapshotHeader(meta, REVISION, 0), **(parts | changes))
     return path

@@ -51,7 +51,6 @@ class CutBinding:
         self.last = inner.last
         self.count = inner.count
         self.families = inner.families
-        self.size_bytes = inner.size_bytes
         self.open_checkpoint = inner.open_checkpoint
         self.close = inner.close
 

@@ -80,13 +80,13 @@ def visible_versions(state: State) -> list[KeyValue]:
     return list(visible(state.keys.records.versions(), compacted, revision))
 
 
-def loaded(state: State, facts: Sequence[tuple[bytes, bytes]]) -> State:
+def loaded(state: State, rows: Sequence[tuple[bytes, bytes]]) -> State:
     keys = state.keys
     changes = list(keys.records.changes(keys.compacted_revision, keys.revision))
     by_revision = groupby(changes, key=lambda record: record[MOD])
     order = [(revision, [record[KEY] for record in group]) for revision, group in by_revision]
     records = MemoryRecords(visible_versions(state), order, keys.compacted_revision)
-    return State(records, facts)
+    return State(records, rows)
 
 
 def random_entries(seed: int, count: int) -> Iterator[tuple[int, bytes]]:

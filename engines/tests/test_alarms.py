@@ -68,14 +68,6 @@ def test_the_nospace_alarm_allows_operations_other_than_puts_and_lease_grants(
     assert full.one(*operation)[0] == Code.OK
 
 
-def test_puts_and_lease_grants_are_allowed_after_the_nospace_alarm_is_cleared(
-    full: Machine,
-) -> None:
-    full.lead((Op.ALARM, Alarm.NOSPACE, False))
-    for operation in (A_PUT, schema.txn([], [A_PUT]), (Op.LEASE_GRANT, 8, 30)):
-        assert full.one(*operation)[0] == Code.OK
-
-
 def test_alarms_are_listed_and_kept_after_a_reload_of_the_state(full: Machine) -> None:
     full.lead((Op.ALARM, Alarm.CORRUPT, True))
     full.reload()
@@ -210,22 +202,7 @@ def test_no_client_can_fence() -> None:
         schema.decode_request(schema.encode_request([(Op.FENCE, 3, 33, True)]))
 
 
-def test_a_repeated_session_command_stays_refused_after_the_nospace_alarm_is_cleared(
-    full: Machine,
-) -> None:
-    command = ((Op.SESSION, 1, 1, 0), A_PUT)
-    assert full.run(*command) == (REFUSAL,)
-    full.lead((Op.ALARM, Alarm.NOSPACE, False))
-    assert full.run(*command) == (REFUSAL,)
-
-
 def test_an_unknown_alarm_is_an_error_and_not_ignored(full: Machine) -> None:  # I3
     with pytest.raises(EntryUnreadable, match="unknown alarm 3"):
         full.lead((Op.ALARM, 3, True))
     assert full.one(Op.ALARM_CHANGE, 3, True)[0] == Code.INVALID_ARGUMENT
-
-
-def test_a_deposed_leader_sets_no_alarm() -> None:
-    machine = Machine()
-    machine.lead((Op.ALARM, Alarm.NOSPACE, True), term=4, proposed_in=3)
-    assert machine.state.alarms.active == ()

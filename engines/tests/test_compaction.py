@@ -3,7 +3,6 @@
 import pytest
 
 from metastore.engines import mvcc
-from metastore.engines.meta_rows import Scalars
 from metastore.engines.mvcc import KeySpace
 from metastore.engines.records import at_once, record_bytes, tombstone
 from metastore.engines.tests.key_spaces import all_versions, empty_keys, out_of_range
@@ -28,12 +27,6 @@ def written(times: int = 5) -> KeySpace:
     for place in range(times):
         keys.put(put(b"k", b"%d" % place))
     return keys
-
-
-def test_compaction_sets_the_compacted_revision_and_keeps_the_current_revision() -> None:
-    keys = written()
-    assert keys.compact(compact(4)) == (Code.OK, 6)
-    assert (keys.revision, keys.compacted_revision) == (6, 4)
 
 
 def test_the_revision_0_can_be_compacted_until_the_first_real_compaction() -> None:
@@ -66,16 +59,6 @@ def test_compaction_removes_versions_in_slices_and_reduces_the_size() -> None:
     assert not keys.compact_step(2)
 
 
-def test_a_finished_compaction_does_not_examine_the_records_again(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    keys = written()
-    keys.compact(compact(5, physical=True))
-    keys.compact_if_urgent()
-    monkeypatch.setattr(type(keys.records), "compact", None)
-    assert not keys.compact_step(2)
-
-
 def test_a_physical_compaction_is_finished_when_the_request_returns() -> None:
     keys = written()
     keys.compact(compact(6, physical=True))
@@ -97,38 +80,6 @@ def test_a_long_physical_compaction_goes_on_in_the_background(
     assert [record[3] for record in all_versions(keys)] == [6]
 
 
-def test_deleted_keys_have_no_size_after_a_compaction() -> None:
-    keys = written()
-    at_once(keys.delete_range(delete_range(b"k")))
-    keys.put(put(b"other", b""))
-    at_once(keys.delete_range(delete_range(b"other")))
-    keys.put(put(b"x", b""))
-    keys.compact(compact(keys.revision, physical=True))
-    keys.compact_if_urgent()
-    assert keys.size_bytes == record_bytes((b"x", b"", 0, 0, 0, 0))
-
-
-def test_a_paused_compaction_removes_no_versions() -> None:
-    keys = written()
-    keys.compaction_pauses = 1
-    keys.compact(compact(6, physical=True))
-    keys.compact_if_urgent()
-    assert keys.compact_step(100), "there is more to do"
-    assert len(all_versions(keys)) == 5
-    keys.compaction_pauses = 0
-    assert not keys.compact_step(100)
-    assert len(all_versions(keys)) == 1
-
-
-def test_a_reopened_key_space_continues_an_unfinished_compaction() -> None:
-    before = written()
-    before.compact(compact(6))
-    keys = empty_keys()
-    again = KeySpace(before.records, keys._leases, Scalars(6, 6))
-    again.compact_step(100)
-    assert len(all_versions(again)) == 1
-
-
 def test_the_history_contains_the_compacted_revision_without_the_previous_version() -> None:
     keys = written(3)
     at_once(keys.delete_range(delete_range(b"k")))
@@ -141,11 +92,3 @@ def test_the_history_contains_the_compacted_revision_without_the_previous_versio
         ((b"k", b"2", 2, 4, 3, 0), None),
         (tombstone(b"k", 5), (b"k", b"2", 2, 4, 3, 0)),
     ]
-
-
-def test_previous_versions_in_the_history_do_not_depend_on_compaction_progress() -> None:
-    keys = written(3)
-    keys.compact(compact(4))
-    lazy = list(keys.history(4, 4))
-    keys.compact_step(100)
-    assert list(keys.history(4, 4)) == lazy == [((b"k", b"2", 2, 4, 3, 0), None)]

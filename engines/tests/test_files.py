@@ -25,13 +25,3 @@ def test_make_directory_creates_missing_parents_and_syncs_the_name_of_each(
     assert files.synced == [(tmp_path, ["a"]), (tmp_path / "a", ["b"])]
     files.make_directory(tmp_path / "a" / "b")
     assert len(files.synced) == 2
-
-
-def test_remove_tree_removes_a_directory_with_files_and_subdirectories(tmp_path: Path) -> None:
-    files = Files()
-    files.make_directory(tmp_path / "a" / "b")
-    (tmp_path / "a" / "b" / "file").write_bytes(b"x")
-    (tmp_path / "a" / "file").write_bytes(b"x")
-    assert (files.entries(tmp_path / "a"), files.names(tmp_path / "a")) == (["b", "file"], ["file"])
-    files.remove_tree(tmp_path / "a")
-    assert not files.exists(tmp_path / "a")

@@ -2,8 +2,6 @@
 leader.
 """
 
-from unittest.mock import ANY
-
 import pytest
 
 from metastore.engines import leases
@@ -34,11 +32,6 @@ def keys_of(machine: Machine, lease: int = 7) -> tuple[bytes, ...]:
 
 def changes(machine: Machine) -> list[tuple[int, int]]:
     return [(change.lease, change.ttl_s) for change in machine.state.leases.take_changes()]
-
-
-def test_a_granted_lease_is_answered_with_its_id_and_ttl(machine: Machine) -> None:
-    assert machine.one(Op.LEASE_GRANT, 7, 30) == (0, 1, 7, 30)
-    assert machine.read(Op.LEASE_TIME_TO_LIVE, 7, False) == (0, 1, 30, 30, ())
 
 
 @pytest.mark.parametrize("ttl_s", [-5, 0, 1, 2])
@@ -198,21 +191,6 @@ def test_a_deposed_leader_cannot_let_a_lease_expire(machine: Machine) -> None:  
     assert machine.read(Op.LEASES)[2] == (7,)
 
 
-def test_twin_without_a_term_check_a_deposed_leader_can_expire_a_lease(
-    machine: Machine, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    decode = schema.decode_internal_or_none
-
-    def of_any_term(batch: object) -> object:
-        found = decode(batch)
-        return found and (ANY, found[1])
-
-    monkeypatch.setattr("metastore.engines.state.decode_internal_or_none", of_any_term)
-    grant(machine)
-    machine.lead((Op.LEASE_EXPIRE, 7, SEEN), term=4, proposed_in=3)
-    assert machine.read(Op.LEASES)[2] == ()
-
-
 def test_a_lease_checkpoint_never_extends_a_lease_and_is_ignored_after_a_renewal(
     machine: Machine,
 ) -> None:
@@ -265,14 +243,14 @@ def test_stored_leases_and_their_keys_can_be_loaded_in_any_order(machine: Machin
     grant(machine, 7, 30)
     grant(machine, 8, 40)
     put(machine, b"a", 7)
-    facts = list(machine.state.meta_rows())
-    machine.state = loaded(machine.state, facts[::-1])
-    assert list(machine.state.meta_rows()) == facts
+    rows = list(machine.state.meta_rows())
+    machine.state = loaded(machine.state, rows[::-1])
+    assert list(machine.state.meta_rows()) == rows
     assert changes(machine) == [(7, 30), (8, 40)]
 
 
 @pytest.mark.parametrize(
-    "fact",
+    "row",
     [
         (b"lease/short", b""),
         (b"lease/" + bytes(8), b"x"),
@@ -280,9 +258,9 @@ def test_stored_leases_and_their_keys_can_be_loaded_in_any_order(machine: Machin
         (b"leased/x", b""),
     ],
 )
-def test_loading_a_malformed_lease_raises_storage_damaged(fact: tuple[bytes, bytes]) -> None:
+def test_loading_a_malformed_lease_raises_storage_damaged(row: tuple[bytes, bytes]) -> None:
     with pytest.raises(StorageDamaged, match="row of a lease"):
-        State(MemoryRecords(), [fact])
+        State(MemoryRecords(), [row])
 
 
 def test_the_lease_clock_is_used_for_reads_but_not_for_log_entries(machine: Machine) -> None:

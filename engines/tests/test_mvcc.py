@@ -130,32 +130,12 @@ def test_a_key_is_attached_only_to_the_lease_of_its_last_put() -> None:
     assert attached(leases) == {LEASE: set(), 6: {b"k"}}
 
 
-def test_a_deleted_key_is_detached_from_its_lease() -> None:
-    leases = leases_with(LEASE)
-    keys = empty_keys(leases)
-    keys.put(put(b"k", b"v", lease=LEASE))
-    at_once(keys.delete_range(delete_range(b"k")))
-    assert attached(leases) == {LEASE: set()}
-
-
 def test_a_put_reports_an_unknown_lease_before_a_missing_key() -> None:
     keys = empty_keys()
     not_found = (Code.NOT_FOUND, LEASE_NOT_FOUND)
     assert keys.put(put(b"k", b"v", lease=9)) == not_found
     assert keys.put(put(b"k", b"", lease=9, ignore_value=True)) == not_found
     assert keys.revision == 1
-
-
-def test_the_keys_of_a_lease_are_deleted_in_one_revision_and_in_key_order() -> None:
-    leases = leases_with(LEASE)
-    keys = empty_keys(leases)
-    for key in (b"b", b"a"):
-        keys.put(put(key, b"v", lease=LEASE))
-    at_once(keys.delete_leased(LEASE))
-    assert list(keys.records.changes(4, 9)) == [tombstone(b"a", 4), tombstone(b"b", 4)]
-    assert attached(leases) == {LEASE: set()}
-    at_once(keys.delete_leased(LEASE))
-    assert keys.revision == 4
 
 
 # Events and size

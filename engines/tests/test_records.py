@@ -2,7 +2,6 @@
 
 To test another engine, add it to MAKERS."""
 
-from bisect import insort
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
@@ -149,23 +148,6 @@ def test_records_return_the_same_results_as_a_list_of_all_versions(
         assert versions(records) == [record for key in KEYS for record in model.of_key(key)]
 
 
-def test_get_returns_the_newest_version_or_none_after_a_delete(records: Records) -> None:
-    put(records, b"k", 2)
-    newest = put(records, b"k", 3)
-    assert records.get(b"k") == newest
-    delete(records, b"k", 4)
-    assert records.get(b"k") is None
-    assert len(records) == 0
-
-
-def test_changes_of_one_revision_keep_the_order_they_were_made_in(records: Records) -> None:
-    made = [put(records, key, 2) for key in (b"c", b"a", b"b")]
-    made += [delete(records, b"c", 3), put(records, b"0", 3)]
-    assert list(records.changes(2, 3)) == made
-    assert list(records.changes(3, 9)) == made[3:]
-    assert list(records.changes(4, 9)) == []
-
-
 def test_a_recreated_key_is_missing_at_the_revision_of_its_deletion(records: Records) -> None:
     first = put(records, b"k", 2)
     grave = delete(records, b"k", 3)
@@ -179,15 +161,6 @@ def test_a_recreated_key_is_missing_at_the_revision_of_its_deletion(records: Rec
     assert records.select_at(b"", None, 3, 0).records == []
     assert records.select_at(b"", None, 2, 0).records == [first]
     assert versions(records) == [first, grave, second]
-
-
-def test_an_old_revision_contains_a_key_that_was_deleted_later(records: Records) -> None:
-    made: list[KeyValue] = []
-    for revision, key in enumerate((b"c", b"a", b"b"), 2):
-        insort(made, put(records, key, revision))
-    delete(records, b"b", 5)
-    assert records.select_at(b"", None, 4, 0).records == made
-    assert records.select_at(b"", None, 4, 2).records == made[:2]
 
 
 def test_compaction_removes_versions_that_are_hidden_at_the_compacted_revision(

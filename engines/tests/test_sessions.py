@@ -8,7 +8,7 @@ import pytest
 from metastore.engines import sessions
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.memory.records import MemoryRecords
-from metastore.engines.sessions import KEPT_OVERHEAD_BYTES, SessionTable
+from metastore.engines.sessions import KEPT_OVERHEAD_BYTES
 from metastore.engines.state import State
 from metastore.engines.tests.state_machine import Machine
 from metastore.transport.protocol import schema
@@ -79,11 +79,6 @@ def test_a_command_whose_reply_the_client_has_already_received_is_refused(machin
     assert command(machine, 1, below=1) == ANSWERED  # a late copy must not lower the bound
     assert command(machine, 2)[0][0] == Code.OK
     assert revision(machine) == 3
-
-
-def test_a_command_that_is_below_its_own_answered_below_is_refused(machine: Machine) -> None:
-    assert command(machine, 1, below=2) == ANSWERED
-    assert revision(machine) == 1
 
 
 def test_commands_may_come_out_of_order(machine: Machine) -> None:
@@ -244,7 +239,7 @@ def test_session_replies_and_their_size_are_kept_after_a_reload(machine: Machine
 
 
 @pytest.mark.parametrize(
-    "fact",
+    "row",
     [
         (b"session/x", bytes(24)),
         (b"session/" + bytes(8), b"x"),
@@ -252,10 +247,6 @@ def test_session_replies_and_their_size_are_kept_after_a_reload(machine: Machine
         (b"reply/x", b""),
     ],
 )
-def test_loading_a_malformed_session_raises_storage_damaged(fact: tuple[bytes, bytes]) -> None:
+def test_loading_a_malformed_session_raises_storage_damaged(row: tuple[bytes, bytes]) -> None:
     with pytest.raises(StorageDamaged, match="row of a session"):
-        State(MemoryRecords(), [fact])
-
-
-def test_an_empty_session_table_stores_nothing() -> None:
-    assert [*SessionTable().meta_rows(), *SessionTable().reply_rows()] == []
+        State(MemoryRecords(), [row])

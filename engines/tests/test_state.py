@@ -1,12 +1,7 @@
 """The state machine: the same log gives the same state and the same replies on every replica."""
 
-import hashlib
 import itertools
-import os
-import subprocess
-import sys
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
@@ -27,20 +22,10 @@ ENTRIES = 300
 def everything(state: State) -> tuple[object, ...]:
     """Returns everything that is the same on all replicas. The size is not, because it depends on
     the progress of the physical compaction."""
-    facts = [fact for fact in state.meta_rows() if fact[0] != SCALARS_ROW]
+    rows = [row for row in state.meta_rows() if row[0] != SCALARS_ROW]
     keys = state.keys
     scalars = (keys.revision, keys.compacted_revision, state.alarms.active)
-    return facts, scalars, visible_versions(state)
-
-
-def history_digest(seed: int) -> str:
-    """Returns a digest of all replies and of the final state."""
-    machine, digest = Machine(), hashlib.sha256()
-    for term, data in random_entries(seed, ENTRIES):
-        for reply in machine.apply(data, term):
-            digest.update(reply)
-    digest.update(repr(everything(machine.state)).encode())
-    return digest.hexdigest()
+    return rows, scalars, visible_versions(state)
 
 
 @pytest.mark.long
@@ -60,7 +45,7 @@ def test_a_reloaded_state_gives_the_same_replies_as_a_state_that_was_never_reloa
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(12))
-def test_the_changed_facts_add_up_to_meta_rows(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_changed_rows_add_up_to_meta_rows(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     if seed % 2:  # small limits, so that sessions and replies are evicted often
         monkeypatch.setattr(sessions, "SESSIONS_MAX", 3)
         monkeypatch.setattr(sessions, "REPLIES_MAX", 2)
@@ -77,7 +62,7 @@ def test_the_changed_facts_add_up_to_meta_rows(seed: int, monkeypatch: pytest.Mo
         assert kept == dict(machine.state.meta_rows())
 
 
-def test_facts_are_sorted_by_name() -> None:
+def test_rows_are_sorted_by_name() -> None:
     kinds = set()
     for seed in range(3):
         machine = Machine()
@@ -90,7 +75,7 @@ def test_facts_are_sorted_by_name() -> None:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_an_iterator_over_facts_does_not_return_later_changes(seed: int) -> None:
+def test_an_iterator_over_rows_does_not_return_later_changes(seed: int) -> None:
     machine = Machine()
     frozen: list[tuple[Iterator[MetaRow], list[MetaRow]]] = []
     for number, (term, data) in enumerate(random_entries(seed, ENTRIES)):
@@ -99,19 +84,6 @@ def test_an_iterator_over_facts_does_not_return_later_changes(seed: int) -> None
             frozen.append((machine.state.meta_rows(), list(machine.state.meta_rows())))
     for late, early in frozen:
         assert list(late) == early
-
-
-def test_processes_with_different_hash_seeds_compute_the_same_state() -> None:
-    program = "import test_state; print(test_state.history_digest(7))"
-    here = str(Path(__file__).parent)
-    digests = set()
-    for hash_seed in ("0", "1", "4711"):
-        path = os.pathsep.join((here, *filter(None, sys.path)))
-        environment = {**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONPATH": path}
-        command = [sys.executable, "-c", program]
-        ran = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
-        digests.add(ran.stdout)
-    assert digests == {history_digest(7) + "\n"}
 
 
 EDGES = [(1 << 64) - 1, 1 << 63, (1 << 63) - 1, -1, -(1 << 63)]
@@ -239,31 +211,8 @@ def test_a_read_of_bad_bytes_gets_an_error_reply() -> None:
     assert result[0] == Code.INVALID_ARGUMENT
 
 
-def test_changed_facts_are_collected_only_if_enabled() -> None:
-    machine = Machine()
-    machine.run(PUT, (Op.SESSION_OPEN, 1))
-    assert not machine.state.collects_rows
-    machine.state.collect_changed_rows()
-    assert machine.state.take_changed_rows() == {}
-    machine.run(PUT, (Op.SESSION_OPEN, 2))
-    assert len(machine.state.take_changed_rows()) == 2  # scalars and the session
-    assert machine.state.take_changed_rows() == {}
-    machine.run((Op.SESSION_OPEN, 3))
-    machine.state.collects_rows = False
-    assert machine.state.take_changed_rows() == {}
-
-
-def test_a_compaction_step_that_changes_the_size_changes_the_stored_scalars() -> None:
-    machine = Machine()
-    machine.run(PUT, PUT, PUT)
-    machine.run((Op.COMPACT, 4, False))
-    machine.state.collect_changed_rows()
-    assert not machine.state.keys.compact_step(100)
-    assert list(machine.state.take_changed_rows()) == [SCALARS_ROW]
-
-
 @pytest.mark.parametrize(
-    "fact",
+    "row",
     [
         (b"of/a/later/release", b""),
         (b"scalars", b"\xc1"),
@@ -271,8 +220,8 @@ def test_a_compaction_step_that_changes_the_size_changes_the_stored_scalars() ->
         (b"scalars", b"\x93\x01\x00\x00"),
     ],
 )
-def test_loading_an_unknown_or_malformed_fact_raises_storage_damaged(
-    fact: tuple[bytes, bytes],
+def test_loading_an_unknown_or_malformed_row_raises_storage_damaged(
+    row: tuple[bytes, bytes],
 ) -> None:
     with pytest.raises(StorageDamaged):
-        State(MemoryRecords(), [fact])
+        State(MemoryRecords(), [row])

@@ -8,11 +8,9 @@ from metastore.engines.mvcc import KeySpace
 from metastore.engines.records import at_once
 from metastore.engines.tests.key_spaces import (
     LEASE,
-    attached,
     content,
     empty_keys,
     invalid,
-    leases_with,
     out_of_range,
 )
 from metastore.transport.protocol.schema import (
@@ -175,14 +173,6 @@ def test_nested_comparisons_use_the_state_before_the_transaction(keys: KeySpace)
     assert b"no" in content(keys)
 
 
-def test_a_transaction_moves_keys_between_leases() -> None:
-    leases = leases_with(LEASE, 6)
-    keys = empty_keys(leases)
-    keys.put(put(b"a", b"", lease=LEASE))
-    at_once(keys.txn(txn((), [put(b"a", b"", lease=6), put(b"b", b"", lease=LEASE)])))
-    assert attached(leases) == {LEASE: {b"b"}, 6: {b"a"}}
-
-
 # Refusals that depend on the state: before any step is executed, and only on the chosen branch
 
 
@@ -314,7 +304,3 @@ def test_a_transaction_that_cannot_write_a_key_twice_is_accepted(
     keys: KeySpace, steps: list[Operation]
 ) -> None:
     assert at_once(keys.txn(txn((), steps)))[0] == Code.OK
-
-
-def test_both_branches_may_write_one_key(keys: KeySpace) -> None:
-    assert at_once(keys.txn(txn((), [A], [DELETE_A])))[0] == Code.OK

@@ -32,8 +32,8 @@ from metastore.transport.peers.peer_handshake import (
     NO_BOOTSTRAP,
     BootstrapId,
     Header,
+    PeerRefusal,
     PeerVerifier,
-    Refusal,
     decode_header,
     decode_verdict,
     encode_header,
@@ -130,7 +130,7 @@ def _judged(parts: Parts) -> Any:
     admission.set_members({2: 2, 3: 0}, {4})
     for part in (*parts, *parts):
         judged = admission.judge(part)
-        if isinstance(judged, Refusal):
+        if isinstance(judged, PeerRefusal):
             admission.counted_as(part)
             admission.note_refused(part)
             admission.was_refused(part)
@@ -141,7 +141,7 @@ def _judged(parts: Parts) -> Any:
 
 def _header(data: bytes) -> Header:
     header = decode_header(data)
-    if isinstance(header, Refusal):
+    if isinstance(header, PeerRefusal):
         raise Malformed(header.value)
     return header
 
@@ -169,7 +169,7 @@ def targets() -> Sequence[Target]:
     one = of_one
     malformed = (Malformed,)
     message = (codec.MalformedMessage,)
-    verdicts = tuple((HEADERS[0], refusal.value.encode()) for refusal in Refusal)
+    verdicts = tuple((HEADERS[0], refusal.value.encode()) for refusal in PeerRefusal)
     return (
         Target("header", each(*HEADERS), one(_header), malformed, lambda h: (encode_header(h),)),
         Target("admission", (*each(*HEADERS), HEADERS), _judged),

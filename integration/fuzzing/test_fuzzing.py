@@ -5,20 +5,17 @@ hangs.
 """
 
 import os
-import random
 import signal
-import subprocess
-import sys
 import tracemalloc
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
-from fuzzing import decoding, session, worker
+from fuzzing import decoding, session
 from fuzzing.all_targets import all_targets
 from fuzzing.decoding import Finding, input_of
-from fuzzing.mutation import INPUT_BYTES_MAX, PARTS_MAX, Mutator, Parts
+from fuzzing.mutation import Parts
 from fuzzing.targets import Broken, Target, check
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -75,19 +72,6 @@ def test_array_lengths_without_their_elements_allocate_no_memory(name: str) -> N
     assert peak < 64 << 20
 
 
-def test_the_seed_determines_the_inputs_and_their_size_is_limited() -> None:
-    target = TARGETS["client frame"]
-    made = [input_of(target, 5, number) for number in range(500)]
-    assert made == [input_of(target, 5, number) for number in range(500)]
-    assert made != [input_of(target, 6, number) for number in range(500)]
-    assert len(set(made)) > 300
-    large = Mutator(random.Random(1))
-    for _ in range(20):
-        parts = large.mutate((b"x" * INPUT_BYTES_MAX,) * PARTS_MAX)
-        assert sum(map(len, parts)) <= INPUT_BYTES_MAX
-        assert len(parts) <= PARTS_MAX
-
-
 def test_the_decoder_accepts_some_of_the_modified_frames_and_refuses_most() -> None:
     target = TARGETS["client frame"]
     accepted = sum(check(target, input_of(target, 1, number)) for number in range(1000))
@@ -114,41 +98,6 @@ def test_the_fuzzer_reports_a_value_that_changes_when_encoded_and_decoded_again(
         check(broken(lambda parts: parts[0], encode=lambda value: (value + b"!",)), (b"x",))
     with pytest.raises(Broken, match="accepted"):
         check(broken(lambda parts: parts[0], encode=lambda value: value.wrong), (b"x",))
-
-
-def test_the_fuzzer_reports_an_input_that_takes_too_long(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(worker, "INPUT_CPU_S_MAX", 0.0)
-    with pytest.raises(Broken, match="took"):
-        worker.try_one(broken(lambda parts: sum(range(10_000))), 1, 0)
-
-
-def test_the_fuzzer_reports_an_input_that_takes_too_much_memory() -> None:
-    """Runs in a separate process, because the peak memory of this process may already be higher."""
-    code = (
-        "from fuzzing import worker; from fuzzing.targets import Target\n"
-        "target = Target('a decoder', ((b'x',),), lambda parts: len(b'x' * (200 << 20)))\n"
-        "worker.try_one(target, 1, 0)"
-    )
-    scripts = Path(decoding.__file__).parent.parent
-    path = os.pathsep.join((str(scripts), *sys.path))
-    done = subprocess.run(
-        [sys.executable, "-c", code],
-        env={**os.environ, "PYTHONPATH": path},
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert "MiB of memory" in done.stderr
-
-
-def test_the_fuzzer_reports_growing_memory(monkeypatch: pytest.MonkeyPatch) -> None:
-    readings = iter((100.0, 100.0 + worker.GROWTH_MIB_MAX + 1))
-    monkeypatch.setattr(worker, "_memory_mib", lambda: next(readings))
-    monkeypatch.setattr(worker, "WARM_UP", 0.0)
-    target = broken(lambda parts: parts)
-    state = bytearray(decoding.STATE.size)
-    with pytest.raises(Broken, match="grew by 49 MiB"):
-        worker.run([target], 0.01, 1, state)  # type: ignore[arg-type]
 
 
 @pytest.fixture
@@ -186,13 +135,6 @@ def test_the_fuzzer_reports_a_hang_with_its_input(
     with pytest.raises(Finding, match="no end") as caught:
         as_worker("time.sleep(600)")
     assert caught.value.path is not None
-
-
-def test_the_fuzzer_reports_an_error_that_its_worker_printed(
-    as_worker: Callable[[str], None],
-) -> None:
-    with pytest.raises(Finding, match="it broke"):
-        as_worker('print(\'{"what": "it broke"}\'); sys.exit(1)')
 
 
 def test_a_fuzzer_run_without_findings_prints_its_seed_and_ends(

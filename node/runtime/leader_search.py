@@ -26,7 +26,7 @@ from metastore.node.storage.identity import Identity, OtherBootstrap
 from metastore.node.storage.recovery import BOOTSTRAP_TERM
 from metastore.transport.addresses import parse_bind_address
 from metastore.transport.peers.contract import PeerCarrier
-from metastore.transport.peers.peer_handshake import Refusal
+from metastore.transport.peers.peer_handshake import PeerRefusal
 from metastore.transport.protocol.member_ops import Role
 
 FIRST_REVISION = 1  # of a store without any writes
@@ -126,7 +126,9 @@ class LeaderSearch:
         After `metastore recover` on one node, the other nodes can return and form a second cluster.
         They must stop, because the operator has chosen the first one."""
         book = self._address_book
-        refusing = [n for n, reason in self._peers.refusals.items() if reason == Refusal.REMOVED]
+        refusing = [
+            n for n, reason in self._peers.refusals.items() if reason == PeerRefusal.REMOVED
+        ]
         members = map(book.membership.get, refusing)
         book.asked_first = [member.client for member in members if member is not None]
         if book.asked_first:

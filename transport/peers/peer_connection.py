@@ -14,8 +14,10 @@ import zmq
 from metastore.transport import limits
 from metastore.transport.dialing import Dialing
 from metastore.transport.encryption.curve_keys import CurveClient
-from metastore.transport.peers.peer_handshake import MISPLACED, Refusal, decode_verdict
+from metastore.transport.peers.peer_handshake import MISPLACED, PeerRefusal, decode_verdict
 from metastore.transport.sockets import (
+    NOBLOCK,
+    NOBLOCK_MORE,
     Context,
     Socket,
     close_monitor,
@@ -28,22 +30,20 @@ from metastore.transport.sockets import (
 NOT_CONNECTED = "not connected"
 QUEUE_FULL = "queue full"
 # Long enough for a second attempt if the node was still starting and refused the first one.
-DIAL_PATIENCE_S = 1.0
+DIAL_TIMEOUT_S = 1.0
 # A handshake over a slow line takes long. libzmq ends a ZMTP handshake that takes too long. But if
 # the other side is an SSH or web server, libzmq waits until that server closes the connection.
-HANDSHAKE_PATIENCE_S = DIAL_PATIENCE_S + limits.HANDSHAKE_TIMEOUT_MS / 1000
+HANDSHAKE_TIMEOUT_S = DIAL_TIMEOUT_S + limits.HANDSHAKE_TIMEOUT_MS / 1000
 # An open connection can be useless. If another connection has taken over its id, libzmq keeps the
 # first one open but does not read it any more. Only a reply proves that the peer gets the messages.
 ASK_EVERY_S = 1.0
-ANSWER_PATIENCE_S = 5.0  # one large request can keep a node busy for as long
+ANSWER_TIMEOUT_S = 5.0  # one large request can keep a node busy for as long
 CHECK_EVERY_S = 0.5  # while the peer answers; most ticks of an idle node then cost nothing
 # The first seconds of a connection, in which every tick checks for a refusal. A node that has lost
 # its data must learn this before it can win an election.
 SETTLED_S = 10.0
 QUESTION = b""  # the payload that asks the peer for a verdict
 
-_NOBLOCK = int(zmq.NOBLOCK)
-_FIRST_FRAME = int(zmq.NOBLOCK) | int(zmq.SNDMORE)
 # Above this size, libzmq gets the memory of the payload, because copying it would cost more.
 _COPY_BYTES_MAX = 64 << 10
 # The link looks for a verdict once per this number of sends. Doing so at every send would double
@@ -71,29 +71,6 @@ class PeerEndpoint(NamedTuple):
 
 class PeerConnection:
     """The DEALER socket to one peer, its state, and the peer's last verdict about this node."""
-
-    __slots__ = (
-        "_connected_at",
-        "_context",
-        "_dialed_at",
-        "_dialing",
-        "_endpoint",
-        "_endpoints",
-        "_has_answered",
-        "_has_failed",
-        "_header",
-        "_is_in_handshake",
-        "_is_reached",
-        "_monitor",
-        "_on_closed",
-        "_on_opened",
-        "_question_sent_at",
-        "_sends_until_check",
-        "_socket",
-        "is_connected",
-        "monitor_descriptor",
-        "refusal",
-    )
 
     def __init__(
         self,
@@ -147,7 +124,7 @@ class PeerConnection:
         self._question_sent_at = now - ASK_EVERY_S  # the first question is sent at once
         self._has_answered = True
         self.is_connected = False
-        self.refusal: Refusal | None = None
+        self.refusal: PeerRefusal | None = None
         self._sends_until_check = _SENDS_PER_VERDICT_CHECK
         self.monitor_descriptor = cast("int", monitor.getsockopt(zmq.FD))
         self._read_monitor()  # libzmq signals the descriptor only after it was found empty
@@ -197,24 +174,24 @@ class PeerConnection:
         if self.is_connected and not is_useless and not may_move:
             self._connected_at = now
             return
-        patience_s = HANDSHAKE_PATIENCE_S if self._is_in_handshake else DIAL_PATIENCE_S
+        timeout_s = HANDSHAKE_TIMEOUT_S if self._is_in_handshake else DIAL_TIMEOUT_S
         following = self._endpoints[
             (self._endpoints.index(self._endpoint) + 1) % len(self._endpoints)
         ]
         # During a rotation, the other key is tried at once, so that no election timeout passes.
         is_other_key = self._has_failed and following.curve != self._endpoint.curve
-        if not (is_useless or is_other_key) and now - self._connected_at < patience_s:
+        if not (is_useless or is_other_key) and now - self._connected_at < timeout_s:
             return
         if is_misplaced or not self._is_reached:
             self._dialing.on_unreached()
         self._move_to(following, now)
 
     def _is_answering(self, now: float) -> bool:
-        """Returns False if the peer has not answered a QUESTION for ANSWER_PATIENCE_S seconds.
+        """Returns False if the peer has not answered a QUESTION for ANSWER_TIMEOUT_S seconds.
 
         Sends the next QUESTION if the last one was sent ASK_EVERY_S seconds ago and answered."""
         if not self._has_answered:
-            return now - self._question_sent_at < ANSWER_PATIENCE_S
+            return now - self._question_sent_at < ANSWER_TIMEOUT_S
         if now - self._question_sent_at >= ASK_EVERY_S:
             self._question_sent_at, self._has_answered = now, False
             self.send(QUESTION)
@@ -230,8 +207,8 @@ class PeerConnection:
     def send(self, payload: bytes) -> str:
         """Passes the payload to libzmq. Returns "" or the reason why the payload was dropped."""
         try:
-            self._socket.send(self._header, _FIRST_FRAME)
-            self._socket.send(payload, _NOBLOCK, copy=len(payload) <= _COPY_BYTES_MAX)
+            self._socket.send(self._header, NOBLOCK_MORE)
+            self._socket.send(payload, NOBLOCK, copy=len(payload) <= _COPY_BYTES_MAX)
         except zmq.Again:
             self._read_monitor()
             return QUEUE_FULL if self.is_connected else NOT_CONNECTED

@@ -18,7 +18,7 @@ PEER_PROTOCOL_VERSION = 3
 _HEADER = struct.Struct(">4sBQQQQQQQ")
 
 
-class Refusal(StrEnum):
+class PeerRefusal(StrEnum):
     """Why a message was refused. Verdicts and counters contain these texts."""
 
     MALFORMED = "malformed"
@@ -39,15 +39,15 @@ class Refusal(StrEnum):
 # These refusals show that the node at the address is not the one that was dialled.
 MISPLACED = frozenset(
     (
-        Refusal.STRANGER_CLUSTER,
-        Refusal.DUPLICATE_NODE,
-        Refusal.WRONG_NODE,
-        Refusal.OTHER_BOOTSTRAP,
+        PeerRefusal.STRANGER_CLUSTER,
+        PeerRefusal.DUPLICATE_NODE,
+        PeerRefusal.WRONG_NODE,
+        PeerRefusal.OTHER_BOOTSTRAP,
     )
 )
 
 ACCEPTED = b""  # the text of a verdict that accepts the sender, also after a refusal
-_REFUSALS = {refusal.value.encode(): refusal for refusal in Refusal}
+_REFUSALS = {refusal.value.encode(): refusal for refusal in PeerRefusal}
 
 
 class BootstrapId(NamedTuple):
@@ -88,21 +88,21 @@ def encode_header(header: Header) -> bytes:
     return _HEADER.pack(MAGIC, PEER_PROTOCOL_VERSION, *fields, *bootstrap)
 
 
-def decode_header(data: bytes) -> Header | Refusal:
+def decode_header(data: bytes) -> Header | PeerRefusal:
     """Returns the decoded header, or the reason to refuse it. Never raises an exception."""
     # All future versions will begin with the same two fields, magic and version. The length can
     # depend on the version.
     if len(data) <= len(MAGIC) or data[: len(MAGIC)] != MAGIC:
-        return Refusal.MALFORMED
+        return PeerRefusal.MALFORMED
     if data[len(MAGIC)] != PEER_PROTOCOL_VERSION:
-        return Refusal.OTHER_VERSION
+        return PeerRefusal.OTHER_VERSION
     if len(data) != _HEADER.size:
-        return Refusal.MALFORMED
+        return PeerRefusal.MALFORMED
     _, _, cluster_id, node_id, directory_id, incarnation, to, origin, seal = _HEADER.unpack(data)
     return Header(cluster_id, node_id, directory_id, incarnation, to, BootstrapId(origin, seal))
 
 
-def decode_verdict(parts: list[bytes]) -> Refusal | None:
+def decode_verdict(parts: list[bytes]) -> PeerRefusal | None:
     """Returns the refusal that a peer sent, or None if the peer accepts this node's messages.
 
     Raises ValueError if the frames are not a verdict."""
@@ -118,7 +118,7 @@ def decode_verdict(parts: list[bytes]) -> Refusal | None:
 def sender_of(data: bytes) -> int:
     """Returns the node id that a header names as its sender, or 0 if the header is malformed."""
     header = decode_header(data)
-    return 0 if isinstance(header, Refusal) else header.node_id
+    return 0 if isinstance(header, PeerRefusal) else header.node_id
 
 
 class PeerVerifier:
@@ -126,20 +126,6 @@ class PeerVerifier:
 
     Refuses all senders until `set_members` is called. `accepted` maps the exact bytes of each
     peer's newest header to its node id. In the usual case, a check is one dictionary look-up."""
-
-    __slots__ = (
-        "_bootstrap",
-        "_cluster_id",
-        "_directories",
-        "_newest",
-        "_node_id",
-        "_refused",
-        "_removed",
-        "accepted",
-        "knows_bootstrap",
-        "restarted",
-        "speaks_for",
-    )
 
     def __init__(self, cluster_id: int, node_id: int, directories: Mapping[int, int]) -> None:
         """`directories` is described in set_members."""
@@ -189,7 +175,7 @@ class PeerVerifier:
         if bootstrap is not None:
             self.speaks_for = bootstrap
 
-    def judge(self, data: bytes) -> int | Refusal:
+    def judge(self, data: bytes) -> int | PeerRefusal:
         """Returns the sender's node id, or the reason to refuse the message.
 
         Stores the newest incarnation of each peer."""
@@ -197,7 +183,7 @@ class PeerVerifier:
         if node_id is not None:
             return node_id
         header = decode_header(data)
-        if isinstance(header, Refusal):
+        if isinstance(header, PeerRefusal):
             return header
         refusal = self._refusal_or_none(header)
         if refusal is not None:
@@ -213,35 +199,35 @@ class PeerVerifier:
             self.speaks_for, self.knows_bootstrap = header.bootstrap, True
         return header.node_id
 
-    def _refusal_or_none(self, header: Header) -> Refusal | None:
+    def _refusal_or_none(self, header: Header) -> PeerRefusal | None:
         if header.cluster_id != self._cluster_id:
-            return Refusal.STRANGER_CLUSTER
+            return PeerRefusal.STRANGER_CLUSTER
         if header.node_id == self._node_id:
-            return Refusal.DUPLICATE_NODE
+            return PeerRefusal.DUPLICATE_NODE
         if header.node_id in self._removed:
-            return Refusal.REMOVED  # checked early: a removed node must not just wait and retry
+            return PeerRefusal.REMOVED  # checked early: a removed node must not just wait and retry
         # Logs of two bootstraps can have entries with equal index and term but different contents.
         if self._bootstrap is not None and not self._bootstrap.fits(header.bootstrap):
-            return Refusal.OTHER_BOOTSTRAP
+            return PeerRefusal.OTHER_BOOTSTRAP
         if header.to not in (0, self._node_id):
-            return Refusal.WRONG_NODE
+            return PeerRefusal.WRONG_NODE
         directory_id = self._directories.get(header.node_id)
         if directory_id is None:
-            return Refusal.UNKNOWN_NODE
+            return PeerRefusal.UNKNOWN_NODE
         # A new data directory does not contain the node's earlier votes. With the same node id, the
         # node could vote a second time in one term.
         if directory_id not in (0, header.directory_id):
-            return Refusal.LOST_DATA
+            return PeerRefusal.LOST_DATA
         # Refuse an older process of the same node.
         newest = self._newest.get(header.node_id)
         if newest is not None and header.incarnation < newest[0].incarnation:
-            return Refusal.OLD_INCARNATION
+            return PeerRefusal.OLD_INCARNATION
         return None
 
     def counted_as(self, data: bytes) -> int:
         """Returns the node id under which to count a refused header, or 0 for an unknown sender."""
         header = decode_header(data)
-        if isinstance(header, Refusal) or header.cluster_id != self._cluster_id:
+        if isinstance(header, PeerRefusal) or header.cluster_id != self._cluster_id:
             return 0
         is_member = header.node_id in self._directories or header.node_id in self._removed
         return header.node_id if is_member else 0

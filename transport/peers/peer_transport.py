@@ -24,13 +24,14 @@ from metastore.transport.peers.peer_handshake import (
     ACCEPTED,
     BootstrapId,
     Header,
+    PeerRefusal,
     PeerVerifier,
-    Refusal,
     encode_header,
     sender_of,
 )
 from metastore.transport.poller import PolledSocket
 from metastore.transport.sockets import (
+    NOBLOCK,
     Context,
     MonitorHook,
     change_server_key,
@@ -43,13 +44,13 @@ UNKNOWN_PEER = "unknown peer"
 # Seconds. A running process asks every second whether its peers accept it (peer_connection.py). The
 # last messages of a process that has exited arrive within a moment.
 DUPLICATE_S_MIN, DUPLICATE_GAP_S_MAX = 2.0, 5.0
-UNKNOWN_NODE_PATIENCE_S = 5.0  # a new member can send before this node has applied its entry
+UNKNOWN_NODE_GRACE_S = 5.0  # a new member can send before this node has applied its entry
 _ADVICE = {
-    Refusal.OTHER_BOOTSTRAP: (
+    PeerRefusal.OTHER_BOOTSTRAP: (
         "; the logs of the two nodes begin in different bootstraps of this cluster. Decide whose "
         "data to keep, and start the other node with an empty data_dir"
     ),
-    Refusal.OLD_INCARNATION: (
+    PeerRefusal.OLD_INCARNATION: (
         "; another process uses this node id, or has used it. If an older process of the "
         "node still runs, stop it. If an older copy replaced the data_dir, votes and acknowledged "
         "writes may be missing there: start the node with an empty data_dir"
@@ -58,13 +59,11 @@ _ADVICE = {
 
 # Log texts for refusals whose own text is too short to understand.
 _EXPLAINED = {
-    Refusal.STRANGER_CLUSTER: "it belongs to another cluster",
-    Refusal.UNKNOWN_NODE: "its id is not in the member list of this node",
+    PeerRefusal.STRANGER_CLUSTER: "it belongs to another cluster",
+    PeerRefusal.UNKNOWN_NODE: "its id is not in the member list of this node",
 }
 
 _log = logging.getLogger("metastore.transport.peers.peer_transport")
-
-_NOBLOCK = int(zmq.NOBLOCK)
 
 
 class PeerTransport:
@@ -105,12 +104,12 @@ class PeerTransport:
         self._refused = Counters()
         self._sent: dict[int, int] = {}
         self._received: dict[int, int] = {}
-        self._logged: set[tuple[int, Refusal]] = set()
-        self._refused_by: dict[int, Refusal] = {}  # {peer: its refusal that was logged last}
+        self._logged: set[tuple[int, PeerRefusal]] = set()
+        self._refused_by: dict[int, PeerRefusal] = {}  # {peer: its refusal that was logged last}
         self._asked: dict[int, float] = {}  # {peer: time of its last QUESTION}
         # {peer: first and last time at which an older process with this node id was refused}
         self._outdated: dict[int, tuple[float, float]] = {}
-        self._foreign_message: tuple[int, bytes] | None = None
+        self.foreign_message: tuple[int, bytes] | None = None
         self._must_update_links = False  # a link does not have the addresses of its peer yet
         self._has_lacked_sockets = False
         self._unknown_since = math.inf  # first message of an unknown node since set_members
@@ -124,7 +123,7 @@ class PeerTransport:
             watch=watch,
             takes_over=True,  # a peer may reconnect with the routing id of its dead connection
         )
-        self._polled = PolledSocket(self._router)  # only `drain` uses the socket
+        self.pollable = PolledSocket(self._router)  # only `drain` uses the socket
 
     # Sending
 
@@ -139,7 +138,7 @@ class PeerTransport:
             return False
         # The receiver would close the connection, and all messages queued behind would be lost.
         if len(payload) > limits.PEER_PAYLOAD_BYTES_MAX:
-            self._dropped.count(node_id, Refusal.OVERSIZED.value)
+            self._dropped.count(node_id, PeerRefusal.OVERSIZED.value)
             return False
         reason = link.send(payload)
         if reason:
@@ -149,10 +148,6 @@ class PeerTransport:
         return True
 
     # Receiving
-
-    @property
-    def pollable(self) -> PolledSocket:
-        return self._polled
 
     def drain(self, budget: int) -> list[tuple[int, bytes]]:
         """Returns the messages that have arrived, as (node id of the sender, payload).
@@ -165,7 +160,7 @@ class PeerTransport:
         accepted = self._verifier.accepted
         bytes_left = limits.PEER_DRAIN_BYTES_MAX
         # `range` is first, because zip would otherwise lose the message after the last one.
-        for _, parts in zip(range(budget), self._polled.receive_all(receive), strict=False):
+        for _, parts in zip(range(budget), self.pollable.receive_all(receive), strict=False):
             sender = accepted.get(parts[1]) if len(parts) == 3 else None
             if sender is None:
                 sender = self._admit_or_none(parts)
@@ -186,40 +181,40 @@ class PeerTransport:
         """Handles a header that is not the newest one of a known peer (the slow path).
         Returns the node id of the sender, or None if the message was refused."""
         if len(parts) != 3:
-            self._refused.count(ANYBODY, Refusal.MALFORMED.value)
+            self._refused.count(ANYBODY, PeerRefusal.MALFORMED.value)
             return None
         identity, header, payload = parts
         verdict = self._verifier.judge(header)
-        if verdict is Refusal.OTHER_BOOTSTRAP and payload != QUESTION:
-            self._foreign_message = (sender_of(header), payload)
-        if isinstance(verdict, Refusal):
+        if verdict is PeerRefusal.OTHER_BOOTSTRAP and payload != QUESTION:
+            self.foreign_message = (sender_of(header), payload)
+        if isinstance(verdict, PeerRefusal):
             self._refuse(identity, header, verdict)
             return None
-        self._logged.difference_update([(verdict, refusal) for refusal in Refusal])
+        self._logged.difference_update([(verdict, refusal) for refusal in PeerRefusal])
         self._set_own_bootstrap(self._verifier.speaks_for)
         if self._verifier.was_refused(header):
             self._send_verdict(identity, ACCEPTED)
         return verdict
 
-    def _refuse(self, identity: bytes, header: bytes, refusal: Refusal) -> None:
+    def _refuse(self, identity: bytes, header: bytes, refusal: PeerRefusal) -> None:
         sender = self._verifier.counted_as(header)
-        if refusal is Refusal.OLD_INCARNATION:
+        if refusal is PeerRefusal.OLD_INCARNATION:
             now = self._clock()
             first, last = self._outdated.get(sender, (now, now))
             self._outdated[sender] = (first if now - last <= DUPLICATE_GAP_S_MAX else now, now)
-        named = sender_of(header) if refusal is Refusal.UNKNOWN_NODE else sender
+        named = sender_of(header) if refusal is PeerRefusal.UNKNOWN_NODE else sender
         self._count_refused(sender, refusal, f"node {named}" if named else "an unknown node")
-        if refusal is not Refusal.MALFORMED:
+        if refusal is not PeerRefusal.MALFORMED:
             self._verifier.note_refused(header)
             self._send_verdict(identity, refusal.encode())
 
-    def _count_refused(self, sender: int, refusal: Refusal, sender_name: str) -> None:
+    def _count_refused(self, sender: int, refusal: PeerRefusal, sender_name: str) -> None:
         """Counts a refusal. Logs only the first one of each sender and reason, so that a flood of
         refused messages cannot fill the log."""
         self._refused.count(sender, refusal.value)
-        if refusal is Refusal.UNKNOWN_NODE:
+        if refusal is PeerRefusal.UNKNOWN_NODE:
             self._unknown_since = min(self._unknown_since, self._clock())
-            if self._clock() - self._unknown_since < UNKNOWN_NODE_PATIENCE_S:
+            if self._clock() - self._unknown_since < UNKNOWN_NODE_GRACE_S:
                 return
         if (sender, refusal) not in self._logged:
             self._logged.add((sender, refusal))
@@ -229,7 +224,7 @@ class PeerTransport:
 
     def _send_verdict(self, identity: bytes, verdict: bytes) -> None:
         try:
-            self._router.send_multipart((identity, self._answer_header, verdict), _NOBLOCK)
+            self._router.send_multipart((identity, self._answer_header, verdict), NOBLOCK)
         except zmq.ZMQError:
             # The sender has disconnected or does not read. A later message is answered again.
             self._dropped.count(ANYBODY, "verdict")
@@ -283,7 +278,7 @@ class PeerTransport:
         """Listens with the first secret, and dials with each. If the first one has changed, all
         connections of the previous one are closed. Raises BindFailed."""
         if secrets[0] != self._secrets[0]:
-            self._polled.was_used = True
+            self.pollable.was_used = True
             change_server_key(self._router, secrets[0].server)
         self._secrets = secrets
         self._update_links()
@@ -359,10 +354,6 @@ class PeerTransport:
             )
 
     # Status
-
-    @property
-    def foreign_message(self) -> tuple[int, bytes] | None:
-        return self._foreign_message
 
     @property
     def refusals(self) -> dict[int, str]:

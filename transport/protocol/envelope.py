@@ -1,61 +1,37 @@
 """The frames between clients and nodes: msgpack arrays [version, kind, request_id, ...].
 
-A ZeroMQ message can carry many frames. Decoding is strict: if any bytes break the protocol, it
-raises Malformed and no other exception.
+A ZeroMQ message can carry many frames. The fields after the kind are those of the frame's class
+(see _CLIENT_FRAMES and _NODE_FRAMES), except in these three:
 
-    HELLO    client  [v, 1, id, cluster_id]                 cluster_id 0: any cluster
-             client  [v, 1, id, cluster_id, other_than]     the node waits for another leader
-    WELCOME  node    [v, 1, id, cluster_id, node_id, leader_id, [[node_id, client, status], ...]]
     REQUEST  client  [v, 2, id, read_level, request]
-    RESULTS  node    [v, 2, id, term, index, results]       see Results
-    ERROR    node    [v, 9, id, code, message, leader_id]
-    FORWARD  client  [2, 10, id, request]                   a REQUEST that a follower may forward
+    FORWARD  client  [v, 10, id, request]                a REQUEST that a follower may forward
+    RESULTS  node    [v, 2, id, term, index, results]
 
-watch_frames.py contains the frames of watches, and backup_frames.py those of backups. The decoders
-here also return these frames, except a node's replies about backups. Only the backup client expects
-those replies, and it decodes them with backup_frames.py.
+Decoding is strict: if any bytes break the protocol, it raises Malformed and no other exception.
 """
 
 import struct
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import IntEnum, IntFlag, StrEnum
-from typing import Any, NamedTuple, TypeAlias
+from functools import partial
+from typing import Annotated, Any, NamedTuple, TypeAlias, TypeVar
 
 import msgpack
 
+from metastore.base.decoding import checked, unpack
+from metastore.transport import limits
 from metastore.transport.errors import Malformed
-from metastore.transport.limits import (
-    ANSWER_FRAME_BYTES_MAX,
-    BACKUP_PIECE_BYTES_MAX,
-    CLIENT_FRAME_BYTES_MAX,
-)
-from metastore.transport.protocol.schema import REQUEST_BYTES_MAX
+from metastore.transport.limits import REQUEST_BYTES_MAX
 
 PROTOCOL_VERSION = 1
-# The version of the frame kinds that a later release added. A node of an earlier release refuses
-# such a frame as `wrong_version`. This error shows the client that the node does not support it.
-SECOND_VERSION = 2
 REQUEST_ID_MAX = (1 << 64) - 1
-
 INT_64_MAX = (1 << 63) - 1
-
-# encode_events writes the msgpack bytes itself. Many watches share one encoded event list, and only
-# the head before the list differs.
-_EVENTS_HEAD = struct.Struct(">BBBBQBQBI")
-_ARRAY_6, _UINT_64, _BIN_32 = 0x96, 0xCF, 0xC6
-_FALSE, _TRUE = b"\xc2", b"\xc3"
-
-_RECORD = (bytes, bytes, int, int, int, int)
-
 SHA256_BYTES = 32
-_INT_64_MAX = (1 << 63) - 1
 
-# The two most frequent frames are packed with struct, because a msgpack packer would cost more than
-# the rest of the reply. The bytes are valid msgpack: an array of fixed size, with the request id as
-# uint 64 and the request or the results as bin 32.
-_REQUEST = struct.Struct(">BBBBQBBI")
-_RESULTS = struct.Struct(">BBBBQBQBQBI")
-_ARRAY_5, _ARRAY_6, _UINT_64, _BIN_32 = 0x95, 0x96, 0xCF, 0xC6
+_Number: TypeAlias = Annotated[int, range(INT_64_MAX + 1)]
+_Frame = TypeVar("_Frame")
+
+pack: Callable[[object], bytes] = msgpack.packb
 
 
 class Kind(IntEnum):
@@ -68,7 +44,7 @@ class Kind(IntEnum):
     BACKUP = 7
     FETCH = 8
     ERROR = 9
-    FORWARD = 10  # like REQUEST, but with SECOND_VERSION
+    FORWARD = 10
 
 
 class ErrorCode(StrEnum):
@@ -81,322 +57,6 @@ class ErrorCode(StrEnum):
     WRONG_VERSION = "wrong_version"
     PERMISSION_DENIED = "permission_denied"  # not applied; the same request will fail again
     CORRUPT = "corrupt"  # not applied, because this node's data are unreliable; use another node
-
-
-pack: Callable[[object], bytes] = msgpack.packb
-
-
-def decode_array(data: bytes, bytes_max: int) -> tuple[Any, ...]:
-    """Returns the fields of a frame. The first three are version, kind and request id.
-
-    Raises Malformed if the frame has more than `bytes_max` bytes, if it is not an array, or if one
-    of the first three fields is wrong."""
-    if len(data) > bytes_max:
-        raise Malformed(f"frame over {bytes_max} bytes")
-    try:
-        fields = msgpack.unpackb(data, use_list=False)
-    except Exception as error:  # the decoder's exceptions have no common base class
-        raise Malformed(f"not msgpack: {type(error).__name__}") from None
-    if type(fields) is not tuple or not fields or type(fields[0]) is not int:
-        raise Malformed("a frame is an array that starts with the protocol version")
-    request_id = fields[2] if len(fields) > 2 and type(fields[2]) is int else 0
-    if not 0 <= request_id <= REQUEST_ID_MAX:
-        raise Malformed("a request id is not negative")
-    is_second = len(fields) > 1 and fields[1] == Kind.FORWARD
-    if fields[0] != (SECOND_VERSION if is_second else PROTOCOL_VERSION):
-        raise Malformed(
-            f"protocol version {fields[0]}, this node speaks {PROTOCOL_VERSION}",
-            request_id,
-            ErrorCode.WRONG_VERSION,
-        )
-    if len(fields) < 3 or type(fields[1]) is not int or type(fields[2]) is not int:
-        raise Malformed("a frame is an array [version, kind, request id, ...]", request_id)
-    return fields
-
-
-def check_shape(fields: tuple[Any, ...], shape: tuple[type, ...]) -> None:
-    """Raises Malformed if the types of the fields after the request id differ from `shape`."""
-    if len(fields) != 3 + len(shape):
-        raise Malformed(f"kind {fields[1]} has {3 + len(shape)} fields", fields[2])
-    for value, expected in zip(fields[3:], shape, strict=True):
-        # Not isinstance, which would accept a bool as an int.
-        if type(value) is not expected:
-            found = type(value).__name__
-            raise Malformed(f"{found} where {expected.__name__} belongs", fields[2])
-
-
-KeyValue: TypeAlias = tuple[bytes, bytes, int, int, int, int]
-WatchEvent: TypeAlias = tuple[KeyValue, KeyValue | None]
-"""(kv, previous kv), as in schema.py. A kv with version 0 means that the key was deleted. The
-previous kv is None if the key was new or if the watch does not have the flag PREV_KV."""
-
-
-class WatchFlag(IntFlag):
-    PREV_KV = 1
-    NO_PUT = 2
-    NO_DELETE = 4
-    PROGRESS = 8  # the client passes progress reports on to its user
-    CURRENT = 16  # a node that no longer gets the changes of its cluster ends or refuses the watch
-
-
-ALL_FLAGS = sum(map(int, WatchFlag))
-
-
-class WatchRequest(NamedTuple):
-    request_id: int
-    key: bytes
-    range_end: bytes  # as in a RANGE operation
-    start_revision: int  # 0 means only future changes
-    flags: int  # WatchFlag values, or'ed
-    credit: int
-
-
-class Credit(NamedTuple):
-    request_id: int
-    credit: int  # number of additional EVENTS frames
-
-
-class Cancel(NamedTuple):
-    request_id: int
-
-
-class ProgressRequest(NamedTuple):
-    request_id: int
-
-
-class Watched(NamedTuple):
-    request_id: int
-    revision: int
-
-
-class Events(NamedTuple):
-    request_id: int
-    revision: int
-    events: bytes  # still encoded, see decode_event_list; b"" if there are none
-    is_fragment: bool
-
-
-class Canceled(NamedTuple):
-    request_id: int
-    compact_revision: int  # 0 if a compaction was not the reason
-    reason: str
-
-
-ClientWatchFrame: TypeAlias = WatchRequest | Credit | Cancel | ProgressRequest
-NodeWatchFrame: TypeAlias = Watched | Events | Canceled
-
-
-def encode_watch(
-    request_id: int,
-    key: bytes,
-    range_end: bytes = b"",
-    start_revision: int = 0,
-    flags: int = 0,
-    credit: int = 0,
-) -> bytes:
-    fields = (request_id, key, range_end, start_revision, int(flags), credit)
-    return pack((PROTOCOL_VERSION, Kind.WATCH, *fields))
-
-
-def encode_credit(request_id: int, count: int) -> bytes:
-    return pack((PROTOCOL_VERSION, Kind.CREDIT, request_id, count))
-
-
-def encode_cancel(request_id: int) -> bytes:
-    return pack((PROTOCOL_VERSION, Kind.CANCEL, request_id))
-
-
-def encode_progress_request(request_id: int) -> bytes:
-    return pack((PROTOCOL_VERSION, Kind.PROGRESS, request_id))
-
-
-def encode_watched(request_id: int, revision: int) -> bytes:
-    return pack((PROTOCOL_VERSION, Kind.WATCH, request_id, revision))
-
-
-def encode_events(
-    request_id: int, revision: int, events: bytes = b"", is_fragment: bool = False
-) -> bytes:
-    head = _EVENTS_HEAD.pack(
-        _ARRAY_6,
-        PROTOCOL_VERSION,
-        Kind.CREDIT,
-        _UINT_64,
-        request_id,
-        _UINT_64,
-        revision,
-        _BIN_32,
-        len(events),
-    )
-    return b"".join((head, events, _TRUE if is_fragment else _FALSE))
-
-
-def encode_canceled(request_id: int, compact_revision: int = 0, reason: str = "") -> bytes:
-    return pack((PROTOCOL_VERSION, Kind.CANCEL, request_id, compact_revision, reason))
-
-
-def encode_event_list(events: Sequence[WatchEvent]) -> bytes:
-    return pack(events)
-
-
-def decode_event_list(data: bytes) -> Sequence[WatchEvent]:
-    """Returns the events of an EVENTS frame; b"" means no events. Raises Malformed if `data` is not
-    a valid event list."""
-    if not data:
-        return ()
-    try:
-        events = msgpack.unpackb(data, use_list=False)
-    except Exception as error:  # the decoder's own errors have no common base
-        raise Malformed(f"events: not msgpack: {type(error).__name__}") from None
-    if type(events) is not tuple:
-        raise Malformed("events are an array")
-    for event in events:
-        if type(event) is not tuple or len(event) != 2:
-            raise Malformed("an event is [kv, prev]")
-        _check_record(event[0])
-        if event[1] is not None:
-            _check_record(event[1])
-    return events
-
-
-def _check_record(record: Any) -> None:
-    if type(record) is not tuple or tuple(map(type, record)) != _RECORD:
-        raise Malformed("a kv is [key, value, create, mod, version, lease]")
-
-
-def decode_client_watch_frame(fields: tuple[Any, ...]) -> ClientWatchFrame | None:
-    """Decodes the result of framing.decode_array for a frame from a client. Returns None if the
-    frame does not belong to a watch. Raises Malformed if the fields are not valid."""
-    kind, request_id = fields[1], fields[2]
-    if kind == Kind.CREDIT:
-        check_shape(fields, (int,))
-        _check_number(fields[3], request_id)
-        return Credit(request_id, fields[3])
-    if kind == Kind.WATCH:
-        check_shape(fields, (bytes, bytes, int, int, int))
-        for number in fields[5:]:
-            _check_number(number, request_id)
-        if fields[6] > ALL_FLAGS:
-            raise Malformed(f"unknown flags {fields[6]}", request_id)
-        return WatchRequest(*fields[2:])
-    if kind == Kind.CANCEL:
-        check_shape(fields, ())
-        return Cancel(request_id)
-    if kind == Kind.PROGRESS:
-        check_shape(fields, ())
-        return ProgressRequest(request_id)
-    return None
-
-
-def decode_node_watch_frame(fields: tuple[Any, ...]) -> NodeWatchFrame | None:
-    """Decodes the result of framing.decode_array for a frame from a node. Returns None if the frame
-    does not belong to a watch. Raises Malformed if the fields are not valid."""
-    kind, request_id = fields[1], fields[2]
-    if kind == Kind.CREDIT:
-        check_shape(fields, (int, bytes, bool))
-        _check_number(fields[3], request_id)
-        return Events(*fields[2:])
-    if kind == Kind.WATCH:
-        check_shape(fields, (int,))
-        _check_number(fields[3], request_id)
-        return Watched(request_id, fields[3])
-    if kind == Kind.CANCEL:
-        check_shape(fields, (int, str))
-        _check_number(fields[3], request_id)
-        return Canceled(*fields[2:])
-    return None
-
-
-def _check_number(number: int, request_id: int) -> None:
-    if not 0 <= number <= INT_64_MAX:
-        raise Malformed(f"{number} is negative or does not fit 64 bits", request_id)
-
-
-class BackupRequest(NamedTuple):
-    request_id: int
-
-
-class Fetch(NamedTuple):
-    request_id: int
-    backup_id: int
-    at: int  # offset in the backup, in bytes
-    length: int
-
-
-class BackupReady(NamedTuple):
-    """The description of a backup that can be fetched.
-
-    The backup contains the node's state after the entry `snapshot_index`. `revision` is the store's
-    revision at that entry."""
-
-    request_id: int
-    size_bytes: int
-    revision: int
-    snapshot_index: int
-    sha256: bytes
-
-
-class Fetched(NamedTuple):
-    request_id: int
-    data: bytes
-
-
-ClientBackupFrame: TypeAlias = BackupRequest | Fetch
-NodeBackupFrame: TypeAlias = BackupReady | Fetched
-
-
-def encode_backup_request(request_id: int) -> bytes:
-    return pack((PROTOCOL_VERSION, Kind.BACKUP, request_id))
-
-
-def encode_fetch(request_id: int, backup_id: int, at: int, length: int) -> bytes:
-    return pack((PROTOCOL_VERSION, Kind.FETCH, request_id, backup_id, at, length))
-
-
-def encode_backup_ready(
-    request_id: int, size_bytes: int, revision: int, index: int, sha256: bytes
-) -> bytes:
-    fields = (request_id, size_bytes, revision, index, sha256)
-    return pack((PROTOCOL_VERSION, Kind.BACKUP, *fields))
-
-
-def encode_fetched(request_id: int, data: bytes) -> bytes:
-    return pack((PROTOCOL_VERSION, Kind.FETCH, request_id, data))
-
-
-def decode_client_backup_frame(fields: tuple[Any, ...]) -> ClientBackupFrame | None:
-    """Decodes a client's frame from the fields that framing.decode_array returned.
-
-    Returns None if the frame is not about backups. Raises Malformed if its fields are wrong."""
-    kind, request_id = fields[1], fields[2]
-    if kind == Kind.BACKUP:
-        check_shape(fields, ())
-        return BackupRequest(request_id)
-    if kind == Kind.FETCH:
-        check_shape(fields, (int, int, int))
-        fetch = Fetch(*fields[2:])
-        if not 0 <= fetch.at <= _INT_64_MAX:
-            raise Malformed(f"{fetch.at} is not a position in a backup", request_id)
-        if not 0 < fetch.length <= BACKUP_PIECE_BYTES_MAX:
-            raise Malformed(f"a piece has 1 to {BACKUP_PIECE_BYTES_MAX} bytes", request_id)
-        return fetch
-    return None
-
-
-def decode_node_backup_frame(fields: tuple[Any, ...]) -> NodeBackupFrame | None:
-    """Decodes a node's frame from the fields that framing.decode_array returned.
-
-    Returns None if the frame is not about backups. Raises Malformed if its fields are wrong."""
-    kind, request_id = fields[1], fields[2]
-    if kind == Kind.BACKUP:
-        check_shape(fields, (int, int, int, bytes))
-        if min(fields[3:6]) < 0 or len(fields[6]) != SHA256_BYTES:
-            raise Malformed("a backup has a size, a revision, an index and a SHA-256", request_id)
-        return BackupReady(*fields[2:])
-    if kind == Kind.FETCH:
-        check_shape(fields, (bytes,))
-        return Fetched(*fields[2:])
-    return None
 
 
 class ReadLevel(IntEnum):
@@ -450,11 +110,142 @@ class Error(NamedTuple):
     leader_id: int
 
 
+# Watches. The request id of its WatchRequest identifies a watch on its connection.
+
+KeyValue: TypeAlias = tuple[bytes, bytes, int, int, int, int]
+WatchEvent: TypeAlias = tuple[KeyValue, KeyValue | None]
+"""(kv, previous kv), as in schema.py. A kv with version 0 means that the key was deleted. The
+previous kv is None if the key was new or if the watch does not have the flag PREV_KV."""
+
+
+class WatchFlag(IntFlag):
+    PREV_KV = 1
+    NO_PUT = 2
+    NO_DELETE = 4
+    PROGRESS = 8  # the client passes progress reports on to its user
+    CURRENT = 16  # a node that no longer gets the changes of its cluster ends or refuses the watch
+
+
+ALL_FLAGS = sum(map(int, WatchFlag))
+
+
+class WatchRequest(NamedTuple):
+    request_id: int
+    key: bytes
+    range_end: bytes  # as in a RANGE operation
+    start_revision: _Number  # 0 means only future changes
+    flags: Annotated[int, range(ALL_FLAGS + 1)]  # WatchFlag values, or'ed
+    credit: _Number
+
+
+class Credit(NamedTuple):
+    request_id: int
+    credit: _Number  # number of additional EVENTS frames
+
+
+class Cancel(NamedTuple):
+    request_id: int
+
+
+class ProgressRequest(NamedTuple):
+    """Requests a frame without events, which follows all earlier events and uses no credit."""
+
+    request_id: int
+
+
+class Watched(NamedTuple):
+    """Confirms the watch, before its first event."""
+
+    request_id: int
+    revision: _Number
+
+
+class Events(NamedTuple):
+    request_id: int
+    revision: _Number
+    events: bytes  # still encoded, see decode_event_list; b"" if there are none
+    is_fragment: bool  # if false, all events up to and including `revision` have been sent
+
+
+class Canceled(NamedTuple):
+    request_id: int
+    compact_revision: _Number  # 0 if a compaction was not the reason
+    reason: str
+
+
+# Backups. The node drops a backup after a Fetch at its end, or after a while without a Fetch.
+
+
+class BackupRequest(NamedTuple):
+    request_id: int
+
+
+class Fetch(NamedTuple):
+    request_id: int
+    backup_id: int  # the request id of the BackupRequest
+    at: _Number  # offset in the backup, in bytes
+    length: Annotated[int, range(1, limits.BACKUP_PIECE_BYTES_MAX + 1)]
+
+
+class BackupReady(NamedTuple):
+    """The description of a backup that can be fetched.
+
+    The backup contains the node's state after the entry `snapshot_index`. `revision` is the store's
+    revision at that entry."""
+
+    request_id: int
+    size_bytes: _Number
+    revision: _Number
+    snapshot_index: _Number
+    sha256: Annotated[bytes, range(SHA256_BYTES, SHA256_BYTES + 1)]
+
+
+class Fetched(NamedTuple):
+    request_id: int
+    data: bytes  # shorter than requested only at the end of the backup
+
+
+ClientWatchFrame: TypeAlias = WatchRequest | Credit | Cancel | ProgressRequest
+NodeWatchFrame: TypeAlias = Watched | Events | Canceled
+ClientBackupFrame: TypeAlias = BackupRequest | Fetch
+NodeBackupFrame: TypeAlias = BackupReady | Fetched
 ClientFrame: TypeAlias = Hello | Request | ClientWatchFrame | ClientBackupFrame
 NodeFrame: TypeAlias = Welcome | Results | Error | NodeWatchFrame
 
+_CLIENT_FRAMES: Mapping[int, type[ClientFrame]] = {
+    Kind.HELLO: Hello,
+    Kind.WATCH: WatchRequest,
+    Kind.CREDIT: Credit,
+    Kind.CANCEL: Cancel,
+    Kind.PROGRESS: ProgressRequest,
+    Kind.BACKUP: BackupRequest,
+    Kind.FETCH: Fetch,
+}
+_NODE_FRAMES: Mapping[int, type[NodeFrame]] = {
+    Kind.HELLO: Welcome,
+    Kind.WATCH: Watched,
+    Kind.CREDIT: Events,
+    Kind.CANCEL: Canceled,
+    Kind.ERROR: Error,
+}
+_BACKUP_FRAMES: Mapping[int, type[NodeBackupFrame]] = {
+    Kind.BACKUP: BackupReady,
+    Kind.FETCH: Fetched,
+}
+
+# The most frequent frames are packed with struct, because a msgpack packer would cost more than the
+# rest of the reply. The bytes are valid msgpack: an array of fixed size, with numbers as uint 64
+# and bytes as bin 32. A head ends before the value of the request id.
+_ARRAY_5, _ARRAY_6, _UINT_64, _BIN_32 = 0x95, 0x96, 0xCF, 0xC6
+_FALSE, _TRUE = b"\xc2", b"\xc3"
 _REQUEST_HEAD = bytes((_ARRAY_5, PROTOCOL_VERSION, Kind.REQUEST, _UINT_64))
+_RESULTS_HEAD = bytes((_ARRAY_6, PROTOCOL_VERSION, Kind.REQUEST, _UINT_64))
+_EVENTS_HEAD = bytes((_ARRAY_6, PROTOCOL_VERSION, Kind.CREDIT, _UINT_64))
+_REQUEST = struct.Struct(">4sQBBI")
+_RESULTS = struct.Struct(">4sQBQBQBI")
+_EVENTS = struct.Struct(">4sQBQBI")
 _READ_LEVEL_MAX = int(ReadLevel.LOCAL)
+_RECORD = (bytes, bytes, int, int, int, int)
 
 
 def encode_request_frame(
@@ -465,39 +256,25 @@ def encode_request_frame(
     If `may_be_forwarded` is set, a follower forwards the request to the leader, because the client
     cannot reach the leader. `read_level` is ignored then."""
     if may_be_forwarded:
-        return pack((SECOND_VERSION, Kind.FORWARD, request_id, request))
-    return (
-        _REQUEST.pack(
-            _ARRAY_5,
-            PROTOCOL_VERSION,
-            Kind.REQUEST,
-            _UINT_64,
-            request_id,
-            read_level,
-            _BIN_32,
-            len(request),
-        )
-        + request
-    )
+        return pack((PROTOCOL_VERSION, Kind.FORWARD, request_id, request))
+    return _REQUEST.pack(_REQUEST_HEAD, request_id, read_level, _BIN_32, len(request)) + request
 
 
 def encode_results_frame(request_id: int, results: bytes, term: int = 0, index: int = 0) -> bytes:
-    return (
-        _RESULTS.pack(
-            _ARRAY_6,
-            PROTOCOL_VERSION,
-            Kind.REQUEST,
-            _UINT_64,
-            request_id,
-            _UINT_64,
-            term,
-            _UINT_64,
-            index,
-            _BIN_32,
-            len(results),
-        )
-        + results
-    )
+    size = len(results)
+    start = _RESULTS.pack(_RESULTS_HEAD, request_id, _UINT_64, term, _UINT_64, index, _BIN_32, size)
+    return start + results
+
+
+def encode_events(
+    request_id: int, revision: int, events: bytes = b"", is_fragment: bool = False
+) -> bytes:
+    start = _EVENTS.pack(_EVENTS_HEAD, request_id, _UINT_64, revision, _BIN_32, len(events))
+    return b"".join((start, events, _TRUE if is_fragment else _FALSE))
+
+
+def encode_event_list(events: Sequence[WatchEvent]) -> bytes:
+    return pack(events)
 
 
 def encode_hello(request_id: int, cluster_id: int = 0, other_than: int | None = None) -> bytes:
@@ -521,13 +298,64 @@ def encode_error(request_id: int, code: str, message: str, leader_id: int = 0) -
     return pack((PROTOCOL_VERSION, Kind.ERROR, request_id, str(code), message, leader_id))
 
 
+def encode_watch(
+    request_id: int,
+    key: bytes,
+    range_end: bytes = b"",
+    start_revision: int = 0,
+    flags: int = 0,
+    credit: int = 0,
+) -> bytes:
+    fields = (request_id, key, range_end, start_revision, int(flags), credit)
+    return pack((PROTOCOL_VERSION, Kind.WATCH, *fields))
+
+
+def encode_credit(request_id: int, count: int) -> bytes:
+    return pack((PROTOCOL_VERSION, Kind.CREDIT, request_id, count))
+
+
+def encode_cancel(request_id: int) -> bytes:
+    return pack((PROTOCOL_VERSION, Kind.CANCEL, request_id))
+
+
+def encode_progress_request(request_id: int) -> bytes:
+    return pack((PROTOCOL_VERSION, Kind.PROGRESS, request_id))
+
+
+def encode_watched(request_id: int, revision: int) -> bytes:
+    return pack((PROTOCOL_VERSION, Kind.WATCH, request_id, revision))
+
+
+def encode_canceled(request_id: int, compact_revision: int = 0, reason: str = "") -> bytes:
+    return pack((PROTOCOL_VERSION, Kind.CANCEL, request_id, compact_revision, reason))
+
+
+def encode_backup_request(request_id: int) -> bytes:
+    return pack((PROTOCOL_VERSION, Kind.BACKUP, request_id))
+
+
+def encode_fetch(request_id: int, backup_id: int, at: int, length: int) -> bytes:
+    return pack((PROTOCOL_VERSION, Kind.FETCH, request_id, backup_id, at, length))
+
+
+def encode_backup_ready(
+    request_id: int, size_bytes: int, revision: int, index: int, sha256: bytes
+) -> bytes:
+    fields = (request_id, size_bytes, revision, index, sha256)
+    return pack((PROTOCOL_VERSION, Kind.BACKUP, *fields))
+
+
+def encode_fetched(request_id: int, data: bytes) -> bytes:
+    return pack((PROTOCOL_VERSION, Kind.FETCH, request_id, data))
+
+
 def decode_client_frame(data: bytes) -> ClientFrame:
     """Decodes a frame that a node received from a client.
 
     Raises Malformed, which contains the request id if it could be read."""
     # Fast path: decode the output of encode_request_frame without the msgpack decoder.
     if len(data) > _REQUEST.size and data[:4] == _REQUEST_HEAD:
-        _, _, _, _, request_id, read_level, bin_32, size = _REQUEST.unpack_from(data)
+        _, request_id, read_level, bin_32, size = _REQUEST.unpack_from(data)
         if (
             bin_32 == _BIN_32
             and size == len(data) - _REQUEST.size
@@ -535,24 +363,20 @@ def decode_client_frame(data: bytes) -> ClientFrame:
             and read_level <= _READ_LEVEL_MAX
         ):
             return Request(request_id, read_level, data[_REQUEST.size :])
-    fields = decode_array(data, CLIENT_FRAME_BYTES_MAX)
+    fields = decode_array(data, limits.CLIENT_FRAME_BYTES_MAX)
     kind, request_id = fields[1], fields[2]
     if kind == Kind.REQUEST:
-        check_shape(fields, (int, bytes))
+        _check_shape(fields, (int, bytes))
         if not 0 <= fields[3] <= ReadLevel.LOCAL:
             raise Malformed(f"unknown read level {fields[3]}", request_id)
         return Request(request_id, fields[3], _checked_request(fields[4], request_id))
     if kind == Kind.FORWARD:
-        check_shape(fields, (bytes,))
+        _check_shape(fields, (bytes,))
         request = _checked_request(fields[3], request_id)
         return Request(request_id, ReadLevel.LINEARIZABLE, request, may_be_forwarded=True)
-    if kind == Kind.HELLO:
-        check_shape(fields, (int, int) if len(fields) > 4 else (int,))
-        return Hello(*fields[2:])
-    frame = decode_client_watch_frame(fields) or decode_client_backup_frame(fields)
-    if frame is not None:
-        return frame
-    raise Malformed(f"unknown kind {kind}", request_id)
+    if kind == Kind.HELLO and len(fields) == 4:
+        fields += (None,)  # `other_than` is optional
+    return _decode(_CLIENT_FRAMES, fields)
 
 
 def _checked_request(request: bytes, request_id: int) -> bytes:
@@ -563,27 +387,78 @@ def _checked_request(request: bytes, request_id: int) -> bytes:
 
 def decode_node_frame(data: bytes) -> NodeFrame:
     """Decodes a frame that a client received from a node. Raises Malformed if it is invalid."""
-    fields = decode_array(data, ANSWER_FRAME_BYTES_MAX)
-    kind, request_id = fields[1], fields[2]
-    if kind == Kind.REQUEST:
-        check_shape(fields, (int, int, bytes))
-        if fields[3] < 0 or fields[4] < 0:
+    fields = decode_array(data, limits.ANSWER_FRAME_BYTES_MAX)
+    if fields[1] == Kind.REQUEST:
+        _check_shape(fields, (int, int, bytes))
+        _, _, request_id, term, index, results = fields
+        if term < 0 or index < 0:
             raise Malformed("the term or the index is negative", request_id)
-        return Results(request_id, fields[5], fields[3], fields[4])
-    if kind == Kind.ERROR:
-        check_shape(fields, (str, str, int))
-        return Error(*fields[2:])
-    if kind == Kind.HELLO:
-        check_shape(fields, (int, int, int, tuple))
-        members = tuple(_decode_member(member, request_id) for member in fields[6])
-        return Welcome(request_id, fields[3], fields[4], fields[5], members)
-    watch_frame = decode_node_watch_frame(fields)
-    if watch_frame is not None:
-        return watch_frame
-    raise Malformed(f"unknown kind {kind}", request_id)
+        return Results(request_id, results, term, index)
+    if fields[1] == Kind.CREDIT:  # fast path
+        _check_shape(fields, (int, bytes, bool))
+        if 0 <= (events := Events(*fields[2:])).revision <= INT_64_MAX:
+            return events
+    return _decode(_NODE_FRAMES, fields)
 
 
-def _decode_member(member: Any, request_id: int) -> MemberAddresses:
-    if type(member) is not tuple or [type(field) for field in member] != [int, str, str]:
-        raise Malformed("a member is [node id, client address, status address]", request_id)
-    return MemberAddresses(*member)
+def decode_node_backup_frame(fields: tuple[Any, ...]) -> NodeBackupFrame | None:
+    """Decodes the result of `decode_array`, or returns None if the frame is not about backups. Only
+    a client that fetches a backup expects such frames."""
+    return _decode(_BACKUP_FRAMES, fields) if fields[1] in _BACKUP_FRAMES else None
+
+
+def decode_event_list(data: bytes) -> Sequence[WatchEvent]:
+    """Returns the events of an EVENTS frame; b"" means no events. Raises Malformed."""
+    events = unpack(data, Malformed) if data else ()
+    if type(events) is not tuple:
+        raise Malformed("events are an array")
+    for event in events:
+        if type(event) is not tuple or len(event) != 2:
+            raise Malformed("an event is [kv, prev]")
+        _check_record(event[0])
+        if event[1] is not None:
+            _check_record(event[1])
+    return events
+
+
+def _check_record(record: Any) -> None:
+    if type(record) is not tuple or tuple(map(type, record)) != _RECORD:
+        raise Malformed("a kv is [key, value, create, mod, version, lease]")
+
+
+def decode_array(data: bytes, bytes_max: int) -> tuple[Any, ...]:
+    """Returns the fields of a frame. The first three are version, kind and request id.
+
+    Raises Malformed if the frame has more than `bytes_max` bytes, if it is not an array, or if one
+    of the first three fields is wrong."""
+    if len(data) > bytes_max:
+        raise Malformed(f"frame over {bytes_max} bytes")
+    fields = unpack(data, Malformed)
+    if type(fields) is not tuple or not fields or type(fields[0]) is not int:
+        raise Malformed("a frame is an array that starts with the protocol version")
+    request_id = fields[2] if len(fields) > 2 and type(fields[2]) is int else 0
+    if not 0 <= request_id <= REQUEST_ID_MAX:
+        raise Malformed("a request id must not be negative")
+    if fields[0] != PROTOCOL_VERSION:
+        raise Malformed(
+            f"protocol version {fields[0]}, this node supports {PROTOCOL_VERSION}",
+            request_id,
+            ErrorCode.WRONG_VERSION,
+        )
+    if len(fields) < 3 or type(fields[1]) is not int or type(fields[2]) is not int:
+        raise Malformed("a frame is an array [version, kind, request id, ...]", request_id)
+    return fields
+
+
+def _decode(classes: Mapping[int, type[_Frame]], fields: tuple[Any, ...]) -> _Frame:
+    _, kind, request_id = fields[:3]
+    if kind not in classes:
+        raise Malformed(f"unknown kind {kind}", request_id)
+    return checked(classes[kind], fields[2:], partial(Malformed, request_id=request_id))
+
+
+def _check_shape(fields: tuple[Any, ...], shape: tuple[type, ...]) -> None:
+    """Raises Malformed if the types of the fields after the request id differ from `shape`."""
+    if tuple(map(type, fields[3:])) != shape:
+        names = ", ".join(expected.__name__ for expected in shape)
+        raise Malformed(f"kind {fields[1]} has the fields {names}", fields[2])

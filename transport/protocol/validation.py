@@ -5,9 +5,10 @@ the engine can apply a checked request without checking types again. The functio
 MalformedRequest. Its text gives the reason in one sentence.
 """
 
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from collections.abc import Mapping, Sequence
+from typing import Annotated, Any, TypeAlias
 
+from metastore.base.decoding import checked
 from metastore.transport.protocol import auth_ops
 from metastore.transport.protocol.auth_ops import (
     KEY_CHARACTERS,
@@ -23,34 +24,32 @@ IDS = range(1 << 64)  # of nodes and data directories
 NAME_CHARACTERS_MAX = 1024  # of the name of a user or a role
 PASSWORD_HASH_BYTES_MAX = 1024
 
+_PasswordHash: TypeAlias = Annotated[bytes, range(PASSWORD_HASH_BYTES_MAX + 1)]
 # The types of the fields after the action.
-_ARGUMENTS: Mapping[int, tuple[type, ...]] = {
-    AuthAction.ENABLE: (bytes,),
-    AuthAction.DISABLE: (),
-    AuthAction.STATUS: (),
-    AuthAction.USER_ADD: (str, bytes),
-    AuthAction.USER_DELETE: (str,),
-    AuthAction.USER_CHANGE_PASSWORD: (str, bytes),
-    AuthAction.USER_GRANT: (str, str),
-    AuthAction.USER_REVOKE: (str, str),
-    AuthAction.USER_GET: (str,),
-    AuthAction.USER_LIST: (),
-    AuthAction.ROLE_ADD: (str,),
-    AuthAction.ROLE_DELETE: (str,),
-    AuthAction.ROLE_GRANT: (str, int, bytes, bytes),
-    AuthAction.ROLE_REVOKE: (str, bytes, bytes),
-    AuthAction.ROLE_GET: (str,),
-    AuthAction.ROLE_LIST: (),
-    AuthAction.CREDENTIALS: (str,),
-    AuthAction.CHECK: (int, bytes, bytes),
-    AuthAction.TOKEN_ADD: (str, str, tuple),
-    AuthAction.TOKEN_REVOKE: (str, int),
-    AuthAction.TOKEN_LIST: (),
-    AuthAction.TOKEN_GET: (str,),
+_ARGUMENTS: Mapping[int, Any] = {
+    AuthAction.ENABLE: tuple[Annotated[bytes, range(SECRET_BYTES, SECRET_BYTES + 1)]],
+    AuthAction.DISABLE: tuple[()],
+    AuthAction.STATUS: tuple[()],
+    AuthAction.USER_ADD: tuple[str, _PasswordHash],
+    AuthAction.USER_DELETE: tuple[str],
+    AuthAction.USER_CHANGE_PASSWORD: tuple[str, _PasswordHash],
+    AuthAction.USER_GRANT: tuple[str, str],
+    AuthAction.USER_REVOKE: tuple[str, str],
+    AuthAction.USER_GET: tuple[str],
+    AuthAction.USER_LIST: tuple[()],
+    AuthAction.ROLE_ADD: tuple[str],
+    AuthAction.ROLE_DELETE: tuple[str],
+    AuthAction.ROLE_GRANT: tuple[str, Permission, bytes, bytes],
+    AuthAction.ROLE_REVOKE: tuple[str, bytes, bytes],
+    AuthAction.ROLE_GET: tuple[str],
+    AuthAction.ROLE_LIST: tuple[()],
+    AuthAction.CREDENTIALS: tuple[str],
+    AuthAction.CHECK: tuple[Need, bytes, bytes],
+    AuthAction.TOKEN_ADD: tuple[str, str, tuple[tuple[Permission, bytes, bytes], ...]],
+    AuthAction.TOKEN_REVOKE: tuple[str, int],
+    AuthAction.TOKEN_LIST: tuple[()],
+    AuthAction.TOKEN_GET: tuple[str],
 }
-_PERMISSIONS = frozenset(map(int, Permission))
-_NEEDS = frozenset(map(int, Need))
-_SETS_PASSWORD = (AuthAction.USER_ADD, AuthAction.USER_CHANGE_PASSWORD)
 
 OPERATIONS_MAX = 4096  # per request, without the header that a node adds for a token
 NESTING_MAX = 16  # levels of transactions inside transactions
@@ -59,7 +58,7 @@ PUT, DELETE_RANGE, RANGE, FILTERED_RANGE, TXN = 1, 2, 3, 4, 5
 COMPACT, LEASE_GRANT, LEASE_REVOKE, LEASE_KEEP_ALIVE, LEASE_TIME_TO_LIVE = 6, 7, 8, 9, 10
 LEASES, HASH, SESSION, SESSION_OPEN, SESSION_CLOSE, ALARMS = 11, 12, 13, 14, 15, 16
 AS, AS_TOKEN = auth_ops.AS, auth_ops.AS_TOKEN
-AUTH = auth_ops.AUTH  # its shapes are in auth_validation.py
+AUTH = auth_ops.AUTH  # see _ARGUMENTS
 ALARM_CHANGE, UNFENCE = 19, 20
 EXTENDED_PUT, ADD, CLAIM, SHARED_LEASE_GRANT = 21, 22, 23, 24
 LEASE_EXPIRE, LEASE_CHECKPOINT, ALARM, FENCE, CHECK = 32, 33, 34, 35, 36
@@ -123,93 +122,6 @@ class MalformedRequest(ValueError):
 
 class UnknownOperation(MalformedRequest):
     """The request contains an operation that only a later release can know."""
-
-
-def check_fields(
-    fields: Sequence[Any], shape: Sequence[type], name: str, numbers: range = NUMBERS
-) -> None:
-    """Raises MalformedRequest if the number, the types or the ranges of the fields are wrong.
-
-    `shape` contains the expected types and begins with that of the operation's code. `name` is
-    the operation in the error message."""
-    if len(fields) != len(shape):
-        raise MalformedRequest(f"{name} takes {len(shape) - 1} fields")
-    for value, expected in zip(fields, shape, strict=True):
-        # Not isinstance, which would accept a bool as an int.
-        if type(value) is not expected:
-            found = type(value).__name__
-            raise MalformedRequest(f"{name}: {found} where {expected.__name__} belongs")
-        if isinstance(value, int) and value not in numbers:
-            raise MalformedRequest(f"{name}: {value} does not fit 64 bits")
-
-
-def check_name(name: str) -> None:
-    """Raises MalformedRequest if the name of a user or a role is too long."""
-    if len(name) > NAME_CHARACTERS_MAX:
-        raise MalformedRequest(f"a name of {len(name)} characters, at most {NAME_CHARACTERS_MAX}")
-
-
-def is_key(key: str) -> bool:
-    return len(key) == KEY_CHARACTERS and key.isascii()
-
-
-def check_key(key: str) -> None:
-    """Raises MalformedRequest if the text cannot be the public key of a token."""
-    if not is_key(key):
-        raise MalformedRequest(f"the public key of a token has {KEY_CHARACTERS} characters of Z85")
-
-
-def check_auth(operation: Sequence[Any]) -> None:
-    """Raises MalformedRequest if the fields of an AUTH operation are wrong.
-
-    `operation` must be an array that begins with AUTH."""
-    action = operation[1] if len(operation) > 1 else None
-    if type(action) is not int or (arguments := _ARGUMENTS.get(action)) is None:
-        raise MalformedRequest(f"unknown action {action!r} on users and roles")
-    check_fields(operation, (int, int, *arguments), f"action {action} on users and roles")
-    for value in operation[2:]:
-        if isinstance(value, str):
-            check_name(value)
-    check = _CHECKS.get(action)
-    if check is not None:
-        check(operation)
-
-
-def _check_secret(operation: Sequence[Any]) -> None:
-    if len(operation[2]) != SECRET_BYTES:
-        raise MalformedRequest(f"a secret of {len(operation[2])} bytes, not {SECRET_BYTES}")
-
-
-def _check_password(operation: Sequence[Any]) -> None:
-    if len(operation[3]) > PASSWORD_HASH_BYTES_MAX:
-        raise MalformedRequest(f"a password's hash of more than {PASSWORD_HASH_BYTES_MAX} bytes")
-
-
-def _check_permission(operation: Sequence[Any]) -> None:
-    if operation[3] not in _PERMISSIONS:
-        raise MalformedRequest(f"unknown permission {operation[3]}")
-
-
-def _check_token(operation: Sequence[Any]) -> None:
-    check_key(operation[3])
-    for grant in operation[4]:
-        is_shaped = type(grant) is tuple and tuple(map(type, grant)) == (int, bytes, bytes)
-        if not is_shaped or grant[0] not in _PERMISSIONS:
-            raise MalformedRequest("a permission of a token is [permission, key, range end]")
-
-
-def _check_need(operation: Sequence[Any]) -> None:
-    if operation[2] not in _NEEDS:
-        raise MalformedRequest(f"unknown need {operation[2]}")
-
-
-_CHECKS: Mapping[int, Callable[[Sequence[Any]], None]] = {
-    AuthAction.ENABLE: _check_secret,
-    **dict.fromkeys(_SETS_PASSWORD, _check_password),
-    AuthAction.ROLE_GRANT: _check_permission,
-    AuthAction.CHECK: _check_need,
-    AuthAction.TOKEN_ADD: _check_token,
-}
 
 
 _SIMPLE = {SHAPES[code]: code for code in (DELETE_RANGE, RANGE)}  # the last field is the flags
@@ -344,3 +256,53 @@ def _check_compare(compare: Any) -> None:
     if not 0 <= compare[0] <= _RESULT_MAX or not 0 <= compare[1] <= _TARGET_MAX:
         raise MalformedRequest("unknown comparison or target")
     check_fields(compare[-1:], (bytes if compare[1] == _VALUE_TARGET else int,), "a comparison")
+
+
+def check_fields(
+    fields: Sequence[Any], shape: Sequence[type], name: str, numbers: range = NUMBERS
+) -> None:
+    """Raises MalformedRequest if the number, the types or the ranges of the fields are wrong.
+
+    `shape` contains the expected types and begins with that of the operation's code. `name` is
+    the operation in the error message."""
+    if len(fields) != len(shape):
+        raise MalformedRequest(f"{name} takes {len(shape) - 1} fields")
+    for value, expected in zip(fields, shape, strict=True):
+        # Not isinstance, which would accept a bool as an int.
+        if type(value) is not expected:
+            found = type(value).__name__
+            raise MalformedRequest(f"{name}: {found} where {expected.__name__} belongs")
+        if isinstance(value, int) and value not in numbers:
+            raise MalformedRequest(f"{name}: {value} does not fit 64 bits")
+
+
+def check_name(name: str) -> None:
+    """Raises MalformedRequest if the name of a user or a role is too long."""
+    if len(name) > NAME_CHARACTERS_MAX:
+        raise MalformedRequest(f"a name of {len(name)} characters, at most {NAME_CHARACTERS_MAX}")
+
+
+def is_key(key: str) -> bool:
+    return len(key) == KEY_CHARACTERS and key.isascii()
+
+
+def check_key(key: str) -> None:
+    """Raises MalformedRequest if the text cannot be the public key of a token."""
+    if not is_key(key):
+        raise MalformedRequest(f"the public key of a token has {KEY_CHARACTERS} characters of Z85")
+
+
+def check_auth(operation: Sequence[Any]) -> None:
+    """Raises MalformedRequest if the fields of an AUTH operation are wrong.
+
+    `operation` must be an array that begins with AUTH."""
+    action = operation[1] if len(operation) > 1 else None
+    if type(action) is not int or (arguments := _ARGUMENTS.get(action)) is None:
+        raise MalformedRequest(f"unknown action {action!r} on users and roles")
+    name = f"action {action} on users and roles"
+    checked(arguments, operation[2:], lambda problem: MalformedRequest(f"{name}: {problem}"))
+    for value in operation[2:]:
+        if isinstance(value, str):
+            check_name(value)
+    if action == AuthAction.TOKEN_ADD:
+        check_key(operation[3])

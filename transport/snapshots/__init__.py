@@ -2,7 +2,6 @@
 
 snapshot_frames    the frames of a transfer
 snapshot_sender    sends a file, in its own thread
-snapshot_receiver  receives files; transfers.py contains the state of a transfer
+snapshot_receiver  receives files, and prepares them for the store
 partial_file       a file while it is received, so that a transfer can be resumed
-preparation        prepares a received file for the store, in a separate thread
 """

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 import msgpack
 
+from metastore.base.decoding import decode, unpack
 from metastore.transport.errors import Malformed
 from metastore.transport.limits import SNAPSHOT_CHUNK_BYTES, SNAPSHOT_META_BYTES_MAX
 
@@ -96,7 +97,9 @@ def decode_sender_frame(parts: list[bytes]) -> SenderFrame:
         transfer_id, size, digest, packed = fields
         if size < 0 or len(digest) != DIGEST_BYTES:
             raise Malformed("an offer names a size and a sha256")
-        return Offer(transfer_id, size, digest, _decode_meta(packed))
+        if len(packed) > SNAPSHOT_META_BYTES_MAX:
+            raise Malformed(f"snapshot meta over {SNAPSHOT_META_BYTES_MAX} bytes")
+        return Offer(transfer_id, size, digest, decode(dict[str, Any], packed, Malformed))
     if kind == FrameKind.CHUNK and len(parts) == 2:
         if not 0 < len(parts[1]) <= SNAPSHOT_CHUNK_BYTES:
             raise Malformed(f"a chunk has 1 to {SNAPSHOT_CHUNK_BYTES} bytes")
@@ -123,26 +126,10 @@ def decode_receiver_frame(parts: list[bytes]) -> ReceiverFrame:
 def _decode_body(parts: list[bytes]) -> tuple[int, tuple[Any, ...]]:
     if not parts:
         raise Malformed("no body")
-    fields = _unpack(parts[0])
+    fields = unpack(parts[0], Malformed)
     if type(fields) is not tuple or not fields or type(fields[0]) is not int:
         raise Malformed("a body is an array that starts with its kind")
     shape = _SHAPES.get(fields[0])
     if shape is None or tuple(type(field) for field in fields[1:]) != shape:
         raise Malformed(f"kind {fields[0]} with other fields than its own")
     return fields[0], fields[1:]
-
-
-def _decode_meta(packed: bytes) -> dict[str, Any]:
-    if len(packed) > SNAPSHOT_META_BYTES_MAX:
-        raise Malformed(f"snapshot meta over {SNAPSHOT_META_BYTES_MAX} bytes")
-    meta = _unpack(packed)
-    if not isinstance(meta, dict) or not all(type(key) is str for key in meta):
-        raise Malformed("snapshot meta is a map with names")
-    return meta
-
-
-def _unpack(data: bytes) -> Any:
-    try:
-        return msgpack.unpackb(data, use_list=False)
-    except Exception as error:  # the decoder's exceptions have no common base class
-        raise Malformed(f"not msgpack: {type(error).__name__}") from None

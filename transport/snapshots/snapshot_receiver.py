@@ -1,7 +1,5 @@
 """Receives snapshot files, on one thread with one ROUTER socket and one transfer at a time.
 
-Other packages import both SnapshotReceiver and SnapshotSender from this module.
-
 This module is independent of Raft: the caller's `accept` decides whether the node wants a snapshot.
 """
 
@@ -9,6 +7,7 @@ import logging
 import shutil
 import threading
 import zlib
+from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -16,15 +15,14 @@ from typing import Any, NamedTuple
 import zmq
 
 from metastore.transport import limits
-from metastore.transport.counters import ANYBODY, Counters
 from metastore.transport.encryption.curve_keys import CurveServer, Keys
 from metastore.transport.errors import Malformed
 from metastore.transport.peers.peer_handshake import (
     NO_BOOTSTRAP,
     BootstrapId,
     Header,
+    PeerRefusal,
     PeerVerifier,
-    Refusal,
     encode_header,
 )
 from metastore.transport.snapshots.partial_file import IncomingFile, clean_directory, partial_bytes
@@ -35,7 +33,6 @@ from metastore.transport.snapshots.snapshot_frames import (
     decode_sender_frame,
     encode_body,
 )
-from metastore.transport.snapshots.snapshot_sender import SnapshotSender
 from metastore.transport.socket_thread import Died, SocketThread
 from metastore.transport.sockets import (
     Context,
@@ -49,32 +46,7 @@ _log = logging.getLogger("metastore.transport.snapshots.snapshot_receiver")
 _PREPARING_POLL_MS = 20
 
 
-class Preparation:
-    """Starts `work` in a new thread at once.
-
-    When `is_done` is True, `failure` contains the reason of a failure, or "" after a success.
-    """
-
-    def __init__(self, work: Callable[[], None]) -> None:
-        self._work = work
-        self.failure = ""
-        self._thread = threading.Thread(target=self._run, name="snapshot-preparation", daemon=True)
-        self._thread.start()
-
-    @property
-    def is_done(self) -> bool:
-        """Returns whether the work has ended. Does not wait."""
-        return not self._thread.is_alive()
-
-    def wait(self, timeout_s: float) -> None:
-        """Waits until the work has ended, or until `timeout_s` seconds have passed."""
-        self._thread.join(timeout_s)
-
-    def _run(self) -> None:
-        try:
-            self._work()
-        except BaseException as error:  # a bad file must not stop the node; the sender is informed
-            self.failure = f"{type(error).__name__}: {error}"
+OnFile = Callable[[int, dict[str, Any], Path], None]
 
 
 class Active(NamedTuple):
@@ -87,15 +59,22 @@ class Active(NamedTuple):
     file: IncomingFile
 
 
-class Preparing(NamedTuple):
-    """A completely received file that `work` is preparing for the engine."""
+class Preparation(threading.Thread):
+    """Prepares a completely received file for the store. This can take minutes and cannot be
+    interrupted. Meanwhile, the receiver's thread continues to answer the sender."""
 
-    active: Active
-    path: Path
-    work: Preparation
+    def __init__(self, active: Active, path: Path, prepare: OnFile) -> None:
+        super().__init__(name="snapshot-preparation", daemon=True)
+        self.active = active
+        self.path = path
+        self.failure = ""
+        self._prepare = prepare
 
-
-__all__ = ["SnapshotReceiver", "SnapshotSender"]
+    def run(self) -> None:
+        try:
+            self._prepare(self.active.sender, self.active.offer.meta, self.path)
+        except BaseException as error:  # a bad file must not stop the node; the sender is informed
+            self.failure = f"{type(error).__name__}: {error}"
 
 
 class SnapshotReceiver:
@@ -129,8 +108,8 @@ class SnapshotReceiver:
         context: Context,
         *,
         accept: Callable[[int, dict[str, Any]], bool],
-        prepare: Callable[[int, dict[str, Any], Path], None],
-        on_received: Callable[[int, dict[str, Any], Path], None],
+        prepare: OnFile,
+        on_received: OnFile,
         died: Died,
         curve: CurveServer | None = None,
         watch: MonitorHook = None,
@@ -145,9 +124,9 @@ class SnapshotReceiver:
         self._accept = accept
         self._prepare = prepare
         self._on_received = on_received
-        self._counters = Counters()
+        self._counters: Counter[str] = Counter()
         self._active: Active | None = None
-        self._preparing: Preparing | None = None
+        self._preparing: Preparation | None = None
         self._completed_offer: Offer | None = None
         self._rewound_to = -1
         self._router, self.address = open_router(
@@ -159,7 +138,15 @@ class SnapshotReceiver:
             curve=curve,
             watch=watch,
         )
-        self._thread = self._make_thread(context, died)
+        self._thread = SocketThread(
+            context,
+            self._router,
+            "snapshot-receiver",
+            self._serve,
+            died,
+            wait_ms=lambda: None if self._preparing is None else _PREPARING_POLL_MS,
+            finish=self._finish,
+        )
         self._thread.start()
 
     def set_members(self, directories: Mapping[int, int], removed: Collection[int]) -> None:
@@ -182,8 +169,8 @@ class SnapshotReceiver:
         """Returns a copy of the counters, as {event: count}.
 
         Events are "received", "resumed", "refused", "declined", "bad chunk", "answer lost" and the
-        texts of Refusal."""
-        return self._counters.as_dict().get(ANYBODY, {})
+        texts of PeerRefusal."""
+        return dict(self._counters)
 
     def close(self) -> None:
         """Stops the thread and frees the port. Can be called twice.
@@ -191,27 +178,13 @@ class SnapshotReceiver:
         A partial file stays on the disk, so that its transfer can be resumed."""
         self._thread.close()
 
-    def _make_thread(self, context: Context, died: Died) -> SocketThread:
-        return SocketThread(
-            context,
-            self._router,
-            "snapshot-receiver",
-            self._serve,
-            died,
-            wait_ms=lambda: None if self._preparing is None else _PREPARING_POLL_MS,
-            finish=self._finish,
-        )
-
     def _finish(self) -> None:
         self._drop_active()
         if self._preparing is not None:  # the store closes next, while `prepare` may still use it
-            self._preparing.work.wait(limits.SNAPSHOT_CLOSE_MS / 1000)
+            self._preparing.join(limits.SNAPSHOT_CLOSE_MS / 1000)
 
     def _serve(self) -> None:
         self._maybe_finish_preparing()
-        self._receive_one()
-
-    def _receive_one(self) -> None:
         try:
             identity, *parts = receive(self._router)
         except zmq.Again:
@@ -219,7 +192,7 @@ class SnapshotReceiver:
         try:
             frame = decode_sender_frame(parts[1:])
         except Malformed:
-            self._count(Refusal.MALFORMED.value)
+            self._counters[PeerRefusal.MALFORMED.value] += 1
             return
         try:
             if isinstance(frame, Offer):
@@ -262,8 +235,7 @@ class SnapshotReceiver:
         preparing = self._preparing
         if preparing is None or preparing.active.offer != offer:
             return False
-        active = preparing.active._replace(identity=identity)
-        self._preparing = preparing._replace(active=active)
+        preparing.active = preparing.active._replace(identity=identity)
         self._answer(identity, FrameKind.PROGRESS, offer.transfer_id, offer.size, True)
         return True
 
@@ -272,8 +244,8 @@ class SnapshotReceiver:
         self._verifier.set_members(*self._members)
         self._verifier.set_bootstrap(self._bootstrap)
         verdict = self._verifier.judge(header)
-        if isinstance(verdict, Refusal):
-            self._count(verdict.value)
+        if isinstance(verdict, PeerRefusal):
+            self._counters[verdict.value] += 1
             return verdict.value
         return verdict if self._accept(verdict, offer.meta) else "not wanted"
 
@@ -283,7 +255,7 @@ class SnapshotReceiver:
             self._decline(previous.identity, previous.offer.transfer_id, "superseded")
         file = self._open_file(offer)
         if file.received:
-            self._count("resumed")
+            self._counters["resumed"] += 1
         self._active = Active(identity, header, sender, offer, file)
 
     def _open_file(self, offer: Offer) -> IncomingFile:
@@ -294,7 +266,7 @@ class SnapshotReceiver:
             return active.file
         self._drop_active()
         if shutil.disk_usage(self._directory).free + partial_bytes(self._directory) < offer.size:
-            raise OSError(f"no room for {offer.size} bytes")
+            raise OSError(f"not enough disk space for {offer.size} bytes")
         return IncomingFile(self._directory, offer.size, offer.digest)
 
     def _on_chunk(self, identity: bytes, header: bytes, chunk: Chunk) -> None:
@@ -302,7 +274,7 @@ class SnapshotReceiver:
         if active is None or active.offer.transfer_id != chunk.transfer_id:
             return  # not the active transfer; its sender repeats the offer or has ended
         if active.header != header or active.identity != identity:
-            self._count(Refusal.MALFORMED.value)
+            self._counters[PeerRefusal.MALFORMED.value] += 1
             return
         file = active.file
         if chunk.offset < file.received:
@@ -311,7 +283,7 @@ class SnapshotReceiver:
             self._rewind()
             return
         if zlib.crc32(chunk.data) != chunk.crc32 or not file.fits(chunk.data):
-            self._count("bad chunk")
+            self._counters["bad chunk"] += 1
             self._rewind(force=True)
             return
         file.add(chunk.data)
@@ -339,23 +311,24 @@ class SnapshotReceiver:
         if path is None:
             self._decline(active.identity, active.offer.transfer_id, "the file's digest differs")
             return
-        work = Preparation(lambda: self._prepare(active.sender, active.offer.meta, path))
-        self._preparing = Preparing(active, path, work)
+        preparation = Preparation(active, path, self._prepare)
+        preparation.start()
+        self._preparing = preparation
 
     def _maybe_finish_preparing(self) -> None:
         preparing = self._preparing
-        if preparing is None or not preparing.work.is_done:
+        if preparing is None or preparing.is_alive():
             return
         self._preparing = None
-        active, path, work = preparing
-        if work.failure:
-            _log.error("a received snapshot was refused: %s", work.failure)
+        active, path = preparing.active, preparing.path
+        if preparing.failure:
+            _log.error("a received snapshot was refused: %s", preparing.failure)
             path.unlink(missing_ok=True)
-            self._count("refused")
-            self._decline(active.identity, active.offer.transfer_id, work.failure)
+            self._counters["refused"] += 1
+            self._decline(active.identity, active.offer.transfer_id, preparing.failure)
             return
         self._completed_offer = active.offer
-        self._count("received")
+        self._counters["received"] += 1
         self._on_received(active.sender, active.offer.meta, path)
         self._answer(active.identity, FrameKind.DONE, active.offer.transfer_id)
 
@@ -365,7 +338,7 @@ class SnapshotReceiver:
             self._active = None
 
     def _decline(self, identity: bytes, transfer_id: int, reason: str) -> None:
-        self._count("declined")
+        self._counters["declined"] += 1
         self._answer(identity, FrameKind.DECLINED, transfer_id, reason)
 
     def _answer(self, identity: bytes, kind: FrameKind, *fields: Any) -> None:
@@ -373,7 +346,4 @@ class SnapshotReceiver:
             reply = [identity, self._header, encode_body(kind, *fields)]
             self._router.send_multipart(reply, zmq.NOBLOCK)
         except zmq.ZMQError:
-            self._count("answer lost")  # without a reply, the sender repeats its offer
-
-    def _count(self, reason: str) -> None:
-        self._counters.count(ANYBODY, reason)
+            self._counters["answer lost"] += 1  # without a reply, the sender repeats its offer

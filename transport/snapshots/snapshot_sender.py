@@ -19,7 +19,7 @@ import zmq
 
 from metastore.transport import limits
 from metastore.transport.encryption.curve_keys import CurveClient
-from metastore.transport.errors import BadAddress, Malformed
+from metastore.transport.errors import Malformed
 from metastore.transport.peers.peer_connection import PeerConnection, PeerEndpoint
 from metastore.transport.peers.peer_handshake import BootstrapId, Header, encode_header
 from metastore.transport.snapshots.partial_file import digest_of
@@ -108,42 +108,35 @@ class SnapshotSender:
         if self._stopping.is_set():
             on_done(False, STOPPED)
             return
-        thread = threading.Thread(
-            target=self._run,
-            args=(peer_id, address, meta, find_path, on_done),
-            name=f"snapshot-to-{peer_id}",
-            daemon=True,
-        )
+
+        def run() -> None:
+            try:
+                reason = self._transfer(peer_id, address, meta, find_path())
+            except InterruptedError:
+                reason = STOPPED
+            except Exception as error:  # the loop must be informed of every end of a transfer
+                reason = f"{type(error).__name__}: {error}"
+            on_done(not reason, reason)
+
+        thread = threading.Thread(target=run, name=f"snapshot-to-{peer_id}", daemon=True)
         self._active[peer_id] = thread
         thread.start()
 
-    def _run(
-        self,
-        peer_id: int,
-        address: str,
-        meta: dict[str, Any],
-        find_path: Callable[[], Path],
-        on_done: Callable[[bool, str], None],
-    ) -> None:
-        try:
-            path = find_path()
-            # The socket is created only now. An open socket would block the end of the ZeroMQ
-            # context while the file is being written.
-            if self._stopping.is_set():
-                raise InterruptedError
-            reason = self._transfer(peer_id, address, meta, path)
-        except InterruptedError:
-            reason = STOPPED
-        except Exception as error:  # the loop must be informed of every end of a transfer
-            reason = f"{type(error).__name__}: {error}"
-        on_done(not reason, reason)
-
     def _transfer(self, peer_id: int, address: str, meta: dict[str, Any], path: Path) -> str:
+        if self._stopping.is_set():
+            return STOPPED
+        # The socket is created only now. An open socket would block the end of the ZeroMQ context
+        # while the file is being written.
         curve = self._curve
-        try:
-            socket = self._open(address, curve)
-        except BadAddress as error:
-            return str(error)
+        socket = open_dealer(
+            self._context,
+            address,
+            routing_id=b"",
+            frame_bytes_max=limits.SNAPSHOT_CHUNK_BYTES,
+            send_max=limits.SNAPSHOT_WINDOW_CHUNKS,
+            receive_max=limits.SNAPSHOT_WINDOW_CHUNKS * 2,
+            curve=curve,
+        )
         try:
             size, digest = digest_of(path, self._stopping.is_set)
             with path.open("rb") as file:
@@ -154,17 +147,6 @@ class SnapshotSender:
                 return transfer.run(lambda: self._stopping.is_set() or curve != self._curve)
         finally:
             socket.close(0)
-
-    def _open(self, address: str, curve: CurveClient | None) -> Socket:
-        return open_dealer(
-            self._context,
-            address,
-            routing_id=b"",
-            frame_bytes_max=limits.SNAPSHOT_CHUNK_BYTES,
-            send_max=limits.SNAPSHOT_WINDOW_CHUNKS,
-            receive_max=limits.SNAPSHOT_WINDOW_CHUNKS * 2,
-            curve=curve,
-        )
 
     def close(self) -> None:
         """Stops all transfers; their `on_done` receives the reason STOPPED. Waits for each thread,

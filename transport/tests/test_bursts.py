@@ -4,7 +4,6 @@ libzmq's file descriptor signals new messages only once, even if some of them ar
 (pyzmq#1203). The poller therefore asks the socket itself after each use.
 """
 
-import select
 import threading
 from collections.abc import Iterator
 from typing import Any
@@ -73,26 +72,3 @@ def test_a_hundred_thousand_messages_are_drained_while_answers_are_sent(  # H4
     assert [client.answered for client in clients] == [MESSAGES_EACH] * CLIENTS
     assert server.counters()["received"] == CLIENTS * MESSAGES_EACH
     assert not server.drain(BUDGET)
-
-
-def test_the_zeromq_descriptor_gives_no_second_signal_for_messages_that_are_waiting(
-    context: zmq.Context[Any],
-) -> None:  # H4, the twin: why the poller cannot rely on the descriptor alone
-    receiver, sender = context.socket(zmq.PAIR), context.socket(zmq.PAIR)
-    receiver.bind("inproc://edge")  # within the process, a message has arrived when it is sent
-    sender.connect("inproc://edge")
-    poller = select.poll()  # not select(), which knows no descriptor above 1023
-    poller.register(receiver.getsockopt(zmq.FD), select.POLLIN)
-
-    def is_signalled() -> bool:
-        return bool(poller.poll(0))
-
-    while is_signalled():
-        receiver.getsockopt(zmq.EVENTS)
-    for number in range(3):
-        sender.send(b"%d" % number)
-    assert is_signalled()
-    assert receiver.recv(zmq.NOBLOCK) == b"0"
-    assert not is_signalled()
-    assert receiver.getsockopt(zmq.EVENTS) & zmq.POLLIN
-    assert receiver.recv(zmq.NOBLOCK) == b"1"

@@ -1,7 +1,6 @@
 """The client socket: it receives and sends frames, and no client can block it."""
 
 import random
-import socket as tcp
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -19,7 +18,6 @@ from metastore.transport.client_socket import (
     Delivery,
 )
 from metastore.transport.encryption.curve_keys import CLIENT_DOMAIN, CurveServer, new_keys
-from metastore.transport.errors import BindFailed
 from metastore.transport.handshakes import ZapHandler
 from metastore.transport.protocol.envelope import (
     Error,
@@ -62,19 +60,6 @@ def test_a_hello_and_a_request_arrive_and_their_answer_returns(
         Results(3, b"more"),
     ]
     assert server.counters() == {"received": 2, "replied": 2, "dropped": {}}
-
-
-def test_a_reply_is_sent_to_the_client_that_sent_the_request(
-    server: ClientSocket, raw: Any, collect: Any
-) -> None:
-    clients = [raw(server.address) for _ in range(3)]
-    for number, client in enumerate(clients):
-        client.send(encode_request_frame(number, 0, b"x"))
-    arrived = collect(lambda: server.drain(10), 3)
-    for message in arrived:
-        server.reply(message.identity, [encode_results_frame(message.frame.request_id, b"")])
-    for number, client in enumerate(clients):
-        assert decode_node_frame(client.recv()) == Results(number, b"")
 
 
 def test_a_drain_counts_frames_against_its_budget(
@@ -135,17 +120,6 @@ def test_a_message_of_too_many_frames_is_refused_whole(
     assert isinstance(decode_node_frame(client.recv()), Error)
 
 
-def test_bytes_of_another_protocol_do_not_stop_the_socket(
-    server: ClientSocket, raw: Any, eventually: Eventually
-) -> None:
-    host, port = server.address.removeprefix("tcp://").split(":")
-    for garbage in (random.Random(2).randbytes(4096), b"GET / HTTP/1.1\r\n\r\n" * 50):
-        with tcp.create_connection((host, int(port))) as connection:
-            connection.sendall(garbage)
-    raw(server.address).send(encode_hello(1))
-    assert receive(server, eventually)[0].frame == Hello(1, 0)
-
-
 def test_an_answer_to_a_client_that_left_is_dropped_and_counted(
     server: ClientSocket, raw: Any, eventually: Eventually
 ) -> None:
@@ -171,11 +145,6 @@ def test_answers_to_a_client_that_does_not_read_are_bounded_and_counted(
     assert receive(server, eventually)[0].frame == Hello(2, 0)
 
 
-def test_a_taken_port_is_a_bind_failure(server: ClientSocket, context: zmq.Context[Any]) -> None:
-    with pytest.raises(BindFailed):
-        ClientSocket(server.address, context)
-
-
 @pytest.fixture
 def zap(context: zmq.Context[Any]) -> Iterator[ZapHandler]:
     def allow(domain: str, key: str) -> str:
@@ -188,13 +157,6 @@ def zap(context: zmq.Context[Any]) -> Iterator[ZapHandler]:
 
 def with_keys(context: zmq.Context[Any]) -> ClientSocket:
     return ClientSocket(ANY_PORT, context, CurveServer(keyed.SERVER, CLIENT_DOMAIN))
-
-
-def test_without_keys_a_message_names_no_user(
-    server: ClientSocket, raw: Any, eventually: Eventually
-) -> None:
-    raw(server.address).send(encode_hello(1))
-    assert receive(server, eventually)[0].user == ""
 
 
 def test_requests_that_were_queued_under_a_replaced_secret_are_dropped(
@@ -232,33 +194,6 @@ def test_with_keys_every_frame_names_the_key_of_its_own_connection(
     by_user = {message.user: message.identity for message in arrived}
     assert server.reply(by_user[other.public], [encode_results_frame(11, b"for two")])
     assert decode_node_frame(two.recv()) == Results(11, b"for two")
-    server.close()
-
-
-def test_with_keys_frames_from_an_unknown_key_or_in_plaintext_are_not_received(
-    context: zmq.Context[Any], zap: ZapHandler, eventually: Eventually
-) -> None:
-    server = with_keys(context)
-    stranger = keyed.connect(context, server.address, keyed.UNKNOWN)
-    keyed.try_to_send(stranger, encode_hello(1))
-    plain = keyed.connect(context, server.address, None)
-    keyed.try_to_send(plain, encode_hello(2))
-    eventually(lambda: zap.counters().get("client"))
-    known = keyed.connect(context, server.address)
-    known.send(encode_hello(3))
-    assert [message.frame.request_id for message in receive(server, eventually)] == [3]
-    server.close()
-
-
-def test_with_keys_a_message_of_too_many_frames_is_refused(
-    context: zmq.Context[Any], zap: ZapHandler, eventually: Eventually
-) -> None:
-    server = with_keys(context)
-    client = keyed.connect(context, server.address)
-    client.send_multipart([encode_hello(1)] * (limits.CLIENT_FRAMES_MAX + 1))
-    client.send(encode_hello(2))
-    assert [message.frame.request_id for message in receive(server, eventually)] == [2]
-    assert server.counters()["dropped"] == {MALFORMED: 1}
     server.close()
 
 

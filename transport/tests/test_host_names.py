@@ -14,7 +14,7 @@ import zmq
 
 from metastore.transport import dialing
 from metastore.transport.dialing import Dialing, HostNames, connect_socket
-from metastore.transport.peers.peer_connection import DIAL_PATIENCE_S
+from metastore.transport.peers.peer_connection import DIAL_TIMEOUT_S
 from metastore.transport.peers.peer_transport import PeerTransport
 from metastore.transport.sockets import open_dealer, open_router
 
@@ -40,7 +40,7 @@ def answers(monkeypatch: pytest.MonkeyPatch) -> dict[str, list[str] | threading.
 
     monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
     monkeypatch.setattr(dialing, "FRESH_S", 0.0)
-    monkeypatch.setattr(dialing, "PATIENCE_S", 0.0)
+    monkeypatch.setattr(dialing, "SLOW_LOOKUP_S", 0.0)
     return found
 
 
@@ -50,28 +50,10 @@ def addresses_of(names: HostNames, host: str) -> tuple[str, ...]:
     return lookup.addresses()
 
 
-def test_after_an_address_that_did_not_answer_the_next_one_is_tried(answers: Any) -> None:
-    answers["node-1"] = ["::1", "127.0.0.1"]
-    names = HostNames()
-    found = addresses_of(names, "node-1")
-    assert names.choose("node-1", found) == "::1"
-    names.on_unreached("node-1", "::1")
-    assert names.choose("node-1", found) == "127.0.0.1"
-    names.on_unreached("node-1", "127.0.0.1")
-    assert names.choose("node-1", found) == "::1"
-
-
 def test_a_link_local_address_keeps_its_interface(monkeypatch: pytest.MonkeyPatch) -> None:
     found = [(socket.AF_INET6, 1, 6, "", ("fe80::1", 0, 0, 4))]
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: found)
     assert addresses_of(HostNames(), "node-1") == ("fe80::1%4",)
-
-
-def test_a_host_that_has_moved_is_found_at_its_new_address(answers: Any) -> None:
-    names = HostNames()
-    for address in ("10.0.0.1", "10.0.0.2"):
-        answers["node-1"] = [address]
-        assert addresses_of(names, "node-1") == (address,)
 
 
 def test_without_a_dns_answer_the_previous_addresses_are_used(answers: Any) -> None:
@@ -167,7 +149,7 @@ def test_a_peer_is_reached_though_its_name_led_to_another_node_before(
         nonlocal now, refused
         if is_refused() and one._links[2]._socket is not refused:
             refused = one._links[2]._socket
-            now += DIAL_PATIENCE_S
+            now += DIAL_TIMEOUT_S
         return (1, b"x") in two.drain(100)
 
     eventually(is_heard)

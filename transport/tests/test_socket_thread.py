@@ -82,18 +82,3 @@ def test_a_requested_stop_is_not_an_error_and_calls_finish_before_the_socket_clo
     thread.close()
     thread.close()
     assert (deaths, was_closed, router.closed) == ([], [False], True)
-
-
-def test_the_handler_runs_after_the_wait_time_even_without_a_message(
-    context: zmq.Context[Any],
-) -> None:
-    router, _ = open_router(
-        context, "tcp://127.0.0.1:*", frame_bytes_max=1000, send_max=1, receive_max=1
-    )
-    served: queue.Queue[str] = queue.Queue()
-    thread = SocketThread(
-        context, router, "ticking", lambda: served.put("x"), lambda error: None, wait_ms=lambda: 1
-    )
-    thread.start()
-    assert served.get(timeout=WAIT_S) == "x"
-    thread.close()

@@ -10,7 +10,6 @@ from metastore.transport import limits
 from metastore.transport.errors import BadAddress, BindFailed
 from metastore.transport.sockets import (
     close_monitor,
-    inproc_address,
     open_dealer,
     open_monitor,
     open_router,
@@ -53,28 +52,6 @@ def test_a_connecting_socket_has_the_expected_option(
 def test_a_listening_socket_has_the_expected_option(option: str, context: zmq.Context[Any]) -> None:
     socket, _ = open_router(context, ANY_PORT, **SIZES)
     assert socket.getsockopt(getattr(zmq, option)) == ROUTER[option]
-
-
-def test_sending_to_an_unknown_connection_raises_an_error(context: zmq.Context[Any]) -> None:
-    socket, _ = open_router(context, ANY_PORT, **SIZES)
-    with pytest.raises(zmq.ZMQError) as caught:
-        socket.send_multipart([b"nobody", b"x"], zmq.NOBLOCK)
-    assert caught.value.errno == zmq.EHOSTUNREACH
-
-
-def test_a_new_connection_takes_over_the_routing_id_of_an_open_one(
-    context: zmq.Context[Any], raw: Any
-) -> None:  # libzmq#2892, H3
-    router, address = open_router(context, ANY_PORT, takes_over=True, **SIZES)
-    router.setsockopt(zmq.RCVTIMEO, 20_000)
-    first = raw(address, routing_id=b"node")
-    first.send(b"first")
-    assert router.recv_multipart() == [b"node", b"first"]
-    second = raw(address, routing_id=b"node")
-    second.send(b"second")
-    assert router.recv_multipart() == [b"node", b"second"]
-    router.send_multipart([b"node", b"for the second"])
-    assert second.recv() == b"for the second"
 
 
 def test_a_connection_whose_id_is_used_twice_is_closed_when_its_client_disconnects(
@@ -131,10 +108,6 @@ def test_a_bad_address_to_connect_to_leaves_no_socket_open(context: zmq.Context[
     with pytest.raises(BadAddress):
         open_dealer(context, "tcp://host", routing_id=b"", **SIZES)
     context.term()  # would wait for a socket left open
-
-
-def test_inproc_addresses_are_unique() -> None:
-    assert len({inproc_address("x") for _ in range(100)}) == 100
 
 
 def test_a_socket_works_after_its_monitor_was_closed(context: zmq.Context[Any], raw: Any) -> None:

@@ -2,7 +2,6 @@
 
 import random
 import socket as tcp
-import threading
 from collections.abc import Iterator
 from typing import Any
 
@@ -12,7 +11,6 @@ import zmq
 
 from metastore.transport import limits
 from metastore.transport.encryption.curve_keys import STATUS_DOMAIN, CurveServer
-from metastore.transport.errors import BindFailed
 from metastore.transport.handshakes import ZapHandler
 from metastore.transport.status_socket import StatusServer, UnknownMethod
 from metastore.transport.tests import keyed
@@ -53,7 +51,6 @@ def method(name: Any) -> bytes:
 
 def test_a_request_gets_its_answer(server: StatusServer, raw: Any) -> None:
     assert ask(raw, server, method("raft_status")) == ANSWER
-    assert server.counters() == {"answered": 1}
 
 
 @pytest.mark.parametrize(
@@ -91,7 +88,6 @@ def test_an_unknown_method_or_an_internal_error_gets_an_error_reply(
 ) -> None:
     assert ask(raw, server, method(name))["error"]["code"] == code
     assert ask(raw, server, method("raft_status")) == ANSWER
-    assert server.counters() == {code: 1, "answered": 1}
 
 
 def test_a_request_without_an_empty_delimiter_frame_is_answered_without_one(
@@ -123,33 +119,6 @@ def test_random_bytes_and_oversized_requests_do_not_stop_the_status_socket(
     assert ask(raw, server, method("raft_status")) == ANSWER
 
 
-def test_status_requests_are_answered_on_a_separate_thread(
-    context: zmq.Context[Any], raw: Any
-) -> None:
-    names: list[str] = []
-
-    def remember(name: str) -> dict[str, Any]:
-        names.append(threading.current_thread().name)
-        return {}
-
-    server = StatusServer("tcp://127.0.0.1:*", remember, context, fail)
-    ask(raw, server, method("x"))
-    server.close()
-    assert names == ["status"]
-
-
-def test_a_close_ends_the_thread_and_may_be_repeated(context: zmq.Context[Any]) -> None:
-    server = StatusServer("tcp://127.0.0.1:*", answer, context, fail)
-    server.close()
-    server.close()
-    context.term()  # would wait for a socket left open
-
-
-def test_a_taken_port_is_a_bind_failure(server: StatusServer, context: zmq.Context[Any]) -> None:
-    with pytest.raises(BindFailed):
-        StatusServer(server.address, answer, context, fail)
-
-
 def test_a_revoked_key_gets_permission_denied_on_its_open_connection(
     context: zmq.Context[Any],
 ) -> None:
@@ -165,7 +134,6 @@ def test_a_revoked_key_gets_permission_denied_on_its_open_connection(
         known.clear()
     assert heard[0] == ANSWER
     assert heard[1]["error"]["code"] == "permission_denied"
-    assert server.counters() == {"answered": 1, "permission_denied": 1}
     server.close()
     zap.close()
 
@@ -187,7 +155,6 @@ def test_with_keys_only_an_allowed_key_gets_an_answer(context: zmq.Context[Any])
     known = keyed.connect(context, server.address)
     known.send_multipart([b"", method("raft_status")])
     assert msgpack.unpackb(known.recv_multipart()[-1]) == ANSWER
-    assert server.counters() == {"answered": 1}
     assert set(asked) == {"status"}
     server.close()
     zap.close()

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from metastore.engines import files
-from metastore.transport.peers.peer_connection import DIAL_PATIENCE_S
+from metastore.transport.peers.peer_connection import DIAL_TIMEOUT_S
 from metastore.transport.peers.peer_transport import PeerTransport
 
 NOWHERE = "tcp://127.0.0.1:1"
@@ -53,7 +53,7 @@ def test_a_peer_is_reached_after_a_temporary_lack_of_file_descriptors(
     one = node(1, {}, clock=lambda: now)
     two = node(2, {1: one.address})
     one.set_members({2: [NOWHERE, two.address]}, {2: 0}, ())
-    now = DIAL_PATIENCE_S
+    now = DIAL_TIMEOUT_S
     with no_descriptors():
         one.tick()
         one.tick()

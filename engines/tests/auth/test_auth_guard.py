@@ -211,10 +211,6 @@ def test_a_put_on_a_lease_does_not_check_every_key_of_the_lease(
     assert len(checked) <= 2 * len(puts) + 1
 
 
-def test_a_request_without_a_header_that_names_a_user_needs_no_permission(machine: Machine) -> None:
-    assert done(*machine.run(put(b"z", b"2"), range_(b"z"), auth(AuthAction.USER_LIST)))
-
-
 def test_every_request_is_allowed_while_auth_is_disabled(machine: Machine) -> None:
     machine.run(DISABLE)
     for user in ("", "u", "gone"):

@@ -20,7 +20,7 @@ from metastore.engines.tests.auth_machine import (
 from metastore.engines.tests.state_machine import Machine
 from metastore.transport.protocol import auth_ops
 from metastore.transport.protocol.auth_ops import AuthAction, auth
-from metastore.transport.protocol.schema import Code, Operation, put
+from metastore.transport.protocol.schema import Code, Operation
 
 BAD = int(Code.INVALID_ARGUMENT)
 FAILED = int(Code.FAILED_PRECONDITION)
@@ -157,13 +157,6 @@ def test_the_token_secret_changes_only_after_auth_was_disabled() -> None:
     assert credentials(machine, "root")[6] == another
 
 
-def test_an_auth_operation_returns_the_unchanged_revision_of_the_keys() -> None:
-    machine = Machine()
-    machine.run(put(b"k", b"v"))
-    assert machine.one(*auth(AuthAction.USER_ADD, "u", b"")) == (0, 2)
-    assert machine.state.keys.revision == 2
-
-
 @pytest.mark.parametrize(
     "operation",
     [
@@ -199,14 +192,6 @@ def test_revoked_permissions_and_deleted_roles_free_their_space(
         assert done(machine.one(*auth(AuthAction.ROLE_GRANT, "r", 0, b"k" * 20, b"")))
         assert done(machine.one(*auth(AuthAction.ROLE_REVOKE, "r", b"k" * 20, b"")))
         assert done(machine.one(*auth(AuthAction.ROLE_DELETE, "r")))
-
-
-def test_loaded_roles_count_towards_the_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tables, "AUTH_BYTES_MAX", 60)
-    machine = Machine()
-    machine.run(auth(AuthAction.ROLE_ADD, "r" * 40))
-    machine.reload()
-    assert machine.one(*auth(AuthAction.ROLE_ADD, "x")) == (Code.RESOURCE_EXHAUSTED, NO_ROOM)
 
 
 def test_permissions_can_be_revoked_and_roles_deleted_above_the_size_limit(

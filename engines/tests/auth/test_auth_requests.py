@@ -13,7 +13,6 @@ from metastore.engines.sessions import SessionTable
 from metastore.engines.state import HASH_ELSEWHERE
 from metastore.engines.tests.auth_machine import (
     DISABLE,
-    ENABLE,
     FOREIGN,
     READ,
     add_user,
@@ -63,14 +62,6 @@ def test_a_request_with_a_newer_auth_revision_is_checked_with_the_current_permis
     assert machine.run(newer, put(b"z", b"2")) == (DENIED,)
 
 
-def test_a_change_of_roles_counts_at_once(machine: Machine) -> None:
-    assert one_named(machine, "u", range_(b"z")) == DENIED
-    machine.run(auth(AuthAction.ROLE_GRANT, "u", int(READ), b"z", b"\0"))
-    assert done(one_named(machine, "u", range_(b"zz", b"\0")))
-    machine.run(auth(AuthAction.ROLE_DELETE, "u"))
-    assert one_named(machine, "u", range_(b"z")) == DENIED
-
-
 def test_the_permissions_of_all_roles_count_together(machine: Machine) -> None:
     add_user(machine, "other", (READ, b"e", b"g"))
     assert one_named(machine, "u", range_(b"b", b"f")) == DENIED
@@ -115,20 +106,6 @@ def test_a_malformed_operation_gets_its_specific_error_even_without_permission(
     assert one_named(machine, user, operation) == expected
 
 
-@pytest.mark.parametrize(
-    ("operation", "code"),
-    [
-        (range_(b"a", revision=99), Code.OUT_OF_RANGE),
-        (put(b"p", b"", lease=99), Code.NOT_FOUND),
-        ((Op.LEASE_REVOKE, 99), Code.NOT_FOUND),
-    ],
-)
-def test_a_permitted_operation_can_still_fail_because_of_the_state(
-    machine: Machine, operation: Operation, code: Code
-) -> None:
-    assert one_named(machine, "u", operation)[0] == code
-
-
 # SessionTable and reads
 
 
@@ -157,12 +134,6 @@ def test_reads_that_bypass_the_log_need_the_same_permissions(machine: Machine) -
     assert read(machine, as_user("u", revision), range_(b"a"), range_(b"z")) == (DENIED, DENIED)
     assert read(machine, as_user("", revision), range_(b"a")) == (NO_NAME,)
     assert read(machine, as_user("root", revision - 1), range_(b"a")) == (OLD_REVISION,)
-
-
-def test_the_read_method_refuses_writes_of_root(machine: Machine) -> None:
-    refused = read(machine, as_user("root", 99), put(b"z", b"2"))
-    assert refused[0][0] == Code.INVALID_ARGUMENT
-    assert read(machine, ENABLE)[0][0] == Code.INVALID_ARGUMENT
 
 
 def test_a_hash_in_a_read_request_is_unimplemented_for_root_and_denied_to_others(

@@ -58,7 +58,7 @@ REFUSED: dict[str, Operation] = {
     "the role root allows everything": token_add("root", JOBS),
     "the user 'operator' has other roles": token_add("operator", JOBS),
     "other users have the role 'web'": token_add("web", CONFIG, key="second"),
-    "take too much room": token_add("new", JOBS),
+    "exceed the size limit": token_add("new", JOBS),
     "40 characters": auth(AuthAction.TOKEN_ADD, "web", "short", ()),
     "a permission of a token is": token_add("new", (3, b"a", b"b")),
 }
@@ -69,7 +69,7 @@ def test_a_refused_token_changes_nothing(text: str, monkeypatch: pytest.MonkeyPa
     machine = Machine()
     machine.run(token_add("web", JOBS), auth(AuthAction.USER_ADD, "operator", b""))
     machine.run(auth(AuthAction.USER_GRANT, "operator", "web"))
-    # There is room for the role and the user, but not for the token as well.
+    # There is budget for the role and the user, but not for the token as well.
     monkeypatch.setattr(tables, "AUTH_BYTES_MAX", machine.state.auth._size_bytes + 70)
     before = list(machine.state.meta_rows())
     assert text in machine.one(*REFUSED[text])[1]

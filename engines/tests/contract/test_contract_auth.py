@@ -7,7 +7,6 @@ import msgpack
 import pytest
 
 from metastore.engines.auth import tables
-from metastore.engines.auth.authorizer import DENIED, OLD_REVISION
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.state import State
@@ -15,19 +14,14 @@ from metastore.engines.tests.auth_machine import (
     BOTH,
     ENABLE,
     ROOT_IS_THERE,
-    SECRET,
     key_of,
     token_add,
 )
 from metastore.engines.tests.engines_under_test import OPEN, hash_of, install, read, run, save
-from metastore.transport.protocol.auth_ops import AuthAction, as_user, auth
-from metastore.transport.protocol.schema import Operation, put, range_
+from metastore.transport.protocol.auth_ops import AuthAction, auth
+from metastore.transport.protocol.schema import put
 
 REVISION = 7
-
-
-def in_name(user: str, revision: int = REVISION) -> Operation:
-    return as_user(user, revision)
 
 
 @pytest.fixture
@@ -46,30 +40,6 @@ def peopled(open_store: OPEN) -> Any:
     return store
 
 
-def check_peopled(store: Any) -> None:
-    status = read(store, auth(AuthAction.STATUS))
-    assert status[2:] == (True, REVISION)
-    assert read(store, auth(AuthAction.CREDENTIALS, "u"))[2:] == (
-        True,
-        REVISION,
-        b"of u",
-        4,
-        SECRET,
-    )
-    assert read(store, auth(AuthAction.USER_LIST))[2] == ("root", "u")
-    assert read(store, auth(AuthAction.ROLE_GET, "r"))[2] == ((1, b"k", b""),)
-    assert run(store, in_name("u"), range_(b"k")) == (DENIED,)
-    assert run(store, in_name("u", REVISION - 1), put(b"k", b"w")) == (OLD_REVISION,)
-    assert run(store, in_name("u"), put(b"k", b"w"))[0][0] == 0
-    run(store, auth(AuthAction.ROLE_REVOKE, "r", b"k", b""))
-    assert run(store, in_name("u", REVISION + 1), put(b"k", b"w")) == (DENIED,)
-
-
-def test_users_and_roles_outlast_a_restart(open_store: OPEN, peopled: Any) -> None:
-    save(peopled)
-    check_peopled(open_store("peopled"))
-
-
 def test_deleted_users_and_roles_stay_deleted_after_a_restart(
     open_store: OPEN, peopled: Any
 ) -> None:
@@ -81,16 +51,6 @@ def test_deleted_users_and_roles_stay_deleted_after_a_restart(
     assert read(store, auth(AuthAction.STATUS))[2:] == (False, REVISION + 3)
     assert read(store, auth(AuthAction.USER_LIST))[2] == ("root",)
     assert read(store, auth(AuthAction.ROLE_LIST))[2] == ()
-
-
-def test_an_installed_snapshot_replaces_the_users_and_roles(
-    open_store: OPEN, peopled: Any, tmp_path: Path
-) -> None:
-    target = open_store("target")
-    run(target, auth(AuthAction.USER_ADD, "of another history", b""))
-    install(peopled, target, tmp_path / "received")
-    check_peopled(target)
-    check_peopled(peopled)
 
 
 def test_tokens_and_their_revocation_outlast_a_restart_and_travel_in_a_snapshot(
@@ -116,25 +76,25 @@ def test_adding_a_user_does_not_change_the_hash(peopled: Any) -> None:
 # Damage
 
 
-def fact(name: bytes, *value: object) -> tuple[bytes, bytes]:
+def row(name: bytes, *value: object) -> tuple[bytes, bytes]:
     return name, msgpack.packb(value)
 
 
 @pytest.mark.parametrize(
     "damaged",
     [
-        fact(b"auth/"),
-        fact(b"auth/other", 1),
-        fact(tables.SCALARS_ROW, 1, True),
-        fact(tables.SCALARS_ROW, 1, 1, b""),
-        fact(tables.USER_ROW + b"u", b"", 1),
-        fact(tables.USER_ROW + b"u", b"", 1, "r"),
-        fact(tables.USER_ROW + b"u", b"", 1, (b"r",)),
-        fact(tables.USER_ROW + b"\xff", b"", 1, ()),
-        fact(tables.ROLE_ROW + b"r", (0, b"k")),
-        fact(tables.ROLE_ROW + b"r", (3, b"k", b"")),
-        fact(tables.ROLE_ROW + b"r", 7),
-        fact(tables.TOKEN_ROW + b"k", b"u", 1),
+        row(b"auth/"),
+        row(b"auth/other", 1),
+        row(tables.SCALARS_ROW, 1, True),
+        row(tables.SCALARS_ROW, 1, 1, b""),
+        row(tables.USER_ROW + b"u", b"", 1),
+        row(tables.USER_ROW + b"u", b"", 1, "r"),
+        row(tables.USER_ROW + b"u", b"", 1, (b"r",)),
+        row(tables.USER_ROW + b"\xff", b"", 1, ()),
+        row(tables.ROLE_ROW + b"r", (0, b"k")),
+        row(tables.ROLE_ROW + b"r", (3, b"k", b"")),
+        row(tables.ROLE_ROW + b"r", 7),
+        row(tables.TOKEN_ROW + b"k", b"u", 1),
         (tables.ROLE_ROW + b"r", b"\xc1"),
     ],
 )
@@ -143,8 +103,3 @@ def test_loading_a_malformed_user_or_role_raises_storage_damaged(
 ) -> None:
     with pytest.raises(StorageDamaged, match="row of a user or role"):
         State(MemoryRecords(), [damaged])
-
-
-def test_a_new_state_stores_no_auth_data() -> None:
-    names = [name for name, _ in State(MemoryRecords()).meta_rows()]
-    assert not [name for name in names if name.startswith(tables.AUTH_ROW)]

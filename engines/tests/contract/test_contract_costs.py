@@ -201,8 +201,8 @@ def test_a_range_that_is_read_in_pages_at_an_old_revision_is_read_once(
     revision = 0
     for first in range(0, 200, 10):
         page = range_(b"%03d" % first, b"z", limit=10, revision=revision)
-        room = ResponseBudget(1 << 20, 1_000, {})
-        (result,) = decode_results(store.read(encode_request([page]), room))
+        budget = ResponseBudget(1 << 20, 1_000, {})
+        (result,) = decode_results(store.read(encode_request([page]), budget))
         assert (len(result[2]), result[4]) == (10, 200 - first)
         revision = revision or store.revision
         run_each(store, *[put(b"new", b"")] * 6, *[delete_range(b"%03d" % first)] * 6)

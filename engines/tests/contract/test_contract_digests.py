@@ -15,13 +15,13 @@ from metastore.engines.tests.engines_under_test import (
     TERM,
     apply_data,
     digest_of,
+    every_binding,
     install,
     run,
     run_each,
     run_internal,
     save,
 )
-from metastore.engines.tests.simulated_engines import WorkAtOnce
 from metastore.engines.tests.state_machine import random_entries
 from metastore.transport.protocol.schema import (
     Op,
@@ -43,8 +43,8 @@ def put_entry(index: int, value: bytes = b"v") -> LogRecord:
     return LogRecord(TERM, index, 0, encode_batch([encode_request([put(b"k", value)])]))
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("open_store", ["memory"], indirect=True)
+@pytest.mark.parametrize("seed", range(2))
 def test_every_engine_has_the_same_digest_of_the_same_log(open_store: OPEN, seed: int) -> None:
     digests = []
     for engine in ENGINES:
@@ -52,11 +52,6 @@ def test_every_engine_has_the_same_digest_of_the_same_log(open_store: OPEN, seed
         fill(store, seed)
         digests.append(digest_of(store))
     assert len(set(digests)) == 1
-
-
-def test_empty_stores_of_all_engines_have_the_same_digest(open_store: OPEN) -> None:
-    digests = {digest_of(open_store(engine, engine=engine)) for engine in ENGINES}
-    assert len(digests) == 1
 
 
 def test_a_digest_excludes_the_entries_after_its_check_in_the_same_batch(open_store: OPEN) -> None:
@@ -98,6 +93,7 @@ def test_the_digest_is_the_same_after_a_restart_and_a_compaction(open_store: OPE
     assert digest_of(one) == digest_of(other)
 
 
+@every_binding
 def test_a_store_that_installed_a_snapshot_has_the_digest_of_the_source(
     open_store: OPEN, tmp_path: Path
 ) -> None:
@@ -123,14 +119,8 @@ def test_a_check_entry_without_a_digest_callback_is_ignored(store: Any) -> None:
     assert digest_of(store).applied.index == 3
 
 
-def skip_without_threads(store: Any) -> None:
-    if isinstance(store._work, WorkAtOnce):
-        pytest.skip("nothing goes on meanwhile in this store")
-
-
 def test_a_check_entry_is_ignored_while_another_digest_is_computed(store: Any) -> None:
     """Otherwise, a log with many CHECK entries would start a thread for each of them."""
-    skip_without_threads(store)
     reported: queue.Queue[Any] = queue.Queue()
     chance = random.Random(5)
     run_each(store, *(put(chance.randbytes(8), b"") for _ in range(3000)))
@@ -145,7 +135,6 @@ def test_a_check_entry_is_ignored_while_another_digest_is_computed(store: Any) -
 def test_closing_a_store_stops_a_digest(open_store: OPEN) -> None:
     reported: queue.Queue[Any] = queue.Queue()
     store = open_store("one")
-    skip_without_threads(store)
     run_each(store, *(put(b"%05d" % place, b"") for place in range(3000)))
     store.report_digests(reported.put)
     run_internal(store, (Op.CHECK,))

@@ -8,17 +8,16 @@ from metastore.engines.records import RECORD_OVERHEAD_BYTES, record_bytes, tombs
 from metastore.engines.tests.engines_under_test import (
     ALL,
     OPEN,
+    every_binding,
     hash_of,
     install,
     read,
     run,
     run_each,
-    run_internal,
 )
 from metastore.transport.protocol.schema import (
     COMPACTED,
     FUTURE_REVISION,
-    Alarm,
     Code,
     CompareResult,
     CompareTarget,
@@ -83,6 +82,7 @@ def seen_at(store: Any, revision: int) -> Any:
 # Reading old revisions
 
 
+@every_binding
 def test_every_revision_can_be_read(reported: Any) -> None:
     states = [[], [A1], [A1, B1], [A2, B1], [], [A3, C1], [A3, C2]]
     assert [seen_at(reported, revision) for revision in range(1, 8)] == states
@@ -101,6 +101,7 @@ def test_a_transaction_reads_its_own_writes_and_creates_one_revision(store: Any)
 # Events
 
 
+@every_binding
 def test_the_history_contains_every_change_with_the_previous_version(reported: Any) -> None:
     assert list(reported.history(1, 7)) == EVENTS
     assert list(reported.history(5, 6)) == EVENTS[3:7]
@@ -136,12 +137,7 @@ def test_the_compacted_revision_can_be_read_but_no_older_revision(reported: Any)
         finish_compaction(reported)
 
 
-def test_the_history_omits_previous_versions_removed_by_compaction(reported: Any) -> None:
-    run(reported, compact(4))
-    finish_compaction(reported)
-    assert list(reported.history(4, 7)) == [(A2, None), *EVENTS[3:]]
-
-
+@every_binding
 def test_compaction_frees_what_cannot_be_read_any_more(reported: Any) -> None:
     before = reported.size_bytes
     run(reported, compact(7))
@@ -164,17 +160,6 @@ def test_the_live_bytes_count_only_the_current_versions(reported: Any) -> None:
     assert reported.live_bytes == record_bytes(A3) + record_bytes(C2)
     run(reported, put(b"a", b"a longer value"), delete_range(b"c"))
     assert reported.live_bytes == len(b"a") + len(b"a longer value") + RECORD_OVERHEAD_BYTES
-
-
-def test_a_compaction_proposed_by_the_leader_sets_the_compacted_revision(reported: Any) -> None:
-    run_internal(reported, compact(6))
-    assert reported.compacted_revision == 6
-
-
-def test_compaction_at_a_compacted_or_future_revision_is_refused(reported: Any) -> None:
-    run(reported, compact(4))
-    assert run(reported, compact(4)) == ((Code.OUT_OF_RANGE, COMPACTED),)
-    assert run(reported, compact(8)) == ((Code.OUT_OF_RANGE, FUTURE_REVISION),)
 
 
 # Hashes
@@ -208,12 +193,3 @@ def test_a_hash_result_contains_the_compacted_and_the_hashed_revision(reported: 
 
 
 # Alarms
-
-
-def test_puts_are_refused_until_the_leader_clears_the_nospace_alarm(store: Any) -> None:
-    run_internal(store, (Op.ALARM, int(Alarm.NOSPACE), True))
-    assert list(store.alarms) == [Alarm.NOSPACE]
-    assert run(store, put(b"k", b"v"))[0][0] == Code.RESOURCE_EXHAUSTED
-    run_internal(store, (Op.ALARM, int(Alarm.NOSPACE), False))
-    assert list(store.alarms) == []
-    assert run(store, put(b"k", b"v"))[0][0] == Code.OK

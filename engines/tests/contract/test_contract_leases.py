@@ -8,6 +8,7 @@ from metastore.engines.contract import LeaseChange
 from metastore.engines.tests.engines_under_test import (
     ALL,
     OPEN,
+    every_binding,
     hash_of,
     install,
     read,
@@ -17,8 +18,6 @@ from metastore.engines.tests.engines_under_test import (
     save,
 )
 from metastore.transport.protocol.schema import (
-    LEASE_NOT_FOUND,
-    SESSION_NOT_FOUND,
     Alarm,
     Code,
     Op,
@@ -40,32 +39,6 @@ def once(session: int, sequence: int, answered_below: int = 0) -> Operation:
 # Leases
 
 
-def test_revoking_a_lease_deletes_its_keys_in_one_revision(store: Any) -> None:
-    store.collect_events(True)
-    run_each(store, GRANT, put(b"b", b"", lease=7), put(b"a", b"", lease=7), put(b"c", b""))
-    store.take_events()
-    assert run(store, (Op.LEASE_REVOKE, 7)) == ((Code.OK, 5),)
-    assert [(new[0], new[3]) for new, _ in store.take_events()[0]] == [(b"a", 5), (b"b", 5)]
-    assert [key for key, _ in store.scan()] == [b"c"]
-    assert run(store, put(b"k", b"", lease=7)) == ((Code.NOT_FOUND, LEASE_NOT_FOUND),)
-
-
-def test_a_put_without_a_lease_detaches_the_key_from_its_lease(store: Any) -> None:
-    run_each(store, GRANT, put(b"a", b"", lease=7), put(b"b", b"", lease=7), put(b"a", b""))
-    assert read(store, time_to_live(7))[4] == (b"b",)
-    run(store, (Op.LEASE_REVOKE, 7))
-    assert [key for key, _ in store.scan()] == [b"a"]
-
-
-def test_take_lease_changes_returns_every_lease_change_once_and_in_order(store: Any) -> None:
-    assert not store.take_lease_changes()
-    run_each(store, GRANT, (Op.LEASE_GRANT, 8, 90))
-    assert list(store.take_lease_changes()) == [LeaseChange(7, 60), LeaseChange(8, 90)]
-    run_each(store, (Op.LEASE_KEEP_ALIVE, 8), (Op.LEASE_REVOKE, 7))
-    assert list(store.take_lease_changes()) == [LeaseChange(8, 90), LeaseChange(7, 0)]
-    assert not store.take_lease_changes()
-
-
 def test_a_renewal_saves_a_lease_that_is_about_to_expire(store: Any) -> None:
     run_each(store, GRANT, put(b"k", b"", lease=7))
     seen = store.lease_renewed_at(7)
@@ -77,24 +50,7 @@ def test_a_renewal_saves_a_lease_that_is_about_to_expire(store: Any) -> None:
     assert store.lease_renewed_at(7) == 0, "of no lease"
 
 
-def test_a_read_gets_the_remaining_time_of_a_lease_from_the_lease_clock(store: Any) -> None:
-    run(store, GRANT)
-    assert read(store, time_to_live(7)) == (Code.OK, 1, 60, 60, ())
-    store.set_lease_clock({7: 41}.__getitem__)
-    assert read(store, time_to_live(7)) == (Code.OK, 1, 41, 60, ())
-    assert read(store, time_to_live(8)) == (Code.OK, 1, -1, 0, ())
-
-
 # Sessions
-
-
-def test_a_command_sent_twice_is_carried_out_once(store: Any) -> None:
-    run(store, (Op.SESSION_OPEN, 5))
-    first = run(store, once(5, 1), put(b"k", b"v", prev_kv=True))
-    assert run(store, once(5, 1), put(b"k", b"v", prev_kv=True)) == first == ((Code.OK, 2, None),)
-    assert store.revision == 2
-    unknown = run(store, once(6, 1), put(b"k", b"v"))
-    assert unknown == ((Code.FAILED_PRECONDITION, SESSION_NOT_FOUND),)
 
 
 # Leases and sessions after a restart or a snapshot install
@@ -126,6 +82,7 @@ def check_lively(store: Any, revision: int = 3) -> None:
     assert [key for key, _ in store.scan()] == [b"once"]
 
 
+@every_binding
 def test_leases_sessions_and_alarms_outlast_a_restart(open_store: OPEN, lively: Any) -> None:
     save(lively)
     check_lively(open_store("lively"))

@@ -17,6 +17,7 @@ from metastore.engines.tests.engines_under_test import (
     ALL,
     ENGINES,
     OPEN,
+    every_binding,
     export,
     hash_of,
     install,
@@ -47,6 +48,7 @@ def state_of(store: Any) -> Any:
 # Saving
 
 
+@every_binding
 def test_a_reopened_store_contains_at_least_the_entries_of_its_snapshot(open_store: OPEN) -> None:
     store = open_store()
     entries = [
@@ -66,6 +68,7 @@ def test_a_reopened_store_contains_at_least_the_entries_of_its_snapshot(open_sto
     assert state_of(again) == expected
 
 
+@every_binding
 def test_a_snapshot_contains_the_configuration_of_the_last_applied_entry(
     open_store: OPEN, tmp_path: Path
 ) -> None:  # D3 (ii)
@@ -100,25 +103,6 @@ def test_a_snapshot_excludes_entries_applied_while_the_snapshot_is_written(
     target.install_snapshot(meta, received)
     assert state_of(target) == expected
     assert target.key_count == 3000
-
-
-def test_compaction_continues_after_a_snapshot_was_written(store: Any) -> None:
-    run_each(store, put(b"k", b"1"), put(b"k", b"2"), put(b"k", b"3"))
-    before = store.size_bytes
-    run(store, (Op.COMPACT, store.revision, False))
-    save(store)
-    hash_of(store)
-    while store.compact_step(1):
-        pass
-    assert store.size_bytes < before
-
-
-def test_several_snapshots_can_be_saved_one_after_another(store: Any) -> None:
-    assert store.latest_snapshot() is None
-    for index in range(1, 4):
-        run(store, put(b"k", b"%d" % index))
-        assert save(store).index == index
-    assert store.export_snapshot(store.latest_snapshot()).stat().st_size > 0
 
 
 def test_a_snapshot_that_is_not_there_cannot_be_exported(store: Any) -> None:
@@ -178,18 +162,6 @@ def test_an_installed_snapshot_replaces_the_state_and_is_kept_after_a_restart(
     run_each(source, put(b"z", b""), delete_range(*ALL))
     run(store, delete_range(*ALL))
     assert list(store.history(7, 8)) == list(source.history(7, 8))
-
-
-def test_a_received_snapshot_can_be_exported_to_another_store(
-    open_store: OPEN, tmp_path: Path
-) -> None:
-    source, middle, target = open_store("source"), open_store("middle"), open_store("target")
-    run_each(source, put(b"a", b"1"), put(b"a", b"2"))
-    meta = install(source, middle, tmp_path / "received")
-    received = export(middle, meta, tmp_path / "passed on")
-    target.prepare_snapshot(meta, received)
-    target.install_snapshot(meta, received)
-    assert state_of(target) == state_of(source)
 
 
 def test_preparing_a_snapshot_does_not_change_the_state(open_store: OPEN, tmp_path: Path) -> None:

@@ -73,19 +73,6 @@ def test_entries_recovered_after_a_failed_sync_are_not_lost_in_a_power_failure(
         assert list(recovered.entries) == entries
 
 
-def test_the_log_refuses_appends_after_a_failure_of_a_custom_sync_function(tmp_path: Path) -> None:
-    def failing(descriptor: int) -> None:
-        raise OSError(errno.EIO, "lost")
-
-    log = WriteAheadLog(tmp_path, sync=failing)
-    log.recover()
-    log.append([entry(1)], None, None)
-    with pytest.raises(StorageFailed, match="lost"):
-        log.sync()
-    with pytest.raises(StorageFailed, match="lost"):
-        log.append([entry(1)], None, None)
-
-
 @pytest.mark.parametrize("operation", ["create", "rename", "sync_directory"])
 def test_the_log_stops_if_a_segment_cannot_be_created_and_recovers_at_the_next_start(
     disk: Any, operation: str

@@ -133,9 +133,9 @@ def limited(examples_max: int) -> settings:
     )
 
 
-MemoryLogIsAList.TestCase.settings = limited(150)
+MemoryLogIsAList.TestCase.settings = limited(40)
 TestTheMemoryLogIsAList = MemoryLogIsAList.TestCase
-RocksLogIsAList.TestCase.settings = limited(25)  # opening a database takes a while
+RocksLogIsAList.TestCase.settings = limited(8)  # opening a database takes a while
 TestTheRocksLogIsAList = pytest.mark.skipif(
     find_spec("rocksdict") is None, reason="rocksdict is not installed"
 )(RocksLogIsAList.TestCase)

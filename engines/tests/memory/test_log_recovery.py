@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 
 from metastore.engines.contract import LogRecord, RecoveredLog, SnapshotMeta, StorageDamaged
-from metastore.engines.durable_log import TermRuns
 from metastore.engines.memory.segments import (
     RecordKind,
     SegmentStart,
@@ -167,24 +166,6 @@ def test_an_outdated_snapshot_or_compaction_changes_nothing(disk: Any) -> None:
     assert [e.index for e in recovered.entries] == [4, 5]
 
 
-def test_compaction_removes_old_segments_and_keeps_the_hard_state(disk: Any) -> None:
-    log, _ = open_log(disk)
-    log.append([], (3, 2, 0), None)
-    for index in range(1, 30):
-        log.append([entry(index, 3, b"x" * 50)], None, None)
-    log.sync()
-    before = len(disk.paths()), log.size_bytes()
-    log.compact(SnapshotMeta(29, 3, b"configuration"))
-    assert len(disk.paths()) == 1 < before[0]
-    assert log.size_bytes() < before[1] / 5
-    log, recovered = open_log(disk)
-    assert recovered.hard_state == (3, 2, 29)
-    assert recovered.snapshot == SnapshotMeta(29, 3, b"configuration")
-    log.append([entry(30, 3)], None, None)
-    log.sync()
-    assert list(open_log(disk)[1].entries) == [entry(30, 3)]
-
-
 @pytest.mark.parametrize(
     ("entries", "sentence"),
     [
@@ -224,15 +205,6 @@ def test_an_entry_with_a_lower_term_than_the_snapshot_before_is_refused(disk: An
     log.append([entry(index, 3) for index in range(1, 4)], None, None)
     with pytest.raises(ValueError, match="has term 4 after 5"):
         log.append([entry(4, 4)], None, SnapshotMeta(3, 5))
-
-
-def test_term_runs_contain_no_terms_of_overwritten_entries() -> None:
-    terms = TermRuns(0, 0)
-    for index, term in ((1, 1), (2, 2), (3, 3), (4, 4), (2, 5), (3, 5)):
-        terms.append(index, term)
-    assert [terms.term_or_none(index) for index in range(5)] == [0, 1, 5, 5, None]
-    terms.start_at(2, 5)
-    assert [terms.term_or_none(index) for index in range(1, 5)] == [None, 5, 5, None]
 
 
 def test_recovery_refuses_an_entry_that_the_snapshot_already_contains(

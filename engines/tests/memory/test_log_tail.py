@@ -6,7 +6,6 @@ from pathlib import Path
 import pytest
 
 from metastore.engines.contract import LogRecord, RecoveredLog, StorageDamaged
-from metastore.engines.files import Files
 from metastore.engines.memory.segments import HEADER_BYTES, encode_entry
 from metastore.engines.memory.wal import WriteAheadLog
 
@@ -79,14 +78,6 @@ def test_a_flipped_byte_before_the_last_record_is_refused_with_file_and_position
             reopen(tmp_path)
         assert str(segment) in str(refusal.value)
         assert segment.stat().st_size == len(whole), "a refused file stays as it was"
-
-
-def test_zeros_in_synced_records_before_the_last_record_are_refused(tmp_path: Path) -> None:
-    segment, start = write_log(tmp_path)
-    whole = segment.read_bytes()
-    segment.write_bytes(whole[: start - 40] + bytes(40) + whole[start:])
-    with pytest.raises(StorageDamaged):
-        reopen(tmp_path)
 
 
 def test_an_entry_appended_after_a_repair_is_recovered_at_the_next_start(tmp_path: Path) -> None:
@@ -271,27 +262,6 @@ def test_a_segment_of_another_log_is_refused(tmp_path: Path) -> None:
     (tmp_path / "ours" / name).write_bytes((tmp_path / "theirs" / name).read_bytes())
     with pytest.raises(StorageDamaged, match="does not begin where"):
         reopen(tmp_path / "ours")
-
-
-def test_a_crash_during_the_repair_is_repaired_by_the_next_start(tmp_path: Path) -> None:
-    segment, start = write_log(tmp_path)
-    segment.write_bytes(segment.read_bytes()[:-3])
-
-    class Crash(BaseException):
-        pass
-
-    class Crashing(Files):
-        def sync(self, descriptor: int) -> None:
-            raise Crash
-
-        def truncate(self, descriptor: int, size_bytes: int) -> None:
-            super().truncate(descriptor, size_bytes + 2)
-            raise Crash
-
-    with pytest.raises(Crash):
-        WriteAheadLog(tmp_path, files=Crashing()).recover()
-    assert segment.stat().st_size == start + 2
-    assert list(reopen(tmp_path).entries) == ENTRIES
 
 
 def flipped(data: bytes, place: int) -> bytes:

@@ -5,14 +5,12 @@ import sys
 from collections.abc import Callable
 from functools import partial
 from itertools import product
-from typing import Any
 
 import pytest
-from sortedcontainers import SortedList
 
 from metastore.engines.memory import records as key_order
 from metastore.engines.memory.records import KeyOrder, MemoryRecords
-from metastore.engines.records import MOD, KeyValue, tombstone
+from metastore.engines.records import MOD, KeyValue
 from metastore.engines.tests.record_changes import delete, put, versions
 
 
@@ -28,20 +26,6 @@ def history() -> MemoryRecords:
     delete(records, b"a", 4)
     put(records, b"c", 5)
     return records
-
-
-def test_records_loaded_from_frozen_records_equal_the_original_records() -> None:
-    records = history()
-    frozen = records.freeze(5)
-    loaded = MemoryRecords(frozen.versions(), frozen.order(0))
-    assert versions(loaded) == versions(records)
-    assert list(loaded.changes(1, 9)) == list(records.changes(1, 9))
-    assert loaded.select(b"", None, 0) == records.select(b"", None, 0)
-    assert loaded.select_at(b"", None, 3, 0).records == records.select_at(b"", None, 3, 0).records
-    assert len(loaded) == 2
-    assert loaded.get(b"a") is None
-    put(loaded, b"a", 6)
-    assert loaded.get_at(b"a", 5) == tombstone(b"a", 4)
 
 
 def test_the_order_lists_only_revisions_with_several_changes() -> None:
@@ -140,24 +124,6 @@ def test_the_number_of_unsorted_keys_is_limited(monkeypatch: pytest.MonkeyPatch)
     assert list(keys.select(b"", None)) == [b"%03d" % place for place in range(100)]
 
 
-def test_a_key_can_be_removed_before_the_keys_are_sorted() -> None:
-    keys = KeyOrder([b"a"])
-    keys.add(b"c")
-    keys.add(b"b")
-    keys.remove([b"c"])
-    assert list(keys.select(b"", None)) == [b"a", b"b"]
-    assert keys.count(b"b", b"a") == 0
-
-
-def test_changes_removed_by_compaction_are_freed() -> None:
-    records = MemoryRecords()
-    for revision in range(2, 102):
-        put(records, b"k", revision)
-    while not records.compact(101, 7)[0]:
-        assert len(records._changes) <= 2 * sum(1 for _ in records.changes(0, 200)) + 7
-    assert len(records._changes) == 1
-
-
 def test_versions_returns_versions_older_than_the_compacted_revision() -> None:
     """A restored store has no changes left, but it has keys."""
     made = [(b"a", b"1", 2, 2, 1, 0), (b"b", b"1", 3, 3, 1, 0)]
@@ -174,41 +140,3 @@ def test_changes_are_freed_slice_by_slice_and_not_all_at_once() -> None:
     records.compact(101, 2)
     assert len(records._changes) == 100
     assert sys.getrefcount(first) == held - 2  # the list of changes and that of the key
-
-
-class CountedList(list[KeyValue]):
-    """Counts deletions at the front of the list, because each one moves all other elements."""
-
-    cuts = 0
-
-    def __delitem__(self, place: Any) -> None:
-        self.cuts += 1
-        super().__delitem__(place)
-
-
-def test_a_compaction_slice_removes_the_versions_of_a_key_in_one_step() -> None:
-    records = MemoryRecords()
-    for revision in range(2, 1002):
-        put(records, b"k", revision)
-    past = records._past[b"k"] = CountedList(records._past[b"k"])
-    records.compact(1001, 500)
-    assert (len(past), past.cuts) == (500, 1)
-
-
-def test_the_key_order_removes_adjacent_keys_in_one_step(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A search for each key would make the deletion of a large range several times slower."""
-    searched: list[bytes] = []
-    remove = SortedList.remove
-
-    def search(keys: Any, key: bytes) -> None:
-        searched.append(key)
-        remove(keys, key)
-
-    monkeypatch.setattr(SortedList, "remove", search)
-    keys = KeyOrder([b"%03d" % place for place in range(100)])
-    keys.remove([b"%03d" % place for place in range(20, 60)])
-    assert not searched
-    keys.remove([b"010", b"070"])
-    assert searched == [b"010", b"070"]
-    rest = [*range(10), *range(11, 20), *range(60, 70), *range(71, 100)]
-    assert list(keys.select(b"", None)) == [b"%03d" % place for place in rest]

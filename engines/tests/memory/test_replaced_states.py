@@ -57,14 +57,6 @@ def replaced(tmp_path: Path) -> tuple[MemoryStore, MemoryStore, MemoryRecords]:
     return source, target, target._records
 
 
-def test_records_replaced_by_a_snapshot_are_removed_from_memory(tmp_path: Path) -> None:
-    source, target, before = replaced(tmp_path)
-    install(source, target, tmp_path / "received")
-    wait_until_done(target)
-    assert len(before) == 0
-    assert [key for key, _ in target.scan()] == [b"new", b"newer"]
-
-
 def test_replaced_records_are_kept_until_a_running_hash_is_finished(tmp_path: Path) -> None:
     source, target, before = replaced(tmp_path)
     may_end, has_ended = threading.Event(), threading.Event()

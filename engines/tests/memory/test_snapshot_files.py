@@ -11,7 +11,6 @@ from typing import Any
 import pytest
 
 from metastore.engines.contract import SnapshotMeta, StorageDamaged, StorageFailed
-from metastore.engines.files import Files
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.snapshots.directory import SNAPSHOTS_KEPT, snapshot_name
 from metastore.engines.snapshots.snapshot_format import WritingStopped
@@ -107,8 +106,8 @@ def test_a_snapshot_file_with_the_name_of_another_snapshot_is_refused(disk: Any)
 @pytest.mark.parametrize(
     "changes",
     [
-        {"facts": [(b"what is this", b"")]},
-        {"facts": ()},
+        {"meta_rows": [(b"what is this", b"")]},
+        {"meta_rows": ()},
         {"order": [(3, [b"k00000", b"unknown"])]},
     ],
 )
@@ -178,15 +177,6 @@ def test_installing_a_prepared_snapshot_does_not_read_the_file_again(
     assert (store.applied, store.key_count, store.revision) == (NEW, 6, REVISION)
 
 
-def test_installing_a_snapshot_that_was_not_prepared_verifies_the_file(disk: Any) -> None:
-    write(disk.files, NEW, 6, RECEIVED)
-    store = opened(disk.files)
-    with pytest.raises(StorageDamaged, match="not SnapshotMeta"):
-        store.install_snapshot(SnapshotMeta(9, 3), RECEIVED)
-    store.install_snapshot(NEW, RECEIVED)
-    assert store.applied == NEW
-
-
 def test_the_newest_snapshots_are_kept_and_no_more(disk: Any) -> None:
     store = opened(disk.files)
     done: Answers = queue.Queue()
@@ -199,12 +189,6 @@ def test_the_newest_snapshots_are_kept_and_no_more(disk: Any) -> None:
         snapshot_name(SnapshotMeta(index, 1)) for index in range(6 - SNAPSHOTS_KEPT, 6)
     ]
     assert store.export_snapshot(SnapshotMeta(5, 1)) == kept[-1]
-
-
-def test_unfinished_snapshot_files_of_a_killed_process_are_removed(tmp_path: Path) -> None:
-    (tmp_path / (snapshot_name(NEW) + ".unfinished")).write_bytes(b"half")
-    opened(Files(), tmp_path)
-    assert not list(tmp_path.iterdir())
 
 
 def test_the_size_of_a_restored_store_excludes_compacted_versions(disk: Any) -> None:

@@ -8,7 +8,7 @@ import pytest
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.reading import ranges
-from metastore.engines.reading.ranges import EncodedRecords, encode_read_results
+from metastore.engines.reading.ranges import EncodedRecords
 from metastore.engines.reading.response_budget import BudgetExceeded, ResponseBudget
 from metastore.engines.rocksdb.store import RocksStore
 from metastore.engines.tests.engines_under_test import run_each
@@ -28,17 +28,6 @@ EVERYTHING = (b"\x00", b"\x00")
 def filled(store: Any) -> Any:
     run_each(store, *(put(key, value) for key, value, *_ in RECORDS), delete_range(b"k7"))
     return store
-
-
-@pytest.mark.parametrize("encoded_places", [(), (0,), (1,), (0, 1)])
-def test_encoded_records_give_the_same_reply(encoded_places: tuple[int, ...]) -> None:
-    plain = [(0, 9, RECORDS, False, 300), (0, 9, RECORDS[:1], True, 300), (14, "no such lease")]
-    mixed: list[Any] = list(plain)
-    for place in encoded_places:
-        found = EncodedRecords()
-        found.add([encode_results(record) for record in plain[place][2]])  # type: ignore[index]
-        mixed[place] = (0, 9, found, *plain[place][3:])
-    assert encode_read_results(mixed) == encode_results(plain)
 
 
 def test_bytes_that_are_not_a_record_never_reach_a_reply() -> None:

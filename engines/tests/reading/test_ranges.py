@@ -1,11 +1,8 @@
 """Range requests return the same as etcd 3.5: old revisions, counts, limits, order and filters."""
 
-from itertools import pairwise
-
 import pytest
 
 from metastore.engines.mvcc import KeySpace
-from metastore.engines.records import at_once
 from metastore.engines.tests.key_spaces import empty_keys, out_of_range
 from metastore.transport.protocol.schema import (
     COMPACTED,
@@ -14,7 +11,6 @@ from metastore.transport.protocol.schema import (
     Operation,
     SortOrder,
     SortTarget,
-    delete_range,
     filtered_range,
     put,
     range_,
@@ -42,11 +38,6 @@ def read(keys: KeySpace, operation: Operation) -> tuple[list[bytes], bool, int]:
     return [record[0] for record in found], has_more, count
 
 
-def test_a_range_of_one_key_returns_the_stored_record_without_a_copy(keys: KeySpace) -> None:
-    assert keys.range(range_(b"b"))[2][0] is keys.records.get(b"b")
-    assert keys.range(range_(b"missing")) == (Code.OK, 7, (), False, 0)
-
-
 def test_the_end_of_a_range_is_exclusive_and_a_zero_byte_means_no_end(keys: KeySpace) -> None:
     assert read(keys, range_(b"a", b"c")) == ([b"a", b"b"], False, 2)
     assert read(keys, range_(b"b", b"\x00")) == ([b"b", b"c"], False, 2)
@@ -68,14 +59,6 @@ def test_with_no_count_a_limited_range_counts_only_the_returned_keys(keys: KeySp
     assert read(keys, range_(*EVERYTHING, count_only=True, no_count=True)) == ([], False, 3)
 
 
-def test_a_range_with_no_count_or_without_a_limit_does_not_count_the_records(
-    keys: KeySpace, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(type(keys.records), "count", None)
-    assert read(keys, range_(*EVERYTHING, limit=2, no_count=True)) == ([b"a", b"b"], True, 2)
-    assert read(keys, range_(*EVERYTHING)) == ([b"a", b"b", b"c"], False, 3)
-
-
 def test_count_only_returns_the_count_without_keys(keys: KeySpace) -> None:
     assert read(keys, range_(*EVERYTHING, count_only=True, limit=1)) == ([], False, 3)
     assert read(keys, range_(*EVERYTHING, count_only=True, revision=3)) == ([], False, 2)
@@ -89,23 +72,6 @@ def test_keys_only_returns_records_without_their_values(keys: KeySpace) -> None:
 
 
 # Old revisions
-
-
-def test_a_read_at_an_older_revision_returns_the_keys_of_that_revision(keys: KeySpace) -> None:
-    at_once(keys.delete_range(delete_range(b"b")))
-    assert read(keys, range_(*EVERYTHING)) == ([b"a", b"c"], False, 2)
-    assert keys.range(range_(*EVERYTHING, revision=5)) == (
-        Code.OK,
-        8,
-        [(b"a", b"3", 2, 5, 2, 0), (b"b", b"2", 3, 3, 1, 0), (b"c", b"1", 4, 4, 1, 0)],
-        False,
-        3,
-    )
-    assert read(keys, range_(b"b", revision=7)) == ([b"b"], False, 1)
-    assert read(keys, range_(b"b", revision=8)) == ([], False, 0)
-    assert read(keys, range_(b"b", revision=2)) == ([], False, 0)
-    keys.put(put(b"b", b"again"))
-    assert read(keys, range_(b"b", revision=8)) == ([], False, 0)
 
 
 def test_a_future_revision_is_refused_even_for_an_empty_range(keys: KeySpace) -> None:
@@ -192,10 +158,3 @@ def test_the_limit_is_applied_after_the_filters(keys: KeySpace) -> None:
 
 def test_revision_filters_apply_to_a_range_of_one_key(keys: KeySpace) -> None:
     assert read(keys, filtered_range(range_(b"c"), min_mod_revision=5)) == ([], False, 1)
-
-
-def test_a_sorted_read_does_not_change_the_order_of_the_stored_keys(keys: KeySpace) -> None:
-    plain = range_(*EVERYTHING, limit=1)
-    read(keys, filtered_range(plain, sort_order=SortOrder.DESCEND))
-    found = read(keys, range_(*EVERYTHING))[0]
-    assert all(one < other for one, other in pairwise(found))

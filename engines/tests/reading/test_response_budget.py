@@ -36,8 +36,8 @@ def full(store: Any) -> Any:
     return store
 
 
-def read(store: Any, room: ResponseBudget | None, *operations: Operation) -> Any:
-    return decode_results(store.read(encode_request(operations), room))
+def read(store: Any, budget: ResponseBudget | None, *operations: Operation) -> Any:
+    return decode_results(store.read(encode_request(operations), budget))
 
 
 @pytest.mark.parametrize("revision", [0, KEYS + 1])
@@ -47,8 +47,8 @@ def test_a_range_within_the_budget_returns_the_same_as_without_a_budget(
 ) -> None:
     run_each(full, put(b"0100", b"newer"))
     operation = range_(*ALL, limit=limit, revision=revision)
-    room = ResponseBudget(2 * BYTES, 2 * KEYS)
-    assert read(full, room, operation) == read(full, None, operation)
+    budget = ResponseBudget(2 * BYTES, 2 * KEYS)
+    assert read(full, budget, operation) == read(full, None, operation)
 
 
 def test_a_reply_over_the_budget_of_bytes_or_keys_is_refused(full: Any) -> None:
@@ -56,9 +56,9 @@ def test_a_reply_over_the_budget_of_bytes_or_keys_is_refused(full: Any) -> None:
     size = len(full.read(encode_request([everything]), ResponseBudget(BYTES, KEYS)))
     assert size < BYTES
     headers = 100  # larger than everything in the reply except the records
-    for room in (ResponseBudget(size - headers, KEYS), ResponseBudget(BYTES, KEYS - 1)):
+    for budget in (ResponseBudget(size - headers, KEYS), ResponseBudget(BYTES, KEYS - 1)):
         with pytest.raises(BudgetExceeded):
-            read(full, room, everything)
+            read(full, budget, everything)
 
 
 def test_all_operations_of_a_request_share_one_response_budget(full: Any) -> None:
@@ -89,8 +89,8 @@ def test_lists_of_leases_and_of_lease_keys_count_towards_the_budget(full: Any) -
 
 
 def test_values_do_not_count_towards_the_budget_of_a_keys_only_range(full: Any) -> None:
-    room = ResponseBudget(BYTES - KEYS * len(VALUE), KEYS)
-    (answer,) = read(full, room, range_(*ALL, keys_only=True))
+    budget = ResponseBudget(BYTES - KEYS * len(VALUE), KEYS)
+    (answer,) = read(full, budget, range_(*ALL, keys_only=True))
     assert [kv[:2] for kv in answer[2][:2]] == [(b"0000", b""), (b"0001", b"")]
     assert len(answer[2]) == KEYS
 

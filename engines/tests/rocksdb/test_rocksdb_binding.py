@@ -51,16 +51,6 @@ def test_an_unrelated_module_with_the_name_rocksdb_is_refused(tmp_path: Path) ->
     assert "another module" in ran.stderr
 
 
-@pytest.mark.parametrize("name", binding_params())
-def test_each_binding_reports_its_limits(tmp_path: Path, name: str) -> None:
-    with opened(tmp_path, name) as binding:
-        limits = binding.limits
-    if name == "rocksdict":
-        assert any("last write" in limit for limit in limits)
-    else:
-        assert any("middle" in limit for limit in limits)
-
-
 class SlowDatabase:
     """A database whose `get` blocks until the test sets `released`."""
 

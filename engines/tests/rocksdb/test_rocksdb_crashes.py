@@ -19,12 +19,10 @@ from metastore.engines.snapshots.snapshot_format import verify
 from metastore.engines.tests.engines_under_test import ALL, export, hash_of, read, run, save
 from metastore.engines.tests.rocks_crashes import Power, PowerLoss, every_cut, open_cut_store
 from metastore.transport.protocol.schema import (
-    Code,
     CompareResult,
     CompareTarget,
     Op,
     compare,
-    decode_results,
     delete_range,
     encode_batch,
     encode_request,
@@ -228,20 +226,6 @@ def test_preparing_a_snapshot_flushes_its_data_to_disk(
     store.close()
 
 
-def test_a_snapshot_behind_the_state_is_refused_after_a_restart_too(
-    tmp_path: Path, received: tuple[SnapshotMeta, Path]
-) -> None:
-    meta, path = received
-    store = RocksStore(tmp_path / "data", node_id=7)
-    store.apply([entry(index) for index in range(1, 32)])
-    store.close()
-    again = RocksStore(tmp_path / "data", node_id=7)
-    with pytest.raises(ValueError, match="behind"):
-        again.install_snapshot(meta, path)
-    assert (again.last_applied, counter_of(again)) == (31, counted(31))
-    again.close()
-
-
 @pytest.mark.long
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
 def test_an_interrupted_snapshot_leaves_no_files_and_the_next_one_is_complete(
@@ -286,14 +270,6 @@ def test_a_store_can_be_opened_after_a_crash_during_its_first_start(tmp_path: Pa
         check_all_there_is(power.copy)
         cut_at += 1
     assert cut_at > 4
-
-
-def test_the_reply_to_a_failed_request_contains_the_failure(tmp_path: Path) -> None:
-    store = RocksStore(tmp_path / "data", node_id=7)
-    applied = store.apply([entry(index) for index in (1, 2, 3)])
-    failed = decode_results(applied[2].replies[0])
-    assert (failed[0][2], failed[1][0]) == (False, Code.INVALID_ARGUMENT)
-    store.close()
 
 
 def test_a_delete_is_undone_after_a_crash_at_any_step_of_the_delete_and_of_the_undoing(

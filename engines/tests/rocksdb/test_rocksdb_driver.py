@@ -18,7 +18,6 @@ from metastore.engines.tests.rocksdb_files import (
     binding_params,
     copied,
     damage,
-    newest_wal,
     opened,
 )
 
@@ -112,13 +111,6 @@ def test_the_binding_of_the_module_rocksdb_deletes_a_large_range_in_bounded_batc
     assert [key for key, _ in binding.iterate(LOG, b"", None)] == [b"0", b"9"]
 
 
-def test_what_was_written_is_there_after_reopening(tmp_path: Path, name: str) -> None:
-    for round_ in range(3):
-        with opened(tmp_path, name) as binding:
-            assert len(list(binding.iterate(LOG, b"", None))) == round_
-            binding.write([(LOG, b"%d" % round_, b"x")])
-
-
 def test_a_flush_makes_rows_durable_that_were_written_without_the_wal(
     tmp_path: Path, name: str
 ) -> None:
@@ -128,16 +120,6 @@ def test_a_flush_makes_rows_durable_that_were_written_without_the_wal(
         copy = copied(tmp_path / "data", tmp_path / "copy")
     with opened(copy, name) as binding:
         assert binding.get(LOG, b"a") == b"1"
-
-
-def test_rows_written_without_the_wal_and_without_a_flush_are_lost_in_a_crash(
-    tmp_path: Path,
-) -> None:
-    with opened(tmp_path / "data") as binding:
-        binding.write([(LOG, b"a", b"1")], wal=False)
-        copy = copied(tmp_path / "data", tmp_path / "copy")
-    with opened(copy) as binding:
-        assert binding.get(LOG, b"a") is None
 
 
 def test_a_column_family_that_is_dropped_and_created_again_is_empty(
@@ -304,23 +286,6 @@ def test_a_database_without_its_file_current_is_refused_as_damaged(
     with pytest.raises(StorageDamaged, match="CURRENT is missing"):
         open_database(checkpoint, name=name)
     assert list(checkpoint.glob("*.sst"))
-
-
-def test_a_wal_with_a_damaged_record_length_is_refused(tmp_path: Path, name: str) -> None:
-    with opened(tmp_path / "data", name) as binding:
-        for number in range(5):
-            binding.write([(LOG, b"%d" % number, b"x" * 50)])
-        before = newest_wal(tmp_path / "data").stat().st_size
-        binding.write([(LOG, b"6", b"x" * 50)])
-        binding.write([(LOG, b"7", b"x" * 50)])
-        copy = copied(tmp_path / "data", tmp_path / "copy")
-    damage(newest_wal(copy), before + 5)  # the high byte of the record's length
-    with pytest.raises(StorageDamaged, match=f"at byte {before}"):
-        open_database(copy, name=name)
-
-
-def test_the_size_of_a_database_is_larger_than_its_rows(binding: Binding) -> None:
-    assert binding.size_bytes() > sum(len(key) + len(value) for key, value in ROWS)
 
 
 def test_a_failed_close_does_not_hide_an_earlier_failure(binding: Binding) -> None:

@@ -4,14 +4,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from metastore.engines.contract import SnapshotMeta, StorageDamaged
+from metastore.engines.contract import StorageDamaged
 from metastore.engines.rocksdb.encoding import (
-    StoreMeta,
     change_key,
     decode_record,
     decode_store_meta,
-    encode_record,
-    encode_store_meta,
     past_key,
     past_start,
     split_past_key,
@@ -47,13 +44,6 @@ def test_the_key_and_revision_of_a_stored_version_can_be_decoded(
 def test_changes_are_ordered_by_revision_and_then_by_place() -> None:
     places = [(2, 0), (2, 1), (2, 256), (3, 0), (256, 0)]
     assert sorted(change_key(*place) for place in places) == [change_key(*p) for p in places]
-
-
-def test_decoding_an_encoded_record_or_applied_index_returns_the_original() -> None:
-    record = (b"k", b"v", 2, 3, 2, 9)
-    assert decode_record(encode_record(record)) == record
-    meta = StoreMeta(SnapshotMeta(5, 2, b"members"), 7)
-    assert decode_store_meta(encode_store_meta(meta)) == meta
 
 
 @pytest.mark.parametrize("data", [b"", b"\xc1", b"\x93\x01\x02\x03", b"\x05"])

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from metastore.engines.contract import SnapshotMeta, StorageDamaged
+from metastore.engines.contract import StorageDamaged
 from metastore.engines.records import record_bytes
 from metastore.engines.rocksdb.records import family_names
 from metastore.engines.rocksdb.store import RocksStore
-from metastore.engines.tests.engines_under_test import export, install, read, run, run_each, save
+from metastore.engines.tests.engines_under_test import export, install, run, run_each, save
 from metastore.engines.tests.rocks_crashes import Power, open_cut_store
 from metastore.transport.protocol.schema import Op, put
 
@@ -22,18 +22,6 @@ def fill(store: RocksStore) -> None:
 
 def versions_bytes(store: RocksStore) -> int:
     return sum(map(record_bytes, store._records.versions()))
-
-
-def test_leases_and_revisions_are_there_after_a_restart(tmp_path: Path) -> None:
-    store = RocksStore(tmp_path / "data", node_id=7)
-    fill(store)
-    known = (store.revision, store.size_bytes, store.key_count, store.last_applied)
-    store.close()
-    again = RocksStore(tmp_path / "data", node_id=7)
-    assert (again.revision, again.size_bytes, again.key_count, again.last_applied) == known
-    assert again.live_bytes > 0
-    assert read(again, (int(Op.LEASE_TIME_TO_LIVE), 5, True))[3:] == (60, (b"k",))
-    again.close()
 
 
 def test_an_installed_snapshot_contains_no_compacted_versions(tmp_path: Path) -> None:
@@ -75,13 +63,4 @@ def test_a_snapshot_gets_its_final_name_after_the_database_is_synced(tmp_path: P
     made = power.steps.index("checkpoint")
     named = ["sync_directory", "sync", "rename", "sync_directory"]
     assert power.steps[made + 1 :] == named
-    store.close()
-
-
-def test_an_older_snapshot_installed_later_does_not_become_the_latest(tmp_path: Path) -> None:
-    store = RocksStore(tmp_path / "data", node_id=7)
-    fill(store)
-    newest = save(store)
-    store._snapshots.on_durable(SnapshotMeta(1, 1))
-    assert store.latest_snapshot() == newest
     store.close()

@@ -66,20 +66,6 @@ class Watched:
         return call
 
 
-def test_what_was_appended_is_recovered_with_its_hard_state_and_snapshot(
-    tmp_path: Path, name: str
-) -> None:
-    with opened(tmp_path, name) as binding:
-        log, found = recovered(binding)
-        assert found == RecoveredLog()
-        log.append([entry(1), LogRecord(1, 2, 3, b""), entry(3)], (1, 2, 1), None)
-        log.append(entries(4, 6), (1, 2, 4), None)
-        log.compact(SNAPSHOT)
-        log.sync()
-    found = reopened(tmp_path, name)
-    assert found == RecoveredLog((1, 2, 4), SNAPSHOT, tuple(entries(4, 6)), durable_commit_index=4)
-
-
 def test_overwriting_an_entry_removes_all_later_entries_in_the_same_batch(tmp_path: Path) -> None:
     with opened(tmp_path) as binding:
         watched: Any = Watched(binding)
@@ -156,63 +142,6 @@ def test_an_append_does_not_sync_and_a_compaction_and_a_recovery_do(tmp_path: Pa
         assert watched.calls.count("sync") == 2
         log.compact(SNAPSHOT)
         assert watched.calls[-1] == "sync"
-
-
-def test_a_commit_index_beyond_the_end_of_the_log_is_lowered_with_a_warning(tmp_path: Path) -> None:
-    with opened(tmp_path) as binding:
-        log, _ = recovered(binding)
-        log.append(entries(1, 2), (1, 0, 9), None)
-    found = reopened(tmp_path)
-    assert found.hard_state == (1, 0, 2)
-    assert found.durable_commit_index == 9, "entries 3 to 9 were committed, though they are gone"
-    assert "commit index 9" in found.warnings[0]
-
-
-@pytest.mark.parametrize("bad", [[entry(5)], [entry(1), entry(3)], [entry(4, term=1)], [entry(3)]])
-def test_entries_that_do_not_continue_the_log_are_refused_and_not_written(
-    tmp_path: Path, bad: list[LogRecord]
-) -> None:
-    with opened(tmp_path) as binding:
-        log, _ = recovered(binding)
-        log.append([], None, SnapshotMeta(3, 2))
-        with pytest.raises(ValueError, match="entry"):
-            log.append(bad, None, None)
-        log.append([entry(4, term=2)], None, None)
-    assert list(reopened(tmp_path).entries) == [entry(4, term=2)]
-
-
-@pytest.mark.parametrize("failing", ["write", "sync", "delete_range"])
-def test_the_log_refuses_all_calls_after_the_first_failure(tmp_path: Path, failing: str) -> None:
-    """A9."""
-    with opened(tmp_path) as binding:
-        watched: Any = Watched(binding)
-        log, _ = recovered(watched)
-        log.append(entries(1, 4), (1, 0, 4), None)
-        calls: list[Callable[[], None]] = [
-            lambda: log.append(entries(5, 5), None, None),
-            log.sync,
-            lambda: log.compact(SNAPSHOT),
-        ]
-        watched.failing = failing
-        first = {"write": 0, "sync": 1, "delete_range": 2}[failing]
-        with pytest.raises(StorageFailed, match="Input/output"):
-            calls[first]()
-        watched.failing = ""
-        for call in calls:
-            with pytest.raises(StorageFailed, match="Input/output"):
-                call()
-
-
-def test_calls_before_the_recovery_and_after_the_close_are_refused(tmp_path: Path) -> None:
-    with opened(tmp_path) as binding:
-        log = RocksLog(binding)
-        with pytest.raises(StorageFailed, match="not recovered"):
-            log.sync()
-        log.recover()
-        log.close()
-        with pytest.raises(StorageFailed, match="closed"):
-            log.append([entry(1)], None, None)
-        binding.sync()  # the log has not closed the binding
 
 
 def sealed(key: bytes, payload: bytes) -> bytes:

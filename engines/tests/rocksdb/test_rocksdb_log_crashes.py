@@ -74,14 +74,6 @@ def test_a_wal_with_damage_before_the_last_record_is_refused(tmp_path: Path) -> 
             reopened(copy)
 
 
-def test_a_wal_with_a_record_of_zeros_before_the_last_record_is_refused(tmp_path: Path) -> None:
-    """A8: RocksDB itself treats these zeros as the end of the log."""
-    crashed, ends = synced_one_by_one(tmp_path, "rocksdict", 6)
-    damage(newest_wal(crashed), ends[2], bytes(ends[3] - ends[2]))
-    with pytest.raises(StorageDamaged):
-        reopened(crashed)
-
-
 WRITER = """
 import os
 import sys

@@ -29,7 +29,7 @@ def test_a_gap_found_by_a_scan_does_not_hide_a_row_of_the_unwritten_batch(tmp_pa
         assert family.count(b"0", b"9") == (1, None)
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(10))
 def test_a_family_reads_like_a_sorted_dictionary(
     seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

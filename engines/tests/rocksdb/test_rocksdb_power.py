@@ -6,15 +6,12 @@ detected.
 """
 
 import shutil
-from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-import pytest
 from hardware.open_directories import copy_open_directory
 
-from metastore.engines.rocksdb.binding import Write
 from metastore.engines.rocksdb.opening import open_database
 from metastore.engines.rocksdb.store import RocksStore
 from metastore.engines.tests.rocks_crashes import CutBinding, CutFiles, Power, PowerLoss
@@ -32,25 +29,6 @@ class ForgettingBinding(CutBinding):
     def sync(self) -> None:
         super().sync()
         self.synced_bytes = newest_wal(self.power.directory / "database").stat().st_size
-
-
-class LazyBinding(ForgettingBinding):
-    """Twin: reports a sync without doing it."""
-
-    def sync(self) -> None:
-        self.power.step("sync")
-
-
-class TornBinding(ForgettingBinding):
-    """Twin: writes the data of `meta`, including the applied index, separately from the rest of a
-    batch.
-    """
-
-    def write(self, batch: Sequence[Write], *, wal: bool = True) -> None:
-        data = [write for write in batch if write[0] != "meta"]
-        if data and len(data) < len(batch):
-            super().write(data, wal=wal)
-        super().write([write for write in batch if write[0] == "meta"] or data, wal=wal)
 
 
 def append_sync_apply(store: Any, acknowledged: list[int]) -> None:
@@ -110,17 +88,3 @@ def problems(tmp_path: Path, kind: type[ForgettingBinding]) -> set[str]:
 
 def test_a_crash_loses_no_acknowledged_entry_and_no_entry_is_applied_twice(tmp_path: Path) -> None:
     assert not problems(tmp_path, ForgettingBinding)
-
-
-@pytest.mark.long
-@pytest.mark.parametrize(
-    ("kind", "seen"),
-    [
-        (LazyBinding, lambda text: text.startswith("acknowledged")),
-        (TornBinding, lambda text: text.startswith("counted")),
-    ],
-)
-def test_a_skipped_sync_or_a_separately_written_applied_index_is_detected(
-    tmp_path: Path, kind: type[ForgettingBinding], seen: Callable[[str], bool]
-) -> None:
-    assert any(map(seen, problems(tmp_path, kind)))

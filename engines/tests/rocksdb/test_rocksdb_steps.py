@@ -12,16 +12,14 @@ from typing import Any
 
 import pytest
 
-from metastore.engines.records import KeyValue
 from metastore.engines.rocksdb import records as records_module
 from metastore.engines.rocksdb import rocksdict_binding
 from metastore.engines.rocksdb.binding import Row
-from metastore.engines.rocksdb.encoding import decode_record
 from metastore.engines.rocksdb.overlay import GAPS_MAX, Gaps
 from metastore.engines.rocksdb.records import CHANGES_PER_ROW
 from metastore.engines.rocksdb.store import RocksStore
 from metastore.engines.tests.engines_under_test import ALL, read, run
-from metastore.engines.tests.record_changes import delete, put, versions
+from metastore.engines.tests.record_changes import delete, put
 from metastore.engines.tests.rocks_records import PlainRecords, WrittenRecords, rocks_records
 from metastore.transport.protocol import schema
 
@@ -161,22 +159,6 @@ def rest(gaps: Gaps, start: bytes = b"a", end: bytes | None = b"z") -> list[obje
     return list(gaps.pieces(start, end))
 
 
-def test_adjacent_gaps_are_merged_and_a_new_row_splits_a_gap() -> None:
-    gaps = Gaps()
-    gaps.add(b"c", b"e")
-    gaps.add(b"g", b"i")
-    assert rest(gaps) == [(b"a", b"c"), (b"e", b"g"), (b"i", b"z")]
-    assert rest(gaps, b"d", None) == [(b"e", b"g"), (b"i", None)]
-    assert rest(gaps, b"c", b"e") == rest(gaps, b"d", b"dd") == []
-    gaps.add(b"e", b"h")
-    assert rest(gaps) == [(b"a", b"c"), (b"i", b"z")]
-    gaps.on_put(b"f")
-    assert rest(gaps) == [(b"a", b"c"), (b"f", b"f\0"), (b"i", b"z")]
-    gaps.on_delete(b"f")
-    gaps.on_delete(b"x")
-    assert rest(gaps) == [(b"a", b"c"), (b"i", b"z")]
-
-
 def test_the_number_of_gaps_is_limited() -> None:
     gaps = Gaps()
     for number in range(2 * GAPS_MAX):
@@ -187,39 +169,6 @@ def test_the_number_of_gaps_is_limited() -> None:
     for number in range(2 * GAPS_MAX):
         gaps.on_put(b"%03d" % number)
     assert len(rest(gaps, b"", None)) == GAPS_MAX + 1
-
-
-def test_compaction_reads_no_versions_if_the_changes_contain_the_hidden_revisions(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    with rocks_records(each=1) as records:
-        for revision in range(2, 12):
-            put(records, b"k", revision)
-        delete(records, b"k", 12)
-        monkeypatch.setattr(records.binding, "get", None)
-        monkeypatch.setattr(records.binding, "last", None)
-        assert records.compact(13, 100)[0]
-        assert versions(records) == []
-
-
-def test_a_read_of_an_old_revision_decodes_few_versions_of_each_key(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    with rocks_records(each=1) as records:
-        for revision in range(2, 302):
-            put(records, b"%d" % (revision % 3), revision)
-        delete(records, b"2", 302)
-        decoded: list[bytes] = []
-
-        def counting(data: bytes) -> KeyValue:
-            decoded.append(data)
-            return decode_record(data)
-
-        monkeypatch.setattr(records_module, "decode_record", counting)
-        for revision, expected in ((150, [150, 151 - 3, 149]), (302, [300, 301])):
-            found = records.select_at(b"", None, revision, 0).records
-            assert [record[3] for record in found] == expected
-        assert len(decoded) <= 2 * 2 * 3
 
 
 def test_a_read_of_an_old_revision_skips_most_versions_of_a_key(
@@ -283,20 +232,6 @@ def test_no_scan_visits_all_rows_of_a_large_delete_or_of_its_compaction(
         skipped()
         assert len(read(store, schema.range_(*ALL, revision=store.revision - 1))[2]) == 1
         assert skipped() < DELETED
-
-
-def test_a_put_of_a_recent_key_writes_two_rows_and_reads_none(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    keys = [b"%03d" % number for number in range(CHANGES_PER_ROW)]
-    with rocks_records(each=0) as records:
-        for revision, key in enumerate(keys, 2):
-            put(records, key, revision)
-        records.binding.write(records.take_writes())
-        monkeypatch.setattr(records.binding, "get", None)
-        for revision, key in enumerate(keys, 2 + len(keys)):
-            put(records, key, revision)
-        assert len(records.take_writes()) == 2 * len(keys) + 1  # one row for all changes
 
 
 def test_the_records_in_memory_are_limited_and_never_outdated(

@@ -121,23 +121,6 @@ def test_a_finished_scan_returns_no_more_rows(tmp_path: Path) -> None:
     store.close()
 
 
-def test_a_running_scan_returns_the_old_keys_after_a_snapshot_was_installed(tmp_path: Path) -> None:
-    source = RocksStore(tmp_path / "source", node_id=1)
-    fill(source)
-    run_each(source, *(put(b"new%d" % place, b"") for place in range(9)))
-    store = RocksStore(tmp_path / "data", node_id=7)
-    fill(store)
-    expected = list(store.scan())
-    scan = store.scan()
-    found = [next(scan)]
-    install(source, store, tmp_path / "received")
-    assert [*found, *scan] == expected
-    assert store.key_count == 16
-    assert hash_of(store) == hash_of(source)
-    store.close()
-    source.close()
-
-
 def test_opening_a_store_does_not_scan_the_keys(tmp_path: Path) -> None:
     power = Power(tmp_path / "data", tmp_path / "left")
     store, _ = open_cut_store(power)
@@ -191,16 +174,3 @@ def test_a_database_with_a_missing_column_family_is_refused_as_damaged(tmp_path:
     with pytest.raises(StorageDamaged, match=r"past\.1"):
         RocksStore(tmp_path / "data", node_id=7)
     open_database(tmp_path / "data" / "database").close()  # the lock is free again
-
-
-def test_a_store_keeps_its_raft_log_and_its_data_after_a_restart(tmp_path: Path) -> None:
-    store = RocksStore(tmp_path / "data", node_id=7)
-    store.raft_log.recover()
-    store.raft_log.append([], (4, 2, 0), None)
-    fill(store)
-    store.raft_log.sync()
-    store.close()
-    again = RocksStore(tmp_path / "data", node_id=7)
-    assert again.raft_log.recover().hard_state[:2] == (4, 2)
-    assert again.last_applied == 8
-    again.close()

@@ -3,8 +3,6 @@
 import struct
 from pathlib import Path
 
-import pytest
-
 from metastore.engines.rocksdb.wal_check import (
     BLOCK_BYTES,
     _masked_crc32c,
@@ -31,10 +29,10 @@ def test_the_checksum_is_crc32c_masked_as_rocksdb_masks_it() -> None:
     assert _masked_crc32c(b"123456789") == masked
 
 
-@pytest.mark.parametrize("cut", range(len(WHOLE) + 1))
-def test_a_truncated_wal_has_no_lost_record(tmp_path: Path, cut: int) -> None:
-    assert lost(tmp_path, WHOLE[:cut]) is None
-    assert lost(tmp_path, WHOLE[:cut] + bytes(2 * BLOCK_BYTES)) is None
+def test_a_truncated_wal_has_no_lost_record(tmp_path: Path) -> None:
+    for cut in range(len(WHOLE) + 1):
+        assert lost(tmp_path, WHOLE[:cut]) is None
+        assert lost(tmp_path, WHOLE[:cut] + bytes(2 * BLOCK_BYTES)) is None
 
 
 def test_a_record_after_one_with_a_damaged_length_is_found(tmp_path: Path) -> None:

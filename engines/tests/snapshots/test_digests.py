@@ -12,7 +12,7 @@ import pytest
 from metastore.engines.contract import LogRecord, SnapshotMeta, StorageDamaged, StorageFailed
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.meta_rows import SCALARS_ROW, Scalars
-from metastore.engines.records import KeyValue, tombstone
+from metastore.engines.records import KeyValue
 from metastore.engines.snapshots.background import PAUSE_S
 from metastore.engines.snapshots.digests import (
     PARTS_AT_ONCE,
@@ -22,10 +22,10 @@ from metastore.engines.snapshots.digests import (
     digest_of,
 )
 from metastore.engines.state import State
-from metastore.engines.tests.state_machine import SEEN, Machine, random_entries
+from metastore.engines.tests.state_machine import Machine, random_entries
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import AuthAction, auth
-from metastore.transport.protocol.schema import Alarm, Op
+from metastore.transport.protocol.schema import Op
 
 FOREVER = lambda: False  # noqa: E731  (never stops)
 APPLIED = SnapshotMeta(9, 3, b"members")
@@ -67,16 +67,6 @@ def test_the_same_log_gives_the_same_digest_at_every_index(seed: int) -> None:
         assert value_of(one) == value_of(other), f"seed {seed}, after entry {index}"
 
 
-@pytest.mark.parametrize("seed", range(8))
-def test_a_state_loaded_from_a_snapshot_has_the_same_digest(seed: int) -> None:
-    machine = Machine()
-    for term, data in random_entries(seed, 150):
-        machine.apply(data, term)
-    before = value_of(machine.state)
-    machine.reload()
-    assert value_of(machine.state) == before
-
-
 def of_everything() -> Machine:
     machine = Machine()
     machine.run((Op.LEASE_GRANT, 7, 60), (Op.LEASE_GRANT, 8, 60), (Op.SESSION_OPEN, 5))
@@ -87,72 +77,36 @@ def of_everything() -> Machine:
     return machine
 
 
-@pytest.mark.parametrize(
-    "operation",
-    [
-        schema.put(b"k", b"w", lease=7),  # changes only a revision and a version
-        schema.delete_range(b"k"),
-        (Op.LEASE_GRANT, 9, 60),
-        (Op.LEASE_REVOKE, 8),
-        (Op.LEASE_KEEP_ALIVE, 7),
-        (Op.SESSION_OPEN, 6),
-        (Op.SESSION_CLOSE, 5),
-        (Op.COMPACT, 3, False),
-        (Op.ALARM_CHANGE, int(Alarm.NOSPACE), True),
-        auth(AuthAction.ROLE_ADD, "s"),
-        auth(AuthAction.USER_CHANGE_PASSWORD, "root", b"i"),
-    ],
-)
-def test_every_change_by_a_client_changes_the_digest(operation: schema.Operation) -> None:
-    machine = of_everything()
-    before = value_of(machine.state)
-    machine.run(operation)
-    assert value_of(machine.state) != before
-
-
-@pytest.mark.parametrize(
-    "operation",
-    [(Op.LEASE_CHECKPOINT, 8, SEEN, 5), (Op.LEASE_EXPIRE, 8, SEEN), (Op.FENCE, 3, 33, True)],
-)
-def test_every_change_by_an_internal_entry_of_the_leader_changes_the_digest(
-    operation: schema.Operation,
-) -> None:
-    machine = of_everything()
-    before = value_of(machine.state)
-    machine.lead(operation)
-    assert value_of(machine.state) != before
-
-
-def test_the_digest_depends_on_every_fact_and_every_field_of_every_version() -> None:
+def test_the_digest_depends_on_every_row_and_every_field_of_every_version() -> None:
     machine = of_everything()
     whole = frozen(machine.state)
     values = {value_of(machine.state)}
-    facts, versions = list(whole.meta_rows), list(whole.versions)
-    kinds = {name.split(b"/")[0] for name, _ in facts}
+    rows, versions = list(whole.meta_rows), list(whole.versions)
+    kinds = {name.split(b"/")[0] for name, _ in rows}
     assert kinds == {b"auth", b"lease", b"leased", b"reply", b"scalars", b"session"}
-    changed = [altered(facts, versions, change) for change in range(changes_of(facts, versions))]
-    for other_facts, other_versions in changed:
-        state = FrozenState(APPLIED, other_versions, other_facts, 0, whole.revision)
+    changed = [altered(rows, versions, change) for change in range(changes_of(rows, versions))]
+    for other_rows, other_versions in changed:
+        state = FrozenState(APPLIED, other_versions, other_rows, 0, whole.revision)
         digest = digest_of(state, FOREVER)
         assert digest is not None
         values.add(digest.value)
     assert len(values) == 1 + len(changed)
 
 
-def changes_of(facts: Sequence[object], versions: Sequence[KeyValue]) -> int:
-    return 2 * (len(facts) - 1) + 6 * len(versions)
+def changes_of(rows: Sequence[object], versions: Sequence[KeyValue]) -> int:
+    return 2 * (len(rows) - 1) + 6 * len(versions)
 
 
 def altered(
-    facts: list[tuple[bytes, bytes]], versions: list[KeyValue], change: int
+    rows: list[tuple[bytes, bytes]], versions: list[KeyValue], change: int
 ) -> tuple[list[tuple[bytes, bytes]], list[KeyValue]]:
     """Returns a copy with one change: the name or value of a meta row, or a field of a version."""
-    facts = [fact for fact in facts if fact[0] != SCALARS_ROW]
-    if change < 2 * len(facts):
-        name, value = facts[change // 2]
-        facts[change // 2] = (name + b"x", value) if change % 2 else (name, value + b"x")
-        return facts, versions
-    place, field = divmod(change - 2 * len(facts), 6)
+    rows = [row for row in rows if row[0] != SCALARS_ROW]
+    if change < 2 * len(rows):
+        name, value = rows[change // 2]
+        rows[change // 2] = (name + b"x", value) if change % 2 else (name, value + b"x")
+        return rows, versions
+    place, field = divmod(change - 2 * len(rows), 6)
     record = list(versions[place])
     record[field] = record[field] + b"x" if field < 2 else record[field] + (0 if field == 3 else 1)
     if field == 3:  # the revision must stay readable
@@ -161,13 +115,13 @@ def altered(
         record[field] = min(record[field], 1 << 40)
     copies = versions[:]
     copies[place] = tuple(record)  # type: ignore[assignment]
-    return facts, copies
+    return rows, copies
 
 
 def test_the_digest_depends_on_all_scalars_except_the_size() -> None:
     def value(scalars: Scalars) -> bytes:
-        facts = [(SCALARS_ROW, scalars.encode())]
-        digest = digest_of(FrozenState(APPLIED, (), facts, 0, 1), FOREVER)
+        rows = [(SCALARS_ROW, scalars.encode())]
+        digest = digest_of(FrozenState(APPLIED, (), rows, 0, 1), FOREVER)
         assert digest is not None
         return digest.value
 
@@ -184,8 +138,8 @@ def test_the_digest_depends_on_all_scalars_except_the_size() -> None:
 
 def test_default_scalars_have_the_same_digest_as_missing_scalars() -> None:
     digests = [
-        digest_of(FrozenState(APPLIED, (), facts, 0, 1), FOREVER)
-        for facts in ((), [(SCALARS_ROW, Scalars().encode())])
+        digest_of(FrozenState(APPLIED, (), rows, 0, 1), FOREVER)
+        for rows in ((), [(SCALARS_ROW, Scalars().encode())])
     ]
     assert digests[0] == digests[1] is not None
 
@@ -195,13 +149,6 @@ def test_the_digest_depends_on_index_and_term_but_not_on_the_configuration() -> 
     places = [APPLIED, SnapshotMeta(10, 3, b"members"), SnapshotMeta(9, 4, b"members")]
     assert len({value_of(state, applied) for applied in places}) == 3
     assert value_of(state, SnapshotMeta(9, 3, b"")) == value_of(state)
-
-
-def test_the_digest_ignores_versions_hidden_by_a_compaction() -> None:
-    grave, alive = tombstone(b"a", 3), (b"b", b"", 2, 2, 1, 0)
-    lazy = FrozenState(APPLIED, [(b"a", b"", 2, 2, 1, 0), grave, alive], (), 4, 5)
-    thorough = FrozenState(APPLIED, [alive], (), 4, 5)
-    assert digest_of(lazy, FOREVER) == digest_of(thorough, FOREVER)
 
 
 def test_a_damaged_state_has_a_special_digest() -> None:

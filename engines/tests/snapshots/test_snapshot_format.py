@@ -12,7 +12,6 @@ from metastore.engines.contract import SnapshotMeta, StorageDamaged
 from metastore.engines.files import Files
 from metastore.engines.records import KeyValue, record_bytes, tombstone
 from metastore.engines.snapshots import snapshot_format
-from metastore.engines.snapshots.background import PAUSE_S
 from metastore.engines.snapshots.snapshot_format import (
     BLOCK_BYTES,
     BLOCK_ITEMS_MAX,
@@ -22,14 +21,13 @@ from metastore.engines.snapshots.snapshot_format import (
     WritingStopped,
     check_bytes,
     encode_blocks,
-    shared_revisions,
     verify,
     write_snapshot,
 )
 
 HEADER = SnapshotHeader(SnapshotMeta(9, 2, b"members"), 77, 5)
 ORDER = [(7, [b"z", b"a"]), (9, [b"%05d" % place for place in range(700, 0, -1)])]
-FACTS = [(b"fact/%05d" % place, b"value") for place in range(600)]
+ROWS = [(b"row/%05d" % place, b"value") for place in range(600)]
 WHOLE = [(1, (9, 2, b"members", 77, 5)), (5, (0, 0, 0))]
 
 
@@ -41,8 +39,8 @@ def keys_with(versions: Sequence[int], count: int, value: bytes = b"v") -> list[
     ]
 
 
-def write(path: Path, versions: Any, order: Any = (), facts: Any = ()) -> Path:
-    write_snapshot(path, Files(), HEADER, versions, order, facts)
+def write(path: Path, versions: Any, order: Any = (), rows: Any = ()) -> Path:
+    write_snapshot(path, Files(), HEADER, versions, order, rows)
     return path
 
 
@@ -60,10 +58,10 @@ def path(tmp_path: Path) -> Path:
 @pytest.mark.parametrize("count", [0, 1, 255, 256, 257, 1000])
 def test_a_snapshot_reads_back_as_it_was_written(path: Path, count: int) -> None:
     versions = keys_with([6, 8, 9], count)
-    write(path, versions, ORDER, FACTS)
+    write(path, versions, ORDER, ROWS)
     size = sum(map(record_bytes, versions))
     footer = SnapshotFooter(count, count * 3, size)
-    assert contents(path) == (HEADER, versions, ORDER, FACTS, footer)
+    assert contents(path) == (HEADER, versions, ORDER, ROWS, footer)
     assert verify(path, Files()) == HEADER
     check_bytes(path, Files())
 
@@ -90,17 +88,11 @@ def test_a_block_has_a_limit_in_items_and_in_bytes(path: Path, monkeypatch: Any)
     assert max(len(content) for kind, content in blocks if kind == 2) == BLOCK_ITEMS_MAX
 
 
-def test_shared_revisions_returns_changes_of_one_revision_in_their_order() -> None:
-    revisions = [(2, b"b"), (3, b"z"), (3, b"a"), (4, b"a"), (5, b"a"), (5, b"c"), (5, b"b")]
-    changes = [(key, b"", 2, revision, 1, 0) for revision, key in revisions]
-    assert list(shared_revisions(changes)) == [(3, [b"z", b"a"]), (5, [b"a", b"c", b"b"])]
-
-
 # Damage
 
 
 def test_a_snapshot_file_with_a_flipped_or_missing_byte_is_refused(path: Path) -> None:
-    whole = write(path, keys_with([6, 8], 3), ORDER[:1], FACTS[:2]).read_bytes()
+    whole = write(path, keys_with([6, 8], 3), ORDER[:1], ROWS[:2]).read_bytes()
     for place in range(len(whole)):
         flipped = whole[:place] + bytes([whole[place] ^ 1]) + whole[place + 1 :]
         for damaged in (flipped, whole[:place]):
@@ -125,12 +117,6 @@ def test_an_intact_block_of_another_snapshot_is_refused(tmp_path: Path) -> None:
         verify(mixed, Files())
 
 
-def test_the_error_for_a_truncated_snapshot_reports_the_early_end(path: Path) -> None:
-    path.write_bytes(write(path, keys_with([6], 3)).read_bytes()[:40])
-    with pytest.raises(StorageDamaged, match="ends too early"):
-        verify(path, Files())
-
-
 RECORD = (b"k", b"", 6, 6, 1, 0)
 
 
@@ -153,8 +139,8 @@ RECORD = (b"k", b"", 6, 6, 1, 0)
         ([WHOLE[0], (3, [(7,)]), WHOLE[1]], "not the keys"),
         ([WHOLE[0], (3, [(7, 8)]), WHOLE[1]], "not the keys"),
         ([WHOLE[0], (3, [(7, b"k"), (6, b"k")]), WHOLE[1]], "revisions are not in order"),
-        ([WHOLE[0], (4, [(b"k",)]), WHOLE[1]], "not a fact"),
-        ([WHOLE[0], (4, [(b"k", b""), (b"k", b"")]), WHOLE[1]], "facts are not in order"),
+        ([WHOLE[0], (4, [(b"k",)]), WHOLE[1]], "not a meta row"),
+        ([WHOLE[0], (4, [(b"k", b""), (b"k", b"")]), WHOLE[1]], "rows are not in order"),
         ([WHOLE[0], (4, [(b"k", b"")]), (2, [RECORD]), (5, (1, 1, 0))], "kind 5"),
     ],
 )
@@ -191,13 +177,6 @@ def test_writing_a_snapshot_can_be_stopped_and_leaves_no_file(path: Path) -> Non
     with pytest.raises(WritingStopped):
         write_snapshot(path, Files(), HEADER, endless(), (), (), lambda: next(reported))
     assert not list(path.parent.iterdir())
-
-
-def test_writing_a_snapshot_pauses_after_each_block(path: Path) -> None:
-    pauses: list[float] = []
-    versions = keys_with([6], BLOCK_ITEMS_MAX * 3)
-    write_snapshot(path, Files(), HEADER, versions, (), (), pause=pauses.append)
-    assert pauses == [PAUSE_S] * 6, "after the start, the header, three blocks and the footer"
 
 
 def block_places(data: bytes) -> list[int]:

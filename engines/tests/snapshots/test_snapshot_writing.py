@@ -77,7 +77,7 @@ def test_snapshots_and_digests_encode_leases_and_sessions_in_a_background_thread
     run_each(store, *((int(Op.SESSION_OPEN), session) for session in range(100)))
     listed: list[object] = []
     for module in (leases, sessions):
-        monkeypatch.setattr(module, "_encode", lambda kept: listed.append(kept) or b"fact")
+        monkeypatch.setattr(module, "_encode", lambda kept: listed.append(kept) or b"row")
     store.save_snapshot(lambda _: None)
     store.report_digests(lambda _: None)
     store.apply([LogRecord(1, store.last_applied + 1, 0, encode_internal(1, [(int(Op.CHECK),)]))])

@@ -8,6 +8,7 @@ external_sort      sorts more items than fit into memory
 log_lines          writes the log of a node or a gateway
 service_manager    reports the state of the process to its service manager, usually systemd
 standard_streams   replaces standard streams that the caller has closed
+etcd_options       defaults and formats of the options of etcd
 tls, certificates  the certificates of servers for HTTP and gRPC, and when they expire
 decoding           decodes msgpack, and checks it against type annotations
 quick_dataclass    a decorator that keeps the start of a process short

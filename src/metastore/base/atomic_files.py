@@ -1,8 +1,5 @@
 """Writes a file under a temporary name and renames it when it is complete.
 
-This module does not use sockets. The transport contains the module because the client's backups and
-the node's offline tools both need it.
-
 If two processes write the same target at once, each has its own temporary file. The process that
 finishes last replaces the file of the other one.
 """

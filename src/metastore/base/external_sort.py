@@ -1,12 +1,8 @@
-"""Sorts more items than fit into memory (external merge sort).
-
-This module does not use sockets. The transport contains the module because the node's offline tools
-and the gateway both need it.
-"""
+"""Sorts more items than fit into memory (external merge sort)."""
 
 import heapq
 import tempfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, BinaryIO, Self, TypeAlias
 
@@ -48,11 +44,6 @@ class ExternalSorter:
         for file in self._runs:
             file.close()
 
-    @property
-    def runs_count(self) -> int:
-        """Returns the number of temporary files."""
-        return len(self._runs)
-
     def add(self, item: Item, size_bytes: int) -> None:
         """Adds an item. `size_bytes` is the total length of the bytes objects in the item.
         Raises TooMuchToSort if RUNS_MAX files are full."""
@@ -64,8 +55,6 @@ class ExternalSorter:
     def sorted(self) -> Iterator[Item]:
         """Returns all items in order. Call this only once, after the last call of `add`."""
         self._items.sort()
-        if not self._runs:
-            return iter(self._items)
         return heapq.merge(*map(_read, self._runs), self._items)
 
     def _spill(self) -> None:
@@ -74,16 +63,10 @@ class ExternalSorter:
         self._items.sort()
         file: BinaryIO = tempfile.TemporaryFile(dir=self._folder)  # noqa: SIM115
         self._runs.append(file)
-        pack = msgpack.Packer().pack
-        file.writelines(_packed(self._items, pack))
+        file.writelines(map(msgpack.Packer().pack, self._items))
         file.seek(0)
         self._items.clear()
         self._size_bytes = 0
-
-
-def _packed(items: Iterable[Item], pack: Any) -> Iterator[bytes]:
-    for item in items:
-        yield pack(item)
 
 
 def _read(file: BinaryIO) -> Iterator[Item]:

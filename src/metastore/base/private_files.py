@@ -2,9 +2,6 @@
 
 Files that nodes, commands and test clusters write are readable only by their owner.
 
-This module does not use sockets. The transport contains the module because the node, the gateway,
-the commands and the testing kit all need it.
-
 MetaStore's own processes set their umask once, when they start. Only the umask protects the files
 of RocksDB, because RocksDB creates files with the default mode. Code that runs in a user's process
 must not change the umask. Such code passes `opener` and `DIRECTORY_MODE` instead.

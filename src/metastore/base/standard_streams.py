@@ -1,8 +1,5 @@
 """Replaces standard streams that the caller of this process has closed.
 
-This module does not use sockets. The transport contains the module because nodes, gateways and
-commands all need it.
-
 If a standard stream is closed, Python sets it to None, and the next file or socket gets its
 descriptor. Output for the screen could then be written into a database file.
 """

@@ -14,7 +14,7 @@ from typing import TypeAlias
 from metastore.health import findings
 from metastore.health.findings import ERROR, NOTE, WARNING, Finding, Severity, duration
 from metastore.health.statuses import Statuses, has_leader
-from metastore.transport.peers.peer_handshake import Refusal
+from metastore.transport.peers.peer_handshake import PeerRefusal
 
 Findings: TypeAlias = Iterator[Finding]
 Rule: TypeAlias = Callable[[Statuses], Findings]
@@ -307,7 +307,7 @@ def node_refused(cluster: Statuses) -> Findings:
         yield Finding(WARNING, text, advice, (n,))
     for n, symptoms in cluster.symptoms.items():
         for peer, reason in symptoms.refused_by:
-            if not (n in duplicates and reason == Refusal.OLD_INCARNATION):
+            if not (n in duplicates and reason == PeerRefusal.OLD_INCARNATION):
                 yield _of(n, f"node {peer} refuses this node: {reason}", "see the log of this node")
 
 

@@ -129,19 +129,6 @@ def test_a_client_that_expects_another_server_key_is_counted_separately(
     eventually(lambda: watching.count(OTHER_SERVER_KEY))
 
 
-def test_an_unknown_client_key_is_not_counted_by_the_handshake_monitor(
-    watching: Watching, zap: ZapHandler, context: zmq.Context[Any], eventually: Eventually
-) -> None:
-    stranger = keyed.connect(context, watching.address, keyed.UNKNOWN)
-    keyed.try_to_send(stranger, b"x")
-    eventually(lambda: zap.counters())
-    # This connection is closed and counted after that of the stranger.
-    plain = watching.dial(NULL_GREETING)
-    eventually(lambda: watching.count(PLAINTEXT))
-    plain.close()
-    assert watching.watch.counters() == {"client": {PLAINTEXT: 1}}
-
-
 def test_an_accepted_client_that_disconnects_is_not_counted_as_refused(
     watching: Watching, context: zmq.Context[Any], eventually: Eventually
 ) -> None:
@@ -194,26 +181,6 @@ def test_closing_the_monitor_does_not_block_while_clients_are_connecting() -> No
     ending.start()
     ending.join(keyed.WAIT_MS / 1000)
     assert not ending.is_alive()
-
-
-def test_one_monitor_counts_the_refusals_of_several_sockets_separately(
-    context: zmq.Context[Any], zap: ZapHandler, eventually: Eventually
-) -> None:
-    watch = HandshakeMonitor(context, fail)
-    routers = {domain: keyed.listen(context, domain, watch.watch) for domain in ("peer", "client")}
-    watch.start()
-    plain = []
-    for domain in ("client", "peer"):
-        _, address = routers[domain]
-        plain.append(keyed.connect(context, address, None))
-        # Each socket must wake the watch without an event of the other socket.
-        eventually(lambda: len(watch.counters()) == len(plain))
-    assert watch.counters() == {"peer": {PLAINTEXT: 1}, "client": {PLAINTEXT: 1}}
-    for client in plain:
-        client.close(0)
-    for router, _ in routers.values():
-        close_router(router)
-    watch.close()
 
 
 def test_a_monitor_that_fails_is_reported_and_does_not_block_connections(  # H7

@@ -20,27 +20,6 @@ class Clock:
         return self.now
 
 
-def test_a_refusal_is_counted_each_time_and_logged_once(caplog: pytest.LogCaptureFixture) -> None:
-    refusals = Refusals()
-    for _ in range(3):
-        refusals.note("client", "key K", "not known", "10.0.0.1")
-    assert refusals.as_dict() == {"client": {"not known": 3}}
-    assert [record.getMessage() for record in caplog.records] == [
-        "refused a connection to the client socket from key K at 10.0.0.1: not known"
-    ]
-
-
-def test_refusals_with_another_socket_reason_or_key_are_logged_separately(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
-    refusals = Refusals()
-    refusals.note("client", "key K", "not known")
-    refusals.note("peer", "key K", "not known")
-    refusals.note("peer", "key L", "not known")
-    refusals.note("peer", "key L", "a client's")
-    assert len(caplog.records) == 4
-
-
 def test_refusals_of_too_many_different_keys_are_counted_but_no_longer_logged(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

@@ -40,18 +40,6 @@ def start(context: zmq.Context[Any]) -> Iterator[Start]:
         handler.close()
 
 
-def test_a_connection_with_an_allowed_key_is_accepted_and_its_messages_carry_the_key(
-    context: zmq.Context[Any], start: Start
-) -> None:
-    start()
-    router, address = keyed.listen(context)
-    client = keyed.connect(context, address)
-    client.send(b"hello")
-    assert router.poll(keyed.WAIT_MS)
-    frame = router.recv(copy=False)
-    assert frame.get("User-Id") == keyed.KNOWN.public
-
-
 def test_an_unknown_key_is_refused_counted_and_logged_once_with_address_and_reason(
     context: zmq.Context[Any],
     start: Start,

@@ -9,13 +9,13 @@ import pytest
 import zmq
 
 from metastore.transport.peers.peer_connection import (
-    ANSWER_PATIENCE_S,
+    ANSWER_TIMEOUT_S,
     ASK_EVERY_S,
     CHECK_EVERY_S,
     PeerConnection,
     PeerEndpoint,
 )
-from metastore.transport.peers.peer_handshake import ACCEPTED, MAGIC, Refusal
+from metastore.transport.peers.peer_handshake import ACCEPTED, MAGIC, PeerRefusal
 from metastore.transport.peers.peer_transport import PeerTransport
 
 NOWHERE = "tcp://127.0.0.1:1"
@@ -41,10 +41,10 @@ def test_a_new_connection_looks_for_a_refusal_at_every_tick(eventually: Eventual
 
         def is_refused() -> bool:
             connection.tick(CHECK_EVERY_S / 2)
-            return connection.refusal is Refusal.LOST_DATA
+            return connection.refusal is PeerRefusal.LOST_DATA
 
         eventually(is_question_answered)
-        peer.send_multipart([received[0][0], MAGIC, Refusal.LOST_DATA.encode()])
+        peer.send_multipart([received[0][0], MAGIC, PeerRefusal.LOST_DATA.encode()])
         eventually(is_refused)
         connection.close()
 
@@ -100,7 +100,7 @@ def pair(node: Opener, raw: Callable[..., Any], eventually: Eventually) -> Pair:
 def test_a_connection_whose_messages_the_peer_ignores_is_replaced(pair: Pair) -> None:
     pair.wait_heard()
     pair.connect_under(pair.connection_id)
-    for wait_s in (ASK_EVERY_S, ANSWER_PATIENCE_S):
+    for wait_s in (ASK_EVERY_S, ANSWER_TIMEOUT_S):
         pair.now += wait_s
         pair.one.tick()
     pair.wait_heard()
@@ -120,7 +120,7 @@ def test_a_peer_that_answers_keeps_its_connection(pair: Pair, eventually: Eventu
         pair.one.tick()
         assert not pair.link._has_answered
         eventually(has_answered)
-        pair.now += ANSWER_PATIENCE_S
+        pair.now += ANSWER_TIMEOUT_S
         pair.one.tick()
         eventually(has_answered)
     assert pair.link._socket is before

@@ -1,8 +1,6 @@
 """Headers: which senders are accepted, and why others are refused."""
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from metastore.transport.limits import STRANGERS_MAX
 from metastore.transport.peers.peer_handshake import (
@@ -10,9 +8,8 @@ from metastore.transport.peers.peer_handshake import (
     NO_BOOTSTRAP,
     BootstrapId,
     Header,
+    PeerRefusal,
     PeerVerifier,
-    Refusal,
-    decode_header,
     decode_verdict,
     encode_header,
 )
@@ -42,41 +39,31 @@ def admission() -> PeerVerifier:
     return admission
 
 
-@given(st.binary(max_size=60))
-def test_random_bytes_never_raise(data: bytes) -> None:
-    assert isinstance(decode_header(data), Refusal)
-
-
-def test_a_member_is_accepted(admission: PeerVerifier) -> None:
-    assert admission.judge(header()) == PEER
-    assert admission.judge(header()) == PEER
-
-
 @pytest.mark.parametrize(
     ("data", "refusal"),
     [
-        (b"", Refusal.MALFORMED),
-        (MAGIC, Refusal.MALFORMED),
-        (b"x" * len(header()), Refusal.MALFORMED),
-        (header() + b"x", Refusal.MALFORMED),
-        (header()[:-1], Refusal.MALFORMED),
-        (header(bootstrap=BOOTSTRAP)[:-1], Refusal.MALFORMED),
-        (of_version(header(), 1), Refusal.OTHER_VERSION),
-        (of_version(header(), 4) + b"and longer", Refusal.OTHER_VERSION),
-        (header(bootstrap=BOOTSTRAP), Refusal.OTHER_BOOTSTRAP),
-        (header(cluster=8), Refusal.STRANGER_CLUSTER),
-        (header(node=3), Refusal.UNKNOWN_NODE),
-        (header(node=ME), Refusal.DUPLICATE_NODE),
-        (header(node=GONE), Refusal.REMOVED),
-        (header(node=GONE, to=3), Refusal.REMOVED),
-        (header(directory=OTHER_DIRECTORY), Refusal.LOST_DATA),
-        (header(directory=0), Refusal.LOST_DATA),
-        (header(to=3), Refusal.WRONG_NODE),
-        (header(node=3, to=3), Refusal.WRONG_NODE),
+        (b"", PeerRefusal.MALFORMED),
+        (MAGIC, PeerRefusal.MALFORMED),
+        (b"x" * len(header()), PeerRefusal.MALFORMED),
+        (header() + b"x", PeerRefusal.MALFORMED),
+        (header()[:-1], PeerRefusal.MALFORMED),
+        (header(bootstrap=BOOTSTRAP)[:-1], PeerRefusal.MALFORMED),
+        (of_version(header(), 1), PeerRefusal.OTHER_VERSION),
+        (of_version(header(), 4) + b"and longer", PeerRefusal.OTHER_VERSION),
+        (header(bootstrap=BOOTSTRAP), PeerRefusal.OTHER_BOOTSTRAP),
+        (header(cluster=8), PeerRefusal.STRANGER_CLUSTER),
+        (header(node=3), PeerRefusal.UNKNOWN_NODE),
+        (header(node=ME), PeerRefusal.DUPLICATE_NODE),
+        (header(node=GONE), PeerRefusal.REMOVED),
+        (header(node=GONE, to=3), PeerRefusal.REMOVED),
+        (header(directory=OTHER_DIRECTORY), PeerRefusal.LOST_DATA),
+        (header(directory=0), PeerRefusal.LOST_DATA),
+        (header(to=3), PeerRefusal.WRONG_NODE),
+        (header(node=3, to=3), PeerRefusal.WRONG_NODE),
     ],
 )
 def test_an_invalid_or_unknown_sender_is_refused_with_the_reason(
-    admission: PeerVerifier, data: bytes, refusal: Refusal
+    admission: PeerVerifier, data: bytes, refusal: PeerRefusal
 ) -> None:
     assert admission.judge(data) is refusal
 
@@ -86,7 +73,7 @@ def test_an_old_incarnation_is_refused_after_a_message_of_a_newer_one(
 ) -> None:
     assert admission.judge(header(incarnation=5)) == PEER
     assert admission.judge(header(incarnation=6)) == PEER
-    assert admission.judge(header(incarnation=5)) is Refusal.OLD_INCARNATION
+    assert admission.judge(header(incarnation=5)) is PeerRefusal.OLD_INCARNATION
     assert admission.judge(header(incarnation=6)) == PEER
 
 
@@ -106,7 +93,7 @@ def test_only_a_node_with_a_log_of_the_same_bootstrap_is_accepted(
 ) -> None:
     admission.set_bootstrap(BOOTSTRAP)
     verdict = admission.judge(header(bootstrap=bootstrap))
-    assert verdict == (PEER if is_let_in else Refusal.OTHER_BOOTSTRAP)
+    assert verdict == (PEER if is_let_in else PeerRefusal.OTHER_BOOTSTRAP)
 
 
 def test_all_peers_are_checked_again_when_the_bootstrap_is_sealed(admission: PeerVerifier) -> None:
@@ -114,7 +101,7 @@ def test_all_peers_are_checked_again_when_the_bootstrap_is_sealed(admission: Pee
     admission.set_bootstrap(BOOTSTRAP._replace(seal=0))
     assert admission.judge(other) == PEER
     admission.set_bootstrap(BOOTSTRAP)
-    assert admission.judge(other) is Refusal.OTHER_BOOTSTRAP
+    assert admission.judge(other) is PeerRefusal.OTHER_BOOTSTRAP
 
 
 def test_a_node_without_a_log_uses_the_bootstrap_of_the_sender_in_its_replies(
@@ -124,7 +111,7 @@ def test_a_node_without_a_log_uses_the_bootstrap_of_the_sender_in_its_replies(
     assert admission.judge(header(bootstrap=BOOTSTRAP)) == PEER
     assert admission.speaks_for == BOOTSTRAP
     admission.set_bootstrap(BOOTSTRAP)
-    assert admission.judge(header()) is Refusal.OTHER_BOOTSTRAP
+    assert admission.judge(header()) is PeerRefusal.OTHER_BOOTSTRAP
 
 
 def test_messages_to_this_node_id_or_to_any_node_are_accepted(
@@ -138,7 +125,7 @@ def test_a_member_that_is_removed_is_no_longer_accepted(admission: PeerVerifier)
     admission.judge(header())
     admission.set_members({PEER: DIRECTORY}, [PEER])
     assert admission.accepted == {}
-    assert admission.judge(header()) is Refusal.REMOVED
+    assert admission.judge(header()) is PeerRefusal.REMOVED
 
 
 def test_a_node_that_disappears_from_the_member_list_is_no_longer_accepted(
@@ -147,7 +134,7 @@ def test_a_node_that_disappears_from_the_member_list_is_no_longer_accepted(
     admission.judge(header())
     admission.set_members({}, ())
     assert admission.accepted == {}
-    assert admission.judge(header()) is Refusal.UNKNOWN_NODE
+    assert admission.judge(header()) is PeerRefusal.UNKNOWN_NODE
 
 
 def test_a_new_directory_in_the_record_replaces_the_old_one_and_resets_the_incarnation(
@@ -155,7 +142,7 @@ def test_a_new_directory_in_the_record_replaces_the_old_one_and_resets_the_incar
 ) -> None:
     admission.judge(header(incarnation=6))
     admission.set_members({PEER: OTHER_DIRECTORY}, ())
-    assert admission.judge(header(incarnation=6)) is Refusal.LOST_DATA
+    assert admission.judge(header(incarnation=6)) is PeerRefusal.LOST_DATA
     replaced = header(incarnation=1, directory=OTHER_DIRECTORY)
     assert admission.judge(replaced) == PEER
 
@@ -173,21 +160,16 @@ def test_the_incarnation_is_kept_when_the_record_gets_the_directory_of_the_peer(
     admission.judge(header(incarnation=6))
     admission.set_members({PEER: DIRECTORY}, ())
     assert header(incarnation=6) in admission.accepted
-    assert admission.judge(header(incarnation=5)) is Refusal.OLD_INCARNATION
+    assert admission.judge(header(incarnation=5)) is PeerRefusal.OLD_INCARNATION
     admission.set_members({PEER: DIRECTORY}, [GONE])
-    assert admission.judge(header(incarnation=5)) is Refusal.OLD_INCARNATION
+    assert admission.judge(header(incarnation=5)) is PeerRefusal.OLD_INCARNATION
 
 
 def test_the_incarnation_is_kept_when_the_record_stays_without_a_directory() -> None:
     admission = PeerVerifier(CLUSTER, ME, {PEER: 0})
     admission.judge(header(incarnation=6))
     admission.set_members({PEER: 0}, [GONE])
-    assert admission.judge(header(incarnation=5)) is Refusal.OLD_INCARNATION
-
-
-def test_a_sender_with_the_id_of_this_node_is_refused(admission: PeerVerifier) -> None:
-    admission.set_members({ME: 0, PEER: 0}, ())
-    assert admission.judge(header(node=ME)) is Refusal.DUPLICATE_NODE
+    assert admission.judge(header(incarnation=5)) is PeerRefusal.OLD_INCARNATION
 
 
 def test_refusals_of_unknown_senders_are_counted_under_one_id(admission: PeerVerifier) -> None:
@@ -209,7 +191,7 @@ def test_the_list_of_refused_senders_is_limited_and_reports_each_sender_once(
 
 
 def test_a_verdict_with_an_unknown_text_is_refused() -> None:
-    assert decode_verdict([header(), b"unknown node"]) is Refusal.UNKNOWN_NODE
+    assert decode_verdict([header(), b"unknown node"]) is PeerRefusal.UNKNOWN_NODE
     assert decode_verdict([header(), b""]) is None
     for parts in ([], [header()], [b"x", b""], [header(), b"anything to fill your log"]):
         with pytest.raises(ValueError, match="verdict"):

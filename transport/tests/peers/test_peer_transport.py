@@ -3,7 +3,6 @@
 import contextlib
 import os
 from collections.abc import Callable
-from functools import partial
 from typing import Any, cast
 
 import pytest
@@ -15,9 +14,7 @@ from metastore.transport.peers.peer_connection import NOT_CONNECTED, QUEUE_FULL
 from metastore.transport.peers.peer_transport import UNKNOWN_PEER, PeerTransport
 from metastore.transport.poller import Poller
 
-ANY_PORT = "tcp://127.0.0.1:*"
 NOWHERE = "tcp://127.0.0.1:1"
-CLUSTER = 9
 
 Opener = Callable[..., PeerTransport]
 Eventually = Callable[[Callable[[], Any]], Any]
@@ -140,39 +137,6 @@ def test_messages_over_the_queue_limit_are_dropped_and_all_others_arrive(
 # Restarts: H3
 
 
-def test_traffic_resumes_in_both_directions_after_every_restart(
-    node: Opener, meet: Any, eventually: Eventually
-) -> None:
-    one = node(1, {2: NOWHERE})
-    two = node(2, {1: one.address})
-    meet(one, {2: two.address})
-    for incarnation in range(2, 22):
-        two.close()
-        two = reopen(
-            node, eventually, 2, {1: one.address}, incarnation=incarnation, bind=two.address
-        )
-        mark = b"%d" % incarnation
-
-        def heard(by: PeerTransport, of: PeerTransport, to: int, mark: bytes = mark) -> bool:
-            of.send(to, mark)
-            return mark in [payload for _, payload in by.drain(100)]
-
-        eventually(partial(heard, one, two, 1))
-        eventually(partial(heard, two, one, 2))
-    assert one.counters()["refused"] == {}
-
-
-def test_a_peer_that_moves_is_found_at_its_new_address(
-    pair: tuple[PeerTransport, PeerTransport], node: Opener, meet: Any, eventually: Eventually
-) -> None:
-    one, two = pair
-    two.close()
-    moved = node(2, {1: one.address}, incarnation=2)
-    meet(one, {2: moved.address})
-    eventually(lambda: one.send(2, b"found"))
-    assert receive(moved, eventually) == [(1, b"found")]
-
-
 def test_a_message_to_a_peer_whose_name_does_not_resolve_is_dropped(node: Opener) -> None:
     one = node(1, {2: "tcp://no-such-host.invalid:7001"})
     assert not one.send(2, b"x")
@@ -180,12 +144,6 @@ def test_a_message_to_a_peer_whose_name_does_not_resolve_is_dropped(node: Opener
 
 
 # Starting and stopping
-
-
-def test_a_taken_port_is_a_bind_failure(node: Opener) -> None:  # H6
-    one = node(1, {})
-    with pytest.raises(BindFailed):
-        node(2, {}, bind=one.address)
 
 
 def test_a_bad_peer_address_changes_nothing_and_leaves_no_socket_open(

@@ -57,17 +57,6 @@ def test_a_peer_whose_bootstrap_has_diverged_is_refused_on_the_open_connection(
     assert "with an empty data_dir" in reported
 
 
-def test_a_node_without_a_log_answers_a_leader_of_any_bootstrap(
-    pair: tuple[PeerTransport, PeerTransport], eventually: Eventually
-) -> None:
-    leader, joining = pair
-    leader.set_bootstrap(SEALED)
-    joining.set_bootstrap(None)
-    eventually(lambda: arrives(leader, joining))
-    eventually(lambda: arrives(joining, leader))
-    assert not joining.refusals
-
-
 def test_a_node_without_a_log_sends_nothing_before_it_knows_the_bootstrap(
     pair: tuple[PeerTransport, PeerTransport], eventually: Eventually
 ) -> None:

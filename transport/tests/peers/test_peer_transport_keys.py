@@ -14,9 +14,9 @@ from metastore.transport import limits
 from metastore.transport.encryption.curve_keys import SNAPSHOT_DOMAIN
 from metastore.transport.encryption.secret import new_secret
 from metastore.transport.handshakes import ZapHandler
-from metastore.transport.peers.peer_connection import DIAL_PATIENCE_S, PeerConnection
+from metastore.transport.peers.peer_connection import DIAL_TIMEOUT_S, PeerConnection
 from metastore.transport.peers.peer_transport import PeerTransport
-from metastore.transport.snapshots.snapshot_receiver import SnapshotSender
+from metastore.transport.snapshots.snapshot_sender import SnapshotSender
 
 NOWHERE = "tcp://127.0.0.1:1"
 WAIT_S = 20
@@ -94,7 +94,7 @@ def test_a_refused_node_connects_after_its_key_is_allowed(
     allowed.add(OLD.client.keys.public)
     two.tick()
     assert link._socket is refused  # a refused node must pause before its next attempt
-    now[0] = DIAL_PATIENCE_S
+    now[0] = DIAL_TIMEOUT_S
     assert eventually(lambda: drain_after_send(two, 1, one))
 
 

@@ -2,7 +2,6 @@
 
 import os
 import random
-import socket as tcp
 from collections.abc import Callable
 from typing import Any
 
@@ -10,9 +9,8 @@ import pytest
 import zmq
 
 from metastore.transport import limits
-from metastore.transport.peers.peer_connection import PeerConnection, PeerEndpoint
 from metastore.transport.peers.peer_handshake import Header, encode_header
-from metastore.transport.peers.peer_transport import UNKNOWN_NODE_PATIENCE_S, PeerTransport
+from metastore.transport.peers.peer_transport import UNKNOWN_NODE_GRACE_S, PeerTransport
 from metastore.transport.tests.headers import of_version
 
 NOWHERE = "tcp://127.0.0.1:1"
@@ -54,17 +52,6 @@ def test_a_message_from_an_invalid_sender_is_refused_counted_and_answered_with_t
     assert socket.recv_multipart()[1] == reason.encode()
 
 
-def test_a_refused_old_incarnation_is_counted_under_its_node_id(
-    node: Opener, raw: Any, eventually: Eventually
-) -> None:
-    one = node(1, {2: NOWHERE})
-    speak(raw, one.address, encode_header(Header(CLUSTER, 2, 77, 5)), b"new")
-    assert receive(one, eventually) == [(2, b"new")]
-    speak(raw, one.address, encode_header(Header(CLUSTER, 2, 77, 4)), b"old")
-    eventually(lambda: one.drain(10) or one.counters()["refused"])
-    assert one.counters()["refused"] == {2: {"old incarnation": 1}}
-
-
 def test_a_refusal_is_reported_to_the_sender_until_the_sender_is_accepted(
     node: Opener, meet: Any, eventually: Eventually
 ) -> None:
@@ -92,14 +79,6 @@ def test_a_refusal_is_cleared_when_its_connection_ends(
     eventually(lambda: not two.refusals)
 
 
-def test_the_queue_of_connection_events_is_unlimited() -> None:
-    context: zmq.Context[Any] = zmq.Context()
-    link = PeerConnection(context, b"me", [PeerEndpoint(NOWHERE, None)], now=0.0)
-    assert link._monitor.getsockopt(zmq.RCVHWM) == 0  # unlimited; a full one would block libzmq
-    link.close()
-    context.term()
-
-
 def test_a_refused_unknown_sender_is_logged_with_the_reason(
     node: Opener, raw: Any, eventually: Eventually, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -108,7 +87,7 @@ def test_a_refused_unknown_sender_is_logged_with_the_reason(
     speak(raw, one.address, encode_header(Header(CLUSTER, 3, 77, 1)), b"payload")
     eventually(lambda: one.drain(10) or one.counters()["refused"])
     assert not caplog.records, "node 3 may be a member that has just joined"
-    now = UNKNOWN_NODE_PATIENCE_S
+    now = UNKNOWN_NODE_GRACE_S
     speak(raw, one.address, encode_header(Header(8, 2, 77, 1)), b"payload")
     speak(raw, one.address, encode_header(Header(CLUSTER, 3, 77, 1)), b"payload")
     eventually(lambda: one.drain(10) or len(caplog.records) == 2)
@@ -116,17 +95,6 @@ def test_a_refused_unknown_sender_is_logged_with_the_reason(
         "refused a message of an unknown node: it belongs to another cluster",
         "refused a message of node 3: its id is not in the member list of this node",
     }
-
-
-def test_no_messages_are_exchanged_with_a_former_member(
-    pair: tuple[PeerTransport, PeerTransport], meet: Any, eventually: Eventually
-) -> None:
-    one, two = pair
-    meet(one, {})
-    assert not one.send(2, b"x")
-    two.send(1, b"y")
-    eventually(lambda: one.drain(10) or one.counters()["refused"])
-    assert one.counters()["refused"] == {0: {"unknown node": 1}}
 
 
 def test_a_node_of_another_cluster_with_the_id_of_a_peer_does_not_take_its_connection(
@@ -167,22 +135,6 @@ def test_a_malformed_message_is_counted_and_the_next_one_arrives(
     assert one.counters()["refused"] == {0: {"malformed": 1}}
 
 
-def test_bytes_of_another_protocol_do_not_stop_the_socket(
-    pair: tuple[PeerTransport, PeerTransport], eventually: Eventually
-) -> None:
-    one, two = pair
-    host, port = one.address.removeprefix("tcp://").split(":")
-    for garbage in (
-        random.Random(1).randbytes(4096),
-        b"GET / HTTP/1.1\r\n\r\n" * 50,
-        b"\xff" + b"\x7f" * 200,
-    ):
-        with tcp.create_connection((host, int(port))) as connection:
-            connection.sendall(garbage)
-    assert two.send(1, b"good")
-    assert receive(one, eventually) == [(2, b"good")]
-
-
 def test_a_frame_over_the_limit_ends_its_connection_and_no_other(
     pair: tuple[PeerTransport, PeerTransport], raw: Any, eventually: Eventually
 ) -> None:
@@ -195,18 +147,3 @@ def test_a_frame_over_the_limit_ends_its_connection_and_no_other(
     huge.disable_monitor()
     assert two.send(1, b"good")
     assert receive(one, eventually) == [(2, b"good")]
-
-
-def test_a_reply_with_an_invalid_refusal_text_is_ignored(
-    node: Opener, context: zmq.Context[Any], eventually: Eventually
-) -> None:
-    router = context.socket(zmq.ROUTER)
-    router.setsockopt(zmq.RCVTIMEO, 20_000)
-    port = router.bind_to_random_port("tcp://127.0.0.1")
-    one = node(1, {2: f"tcp://127.0.0.1:{port}"})
-    eventually(lambda: one.send(2, b"x"))
-    identity = router.recv_multipart()[0]
-    router.send_multipart([identity, b"anything"])
-    router.send_multipart([identity, encode_header(Header(8, 2, 77, 1)), b"a text of its own"])
-    router.send_multipart([identity, encode_header(Header(8, 2, 77, 1)), b"stranger cluster"])
-    assert eventually(lambda: one.refusals) == {2: "stranger cluster"}

@@ -9,8 +9,8 @@ import pytest
 
 from metastore.transport.errors import BindFailed
 from metastore.transport.peers.peer_connection import (
-    DIAL_PATIENCE_S,
-    HANDSHAKE_PATIENCE_S,
+    DIAL_TIMEOUT_S,
+    HANDSHAKE_TIMEOUT_S,
     PeerConnection,
 )
 from metastore.transport.peers.peer_transport import PeerTransport
@@ -61,7 +61,7 @@ def test_a_peer_is_reached_after_another_program_answered_at_its_only_address(
         return None
 
     two = eventually(open_or_none)
-    now[0] = DIAL_PATIENCE_S
+    now[0] = DIAL_TIMEOUT_S
     one.tick()
     eventually(lambda: is_heard(one, two))
 
@@ -76,6 +76,6 @@ def test_a_program_that_never_disconnects_does_not_block_the_next_address_of_a_p
     with stranger.accept()[0] as connection:
         connection.sendall(HTTP)
         eventually(lambda: checked(one._links[2])._is_in_handshake)
-        now[0] = HANDSHAKE_PATIENCE_S
+        now[0] = HANDSHAKE_TIMEOUT_S
         one.tick()
         eventually(lambda: is_heard(one, two))

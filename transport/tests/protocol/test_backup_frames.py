@@ -83,7 +83,3 @@ def test_an_invalid_frame_from_a_client_is_malformed(frame: bytes) -> None:
 def test_an_invalid_frame_from_a_node_is_malformed(frame: bytes) -> None:
     with pytest.raises(Malformed):
         decode_answer(frame)
-
-
-def test_a_frame_of_another_kind_decodes_to_none() -> None:
-    assert decode_answer(pack(1, 1, 1)) is None

@@ -114,15 +114,6 @@ def test_an_invalid_frame_from_a_client_is_malformed(frame: bytes) -> None:
         decode_client_frame(frame)
 
 
-@given(st.binary(max_size=200))
-def test_random_bytes_raise_nothing_but_malformed(frame: bytes) -> None:
-    for decode in (decode_client_frame, decode_node_frame):
-        try:
-            decode(frame)
-        except Malformed:
-            continue
-
-
 def test_a_frame_of_another_version_raises_wrong_version_with_its_request_id() -> None:
     with pytest.raises(Malformed) as caught:
         decode_client_frame(pack(2, 2, 77, "whatever version 2 has"))

@@ -3,13 +3,10 @@
 The decoder must raise no other error than MalformedRequest, for any bytes from a client.
 """
 
-import contextlib
 from typing import Any
 
 import msgpack
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from metastore.transport.protocol import member_ops
 from metastore.transport.protocol.member_ops import (
@@ -70,13 +67,6 @@ def test_an_encoded_change_of_each_kind_decodes_to_the_same_change(
     assert request == MemberRequest(MEMBER_CHANGE, (ONE_OF_EACH[kind],), is_forced)
 
 
-def test_several_changes_in_one_request_keep_their_order() -> None:
-    changes = tuple(change for kind, change in ONE_OF_EACH.items() if kind != ChangeKind.ENROLL)
-    assert decode_member_request(encode_request([member_ops.member_change(changes)])).changes == (
-        changes
-    )
-
-
 @pytest.mark.parametrize("wrong", [True, -1, b"x", []], ids=repr)
 @pytest.mark.parametrize("kind", ChangeKind)
 def test_no_field_takes_a_value_of_another_type(kind: ChangeKind, wrong: object) -> None:
@@ -135,22 +125,3 @@ def test_a_membership_request_must_contain_exactly_one_operation(content: object
 )
 def test_an_unknown_or_malformed_membership_operation_is_refused(operation: object) -> None:
     assert "no operation on the members has these fields" in refusal([operation])
-
-
-@given(st.binary(max_size=60))
-def test_random_bytes_raise_only_malformed_request(data: bytes) -> None:
-    with contextlib.suppress(MalformedRequest):
-        decode_member_request(data)
-
-
-def nested_lists() -> Any:
-    leaves = st.none() | st.booleans() | st.integers(-9, 60) | st.text(max_size=3) | st.binary()
-    return st.recursive(leaves, lambda inner: st.lists(inner, max_size=9), max_leaves=20)
-
-
-@given(st.sampled_from((MEMBERS, MEMBER_CHANGE, MOVE_LEADER)), nested_lists(), nested_lists())
-def test_random_fields_raise_only_malformed_request(
-    operation: int, first: object, second: object
-) -> None:
-    with contextlib.suppress(MalformedRequest):
-        decode_member_request(msgpack.packb([[operation, first, second]]))

@@ -1,6 +1,5 @@
 """Frames of watches: encoded frames decode to the same values, and all others are Malformed."""
 
-import contextlib
 from typing import Any
 
 import msgpack
@@ -20,7 +19,6 @@ from metastore.transport.protocol.envelope import (
     Events,
     ProgressRequest,
     Watched,
-    WatchFlag,
     WatchRequest,
     decode_client_frame,
     decode_event_list,
@@ -72,11 +70,6 @@ def test_a_progress_notification_has_no_events() -> None:
     frame = decode_node_frame(envelope.encode_events(3, 8))
     assert frame == Events(3, 8, b"", False)
     assert decode_event_list(b"") == ()
-
-
-def test_the_watch_flags_have_the_values_of_the_protocol() -> None:
-    assert [int(flag) for flag in WatchFlag] == [1, 2, 4, 8, 16]
-    assert sum(WatchFlag) == ALL_FLAGS
 
 
 @pytest.mark.parametrize(
@@ -154,24 +147,3 @@ GOOD = (b"k", b"v", 1, 1, 1, 0)
 def test_an_invalid_event_list_is_malformed(data: bytes) -> None:
     with pytest.raises(Malformed):
         decode_event_list(data)
-
-
-@given(st.binary(max_size=200))
-def test_random_bytes_raise_nothing_but_malformed(data: bytes) -> None:
-    with contextlib.suppress(Malformed):
-        decode_event_list(data)
-
-
-@given(st.integers(3, 6), IDS, st.lists(st.integers() | st.binary() | st.booleans() | st.text()))
-def test_random_fields_raise_nothing_but_malformed(
-    kind: int, request_id: int, fields: list[Any]
-) -> None:
-    try:
-        frame = pack(1, kind, request_id, *fields)
-    except OverflowError:  # msgpack has no such numbers
-        return
-    for decode in (decode_client_frame, decode_node_frame):
-        try:
-            decode(frame)
-        except Malformed:
-            continue

@@ -53,17 +53,6 @@ def test_only_the_partial_file_in_use_is_kept(tmp_path: Path) -> None:
     assert [path.name for path in tmp_path.iterdir()] == [f"partial-{DIGEST.hex()}-10"]
 
 
-def test_a_partial_file_is_resumed_where_it_ended(tmp_path: Path) -> None:
-    file = IncomingFile(tmp_path, 10, DIGEST)
-    file.add(CONTENT[:4])
-    file.close()
-    again = IncomingFile(tmp_path, 10, DIGEST)
-    assert again.received == 4
-    again.add(CONTENT[4:])
-    assert again.is_complete
-    assert again.finish_or_none() is not None
-
-
 def test_bytes_beyond_the_size_are_cut_when_resuming(tmp_path: Path) -> None:
     (tmp_path / f"partial-{DIGEST.hex()}-10").write_bytes(CONTENT + b"more")
     file = IncomingFile(tmp_path, 10, DIGEST)

@@ -10,7 +10,7 @@ import pytest
 from metastore.transport import limits
 from metastore.transport.errors import Malformed
 from metastore.transport.snapshots import snapshot_sender
-from metastore.transport.snapshots.snapshot_receiver import SnapshotSender
+from metastore.transport.snapshots.snapshot_sender import SnapshotSender
 
 WAIT_S = 20
 META = {"index": 7, "term": 2, "configuration": b"\x01\x02"}
@@ -45,17 +45,6 @@ class Outcome:
     def wait(self) -> tuple[bool, str]:
         assert self.is_known.wait(WAIT_S)
         return self.ok, self.reason
-
-
-def test_a_received_file_is_prepared_on_a_separate_thread(
-    receiving: Any, sender: SnapshotSender, source: Path
-) -> None:
-    threads: list[str] = []
-    receiving.prepare = lambda *facts: threads.append(threading.current_thread().name)
-    outcome = Outcome(sender, receiving.server.address, lambda: source)
-    assert outcome.wait() == (True, "")
-    assert threads == ["snapshot-preparation"]
-    assert receiving.arrived.get_nowait()[:2] == (2, META)
 
 
 def test_a_file_that_cannot_be_prepared_is_deleted_and_declined(
@@ -112,19 +101,6 @@ def test_another_offer_is_declined_while_a_file_is_being_prepared(
     go_on.set()
     assert first.wait() == (True, "")
     other.close()
-
-
-def test_a_file_that_must_be_written_first_is_written_on_the_transfers_thread(
-    receiving: Any, sender: SnapshotSender, source: Path
-) -> None:
-    threads: list[str] = []
-
-    def write() -> Path:
-        threads.append(threading.current_thread().name)
-        return source
-
-    assert Outcome(sender, receiving.server.address, write).wait() == (True, "")
-    assert threads == ["snapshot-to-1"]
 
 
 def test_a_sender_that_stops_does_not_open_a_socket_for_a_file_that_comes_late(

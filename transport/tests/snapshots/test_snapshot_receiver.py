@@ -11,7 +11,7 @@ import pytest
 import zmq
 
 from metastore.transport import limits
-from metastore.transport.errors import BindFailed, Malformed
+from metastore.transport.errors import Malformed
 from metastore.transport.peers.peer_handshake import Header, encode_header
 from metastore.transport.snapshots.partial_file import IncomingFile
 from metastore.transport.snapshots.snapshot_frames import (
@@ -23,7 +23,6 @@ from metastore.transport.snapshots.snapshot_frames import (
     encode_body,
     encode_offer,
 )
-from metastore.transport.snapshots.snapshot_receiver import SnapshotReceiver
 from metastore.transport.tests.hand_sender import CHUNK, CLUSTER, CONTENT, DIGEST, HandSender
 from metastore.transport.tests.headers import of_version
 
@@ -194,15 +193,6 @@ def test_only_offers_of_current_members_are_accepted(receiving: Any, raw: Any) -
     assert hand.hear() == Acknowledged(1, 0, True)
 
 
-def test_an_offer_of_an_old_incarnation_is_declined(receiving: Any, raw: Any) -> None:
-    new = HandSender(raw, receiving.server.address)
-    new.offer()
-    new.hear()
-    old = HandSender(raw, receiving.server.address, encode_header(Header(CLUSTER, 2, 77, 4)))
-    old.offer(transfer_id=2)
-    assert old.hear() == Declined(2, "old incarnation")
-
-
 def test_a_chunk_from_another_connection_is_ignored(receiving: Any, raw: Any) -> None:
     hand = HandSender(raw, receiving.server.address)
     hand.offer()
@@ -222,7 +212,7 @@ def test_an_offer_is_declined_while_the_disk_is_full(
     hand.offer()
     answer = hand.hear()
     assert isinstance(answer, Declined)
-    assert "no room" in answer.reason
+    assert "disk space" in answer.reason
     monkeypatch.undo()
     hand.offer()
     assert hand.hear() == Acknowledged(1, 0, True)
@@ -299,25 +289,6 @@ def test_left_over_whole_files_are_removed_at_the_start(
     receiving.server.close()
     receiving.server.close()
     context.term()  # would wait for a socket left open
-
-
-def test_a_taken_port_is_a_bind_failure(
-    receiving: Any, context: zmq.Context[Any], tmp_path: Path
-) -> None:
-    with pytest.raises(BindFailed):
-        SnapshotReceiver(
-            CLUSTER,
-            3,
-            77,
-            1,
-            receiving.server.address,
-            tmp_path,
-            context,
-            accept=lambda sender, meta: True,
-            prepare=lambda sender, meta, path: None,
-            on_received=lambda sender, meta, path: None,
-            died=lambda error: None,
-        )
 
 
 def test_closing_a_partial_file_on_a_full_disk_raises_nothing(

@@ -19,7 +19,8 @@ from metastore.transport.snapshots.snapshot_frames import (
     decode_sender_frame,
     encode_body,
 )
-from metastore.transport.snapshots.snapshot_receiver import SnapshotReceiver, SnapshotSender
+from metastore.transport.snapshots.snapshot_receiver import SnapshotReceiver
+from metastore.transport.snapshots.snapshot_sender import SnapshotSender
 
 META = {"index": 7, "term": 2, "configuration": b"\x01\x02"}
 CHUNK = limits.SNAPSHOT_CHUNK_BYTES

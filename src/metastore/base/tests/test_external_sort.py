@@ -22,7 +22,7 @@ def test_the_output_is_sorted_for_every_run_size(tmp_path: Path, run_bytes: int)
     with ExternalSorter(tmp_path, run_bytes=run_bytes) as sorter:
         for row in drawn:
             sorter.add(row, len(row[0]))
-        assert (sorter.runs_count > 1) == (run_bytes < external_sort.RUN_BYTES)
+        assert (len(sorter._runs) > 1) == (run_bytes < external_sort.RUN_BYTES)
         assert list(sorter.sorted()) == sorted(drawn)
 
 
@@ -30,7 +30,7 @@ def test_no_temporary_file_is_visible_in_the_directory(tmp_path: Path) -> None:
     with ExternalSorter(tmp_path, run_bytes=1) as sorter:
         sorter.add((1,), 0)
         sorter.add((2,), 0)
-        assert sorter.runs_count == 2
+        assert len(sorter._runs) == 2
         assert list(tmp_path.iterdir()) == []
 
 

@@ -158,8 +158,7 @@ class MaintenanceService:
 
     async def _alarms(self, caller: Caller) -> tuple[int, list[int], list[int]]:
         """Returns (revision, alarms of the cluster, fenced members)."""
-        _, revision, alarms, *fenced = await self._link.ask(caller, (int(Op.ALARMS),))
-        replicas = fenced[0] if fenced else ()
+        _, revision, alarms, replicas = await self._link.ask(caller, (int(Op.ALARMS),))
         return revision, list(alarms), sorted({node_id for node_id, _ in replicas})
 
     async def _hash(self, revision: int) -> tuple[int, ...]:

@@ -24,8 +24,8 @@ from metastore.transport.peers.peer_handshake import (
     MISPLACED,
     BootstrapId,
     Header,
+    PeerRefusal,
     PeerVerifier,
-    Refusal,
     encode_header,
     sender_of,
 )
@@ -77,7 +77,7 @@ class SimulatedPeers:
         self._refused = Counters()
         self._sent: dict[int, int] = {}
         self._received: dict[int, int] = {}
-        self._refusals: dict[str, Refusal] = {}
+        self._refusals: dict[str, PeerRefusal] = {}
         self.closed: set[int] = set()
         self.opened: set[int] = set()
         self.monitors: frozenset[int] = frozenset()
@@ -117,7 +117,7 @@ class SimulatedPeers:
 
     def _reason_to_drop(self, address: str, payload: bytes) -> str:
         if len(payload) > limits.PEER_PAYLOAD_BYTES_MAX:
-            return Refusal.OVERSIZED.value
+            return PeerRefusal.OVERSIZED.value
         receiver = self._network.receiver_or_none(address)
         if receiver is None:
             return NOT_CONNECTED
@@ -132,9 +132,9 @@ class SimulatedPeers:
             budget -= 1
             source, header, payload = self._inbox.popleft()
             verdict = self._verifier.judge(header)
-            if verdict is Refusal.OTHER_BOOTSTRAP:
+            if verdict is PeerRefusal.OTHER_BOOTSTRAP:
                 self._foreign_message = (sender_of(header), payload)
-            if isinstance(verdict, Refusal):
+            if isinstance(verdict, PeerRefusal):
                 self._refused.count(self._verifier.counted_as(header), verdict.value)
                 source._refusals[self.address] = verdict
                 continue

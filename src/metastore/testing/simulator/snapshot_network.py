@@ -14,8 +14,8 @@ from metastore.testing.simulator.simulation import SimulatedProcess, Simulation
 from metastore.transport.peers.peer_handshake import (
     BootstrapId,
     Header,
+    PeerRefusal,
     PeerVerifier,
-    Refusal,
     encode_header,
 )
 
@@ -96,7 +96,7 @@ class SimulatedReceiver:
         """Receives a whole file. Calls `done` when the snapshot is prepared, or with the reason for
         a refusal."""
         verdict = self._admission.judge(header)
-        if isinstance(verdict, Refusal):
+        if isinstance(verdict, PeerRefusal):
             self._count(verdict.value)
             done(False, verdict.value)
             return
