@@ -252,12 +252,6 @@ class Store(ABC):
         found = self._state.leases.get(lease)
         return 0 if found is None or found.is_own else found.ttl_s
 
-    def lease_keys(self, lease: int) -> Sequence[bytes]:
-        """Returns the keys that are deleted when the lease ends, in ascending order.
-
-        The result is not a copy. It is valid until the next entry is applied."""
-        return self._state.leases.keys_of(lease)
-
     def user_of_token(self, key: str) -> str | None:
         """Returns the user of the token with this public key (Z85), or None if the applied state
         has no such token. Any thread may call this method."""

@@ -13,13 +13,14 @@ encoding of the whole tuple, including the key, so the value alone is enough to 
 
 import struct
 from collections.abc import Callable, Sequence
+from operator import itemgetter
 from typing import NamedTuple, TypeAlias
 
 import msgpack
 
 from metastore.base.decoding import decode, unpack
 from metastore.engines.contract import SnapshotMeta, StorageDamaged
-from metastore.engines.records import KeyValue
+from metastore.engines.records import ChangePosition, KeyValue
 
 _REVISION = struct.Struct(">Q")
 _PAST_END = struct.Struct(">xQ")
@@ -34,7 +35,7 @@ Change: TypeAlias = tuple[int, int, bytes, int, int, bool]
 With the last three fields, compaction does not have to read versions. `older_revision` is the
 revision of the version before the change, 0 if there is none, or UNKNOWN. `older_bytes` is the size
 of that version, as record_bytes counts it."""
-POSITION = slice(2)  # of a Change: its ChangePosition
+position_of: Callable[[Change], ChangePosition] = itemgetter(0, 1)
 UNKNOWN = -1  # the change came with a snapshot, so its last three fields have no meaning
 
 

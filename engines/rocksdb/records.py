@@ -28,7 +28,6 @@ from metastore.engines.records import (
 )
 from metastore.engines.rocksdb.binding import Binding, Row, Write
 from metastore.engines.rocksdb.encoding import (
-    POSITION,
     UNKNOWN,
     Change,
     change_key,
@@ -38,6 +37,7 @@ from metastore.engines.rocksdb.encoding import (
     encode_record,
     past_key,
     past_start,
+    position_of,
     split_past_key,
 )
 from metastore.engines.rocksdb.overlay import MANY, OverlaidFamily
@@ -71,13 +71,13 @@ class ChangeList:
         """Returns the changes from the place `first` to the end of `last_revision`, as they are at
         this call."""
         changes = (change for _, row in self._rows(first) for change in decode_changes(row))
-        wanted = (change for change in changes if change[POSITION] >= first)
-        return takewhile(lambda change: change[POSITION] < (last_revision + 1, 0), wanted)
+        wanted = (change for change in changes if position_of(change) >= first)
+        return takewhile(lambda change: position_of(change) < (last_revision + 1, 0), wanted)
 
     def compact(self, processed: Sequence[Change], revision: int) -> None:
         """Removes adjacent changes, except those of `revision`. These are kept for watches that
         start there, but their keys have no older version any more."""
-        first, last = processed[0][POSITION], processed[-1][POSITION]
+        first, last = position_of(processed[0]), position_of(processed[-1])
         kept = {
             (changed, place): (changed, place, key, 0, 0, is_deletion)
             for changed, place, key, _, _, is_deletion in processed
@@ -86,9 +86,9 @@ class ChangeList:
         rewritten: dict[bytes, bytes | None] = {}
         for stored, row in self._rows(first):
             left = [
-                kept.get(change[POSITION], change)
+                kept.get(position_of(change), change)
                 for change in decode_changes(row)
-                if change[POSITION] in kept or not first <= change[POSITION] <= last
+                if position_of(change) in kept or not first <= position_of(change) <= last
             ]
             rewritten[stored] = encode_changes(left) if left else None
             if stored >= change_key(*last):
@@ -110,7 +110,7 @@ class ChangeList:
         added = self.added
         for start in range(0, len(added), CHANGES_PER_ROW):
             changes = added[start : start + CHANGES_PER_ROW]
-            self._family.set(change_key(*changes[-1][POSITION]), encode_changes(changes))
+            self._family.set(change_key(*position_of(changes[-1])), encode_changes(changes))
         added.clear()
 
 
@@ -229,7 +229,7 @@ class RocksRecords:
         added = 0
         for number, change in enumerate(self._changes.between(first, _LAST_REVISION)):
             if 0 < changes_max == number:
-                return added, change[POSITION]
+                return added, position_of(change)
             _, _, key, _, _, _ = change
             if start <= key and (end is None or key < end):
                 *_, older_revision, _, is_deletion = self._detailed(change)
@@ -300,7 +300,7 @@ class RocksRecords:
             freed = sum(self._compact_change(change, revision) for change in processed)
             self._changes.compact(processed, revision)
         is_done = len(oldest) <= changes_max
-        self._compact_from = (revision + 1, 0) if is_done else oldest[-1][POSITION]
+        self._compact_from = (revision + 1, 0) if is_done else position_of(oldest[-1])
         return is_done, freed
 
     def undo_after(self, revision: int) -> Iterator[tuple[KeyValue | None, KeyValue | None]]:

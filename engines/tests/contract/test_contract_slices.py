@@ -72,7 +72,7 @@ def numbers(store: Any) -> Any:
 
 def everything(store: Any) -> Any:
     history = list(store.history(max(1, store.compacted_revision), store.revision + 99))
-    leased = list(store.lease_keys(7))
+    leased = list(store._state.leases.keys_of(7))
     return store.applied, numbers(store), list(store.scan()), history, leased, hash_of(store)
 
 

@@ -293,6 +293,6 @@ def test_a_delete_is_undone_after_a_crash_at_any_step_of_the_delete_and_of_the_u
         cuts += 1
         with closing(RocksStore(left, node_id=7)) as store:
             assert list(store.scan()) == [(key, b"v") for key in keys]
-            assert list(store.lease_keys(7)) == keys
+            assert list(store._state.leases.keys_of(7)) == keys
             assert len(list(store._records.versions())) == len(keys)
     assert cuts > 2 * len(keys)

@@ -59,8 +59,7 @@ class Link:
     async def ask(self, caller: Caller, operation: Sequence[Any]) -> Sequence[Any]:
         assert caller is CALLER
         if operation[0] == Op.ALARMS:
-            fenced = (tuple(self.fenced),) if self.fenced else ()
-            return (0, 12, tuple(self.alarms), *fenced)
+            return (0, 12, tuple(self.alarms), tuple(self.fenced))
         self.changes.append(operation)
         return (0, 13)
 
