@@ -18,7 +18,7 @@ from metastore.testing.simulator.machine.files import (
     SimulatedFile,
     SimulatedFiles,
 )
-from metastore.testing.simulator.machine.rocks import SimulatedDriver
+from metastore.testing.simulator.machine.rocks import SimulatedBinding
 from metastore.testing.simulator.machine.rocks_database import RocksDatabase
 
 __all__ = ["PowerLost", "SimulatedDisk"]
@@ -30,32 +30,32 @@ HICCUP_SHARE, HICCUP_S = 0.01, 0.05
 
 
 class SimulatedDisk:
-    """`files` is for the engines, and `driver` is for the RocksDB engine. `slowness_s` is the
+    """`files` is for the engines, and `binding` is for the RocksDB engine. `slowness_s` is the
     additional time in seconds that the slowest group of operations takes."""
 
     def __init__(self, chance: random.Random) -> None:
         self._chance = chance
         self._faults = DiskFaults()
         self._tree = FileTree()
-        self._drivers: list[SimulatedDriver] = []
+        self._bindings: list[SimulatedBinding] = []
         self.files = SimulatedFiles(self._tree, self._faults)
         self.slowness_s = 0.0
 
-    def driver(self, path: Path, *, read_only: bool = False) -> SimulatedDriver:
+    def binding(self, path: Path, *, read_only: bool = False) -> SimulatedBinding:
         """Opens the database in the directory `path`. Creates the database if it does not exist,
         unless `read_only` is set. Raises StorageFailed or StorageDamaged if the database cannot be
         opened."""
-        driver = SimulatedDriver(
+        binding = SimulatedBinding(
             path,
             self._database(path, makes=not read_only),
             self._faults,
-            lambda other: self.driver(other, read_only=True),
+            lambda other: self.binding(other, read_only=True),
             self._place,
             read_only=read_only,
         )
-        self._drivers = [other for other in self._drivers if not other.is_closed]
-        self._drivers.append(driver)
-        return driver
+        self._bindings = [other for other in self._bindings if not other.is_closed]
+        self._bindings.append(binding)
+        return binding
 
     # Whole files, for the transfer of snapshots
 
@@ -87,12 +87,12 @@ class SimulatedDisk:
     # Ends of processes
 
     def kill(self) -> None:
-        """Closes all descriptors and drivers, because the process has ended. The data that the
+        """Closes all descriptors and bindings, because the process has ended. The data that the
         process has written stays."""
         self.files.kill()
-        for driver in self._drivers:
-            driver.close()
-        self._drivers.clear()
+        for binding in self._bindings:
+            binding.close()
+        self._bindings.clear()
         self._faults.restore_power()
 
     def lose_power(self, *, keeps_nothing: bool = False) -> None:
@@ -111,7 +111,7 @@ class SimulatedDisk:
 
     def fail_next(self, operation: str, error: OSError, *, keeps_pages: bool = False) -> None:
         """Lets the next call of `operation` raise `error`. `operation` is the name of a method of
-        Files or Driver that changes data. A failed sync also drops the data that it should have
+        Files or Binding that changes data. A failed sync also drops the data that it should have
         written. With `keeps_pages`, this data stays readable until the power fails. The fault
         applies only to the current process."""
         self._faults.keeps_pages = keeps_pages

@@ -85,7 +85,7 @@ def open_engine(node: "SimulatedNode", process: SimulatedProcess) -> tuple[Store
     disk, path = node.disk, node.settings.data_dir
     work = SimulatedWork(process, node.chance)
     if node.settings.engine == "rocksdb":
-        database = disk.driver(path / "rocksdb" / "database")
+        database = disk.binding(path / "rocksdb" / "database")
         rocks = RocksStore(
             path / "rocksdb", node_id=node.node_id, binding=database, files=disk.files, work=work
         )

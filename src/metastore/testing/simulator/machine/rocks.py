@@ -1,8 +1,8 @@
-"""The database driver for a simulated RocksDB. Fulfils the contract of engines/rocksdb/binding.py.
+"""The database binding for a simulated RocksDB. Fulfils the contract of engines/rocksdb/binding.py.
 
-Uses rocks_database.py. Each opening of a database creates one driver. After a failed write the
-driver refuses all further writes, by the same code as the real drivers. The driver has no threads
-and no locks, and never waits.
+Uses rocks_database.py. Each opening of a database creates one binding. After a failed write the
+binding refuses all further writes, by the same code as the real bindings. The binding has no
+threads and no locks, and never waits.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -31,7 +31,7 @@ T = TypeVar("T")
 LIMITS = ("this is a simulated disk",)
 
 
-class SimulatedDriver(FailStop):
+class SimulatedBinding(FailStop):
     """Implements Binding. `open_other` and `place` open and store databases on the same
     disk."""
 
@@ -131,7 +131,7 @@ class SimulatedDriver(FailStop):
         self._change("drop_family", f"dropping the family {name} of", lambda: drop(name))
 
     def checkpoint(self, path: Path) -> None:
-        """Creates a checkpoint. If this fails, only the caller gets an error, and the driver stays
+        """Creates a checkpoint. If this fails, only the caller gets an error, and the binding stays
         usable."""
         self._refuse_if_failed()
         try:

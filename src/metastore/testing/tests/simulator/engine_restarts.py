@@ -100,8 +100,8 @@ class Machine:
     def _open(self) -> tuple[Any, Any]:
         files, work = self.disk.files, WorkAtOnce()
         if self.engine == "rocksdb":
-            driver = self.disk.driver(DATA / "rocksdb" / "database")
-            rocks = RocksStore(DATA / "rocksdb", node_id=1, binding=driver, files=files, work=work)
+            binding = self.disk.binding(DATA / "rocksdb" / "database")
+            rocks = RocksStore(DATA / "rocksdb", node_id=1, binding=binding, files=files, work=work)
             return rocks, rocks.raft_log
         store = MemoryStore(DATA / "snapshots", node_id=1, files=files, work=work)
         log = WriteAheadLog(DATA / "wal", files=files, segment_bytes_max=SEGMENT_BYTES_MAX)

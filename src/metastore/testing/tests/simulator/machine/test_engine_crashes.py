@@ -14,7 +14,7 @@ import pytest
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.engines.rocksdb.binding import Write
 from metastore.testing.simulator.machine.files import SimulatedFiles
-from metastore.testing.simulator.machine.rocks import SimulatedDriver
+from metastore.testing.simulator.machine.rocks import SimulatedBinding
 from metastore.testing.tests.simulator.engine_restarts import first_problem
 
 ENGINES = ["memory", "rocksdb"]
@@ -41,7 +41,7 @@ def test_twin_a_disk_that_ignores_syncs_loses_durable_data(engine: str) -> None:
 def test_twin_a_log_without_syncs_loses_durable_entries(
     engine: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    kind = SimulatedDriver if engine == "rocksdb" else WriteAheadLog
+    kind = SimulatedBinding if engine == "rocksdb" else WriteAheadLog
     monkeypatch.setattr(kind, "sync", lambda self: None)
     assert "is not in the log" in first_problem(engine, TWIN_SEEDS)
 
@@ -56,12 +56,12 @@ def test_twin_missing_directory_syncs_are_detected(
 def test_twin_an_applied_index_that_is_not_written_together_with_its_data_is_detected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    whole = SimulatedDriver.write
+    whole = SimulatedBinding.write
 
     def torn(self: Any, batch: Sequence[Write], *, wal: bool = True) -> None:
         data = [write for write in batch if write[0] != "meta"]
         whole(self, data, wal=wal)
         whole(self, [write for write in batch if write[0] == "meta"], wal=wal)
 
-    monkeypatch.setattr(SimulatedDriver, "write", torn)
+    monkeypatch.setattr(SimulatedBinding, "write", torn)
     assert first_problem("rocksdb", TWIN_SEEDS)

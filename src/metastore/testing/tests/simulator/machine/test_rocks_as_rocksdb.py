@@ -36,7 +36,7 @@ class Pair:
         self.folder = folder
         self.flushes = 0
         self.real: Binding = open_database(folder / "database", name="rocksdict")
-        self.simulated: Binding = self.disk.driver(Path("/database"))
+        self.simulated: Binding = self.disk.binding(Path("/database"))
         self.walks: list[tuple[Iterator[Row], Iterator[Row]]] = []
 
     def both(self, name: str, *arguments: Any, **options: Any) -> Any:
@@ -103,8 +103,8 @@ class Pair:
         for family in self.simulated.families():
             assert self.rows(self.real, family) == self.rows(self.simulated, family)
 
-    def rows(self, driver: Binding, family: str) -> list[Row]:
-        return list(driver.iterate(family, b"", None))
+    def rows(self, binding: Binding, family: str) -> list[Row]:
+        return list(binding.iterate(family, b"", None))
 
     def end_process(self) -> None:
         self.go_on()
@@ -113,7 +113,7 @@ class Pair:
         self.real.close()
         self.real = open_database(copy, name="rocksdict")
         self.disk.kill()
-        self.simulated = self.disk.driver(Path("/database"))
+        self.simulated = self.disk.binding(Path("/database"))
         self.same("families")
         self.compare()
 
@@ -150,23 +150,23 @@ def test_the_simulated_rocksdb_returns_the_same_results_as_the_real_rocksdb(
 def test_the_simulated_rocksdb_refuses_the_same_calls_as_the_real_rocksdb(tmp_path: Path) -> None:
     pair = Pair(tmp_path, 0)
     pair.both("create_family", "log")
-    for driver in (pair.real, pair.simulated):
+    for binding in (pair.real, pair.simulated):
         with pytest.raises(StorageFailed, match="elsewhere"):
-            driver.get("elsewhere", b"k")
+            binding.get("elsewhere", b"k")
         with pytest.raises(StorageFailed, match="elsewhere"):
-            driver.write([("log", b"k", b"v"), ("elsewhere", b"k", b"v")])
+            binding.write([("log", b"k", b"v"), ("elsewhere", b"k", b"v")])
         with pytest.raises(StorageFailed, match="elsewhere"):  # the first error is permanent
-            driver.sync()
-        assert driver.get("log", b"k") is None
+            binding.sync()
+        assert binding.get("log", b"k") is None
     with pytest.raises(StorageFailed, match="lock"):
-        pair.disk.driver(Path("/database"))
+        pair.disk.binding(Path("/database"))
     pair.both("close")
-    for driver in (pair.real, pair.simulated):
+    for binding in (pair.real, pair.simulated):
         with pytest.raises(StorageFailed, match="closed"):
-            driver.get("log", b"k")
+            binding.get("log", b"k")
         with pytest.raises(StorageFailed):
-            driver.sync()
+            binding.sync()
     with pytest.raises(StorageFailed):
         open_database(tmp_path / "none", name="rocksdict", read_only=True)
     with pytest.raises(StorageFailed):
-        pair.disk.driver(tmp_path / "none", read_only=True)
+        pair.disk.binding(tmp_path / "none", read_only=True)
