@@ -8,7 +8,7 @@ members. All nodes that applied the same entries have the same list.
 import hashlib
 from collections.abc import Iterable, Sequence
 from dataclasses import astuple, field, replace
-from typing import TypeAlias
+from typing import NamedTuple
 
 import msgpack
 
@@ -222,7 +222,9 @@ def _sealed(bootstrap: BootstrapId, put: Iterable[MemberRecord]) -> BootstrapId:
     return bootstrap._replace(seal=next(directories, 0))
 
 
-_Edits: TypeAlias = tuple[tuple[MemberRecord, ...], tuple[int, ...]]
+class Edits(NamedTuple):
+    put: tuple[MemberRecord, ...] = ()  # members to add or replace
+    removed: tuple[int, ...] = ()
 
 
 def encode_edits(put: Iterable[MemberRecord] = (), removed: Iterable[int] = ()) -> bytes:
@@ -232,13 +234,13 @@ def encode_edits(put: Iterable[MemberRecord] = (), removed: Iterable[int] = ()) 
     return msgpack.packb((_FORMAT, records, list(removed)))  # type: ignore[no-any-return]
 
 
-def decode_edits(data: bytes) -> _Edits:
-    """Returns (members to add or replace, ids to remove). Raises RecordDamaged."""
+def decode_edits(data: bytes) -> Edits:
+    """Decodes the result of `encode_edits`. Raises RecordDamaged."""
     if not data:
-        return (), ()
-    put, removed = checked(_Edits, _fields_in(data), RecordDamaged)
-    _check_roles(put)
-    return put, removed
+        return Edits()
+    edits = checked(Edits, _fields_in(data), RecordDamaged)
+    _check_roles(edits.put)
+    return edits
 
 
 def decode_change(

@@ -9,6 +9,7 @@ from metastore.engines.contract import LogRecord
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.node.member_record import MemberRecord, encode_edits
 from metastore.node.offline.inspection import (
+    _WORDS,
     BYTES_SHOWN_MAX,
     Selection,
     in_words,
@@ -173,6 +174,7 @@ def test_inspect_shows_keys_only_if_requested(tmp_path: Path) -> None:
         ),
         (auth(AuthAction.ROLE_REVOKE, "r", b"a", b""), "auth: role revoke 'r' 'a'"),
         (auth(AuthAction.CHECK, 2, b"a", b"\0"), "auth: check write all keys from 'a'"),
+        ((int(schema.Op.SESSION_CLOSE), 17), "close session 11"),
         ((99,), "operation 99"),
     ],
 )
@@ -181,9 +183,7 @@ def test_an_operation_is_described_in_words(operation: schema.Operation, words: 
 
 
 def test_every_type_of_operation_has_a_description() -> None:
-    from metastore.node.offline import inspection
-
-    assert set(inspection._WORDS) == set(schema.Op) - {schema.Op.TXN} | {schema.Op.TXN}
+    assert set(_WORDS) == set(schema.Op)
 
 
 def test_a_long_value_is_truncated_and_shown_with_its_length() -> None:
