@@ -29,8 +29,8 @@ from conformance.text import ROLE_NAMES, describe_entry, describe_message, parse
 
 from metastore.node.raft.config import RaftConfig, ReadOnly
 from metastore.node.raft.messages import ForgetLeader, InstallSnapshot
-from metastore.node.raft.model import NO_LIMIT, ConfigurationState, RaftError, Role, Snapshot
-from metastore.node.raft.storage import Compacted
+from metastore.node.raft.model import NO_LIMIT, ConfigurationState, RaftError, RaftRole, Snapshot
+from metastore.node.raft.storage import LogCompacted
 
 ELECTION_TIMEOUT_TICKS = 3
 HEARTBEAT_TICKS = 1
@@ -217,14 +217,14 @@ def on_raft_state(env: Environment, directive: Directive) -> None:
 
 def on_status(env: Environment, directive: Directive) -> None:
     raft = first_node(env, directive).core.raft
-    for node_id, progress in raft.tracker.progress.items() if raft.role is Role.LEADER else ():
+    for node_id, progress in raft.tracker.progress.items() if raft.role is RaftRole.LEADER else ():
         env.output.write(f"{node_id}: {progress}\n")
 
 
 def on_compact(env: Environment, directive: Directive) -> None:
     try:
         first_node(env, directive).storage.compact(second_number(directive))
-    except Compacted:
+    except LogCompacted:
         raise CommandFailed("requested index is unavailable due to compaction") from None
     on_raft_log(env, directive)
 

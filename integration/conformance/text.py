@@ -21,8 +21,8 @@ from metastore.node.raft.model import (
     Entry,
     EntryType,
     HardState,
+    RaftRole,
     ReadState,
-    Role,
     Snapshot,
     SoftState,
     Transition,
@@ -30,10 +30,10 @@ from metastore.node.raft.model import (
 from metastore.node.raft.ready import Ready
 
 ROLE_NAMES = {
-    Role.FOLLOWER: "StateFollower",
-    Role.PRE_CANDIDATE: "StatePreCandidate",
-    Role.CANDIDATE: "StateCandidate",
-    Role.LEADER: "StateLeader",
+    RaftRole.FOLLOWER: "StateFollower",
+    RaftRole.PRE_CANDIDATE: "StatePreCandidate",
+    RaftRole.CANDIDATE: "StateCandidate",
+    RaftRole.LEADER: "StateLeader",
 }
 CHANGE_LETTERS = {
     ChangeType.ADD_VOTER: "v",

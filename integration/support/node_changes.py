@@ -30,7 +30,7 @@ def _breaking(owner: Any, method: str) -> Callable[[], None]:
 # Parts of a node. The node must exit if one of them fails. The last parts exist only in nodes with
 # keys.
 BROKEN: dict[str, Callable[[], None]] = {
-    "loop": _breaking(NodeLoop, "_take_clients"),
+    "loop": _breaking(NodeLoop, "_take_input"),
     "timer": _breaking(Node, "on_tick"),
     "handler": _breaking(RequestHandler, "request"),
     "apply": _breaking(MemoryStore, "apply_in_slices"),

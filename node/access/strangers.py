@@ -14,7 +14,7 @@ from metastore.node.member_record import Membership
 from metastore.node.membership.enrollment import id_for
 from metastore.transport.protocol import member_ops, schema
 from metastore.transport.protocol.envelope import ClientFrame, Hello, Request
-from metastore.transport.protocol.member_ops import Change, Enrollment, Registration, addresses_in
+from metastore.transport.protocol.member_ops import Change, Enrollment, JoinRequest, addresses_in
 
 ONLY_THE_GATEWAY = (
     "this node serves clients only through its etcd API; for this protocol, give all members a "
@@ -44,7 +44,7 @@ def admitted_or_refusal(frame: ClientFrame, membership: Membership) -> ClientFra
         changes = member_ops.decode_member_request(frame.request).changes
     except schema.MalformedRequest:
         return ONLY_THE_GATEWAY
-    if len(changes) != 1 or not isinstance(changes[0], Enrollment | Registration):
+    if len(changes) != 1 or not isinstance(changes[0], Enrollment | JoinRequest):
         return ONLY_THE_GATEWAY
     change = _registration_or_none(changes[0], membership)
     if change is None:
@@ -54,7 +54,7 @@ def admitted_or_refusal(frame: ClientFrame, membership: Membership) -> ClientFra
 
 
 def _registration_or_none(
-    change: Enrollment | Registration, membership: Membership
+    change: Enrollment | JoinRequest, membership: Membership
 ) -> Change | None:
     node_id, addresses, directory_id = change.node_id, addresses_in(change), change.directory_id
     if not membership.index:
@@ -68,12 +68,12 @@ def _registration_or_none(
     member = membership.get(node_id)
     if member is None:
         return None
-    if isinstance(change, Registration) and member.directory_id == directory_id != 0:
+    if isinstance(change, JoinRequest) and member.directory_id == directory_id != 0:
         # As in etcd, only `member update` moves a member. A sole one registers with itself.
         kept = addresses if len(membership.members) == 1 else member.addresses
         peer, client, status, snapshot = kept
         return change._replace(peer=peer, client=client, status=status, snapshot=snapshot)
     # A restored member is active, but has no directory until it registers.
-    is_restored = isinstance(change, Registration) and not member.directory_id
+    is_restored = isinstance(change, JoinRequest) and not member.directory_id
     is_free = is_restored or node_id not in membership.active_ids
     return change if is_free and addresses == member.addresses else None

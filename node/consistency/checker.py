@@ -20,7 +20,7 @@ from metastore.node.consistency.comparison import (
 )
 from metastore.node.logs import Logger
 from metastore.node.membership.manager import MembershipManager
-from metastore.node.raft.model import Role
+from metastore.node.raft.model import RaftRole
 from metastore.node.raft.node import RaftCore
 from metastore.node.replies import STOPPING, Replies, Waiter
 from metastore.node.services.leader_tasks import LeaderProposals
@@ -98,7 +98,7 @@ class ConsistencyChecker:
     def request(self, waiter: Waiter) -> None:
         """Requests a comparison for a client. The client gets an answer when all running replicas
         have answered."""
-        if self._core.role is not Role.LEADER:
+        if self._core.role is not RaftRole.LEADER:
             self._replies.refuse_not_leader([waiter])
         elif len(self._waiters) + len(self._next_waiters) >= WAITING_MAX:
             text = f"{WAITING_MAX} clients are already waiting for a check; try again later"
@@ -114,7 +114,7 @@ class ConsistencyChecker:
         self._must_raise_alarm = self._is_requested = False
         waiters = [*self._waiters, *self._next_waiters]
         self._waiters, self._next_waiters = [], []
-        if self._core.role is Role.LEADER:
+        if self._core.role is RaftRole.LEADER:
             self._replies.refuse(waiters, ErrorCode.UNAVAILABLE, STOPPING)
         else:
             self._replies.refuse_not_leader(waiters)
@@ -123,7 +123,7 @@ class ConsistencyChecker:
         """Must be called once per tick. If `is_stopping` is True, the node proposes nothing."""
         self._tick += 1
         self._maybe_start_digests()
-        if self._core.role is not Role.LEADER:
+        if self._core.role is not RaftRole.LEADER:
             self.give_up()
         elif not is_stopping and self._proposals.may_propose():
             self._evaluate_answers()

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 
 from metastore.base.quick_dataclass import quick_dataclass
 from metastore.node import codec
-from metastore.node.raft.model import Role
+from metastore.node.raft.model import RaftRole
 from metastore.node.raft.node import RaftCore
 from metastore.node.replies import FORWARDED
 from metastore.transport.client_socket import ClientMessage
@@ -78,7 +78,7 @@ class ForwardedClients:
         if sender is not None and sender.instance_id == requests.instance_id:
             return sender
         # A process never leads in a term in which an earlier process of the same node has led.
-        if self._core.role is not Role.LEADER or self._core.term != requests.term:
+        if self._core.role is not RaftRole.LEADER or self._core.term != requests.term:
             return None
         # The transport refuses older processes of the other node, so these requests come from the
         # newest.

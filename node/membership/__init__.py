@@ -1,7 +1,7 @@
 """The members of the cluster: the replicated member list, and everything that changes it.
 
     manager               maintains the list, and handles requests on the leader
-    planning              plans a change; drafts.py describes and checks it
+    planning              plans a change, and checks it
     promotion             chooses learners to promote, and the next leader
     leadership_transfer   transfers the leadership
     follower_reports      reports which nodes must not lead yet, and which have watches
@@ -9,6 +9,6 @@
     enrollment            gives a node without data its place, in a new cluster or in one that runs
     registration          registers this node with the leader, in its own thread
 
-registration.py uses registration_frames.py. The member list is stored only in the replicated log
+The member list is stored only in the replicated log
 and its snapshots. The settings define the members only at the first start of a cluster.
 """

@@ -12,13 +12,13 @@ from typing import NamedTuple
 
 from metastore.node.member_record import MemberRecord, Membership
 from metastore.node.settings.schema import Settings
-from metastore.node.settings.values import Member
+from metastore.node.settings.values import ListedMember
 from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol import versions
 from metastore.transport.protocol.member_ops import MemberInfo, MemberState, Role
 
 
-def to_record(member: Member) -> MemberRecord:
+def to_record(member: ListedMember) -> MemberRecord:
     """Returns the record of a member from the settings."""
     return MemberRecord(member.node_id, member.role, *member.addresses)
 

@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection
 
 from metastore.engines.store import Store
 from metastore.node.codec import HasBacklog, HasWatches, encode_notice
-from metastore.node.raft.model import NO_NODE, Role
+from metastore.node.raft.model import NO_NODE, RaftRole
 from metastore.node.raft.node import RaftCore
 
 BACKLOG = encode_notice(HasBacklog())
@@ -47,7 +47,7 @@ class FollowerReports:
     def on_tick(self) -> None:
         self._tick += 1
         core = self._core
-        if core.role is Role.LEADER:
+        if core.role is RaftRole.LEADER:
             self._set_listeners()
         elif core.leader_id and core.commit_index - self._store.last_applied > BACKLOG_ENTRIES:
             self._send(core.leader_id, BACKLOG)

@@ -7,9 +7,8 @@ result: the successor may be too slow, or a third node may win the election.
 from collections.abc import Collection, Sequence
 
 from metastore.node.member_record import Membership
-from metastore.node.membership.drafts import ChangeDenied
-from metastore.node.raft.model import NO_NODE
-from metastore.node.raft.model import Role as RaftRole
+from metastore.node.membership.planning import ChangeDenied
+from metastore.node.raft.model import NO_NODE, RaftRole
 from metastore.node.raft.node import RaftCore
 from metastore.node.replies import Replies, Waiter
 from metastore.transport.protocol import schema

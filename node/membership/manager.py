@@ -15,18 +15,16 @@ from typing import Protocol
 from metastore.base.quick_dataclass import quick_dataclass
 from metastore.node import logs
 from metastore.node.member_record import Membership, decode_change
-from metastore.node.membership.drafts import ChangeDenied, ChangePlan, check_addresses
 from metastore.node.membership.enrollment import HAS_NO_DATA, id_for
 from metastore.node.membership.leadership_transfer import (
     LeadershipTransfer,
     check_successor,
     moved_reply,
 )
-from metastore.node.membership.planning import plan
+from metastore.node.membership.planning import ChangeDenied, ChangePlan, check_addresses, plan
 from metastore.node.membership.promotion import Promotion
 from metastore.node.raft.changes import ChangeRefused
-from metastore.node.raft.model import Entry, ProposalDropped
-from metastore.node.raft.model import Role as RaftRole
+from metastore.node.raft.model import Entry, ProposalDropped, RaftRole
 from metastore.node.raft.node import RaftCore
 from metastore.node.replies import Replies, Waiter
 from metastore.node.settings.values import MEMBERS_MAX
@@ -40,9 +38,9 @@ from metastore.transport.protocol.member_ops import (
     ChangeById,
     ChangeKind,
     Enrollment,
+    JoinRequest,
     MemberChange,
     MemberRequest,
-    Registration,
     decode_member_request,
 )
 from metastore.transport.protocol.schema import Code
@@ -249,7 +247,7 @@ class MembershipManager:
 
     def _note_joins(self, changes: Sequence[MemberChange]) -> None:
         for change in changes:
-            if isinstance(change, Registration):
+            if isinstance(change, JoinRequest):
                 with suppress(ChangeDenied):
                     check_addresses(change.node_id, (change.peer,))
                     self._connections.on_join(change.node_id, change.directory_id, change.peer)

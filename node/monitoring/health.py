@@ -16,7 +16,7 @@ from metastore.health.findings import FREE_BYTES_URGENT
 from metastore.node.logs import Logger
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.monitoring.status_board import StatusBoard
-from metastore.node.raft.model import NO_NODE, ProposalDropped, Role
+from metastore.node.raft.model import NO_NODE, ProposalDropped, RaftRole
 from metastore.node.raft.node import RaftCore
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.disk import Disk, SyncLatencies
@@ -246,7 +246,7 @@ class HealthMonitor:
     def _look_at_members(self) -> None:
         """Updates the silent members. Logs a lost member only if this node leads. Without a leader,
         `_look_at_quorum` logs the missing members."""
-        leads = self._core.role is Role.LEADER
+        leads = self._core.role is RaftRole.LEADER
         timeout_ticks = self._settings.election_timeout_ticks
         patience_ticks = timeout_ticks * (1 if leads else SILENT_TIMEOUTS_WITHOUT_LEADER)
         silence = self._members.presence.silence()
@@ -406,7 +406,7 @@ class WriteProbe:
             self._stalled_s += passed_s
         else:
             self._stalled_s, self._idle_s = 0.0, self._idle_s + passed_s
-            if self._idle_s >= IDLE_S and core.role is Role.LEADER and not is_stopping:
+            if self._idle_s >= IDLE_S and core.role is RaftRole.LEADER and not is_stopping:
                 self._maybe_propose()
 
     def _maybe_propose(self) -> None:

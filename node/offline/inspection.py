@@ -34,7 +34,7 @@ from metastore.transport.protocol.schema import (
 )
 
 
-class Piece(NamedTuple):
+class Listed(NamedTuple):
     kind: str  # "identity", "hard_state", "snapshot", "entry", "member", "scalars", "lease", ...
     fields: dict[str, Any]
 
@@ -49,32 +49,32 @@ class Selection(NamedTuple):
     keys: bool = False
 
 
-def inspect_directory(path: Path, selection: Selection, progress: Progress) -> Iterator[Piece]:
+def inspect_directory(path: Path, selection: Selection, progress: Progress) -> Iterator[Listed]:
     """Yields the pieces of the data directory at `path`. Raises DataDirectoryLocked,
     DataDirectoryUnusable, DataDirectoryForeign, EngineMissing, StorageDamaged, StorageFailed or
     OSError."""
     with held(path):
         identity = identity_of(path)
-        yield Piece("identity", asdict(identity))
+        yield Listed("identity", asdict(identity))
         with open_contents(path, identity.engine, progress) as contents:
             log = contents.log()
             yield from _log_pieces(contents, log, selection)
             yield from _state_pieces(_apply_committed(contents.stored(), log), selection)
 
 
-def _log_pieces(contents: Contents, log: RecoveredLog, selection: Selection) -> Iterator[Piece]:
+def _log_pieces(contents: Contents, log: RecoveredLog, selection: Selection) -> Iterator[Listed]:
     term, voted_for, commit = log.hard_state
-    yield Piece("hard_state", {"term": term, "voted_for": voted_for, "commit_index": commit})
-    yield Piece("log_base", _meta(log.snapshot))
+    yield Listed("hard_state", {"term": term, "voted_for": voted_for, "commit_index": commit})
+    yield Listed("log_base", _meta(log.snapshot))
     for warning in log.warnings:
-        yield Piece("warning", {"what": warning})
+        yield Listed("warning", {"what": warning})
     for snapshot in contents.snapshots():
         header = snapshot.check()
         revisions = {"revision": header.revision, "compacted_revision": header.compacted_revision}
-        yield Piece("snapshot", {"file": snapshot.path.name, **_meta(header.meta), **revisions})
+        yield Listed("snapshot", {"file": snapshot.path.name, **_meta(header.meta), **revisions})
     for entry in log.entries:
         if selection.first_index <= entry.index and not 0 < selection.last_index < entry.index:
-            yield Piece("entry", _entry(entry, commit))
+            yield Listed("entry", _entry(entry, commit))
 
 
 def _entry(entry: LogRecord, commit: int) -> dict[str, Any]:
@@ -113,11 +113,11 @@ def _apply_committed(stored: StoredState, log: RecoveredLog) -> StoredState:
     return StoredState(applied, state)
 
 
-def _state_pieces(stored: StoredState, selection: Selection) -> Iterator[Piece]:
+def _state_pieces(stored: StoredState, selection: Selection) -> Iterator[Listed]:
     applied, state = stored
     yield from _member_pieces(applied)
     keys = state.keys
-    yield Piece(
+    yield Listed(
         "scalars",
         {
             "as_of_index": applied.index,
@@ -130,25 +130,25 @@ def _state_pieces(stored: StoredState, selection: Selection) -> Iterator[Piece]:
         },
     )
     for token in sorted(state.auth.tokens.values()):
-        yield Piece("token", token._asdict())
+        yield Listed("token", token._asdict())
     yield from _lease_pieces(state)
     for name, _ in state.sessions.meta_rows():
         session = int.from_bytes(name[len(SESSION_ROW) :], "big", signed=True)
-        yield Piece("session", {"session": f"{session:x}"})
+        yield Listed("session", {"session": f"{session:x}"})
     if selection.keys:
         for record in _live_keys(state):
-            yield Piece("key", _key(record))
+            yield Listed("key", _key(record))
 
 
-def _member_pieces(applied: SnapshotMeta) -> Iterator[Piece]:
+def _member_pieces(applied: SnapshotMeta) -> Iterator[Listed]:
     membership = membership_of(applied)
     for info in membership.infos():
-        yield Piece("member", info._asdict() | {"directory_id": f"{info.directory_id:x}"})
+        yield Listed("member", info._asdict() | {"directory_id": f"{info.directory_id:x}"})
     if membership.removed:
-        yield Piece("removed", {"node_ids": list(membership.removed)})
+        yield Listed("removed", {"node_ids": list(membership.removed)})
 
 
-def _lease_pieces(state: State) -> Iterator[Piece]:
+def _lease_pieces(state: State) -> Iterator[Listed]:
     for lease in state.leases.ids():
         details = state.leases.get(lease)
         if details is not None:
@@ -159,7 +159,7 @@ def _lease_pieces(state: State) -> Iterator[Piece]:
                 "renewed_at": details.renewed_at,
                 "keys": [shown(key) for key in sorted(details.keys)],
             }
-            yield Piece("lease", fields | ({"user": details.owner} if details.owner else {}))
+            yield Listed("lease", fields | ({"user": details.owner} if details.owner else {}))
 
 
 _PAGE_KEYS = 1000

@@ -37,7 +37,7 @@ from metastore.node.membership.address_book import to_record
 from metastore.node.offline.contents import Progress, ReadingFiles
 from metastore.node.offline.directory import LOG_FOLDERS
 from metastore.node.offline.etcd.adoption import adopt_snapshot
-from metastore.node.offline.etcd.snapshot_file import check_hash, is_etcd_snapshot
+from metastore.node.offline.etcd.bolt import check_hash, is_etcd_snapshot
 from metastore.node.raft.model import NO_NODE
 from metastore.node.settings.values import NODE_ID_MAX, number_from, parse_member, split_list
 from metastore.node.storage.identity import Identity, new_data_directory

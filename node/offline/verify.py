@@ -34,7 +34,7 @@ from metastore.node.offline.directory import (
     text_of,
 )
 from metastore.node.offline.etcd.adoption import check_snapshot
-from metastore.node.offline.etcd.snapshot_file import check_hash, is_etcd_snapshot
+from metastore.node.offline.etcd.bolt import check_hash, is_etcd_snapshot
 from metastore.node.raft.model import ConfigurationChange, EntryType
 from metastore.node.storage.identity import DataDirectoryForeign, Identity
 from metastore.node.storage.recovery import recover

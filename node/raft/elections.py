@@ -15,7 +15,7 @@ from metastore.node.raft.messages import (
     RequestVoteReply,
     TimeoutNow,
 )
-from metastore.node.raft.model import NO_NODE, EntryType, Role
+from metastore.node.raft.model import NO_NODE, EntryType, RaftRole
 from metastore.node.raft.replication import broadcast_append
 from metastore.node.raft.state import RaftState
 from metastore.node.raft.witnesses import is_backed
@@ -38,7 +38,7 @@ def on_timeout_now(raft: RaftState, message: TimeoutNow) -> None:
 
 
 def maybe_campaign(raft: RaftState, *, pre_vote: bool, forced: bool, cause: Message) -> None:
-    if raft.role is Role.LEADER:
+    if raft.role is RaftRole.LEADER:
         return raft.drop(cause, "already the leader")
     if not raft.is_promotable:
         return raft.emit(EventKind.UNPROMOTABLE)
@@ -165,7 +165,7 @@ def _emit_on_request(
 
 def on_vote_reply(raft: RaftState, reply: AnyVoteReply) -> None:
     """Counts a reply to the current vote request. Only the first reply of each node counts."""
-    expected = RequestPreVoteReply if raft.role is Role.PRE_CANDIDATE else RequestVoteReply
+    expected = RequestPreVoteReply if raft.role is RaftRole.PRE_CANDIDATE else RequestVoteReply
     if type(reply) is not expected:
         return  # replies to an earlier request
     kind = EventKind.VOTE_REFUSAL_RECEIVED if reply.rejected else EventKind.VOTE_RECEIVED
@@ -176,7 +176,7 @@ def on_vote_reply(raft: RaftState, reply: AnyVoteReply) -> None:
     if result is VoteResult.WON:
         if not is_backed(raft):
             return  # wait for the vote of a node that stores data
-        if raft.role is Role.PRE_CANDIDATE:
+        if raft.role is RaftRole.PRE_CANDIDATE:
             return _campaign(raft, pre_vote=False, forced=False)
         raft.become_leader()
         broadcast_append(raft)

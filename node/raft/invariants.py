@@ -5,7 +5,7 @@ The checks only read the state, and raise RaftFailed if a condition is violated.
 """
 
 from metastore.node.raft.changes import check_configuration
-from metastore.node.raft.model import NO_NODE, Role, invariant
+from metastore.node.raft.model import NO_NODE, RaftRole, invariant
 from metastore.node.raft.progress import Progress, ProgressState
 from metastore.node.raft.state import RaftState
 
@@ -20,7 +20,7 @@ def check_invariants(raft: RaftState) -> None:
         tuple(raft.tracker.progress) == raft.configuration.all_ids(),
         "the tracked nodes are not the members of the configuration",
     )
-    if raft.role is Role.LEADER:
+    if raft.role is RaftRole.LEADER:
         _check_leader(raft)
     else:
         _check_not_leader(raft)
@@ -39,11 +39,11 @@ def _check_log(raft: RaftState) -> None:
 
 
 def _check_role(raft: RaftState) -> None:
-    if raft.role is Role.CANDIDATE:
+    if raft.role is RaftRole.CANDIDATE:
         invariant(raft.voted_for == raft.id, "a candidate has not voted for itself")
-    if raft.role in (Role.CANDIDATE, Role.PRE_CANDIDATE):
+    if raft.role in (RaftRole.CANDIDATE, RaftRole.PRE_CANDIDATE):
         invariant(raft.leader_id == NO_NODE, "a candidate knows a leader")
-    if raft.role is Role.FOLLOWER:
+    if raft.role is RaftRole.FOLLOWER:
         invariant(raft.leader_id != raft.id, "a follower takes itself for the leader")
     ticks = raft.config.election_timeout_ticks
     invariant(raft.randomized_election_timeout >= 1, "an election timeout of no ticks")

@@ -17,7 +17,7 @@ from metastore.node.raft.model import (
     invariant,
     total_bytes,
 )
-from metastore.node.raft.storage import Compacted, LogReader, Unavailable, limit_size
+from metastore.node.raft.storage import LogCompacted, LogReader, LogUnavailable, limit_size
 
 
 class RaftLog:
@@ -66,34 +66,35 @@ class RaftLog:
         return self.term(self.last_index)
 
     def term(self, index: int) -> int:
-        """Returns the term at `index`. The lowest valid index is first_index - 1. Raises Compacted
-        if `index` is lower, and Unavailable if `index` is higher than last_index."""
+        """Returns the term at `index`. The lowest valid index is first_index - 1. Raises
+        LogCompacted if `index` is lower, and LogUnavailable if `index` is higher than
+        last_index."""
         unstable = self.unstable
         position = index - unstable.offset
         if position >= 0:
             if position < len(unstable.entries):
                 return unstable.entries[position].term
-            raise Unavailable(f"entry {index} is beyond the last, {self.last_index}")
+            raise LogUnavailable(f"entry {index} is beyond the last, {self.last_index}")
         snapshot = unstable.snapshot
         if snapshot is None:
             return self._storage.term(index)
         # Storage may still contain entries that the pending snapshot has removed from the log.
         if index == snapshot.index:
             return snapshot.term
-        raise Compacted(f"entry {index} is below the first, {self.first_index}")
+        raise LogCompacted(f"entry {index} is below the first, {self.first_index}")
 
     def term_or_zero(self, index: int) -> int:
         """Returns the term at `index`, or 0 if the log does not contain this index."""
         try:
             return self.term(index)
-        except (Compacted, Unavailable):
+        except (LogCompacted, LogUnavailable):
             return 0
 
     def match_term(self, index: int, term: int) -> bool:
         """Returns True if the log contains an entry with this index and term."""
         try:
             return self.term(index) == term
-        except (Compacted, Unavailable):
+        except (LogCompacted, LogUnavailable):
             return False
 
     def is_up_to_date(self, term: int, index: int) -> bool:
@@ -103,15 +104,15 @@ class RaftLog:
 
     def slice(self, low: int, high: int, bytes_max: int = NO_LIMIT) -> tuple[Entry, ...]:
         """Returns the entries [low, high), limited to `bytes_max` bytes but always at least one
-        entry. Raises Compacted if the entry at `low` was compacted. Raises RaftFailed if the range
-        goes beyond the last entry."""
+        entry. Raises LogCompacted if the entry at `low` was compacted. Raises RaftFailed if the
+        range goes beyond the last entry."""
         if not low <= high <= self.last_index + 1:
             raise RaftFailed(
                 f"no entries {low} to {high - 1} in a log that ends at {self.last_index}"
             )
         offset = self.unstable.offset
         if low < offset and low < self.first_index:
-            raise Compacted(f"entry {low} is below the first, {self.first_index}")
+            raise LogCompacted(f"entry {low} is below the first, {self.first_index}")
         if low == high:
             return ()
         if low >= offset:
@@ -132,13 +133,13 @@ class RaftLog:
 
     def entries(self, low: int, bytes_max: int = NO_LIMIT) -> tuple[Entry, ...]:
         """Returns the entries from `low` to the end, limited to `bytes_max` bytes but always at
-        least one entry. Raises Compacted if the entry at `low` was compacted."""
+        least one entry. Raises LogCompacted if the entry at `low` was compacted."""
         last = self.last_index
         return () if low > last else self.slice(low, last + 1, bytes_max)
 
     def scan(self, low: int, high: int, page_bytes: int) -> Iterator[Entry]:
         """Yields the entries [low, high), and reads them in pages of at most `page_bytes` bytes or
-        one entry. Raises Compacted if the entry at `low` was compacted."""
+        one entry. Raises LogCompacted if the entry at `low` was compacted."""
         while low < high:
             page = self.slice(low, high, page_bytes)
             invariant(bool(page), "a page of the log came back empty")
@@ -147,7 +148,7 @@ class RaftLog:
 
     def snapshot(self) -> Snapshot:
         """Returns the pending snapshot, or the snapshot in storage if none is pending. Raises
-        Unavailable if the storage is still creating its snapshot."""
+        LogUnavailable if the storage is still creating its snapshot."""
         return self.unstable.snapshot or self._storage.snapshot()
 
     # appending

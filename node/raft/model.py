@@ -85,7 +85,7 @@ def invariant(condition: bool, sentence: str) -> None:
         raise RaftFailed(sentence)
 
 
-class Role(Enum):
+class RaftRole(Enum):
     FOLLOWER = "follower"
     PRE_CANDIDATE = "pre-candidate"
     CANDIDATE = "candidate"
@@ -142,7 +142,7 @@ class HardState:
 @quick_dataclass(frozen=True, slots=True)
 class SoftState:
     leader_id: int = NO_NODE
-    role: Role = Role.FOLLOWER
+    role: RaftRole = RaftRole.FOLLOWER
 
 
 @quick_dataclass(frozen=True, slots=True)

@@ -17,7 +17,7 @@ from metastore.node.raft.model import (
     EntryType,
     LocalMessageRefused,
     PeerNotFound,
-    Role,
+    RaftRole,
     invariant,
 )
 from metastore.node.raft.raft import Raft
@@ -150,7 +150,7 @@ class RaftCore:
     def lossy_peers(self) -> list[int]:
         """Returns the nodes that were started again without entries that they had acknowledged to
         this leader."""
-        progress = self.raft.tracker.progress if self.raft.role is Role.LEADER else {}
+        progress = self.raft.tracker.progress if self.raft.role is RaftRole.LEADER else {}
         return [node_id for node_id, peer in progress.items() if peer.has_lost_entries]
 
     def report_snapshot(self, node_id: int, ok: bool) -> None:
@@ -252,7 +252,7 @@ class RaftCore:
         return self.raft.leader_id
 
     @property
-    def role(self) -> Role:
+    def role(self) -> RaftRole:
         return self.raft.role
 
     @property
@@ -263,7 +263,7 @@ class RaftCore:
         can keep its `leader_id` even if the leader has sent nothing for a long time."""
         raft = self.raft
         is_fresh = raft.election_elapsed < raft.config.election_timeout_ticks
-        return raft.leader_id != NO_NODE and (is_fresh or raft.role is Role.LEADER)
+        return raft.leader_id != NO_NODE and (is_fresh or raft.role is RaftRole.LEADER)
 
     def has_heard_leader(self, ticks: int) -> bool:
         """Returns whether another node leads and sent a message within the last `ticks` ticks."""
@@ -274,7 +274,7 @@ class RaftCore:
         """Returns in how many ticks this leader sends its next heartbeat, or this follower expects
         one. Returns 0 without a leader, and if a heartbeat is late."""
         raft = self.raft
-        if raft.role is Role.LEADER:
+        if raft.role is RaftRole.LEADER:
             return raft.config.heartbeat_ticks - raft.heartbeat_elapsed
         if raft.leader_id == NO_NODE:
             return 0

@@ -17,7 +17,7 @@ from metastore.node.raft.model import (
     EntryType,
     ProposalDropped,
     RaftFailed,
-    Role,
+    RaftRole,
 )
 from metastore.node.raft.reads import release_confirmed
 from metastore.node.raft.replication import advance_commit, broadcast_append, maybe_send_append
@@ -85,13 +85,12 @@ def _checked(raft: RaftState, entries: tuple[Entry, ...]) -> tuple[tuple[Entry, 
             raise ProposalDropped from None
         reason = _reason_to_refuse(raft, change, pending)
         if reason and not raft.config.disable_change_validation:
-            if raft.tracer is not None:
-                raft.emit(
-                    EventKind.CHANGE_IGNORED,
-                    change=describe_change(change),
-                    configuration=raft.configuration,
-                    reason=reason,
-                )
+            raft.emit(
+                EventKind.CHANGE_IGNORED,
+                change=describe_change(change),
+                configuration=raft.configuration,
+                reason=reason,
+            )
             # Replace the change instead of dropping it. The proposer then detects the refusal when
             # the entry at this index is applied.
             checked.append(Entry(0, 0))
@@ -120,7 +119,7 @@ def apply_change(raft: RaftState, change: ConfigurationChange) -> ConfigurationS
     limits = (tracker.count_max, tracker.bytes_max)
     changer = Changer(tracker.configuration, tracker.progress, raft.log.last_index, *limits)
     raft.install_configuration(*changer.make(change))
-    if raft.role is Role.LEADER:
+    if raft.role is RaftRole.LEADER:
         _lead_new_configuration(raft)
     return raft.configuration.to_state()
 
@@ -150,7 +149,7 @@ def maybe_leave_joint(raft: RaftState) -> None:
     configuration has been applied. Has no effect if this node is not the leader."""
     if (
         not raft.configuration.auto_leave
-        or raft.role is not Role.LEADER
+        or raft.role is not RaftRole.LEADER
         or raft.log.last_applied < raft.pending_change_index
     ):
         return

@@ -21,7 +21,7 @@ from metastore.node.raft import (
 )
 from metastore.node.raft import messages as m
 from metastore.node.raft.events import EventKind
-from metastore.node.raft.model import NO_NODE, Role
+from metastore.node.raft.model import NO_NODE, RaftRole
 from metastore.node.raft.state import RaftState
 
 Handler: TypeAlias = Callable[[Any, Any], None]
@@ -46,7 +46,7 @@ def recognise_leader(handler: Handler) -> Handler:
     For message types that only a leader sends."""
 
     def recognised(raft: RaftState, message: m.Message) -> None:
-        if raft.role is not Role.FOLLOWER:
+        if raft.role is not RaftRole.FOLLOWER:
             raft.become_follower(raft.term, message.sender)
         raft.election_elapsed = 0
         raft.leader_id = message.sender
@@ -100,10 +100,10 @@ LEADER: dict[type[m.Message], Handler] = EVERY_ROLE | {
 }
 # By the value of the role, because Python needs a function call to find a member of an Enum.
 HANDLERS: dict[str, dict[type[m.Message], Handler]] = {
-    Role.FOLLOWER.value: FOLLOWER,
-    Role.PRE_CANDIDATE.value: CANDIDATE,
-    Role.CANDIDATE.value: CANDIDATE,
-    Role.LEADER.value: LEADER,
+    RaftRole.FOLLOWER.value: FOLLOWER,
+    RaftRole.PRE_CANDIDATE.value: CANDIDATE,
+    RaftRole.CANDIDATE.value: CANDIDATE,
+    RaftRole.LEADER.value: LEADER,
 }
 FROM_A_LEADER = frozenset({m.AppendEntries, m.Heartbeat, m.InstallSnapshot})
 
@@ -123,7 +123,7 @@ class Raft(RaftState):
         """Advances the timers by one tick."""
         self.ticks += 1
         self.election_elapsed += 1
-        if self.role is Role.LEADER:
+        if self.role is RaftRole.LEADER:
             return self._tick_as_leader()
         succession.on_tick(self)
         if self.election_elapsed >= self.randomized_election_timeout and self.is_promotable:
@@ -139,7 +139,7 @@ class Raft(RaftState):
             # Cancel a leadership transfer after one election timeout, because the leader refuses
             # all proposals during a transfer.
             self.transfer_target = NO_NODE
-        if self.role is Role.LEADER and self.heartbeat_elapsed >= self.config.heartbeat_ticks:
+        if self.role is RaftRole.LEADER and self.heartbeat_elapsed >= self.config.heartbeat_ticks:
             self.heartbeat_elapsed = 0
             self.step(m.SendHeartbeats(sender=self.id, to=self.id))
 

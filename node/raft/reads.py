@@ -10,7 +10,7 @@ from metastore.node.raft.config import ReadOnly
 from metastore.node.raft.configuration import joint_commit
 from metastore.node.raft.heartbeats import broadcast_heartbeats, on_send_heartbeats
 from metastore.node.raft.messages import HeartbeatReply, ReadIndex, ReadIndexReply, SendHeartbeats
-from metastore.node.raft.model import NO_NODE, ReadState, Role
+from metastore.node.raft.model import NO_NODE, RaftRole, ReadState
 from metastore.node.raft.state import RaftState
 
 LEASE_WANTED_TIMEOUTS = 2  # election timeouts for which a leader renews an unused lease
@@ -39,7 +39,7 @@ def want_lease(raft: RaftState) -> None:
 
     Followers that have promised a lease must wait for its end before they replace a crashed leader.
     So a leader has a lease only while reads use it."""
-    if raft.role is not Role.LEADER:
+    if raft.role is not RaftRole.LEADER:
         return
     was_wanted = raft.ticks < raft.lease_wanted_until
     until = raft.ticks + LEASE_WANTED_TIMEOUTS * raft.config.election_timeout_ticks
@@ -53,7 +53,7 @@ def lease_index_or_none(raft: RaftState) -> int | None:
 
     Returns None if this node is not the leader, has committed no entry of its term, or has no valid
     lease. The lease is safe only if the clocks of all nodes run at about the same speed."""
-    if raft.role is not Role.LEADER or not raft.has_committed_in_term:
+    if raft.role is not RaftRole.LEADER or not raft.has_committed_in_term:
         return None
     return raft.log.commit_index if _is_only_voter(raft) or _holds_lease(raft) else None
 

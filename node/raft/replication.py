@@ -17,7 +17,7 @@ from metastore.node.raft.progress import Progress, ProgressState
 from metastore.node.raft.reads import acknowledge_read, release_parked
 from metastore.node.raft.snapshotting import maybe_send_snapshot
 from metastore.node.raft.state import RaftState
-from metastore.node.raft.storage import Compacted, Unavailable
+from metastore.node.raft.storage import LogCompacted, LogUnavailable
 from metastore.node.raft.witnesses import index_for_witnesses
 
 # Leader
@@ -51,7 +51,7 @@ def maybe_send_append(raft: RaftState, to: int, *, even_empty: bool = True) -> b
             entries = log.entries(progress.next_index, raft.config.max_append_bytes)
             if to in raft.witnesses:
                 entries = entries[: max(0, index_for_witnesses(raft) - prev_log_index)]
-    except (Compacted, Unavailable):
+    except (LogCompacted, LogUnavailable):
         return maybe_send_snapshot(raft, to, progress)
     if not entries and not even_empty:
         return False
@@ -148,8 +148,7 @@ def _on_match(raft: RaftState, reply: AppendEntriesReply, progress: Progress) ->
     elif progress.match_index + 1 >= raft.log.first_index:
         # The leader's log contains the next entry for this follower. This is sufficient, even if
         # the follower is not at the index of the snapshot that the leader sent.
-        if raft.tracer is not None:
-            raft.emit(EventKind.SNAPSHOT_RECOVERED, peer=reply.sender, progress=str(progress))
+        raft.emit(EventKind.SNAPSHOT_RECOVERED, peer=reply.sender, progress=str(progress))
         progress.become_probe()
         progress.become_replicate()
     elif progress.match_index >= progress.pending_snapshot:
@@ -160,14 +159,13 @@ def _on_match(raft: RaftState, reply: AppendEntriesReply, progress: Progress) ->
 
 
 def _on_append_rejected(raft: RaftState, reply: AppendEntriesReply, progress: Progress) -> None:
-    if raft.tracer is not None:
-        raft.emit(
-            EventKind.APPEND_REJECTION_RECEIVED,
-            hint_index=reply.hint_index,
-            hint_term=reply.hint_term,
-            sender=reply.sender,
-            index=reply.index,
-        )
+    raft.emit(
+        EventKind.APPEND_REJECTION_RECEIVED,
+        hint_index=reply.hint_index,
+        hint_term=reply.hint_term,
+        sender=reply.sender,
+        index=reply.index,
+    )
     if reply.hint_index < progress.acknowledged_index:
         progress.has_lost_entries = True
     probe_index = reply.hint_index
@@ -176,8 +174,7 @@ def _on_append_rejected(raft: RaftState, reply: AppendEntriesReply, progress: Pr
         probe_index, _ = raft.log.find_conflict_by_term(reply.hint_index, reply.hint_term)
     if not progress.maybe_decrease(reply.index, probe_index):
         return
-    if raft.tracer is not None:
-        raft.emit(EventKind.PROGRESS_DECREASED, peer=reply.sender, progress=str(progress))
+    raft.emit(EventKind.PROGRESS_DECREASED, peer=reply.sender, progress=str(progress))
     if progress.state is ProgressState.REPLICATE:
         progress.become_probe()
     maybe_send_append(raft, reply.sender)
@@ -205,8 +202,7 @@ def on_unreachable(raft: RaftState, report: ReportUnreachable) -> None:
         return
     if progress.state is ProgressState.REPLICATE:
         progress.become_probe()
-    if raft.tracer is not None:
-        raft.emit(EventKind.PEER_UNREACHABLE, peer=report.sender, progress=str(progress))
+    raft.emit(EventKind.PEER_UNREACHABLE, peer=report.sender, progress=str(progress))
 
 
 def on_restarted(raft: RaftState, node_id: int) -> None:
@@ -257,14 +253,13 @@ def on_append_entries(raft: RaftState, append: AppendEntries) -> None:
         term, matching = raft.matching
         raft.matching = (raft.term, max(index, matching) if term == raft.term else index)
         return _reply(raft, append, index)
-    if raft.tracer is not None:
-        raft.emit(
-            EventKind.APPEND_REJECTED,
-            own_term=log.term_or_zero(append.prev_log_index),
-            index=append.prev_log_index,
-            their_term=append.prev_log_term,
-            sender=append.sender,
-        )
+    raft.emit(
+        EventKind.APPEND_REJECTED,
+        own_term=log.term_or_zero(append.prev_log_index),
+        index=append.prev_log_index,
+        their_term=append.prev_log_term,
+        sender=append.sender,
+    )
     hint_index, hint_term = log.find_conflict_by_term(
         min(append.prev_log_index, log.last_index), append.prev_log_term
     )

@@ -10,10 +10,10 @@ from metastore.node.raft.messages import (
     InstallSnapshot,
     ReportSnapshot,
 )
-from metastore.node.raft.model import NO_NODE, Role, Snapshot
+from metastore.node.raft.model import NO_NODE, RaftRole, Snapshot
 from metastore.node.raft.progress import Progress, ProgressState
 from metastore.node.raft.state import RaftState
-from metastore.node.raft.storage import Unavailable
+from metastore.node.raft.storage import LogUnavailable
 
 
 def maybe_send_snapshot(raft: RaftState, to: int, progress: Progress) -> bool:
@@ -27,23 +27,21 @@ def maybe_send_snapshot(raft: RaftState, to: int, progress: Progress) -> bool:
         return False
     try:
         snapshot = raft.log.snapshot()
-    except Unavailable:
+    except LogUnavailable:
         return False
     if snapshot.index == 0:
         return False
-    if raft.tracer is not None:
-        raft.emit(
-            EventKind.SNAPSHOT_SENT,
-            first_index=raft.log.first_index,
-            commit=raft.log.commit_index,
-            index=snapshot.index,
-            term=snapshot.term,
-            to=to,
-            progress=str(progress),
-        )
+    raft.emit(
+        EventKind.SNAPSHOT_SENT,
+        first_index=raft.log.first_index,
+        commit=raft.log.commit_index,
+        index=snapshot.index,
+        term=snapshot.term,
+        to=to,
+        progress=str(progress),
+    )
     progress.become_snapshot(snapshot.index)
-    if raft.tracer is not None:
-        raft.emit(EventKind.REPLICATION_PAUSED, to=to, progress=str(progress))
+    raft.emit(EventKind.REPLICATION_PAUSED, to=to, progress=str(progress))
     raft.send(InstallSnapshot(sender=raft.id, to=to, term=raft.term, snapshot=snapshot))
     return True
 
@@ -91,7 +89,7 @@ def _maybe_restore(raft: RaftState, snapshot: Snapshot) -> str:
     Returns "" on success, or the reason why the snapshot was not installed."""
     if snapshot.index <= raft.log.commit_index:
         return "the snapshot is not newer than what is committed"
-    if raft.role is not Role.FOLLOWER:
+    if raft.role is not RaftRole.FOLLOWER:
         # step() never causes this case. A leader that replaced its log here would lose data.
         raft.become_follower(raft.term + 1, NO_NODE)
         return "only a follower restores a snapshot"

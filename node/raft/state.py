@@ -27,8 +27,8 @@ from metastore.node.raft.model import (
     HardState,
     ProposalDropped,
     RaftFailed,
+    RaftRole,
     ReadState,
-    Role,
     SoftState,
     invariant,
     payload_bytes,
@@ -66,7 +66,7 @@ class RaftState:
         )
 
         # Volatile state on all servers
-        self.role: Role = Role.FOLLOWER
+        self.role: RaftRole = RaftRole.FOLLOWER
         self.leader_id = NO_NODE
         self.read_states: list[ReadState] = []
         # (term, index): up to this index, this node's log equals that of the leader of this term.
@@ -244,34 +244,34 @@ class RaftState:
     def become_follower(self, term: int, leader_id: int) -> None:
         self.reset(term)
         self.leader_id = leader_id
-        self.role = Role.FOLLOWER
+        self.role = RaftRole.FOLLOWER
         self.emit(EventKind.BECAME_FOLLOWER, term=self.term)
 
     def become_pre_candidate(self) -> None:
         """Becomes pre-candidate, to find out whether this node could win an election.
 
         Term and vote do not change (§9.6 of the dissertation)."""
-        invariant(self.role is not Role.LEADER, "a leader cannot become pre-candidate")
+        invariant(self.role is not RaftRole.LEADER, "a leader cannot become pre-candidate")
         self.tracker.reset_votes()
         self.leader_id = NO_NODE
-        self.role = Role.PRE_CANDIDATE
+        self.role = RaftRole.PRE_CANDIDATE
         self.emit(EventKind.BECAME_PRE_CANDIDATE, term=self.term)
 
     def become_candidate(self) -> None:
-        invariant(self.role is not Role.LEADER, "a leader cannot become candidate")
+        invariant(self.role is not RaftRole.LEADER, "a leader cannot become candidate")
         self.reset(self.term + 1)
         self.voted_for = self.id
-        self.role = Role.CANDIDATE
+        self.role = RaftRole.CANDIDATE
         self.emit(EventKind.BECAME_CANDIDATE, term=self.term)
 
     def become_leader(self) -> None:
         """Becomes leader and appends an empty entry.
 
         Entries of earlier terms can be committed only together with an entry of this term (§8)."""
-        invariant(self.role is not Role.FOLLOWER, "a follower cannot become leader")
+        invariant(self.role is not RaftRole.FOLLOWER, "a follower cannot become leader")
         self.reset(self.term)
         self.leader_id = self.id
-        self.role = Role.LEADER
+        self.role = RaftRole.LEADER
         own = self.tracker.progress[self.id]
         own.become_replicate()
         own.recently_active = True

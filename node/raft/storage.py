@@ -18,11 +18,11 @@ from metastore.node.raft.model import (
 )
 
 
-class Compacted(Exception):
+class LogCompacted(Exception):
     """Raised if the entry was removed by compaction. Only a snapshot can replace such an entry."""
 
 
-class Unavailable(Exception):
+class LogUnavailable(Exception):
     """Raised if the entry is beyond the last one, or if the requested data is temporarily
     unavailable."""
 
@@ -47,15 +47,16 @@ class LogReader(Protocol):
 
     def term(self, index: int) -> int:
         """Returns the term at `index`. The lowest valid index is first_index() - 1. Raises
-        Compacted if `index` is lower, and Unavailable if `index` is higher than last_index()."""
+        LogCompacted if `index` is lower, and LogUnavailable if `index` is higher than
+        last_index()."""
 
     def entries(self, low: int, high: int, bytes_max: int) -> Sequence[Entry]:
         """Returns the entries [low, high), limited to `bytes_max` bytes but always at least one
-        entry. Raises Compacted if the entry at `low` was compacted. Raises Unavailable if the
+        entry. Raises LogCompacted if the entry at `low` was compacted. Raises LogUnavailable if the
         entries cannot be read at the moment."""
 
     def snapshot(self) -> Snapshot:
-        """Returns the newest snapshot. Raises Unavailable while a snapshot is being created."""
+        """Returns the newest snapshot. Raises LogUnavailable while a snapshot is being created."""
 
 
 def limit_size(entries: Sequence[Entry], bytes_max: int) -> Sequence[Entry]:
@@ -112,14 +113,14 @@ class MemoryStorage:
         if position < 0:
             if position == -1:
                 return self._before_term
-            raise Compacted(f"entry {index} is compacted through {self._before}")
+            raise LogCompacted(f"entry {index} is compacted through {self._before}")
         if position >= len(self._entries):
-            raise Unavailable(f"entry {index} is beyond the last, {self.last_index()}")
+            raise LogUnavailable(f"entry {index} is beyond the last, {self.last_index()}")
         return self._entries[position].term
 
     def entries(self, low: int, high: int, bytes_max: int) -> Sequence[Entry]:
         if low <= self._before:
-            raise Compacted(f"entry {low} is compacted through {self._before}")
+            raise LogCompacted(f"entry {low} is compacted through {self._before}")
         start = self._before + 1
         if high > start + len(self._entries):
             raise RaftFailed("entries beyond the last stable one were asked for")
@@ -173,8 +174,8 @@ class MemoryStorage:
         self, index: int, configuration: ConfigurationState, data: bytes = b""
     ) -> Snapshot:
         """Creates and returns a snapshot at `index`, without changing the log. Raises
-        SnapshotOutOfDate if the existing snapshot is at least as new. Raises Compacted if the term
-        at `index` is no longer available."""
+        SnapshotOutOfDate if the existing snapshot is at least as new. Raises LogCompacted if the
+        term at `index` is no longer available."""
         if index <= self._snapshot.index:
             raise SnapshotOutOfDate(f"snapshot {index} is not newer than {self._snapshot.index}")
         invariant(index <= self.last_index(), "a snapshot beyond the last stable entry")
@@ -182,10 +183,10 @@ class MemoryStorage:
         return self._snapshot
 
     def compact(self, index: int) -> None:
-        """Removes the entries up to and including `index`. Raises Compacted if they were already
+        """Removes the entries up to and including `index`. Raises LogCompacted if they were already
         removed."""
         if index <= self._before:
-            raise Compacted(f"entry {index} is compacted through {self._before}")
+            raise LogCompacted(f"entry {index} is compacted through {self._before}")
         invariant(index <= self.last_index(), "compaction beyond the last stable entry")
         self._before_term = self.term(index)
         del self._entries[: index - self._before]

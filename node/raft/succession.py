@@ -9,7 +9,7 @@ never its result. Without an announced order, nothing in this module has an effe
 from metastore.node.raft import elections
 from metastore.node.raft.events import EventKind
 from metastore.node.raft.messages import Campaign, RequestPreVote
-from metastore.node.raft.model import NO_LIMIT, NO_NODE, Role
+from metastore.node.raft.model import NO_LIMIT, NO_NODE, RaftRole
 from metastore.node.raft.state import RaftState
 
 
@@ -48,7 +48,7 @@ def on_pre_vote_request(raft: RaftState, request: RequestPreVote) -> None:
         return
     own = (raft.log.last_term, raft.log.last_index)
     other = (request.last_log_term, request.last_log_index)
-    is_rival = raft.role is Role.PRE_CANDIDATE and request.term > raft.term
+    is_rival = raft.role is RaftRole.PRE_CANDIDATE and request.term > raft.term
     if is_rival and (other, raft.id) > (own, request.sender):
         # Two turns overlap, for example because the order had just changed. If both nodes won their
         # pre-votes, the votes would split.
@@ -59,7 +59,11 @@ def on_pre_vote_request(raft: RaftState, request: RequestPreVote) -> None:
 
 
 def _maybe_take_turn(raft: RaftState) -> None:
-    if raft.ticks >= raft.turn_tick and raft.role is Role.FOLLOWER and raft.leader_id == NO_NODE:
+    if (
+        raft.ticks >= raft.turn_tick
+        and raft.role is RaftRole.FOLLOWER
+        and raft.leader_id == NO_NODE
+    ):
         raft.turn_tick = NO_LIMIT
         if raft.is_promotable:
             elections.on_campaign(raft, Campaign(sender=raft.id, to=raft.id))

@@ -9,7 +9,7 @@ store.
 from collections.abc import Callable, Sequence
 
 from metastore.engines.store import Store
-from metastore.node.raft.model import Entry, EntryType, Role
+from metastore.node.raft.model import Entry, EntryType, RaftRole
 from metastore.node.raft.node import RaftCore
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import USER_HEADERS
@@ -37,7 +37,7 @@ class EarlyRenewals:
             self._read_to, self._ending = self._store.last_applied, set()
             self._may_end_all = self._may_change_users = False
         core = self._core
-        if core.role is not Role.LEADER or self._read_to >= core.commit_index:
+        if core.role is not RaftRole.LEADER or self._read_to >= core.commit_index:
             return
         for entry in core.raft.log.slice(self._read_to + 1, core.commit_index + 1, READ_BYTES_MAX):
             try:

@@ -11,7 +11,7 @@ from metastore.node.consistency.checker import ConsistencyChecker
 from metastore.node.logs import Logger
 from metastore.node.membership.address_book import AddressBook
 from metastore.node.membership.manager import MembershipManager
-from metastore.node.raft.model import NO_NODE, Role
+from metastore.node.raft.model import NO_NODE, RaftRole
 from metastore.node.raft.node import RaftCore
 from metastore.node.replies import SEVERAL, STOPPING, DecodedRequest, Replies, RequestTimes
 from metastore.node.requests.read_requests import ReadRequests
@@ -117,7 +117,7 @@ class RequestHandler:
                 frame.operations if type(frame) is TokenRequest else decode_operations(data)
             )
         except schema.MalformedRequest as error:
-            if isinstance(error, UnknownOperation) and self._core.role is not Role.LEADER:
+            if isinstance(error, UnknownOperation) and self._core.role is not RaftRole.LEADER:
                 self._replies.refuse_not_leader([waiter])  # the leader may run a later release
             else:
                 self._replies.refuse([waiter], ErrorCode.INVALID, str(error))

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from metastore.engines.store import READ_BYTES_MAX, READ_KEYS_MAX, Store
 from metastore.node.membership.manager import MembershipManager
-from metastore.node.raft.model import Entry, ProposalDropped, Role
+from metastore.node.raft.model import Entry, ProposalDropped, RaftRole
 from metastore.node.raft.node import RaftCore
 from metastore.node.replies import ANSWERED, STOPPING, DecodedRequest, Replies, RequestTimes, Waiter
 from metastore.node.services.lease_clock import Downtime
@@ -81,7 +81,7 @@ class WriteRequests:
         """Queues a write, or refuses it."""
         operations = request.operations
         is_upgrading = self._members.cluster_version < versions.CLUSTER_VERSION_MAX
-        if self._raft.role is not Role.LEADER:
+        if self._raft.role is not RaftRole.LEADER:
             self._replies.refuse_not_leader([request.waiter])
         elif self.waiting_bytes + len(request.data) > WAITING_BYTES_MAX:
             text = "too many requests are waiting; slow down"
@@ -149,7 +149,7 @@ class WriteRequests:
 
     def _propose(self, group: Sequence[DecodedRequest]) -> None:
         waiters = [request.waiter for request in group]
-        if self._raft.role is not Role.LEADER:
+        if self._raft.role is not RaftRole.LEADER:
             self._replies.refuse_not_leader(waiters)
             return
         try:

@@ -12,7 +12,7 @@ from typing import Any, Protocol, TypeAlias
 from metastore.engines.durable_log import DurableLog
 from metastore.engines.files import Files
 from metastore.node.access.node_keys import NodeSecurity
-from metastore.node.membership.registration_frames import Application
+from metastore.node.membership.registration import Application
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.raft.config import RandomSource
 from metastore.node.settings.schema import Settings

@@ -16,7 +16,7 @@ from metastore.node.member_record import MemberRecord
 from metastore.node.membership.address_book import AddressBook, own_record, to_record
 from metastore.node.membership.enrollment import InitialMembers
 from metastore.node.membership.manager import MembershipManager
-from metastore.node.membership.registration_frames import Application
+from metastore.node.membership.registration import Application
 from metastore.node.raft.messages import AppendEntries, Heartbeat
 from metastore.node.raft.node import RaftCore
 from metastore.node.runtime.environment import AllSockets, Environment, Inbox, Registering

@@ -15,10 +15,9 @@ from metastore.node.access.admission import TokenRequest
 from metastore.node.codec import MalformedMessage, decode_messages
 from metastore.node.membership.enrollment import Enrolled
 from metastore.node.membership.follower_reports import BACKLOG, WATCHES
-from metastore.node.membership.registration import Asked, PermanentRefusal
-from metastore.node.membership.registration_frames import Registered
+from metastore.node.membership.registration import Asked, PermanentRefusal, Registered
 from metastore.node.raft.messages import HeartbeatReply, Message
-from metastore.node.raft.model import RaftError, Role
+from metastore.node.raft.model import RaftError, RaftRole
 from metastore.node.replies import STOPPING
 from metastore.node.requests.backups import BackupStepDone
 from metastore.node.requests.read_requests import Hashed
@@ -27,7 +26,7 @@ from metastore.node.runtime.status import DetailsWanted, StatusPublisher
 from metastore.node.runtime.system_environment import ThreadDied
 from metastore.node.storage.disk import DiskFailed, Durable
 from metastore.node.storage.identity import RemovedByRecovery, RemovedFromCluster
-from metastore.node.storage.snapshots import Received, Saved, Sent, Unusable
+from metastore.node.storage.snapshots import Saved, Sent, SnapshotReceived, Unusable
 from metastore.node.ticks import AT_ONCE_MAX
 from metastore.transport.client_socket import ClientMessage
 from metastore.transport.poller import Poller
@@ -74,7 +73,7 @@ class NodeLoop:
         self.has_more = False  # whether the next turn has work even without new input
         self._had_requests = False  # since the last tick
         self._has_sent_only_heartbeats = False
-        self._postponed: list[Saved | Received] = []  # reports that wait for a large delete
+        self._postponed: list[Saved | SnapshotReceived] = []  # reports that wait for a large delete
         self._last_turn_s = 0.0
         # Whether the inbox and the sockets may have input. `run` sets the values after each poll,
         # because a read without input is expensive.
@@ -138,7 +137,7 @@ class NodeLoop:
         ticks = min(node.core.ticks_to_heartbeat(), AT_ONCE_MAX)
         if not ticks:
             return node.ticks.next_s
-        late_ticks = 0.0 if node.core.raft.role is Role.LEADER else HEARTBEAT_LATE_TICKS
+        late_ticks = 0.0 if node.core.raft.role is RaftRole.LEADER else HEARTBEAT_LATE_TICKS
         return node.ticks.next_s + (ticks - 1 + late_ticks) * node.ticks.tick_s
 
     def turn(self) -> None:
@@ -193,7 +192,7 @@ class NodeLoop:
             return 0
         # If the previous turn was short, another thread or the machine itself caused the delay.
         late_s = max(0.0, began_s - self.next_turn_s)
-        is_follower = node.core.raft.role is not Role.LEADER
+        is_follower = node.core.raft.role is not RaftRole.LEADER
         has_missed_heartbeat = is_follower and node.ticks.next_s < self.next_turn_s <= now
         node.health.lag_s_max = max(node.health.lag_s_max, late_s)
         node.health.on_late(late_s, self._last_turn_s)
@@ -226,14 +225,14 @@ class NodeLoop:
     def _carry_out_ready(self, ticks: int) -> bool:
         """Carries out the work of the core. Returns whether some is left."""
         node, raft = self.node, self.node.core.raft
-        if ticks and raft.role is Role.LEADER and not raft.heartbeat_elapsed:
+        if ticks and raft.role is RaftRole.LEADER and not raft.heartbeat_elapsed:
             node.round_trips.is_due = True  # this turn sends heartbeats
         has_more = node.effects.carry_out_some()
         if node.reads.has_work and node.reads.pending.must_ask:
             # The last read index has just arrived. Perhaps nothing else wakes this node soon.
             node.reads.flush()
             has_more |= node.effects.carry_out_some()
-        if self._last_led_term != (raft.term if raft.role is Role.LEADER else 0):
+        if self._last_led_term != (raft.term if raft.role is RaftRole.LEADER else 0):
             self._on_leadership_changed()
         return has_more
 
@@ -261,7 +260,7 @@ class NodeLoop:
         self.has_more = has_more or bool(node.sockets.peers.closed)  # found while sending
         if ticks:
             is_idle = not (self._had_requests or had_input or self.has_more)
-            is_leader = node.core.raft.role is Role.LEADER
+            is_leader = node.core.raft.role is RaftRole.LEADER
             node.ticks.deferred = self._deferrable_ticks() if is_idle else 0
             self._has_sent_only_heartbeats = is_idle and has_sent and is_leader
             self._had_requests = False
@@ -282,7 +281,7 @@ class NodeLoop:
         A node without other members sends no heartbeats, and no election depends on its ticks."""
         node = self.node
         raft = node.core.raft
-        if len(node.members.membership.members) != 1 or raft.role is not Role.LEADER:
+        if len(node.members.membership.members) != 1 or raft.role is not RaftRole.LEADER:
             return 0
         is_working = node.store.last_applied < raft.log.last_index or node.leader_tasks.is_behind
         if is_working or node.watches.awaits_room or node.readiness.waits_for():
@@ -313,7 +312,7 @@ class NodeLoop:
                     node.health.on_sent(node_id, "" if ok else reason)
                 node.core.report_snapshot(node_id, ok)
                 node.snapshots.maybe_save()
-            case Received():
+            case SnapshotReceived():
                 self._on_received(item)
             case Registered(members, _, index):
                 node.connections.on_leader_members(members, index)
@@ -359,7 +358,7 @@ class NodeLoop:
             node.effects.compact(meta)
         node.backups.on_saved(saved.error)
 
-    def _on_received(self, received: Received) -> None:
+    def _on_received(self, received: SnapshotReceived) -> None:
         node = self.node
         message = node.snapshots.to_message(received)
         if message is None:
@@ -403,7 +402,7 @@ class NodeLoop:
                     self._step(message)
                 else:
                     node.filter.count_malformed(sender, f"{message.name} for another node")
-        if payloads and node.core.raft.role is not Role.LEADER:
+        if payloads and node.core.raft.role is not RaftRole.LEADER:
             # The process can also be paused after the ticks and before a heartbeat is handled.
             node.ticks.restart_if_due()
         return bool(payloads)
@@ -448,7 +447,7 @@ class NodeLoop:
             if frame is None or (fence.is_fenced and fence.refuses(identity, frame)):
                 continue
             if isinstance(frame, (Request, TokenRequest)):
-                if frame.may_be_forwarded and raft.role is not Role.LEADER:
+                if frame.may_be_forwarded and raft.role is not RaftRole.LEADER:
                     # The leader checks the request again, and adds the header of a token itself.
                     node.forwarder.add(identity, cast(Request, received), key)
                 else:
@@ -478,7 +477,7 @@ class NodeLoop:
             closed.clear()
         if node.sockets.peers.opened:
             node.sockets.peers.opened.clear()
-            if raft.role is Role.LEADER:
+            if raft.role is RaftRole.LEADER:
                 node.core.beat()  # a follower that has started gets entries only after a heartbeat
         if self._known_leader == (raft.leader_id, raft.term):
             return
@@ -493,7 +492,7 @@ class NodeLoop:
         After a loss, this node cannot determine whether its pending proposals will be committed.
         The waiting clients therefore get an error."""
         core = self.node.core
-        led_term = core.term if core.role is Role.LEADER else 0
+        led_term = core.term if core.role is RaftRole.LEADER else 0
         if self._last_led_term:
             self.node.requests.give_up("the leader changed before the outcome was known")
         self._last_led_term = led_term
@@ -508,13 +507,13 @@ class NodeLoop:
         self._stop_at = self._clock() + HANDOVER_S
         node.requests.is_stopping = True
         self._log.info("node stopping", state=node.core.role.value)
-        if node.core.role is Role.LEADER and (successor := node.members.successor_or_none()):
+        if node.core.role is RaftRole.LEADER and (successor := node.members.successor_or_none()):
             self._log.info("handing over the leadership", to=successor)
             node.core.transfer_leadership(successor)
 
     def _has_handed_over(self) -> bool:
         """Returns whether this node no longer leads, or has neither a successor nor open writes."""
         node = self.node
-        if node.core.role is not Role.LEADER:
+        if node.core.role is not RaftRole.LEADER:
             return not node.core.has_ready()
         return node.members.successor_or_none() is None and not node.writes.pending

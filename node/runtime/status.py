@@ -15,7 +15,7 @@ from metastore.health.statuses import PATIENCE_S, Status, Symptoms
 from metastore.metrics.histogram import Histogram
 from metastore.metrics.history import SPAN_S, STEP_S, Sample, Situation
 from metastore.node.monitoring.health import SLOW_SYNC, STALLED, alarm_name
-from metastore.node.raft.model import Role
+from metastore.node.raft.model import RaftRole
 from metastore.node.runtime.node import Node
 
 SITUATIONS_MAX = 500
@@ -184,7 +184,7 @@ def details_of(node: Node) -> dict[str, Any]:
 def _progress(node: Node) -> list[dict[str, Any]]:
     """Returns the replication progress of each peer, if this node leads."""
     core = node.core
-    by_id = core.raft.tracker.progress if core.role is Role.LEADER else {}
+    by_id = core.raft.tracker.progress if core.role is RaftRole.LEADER else {}
     return [
         {
             "node_id": node_id,

@@ -21,15 +21,14 @@ from metastore.engines.durable_log import DurableLog
 from metastore.engines.files import Files
 from metastore.node import gc_tuning
 from metastore.node.access.node_keys import HandshakeAuthenticator, NodeSecurity
-from metastore.node.membership.registration import Registrar
-from metastore.node.membership.registration_frames import Application
+from metastore.node.membership.registration import Application, Registrar
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.raft.config import RandomSource
 from metastore.node.runtime.environment import Inbox, Prepare
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.disk import DiskReporter, DiskThread
 from metastore.node.storage.identity import Identity
-from metastore.node.storage.snapshots import Received
+from metastore.node.storage.snapshots import SnapshotReceived
 from metastore.node.wake_queue import WakeQueue
 from metastore.transport.addresses import Address, NodeAddress, parse_bind_address
 from metastore.transport.client_socket import ClientSocket
@@ -127,7 +126,7 @@ def _receiver(
         context,
         accept=lambda sender, facts: True,  # the core checks the snapshot after it was received
         prepare=prepare,
-        on_received=lambda sender, facts, path: inbox.put(Received(sender, facts, path)),
+        on_received=lambda sender, facts, path: inbox.put(SnapshotReceived(sender, facts, path)),
         died=_failure_reporter(inbox, "snapshot receiver"),
         curve=handshakes.curve(SNAPSHOT_DOMAIN),
         watch=handshakes.watch(SNAPSHOT_DOMAIN),

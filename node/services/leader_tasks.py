@@ -8,7 +8,7 @@ refuses the entry.
 from collections.abc import Callable, Sequence
 
 from metastore.engines.store import Store
-from metastore.node.raft.model import ProposalDropped, Role
+from metastore.node.raft.model import ProposalDropped, RaftRole
 from metastore.node.raft.node import RaftCore
 from metastore.node.services.lease_clock import LeaseClock
 from metastore.node.services.space import Space
@@ -38,7 +38,7 @@ class LeaderProposals:
         changes from the time of an earlier leader, such as the renewal of a lease. In the middle of
         a delete, the state is no basis for a decision either."""
         core, applied = self._core, self._store.applied
-        if core.role is not Role.LEADER or applied.term != core.term or self._store.is_busy:
+        if core.role is not RaftRole.LEADER or applied.term != core.term or self._store.is_busy:
             return False
         if self._under_way is not None:
             index, term = self._under_way

@@ -18,7 +18,7 @@ from heapq import heapify, heappop, heappush
 
 from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.store import Store
-from metastore.node.raft.model import ProposalDropped, Role
+from metastore.node.raft.model import ProposalDropped, RaftRole
 from metastore.node.raft.node import RaftCore
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.schema import Op, Operation, Stamp
@@ -231,7 +231,7 @@ class Downtime:
     def _propose(self, code: Op) -> bool:
         """Returns whether the entry was appended. Without it, leases only last longer."""
         core = self._core
-        if core.role is Role.LEADER:
+        if core.role is RaftRole.LEADER:
             with suppress(ProposalDropped):
                 core.propose(schema.encode_internal(core.term, [(int(code), *self._stamp())]))
                 return True

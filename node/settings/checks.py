@@ -12,7 +12,6 @@ from urllib.parse import urlsplit
 from metastore.node.settings import this_machine
 from metastore.node.settings.schema import (
     HEARTBEATS_PER_ELECTION_MIN,
-    Member,
     NetworkMissing,
     NotAMember,
     Origins,
@@ -20,6 +19,7 @@ from metastore.node.settings.schema import (
     SettingsInvalid,
     invalid,
 )
+from metastore.node.settings.values import ListedMember
 from metastore.transport.addresses import (
     DEFAULT_ADDRESS,
     TLS_SCHEMES,
@@ -104,7 +104,7 @@ def _check_times(settings: Settings, origins: Origins) -> None:
         )
 
 
-def _with_role(settings: Settings, own_member: Member | None, origins: Origins) -> Settings:
+def _with_role(settings: Settings, own_member: ListedMember | None, origins: Origins) -> Settings:
     if own_member is not None:
         # The other members bootstrap the cluster with their own copy of the list. So this node
         # cannot change its role here.
@@ -177,7 +177,7 @@ def _check_reachable(settings: Settings, origins: Origins) -> None:
     cluster alone, it may use port 0 and sends the chosen port to the cluster."""
     is_alone = len(settings.members) == 1 and not settings.join
 
-    def is_reachable(member: Member) -> bool:
+    def is_reachable(member: ListedMember) -> bool:
         sockets = map(parse_bind_address, member.addresses)
         return all(not socket.is_wildcard and (socket.port or is_alone) for socket in sockets)
 
@@ -235,7 +235,7 @@ def with_node_id(settings: Settings, node_id: int) -> Settings:
     return replace(settings, node_id=node_id, members=tuple(members))
 
 
-def _own_entry_or_none(settings: Settings, origins: Origins) -> Member | None:
+def _own_entry_or_none(settings: Settings, origins: Origins) -> ListedMember | None:
     """Returns the entry of this node in `members`. A node with `join` may be missing in the list,
     which then only shows where the others are."""
     members = settings.members
@@ -261,8 +261,8 @@ def _own_entry_or_none(settings: Settings, origins: Origins) -> Member | None:
     return _member_on_this_machine(members, origins)
 
 
-def _member_on_this_machine(members: Sequence[Member], origins: Origins) -> Member:
-    def has_address(member: Member) -> bool:
+def _member_on_this_machine(members: Sequence[ListedMember], origins: Origins) -> ListedMember:
+    def has_address(member: ListedMember) -> bool:
         return this_machine.has_address(member.addresses.host)
 
     named = [member for member in members if this_machine.has_name(member.addresses.host)]
@@ -279,7 +279,7 @@ def _member_on_this_machine(members: Sequence[Member], origins: Origins) -> Memb
     raise error(origins.get("members", "default"), "members", _of(members), expected)
 
 
-def _of(members: Sequence[Member]) -> str:
+def _of(members: Sequence[ListedMember]) -> str:
     return ",".join(str(member.addresses) for member in members)
 
 

@@ -14,6 +14,7 @@ from metastore.node.settings.values import (
     DEFAULT_CLUSTER,
     NODE_ID_MAX,
     Choice,
+    ListedMember,
     number_from,
     parse_address_or_nothing,
     parse_dial,
@@ -25,7 +26,6 @@ from metastore.node.settings.values import (
     parse_path_or_nothing,
     setting,
 )
-from metastore.node.settings.values import Member as Member
 from metastore.node.settings.values import parse_cluster_id as parse_cluster_id
 from metastore.transport.addresses import (
     DEFAULT_ADDRESS,
@@ -136,7 +136,7 @@ class Settings(EtcdSettings):
         "for all data.",
         "memory",
     )
-    members: tuple[Member, ...] = setting(
+    members: tuple[ListedMember, ...] = setting(
         parse_members,
         "The addresses of the first members, separated by commas: `a,b,c`. The list is the same on "
         "every node, and each node finds itself in it by the name and the addresses of its "
@@ -384,7 +384,7 @@ class Settings(EtcdSettings):
     demanded_id: int = 0
 
     @property
-    def initial_members(self) -> tuple[Member, ...]:
+    def initial_members(self) -> tuple[ListedMember, ...]:
         """Returns the members that bootstrap a new cluster. Returns an empty tuple if this node
         joins an existing cluster."""
         return () if self.join else self.members
@@ -403,10 +403,10 @@ class Settings(EtcdSettings):
         return tuple(dict.fromkeys((*self.binds, *of_urls)))
 
     @property
-    def own_member(self) -> Member:
+    def own_member(self) -> ListedMember:
         """Returns this node with its advertised addresses. Valid only after
         checks.complete."""
-        return Member(self.node_id, *parse_listen_address(self.address), role=self.role)
+        return ListedMember(self.node_id, *parse_listen_address(self.address), role=self.role)
 
     @property
     def serves_only_gateway(self) -> bool:

@@ -21,7 +21,7 @@ MEMBERS_MAX = 64
 
 
 @dataclass(frozen=True, slots=True)
-class Member:
+class ListedMember:
     """A member at the bootstrap of the cluster, with the addresses that other nodes use."""
 
     node_id: int
@@ -146,12 +146,12 @@ def _dial_entry(text: str) -> tuple[int, str]:
         raise ValueError(f'members written "ID=ADDRESS"; in {text!r}: {error}') from None
 
 
-def parse_member(text: str, place: int) -> Member:
+def parse_member(text: str, place: int) -> ListedMember:
     """Parses [ID=]ADDRESS[/ROLE]. The id is `place` unless the text has one."""
     number, has_id, rest = text.rpartition("=")
     address, has_role, role = rest.removeprefix("tcp://").partition("/")
     try:
-        return Member(
+        return ListedMember(
             number_from(1, NODE_ID_MAX)(number) if has_id else place,
             *_address(rest if role.startswith("/") else address, parse_listen_address),
             role=Choice(*Role)(role) if has_role else Role.VOTER.value,
@@ -160,7 +160,7 @@ def parse_member(text: str, place: int) -> Member:
         raise ValueError(f'members written "[ID=]ADDRESS[/ROLE]"; in {text!r}: {error}') from None
 
 
-def parse_members(value: object) -> tuple[Member, ...]:
+def parse_members(value: object) -> tuple[ListedMember, ...]:
     """Returns the members, sorted by their ids."""
     listed = (parse_member(text, place) for place, text in enumerate(split_list(value), 1))
     members = tuple(sorted(listed, key=lambda member: member.node_id))

@@ -54,7 +54,7 @@ class Unusable:
 
 
 @quick_dataclass(frozen=True, slots=True)
-class Received:
+class SnapshotReceived:
     """A report to the loop that a complete snapshot file has arrived and that the store has
     prepared it."""
 
@@ -90,7 +90,7 @@ class SnapshotManager:
         settings: Settings,
         store: Store,
         mirror: LogMirror,
-        report: Callable[[Saved | Sent | Received | Unusable], None],
+        report: Callable[[Saved | Sent | SnapshotReceived | Unusable], None],
         files: Files,
     ) -> None:
         """`report` adds an item to the loop's inbox, from any thread."""
@@ -259,7 +259,7 @@ class SnapshotManager:
             raise
         self._is_prepared = True
 
-    def to_message(self, received: Received) -> InstallSnapshot | None:
+    def to_message(self, received: SnapshotReceived) -> InstallSnapshot | None:
         """Returns the core's message for a received file.
 
         If the facts are invalid, deletes the file and returns None."""

@@ -9,7 +9,7 @@ from metastore.engines.contract import SnapshotMeta
 from metastore.engines.snapshots.digests import DIGEST_FORMAT, Digest
 from metastore.node.codec import CheckRequest, DigestReport, decode_notice
 from metastore.node.consistency.checker import ConsistencyChecker
-from metastore.node.raft.model import Role
+from metastore.node.raft.model import RaftRole
 from metastore.node.requests.request_handler import Fence
 from metastore.node.settings.schema import Settings
 from metastore.node.tests.driven_node import Runtime
@@ -76,7 +76,7 @@ class Checked:
 
     def settle(self) -> None:
         self.node.settle()
-        if self.node.core.role is Role.LEADER and len(self.node.membership.members) > 1:
+        if self.node.core.role is RaftRole.LEADER and len(self.node.membership.members) > 1:
             self.node.acknowledge()
         self.fence.update()
 

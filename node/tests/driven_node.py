@@ -27,11 +27,11 @@ from metastore.node.raft.messages import (
     RequestVoteReply,
     StorageAppend,
 )
-from metastore.node.raft.model import Role
+from metastore.node.raft.model import RaftRole
 from metastore.node.runtime.loop import NodeLoop
 from metastore.node.runtime.node import Node
 from metastore.node.settings.schema import Settings
-from metastore.node.settings.values import Member
+from metastore.node.settings.values import ListedMember
 from metastore.node.storage.disk import Append, Compact, DiskWriter, Durable, SyncLatencies
 from metastore.node.storage.identity import Identity
 from metastore.transport.protocol import envelope, schema
@@ -156,7 +156,7 @@ class Runtime(Node):
         self.snapshots_asked: list[InstallSnapshot] = []
         witness_id = settings.node_id if is_witness else 0
         members = tuple(
-            Member(node_id, "", "", "", "", "witness" if node_id == witness_id else "voter")
+            ListedMember(node_id, "", "", "", "", "witness" if node_id == witness_id else "voter")
             for node_id in voters or ()
         )
         settings = replace(
@@ -243,12 +243,12 @@ class Runtime(Node):
         """
         self.core.campaign()
         self.settle()
-        if self.core.role is Role.PRE_CANDIDATE:
+        if self.core.role is RaftRole.PRE_CANDIDATE:
             self.step(RequestPreVoteReply(sender=2, to=1, term=self.core.term + 1))
             self.settle()
             self.step(RequestVoteReply(sender=2, to=1, term=self.core.term))
             self.settle()
-        if self.core.role is not Role.LEADER:
+        if self.core.role is not RaftRole.LEADER:
             raise AssertionError(f"this node is a {self.core.role.value}")
         self.sent()
 

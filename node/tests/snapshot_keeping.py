@@ -13,7 +13,13 @@ from metastore.node.raft.messages import InstallSnapshot
 from metastore.node.raft.model import Entry
 from metastore.node.settings.sources import load
 from metastore.node.storage.recovery import LogMirror
-from metastore.node.storage.snapshots import Received, Saved, Sent, SnapshotManager, Unusable
+from metastore.node.storage.snapshots import (
+    Saved,
+    Sent,
+    SnapshotManager,
+    SnapshotReceived,
+    Unusable,
+)
 from metastore.node.tests.bootstrap import bootstrapped_by, snapshot_of
 from metastore.transport.protocol import schema
 
@@ -42,7 +48,7 @@ class Node:
     """A SnapshotManager with a real store and log mirror. `apply` does the work of the loop."""
 
     def __init__(self, folder: Path, **limits: int) -> None:
-        self.reports: Queue[Saved | Sent | Received | Unusable] = Queue()
+        self.reports: Queue[Saved | Sent | SnapshotReceived | Unusable] = Queue()
         self.store = CountingStore(folder, node_id=1)
         self.store.asked = []
         self.store.skip(1, 1, BOOTSTRAPPED.encode())
@@ -106,7 +112,7 @@ def message_for(to: int, meta: SnapshotMeta) -> InstallSnapshot:
     return InstallSnapshot(sender=1, to=to, term=5, snapshot=snapshot)
 
 
-def received_from(sender_node: Node, folder: Path, **changes: object) -> Received:
+def received_from(sender_node: Node, folder: Path, **changes: object) -> SnapshotReceived:
     """Returns what a node receives when `sender_node` sends its newest snapshot. `changes` replaces
     some of the metadata."""
     meta, sender = sender_node.save_now(), Sender()
@@ -116,4 +122,4 @@ def received_from(sender_node: Node, folder: Path, **changes: object) -> Receive
     folder.mkdir()
     copy = folder / "file"
     copy.write_bytes(started.find_path().read_bytes())
-    return Received(1, started.facts | changes, copy)
+    return SnapshotReceived(1, started.facts | changes, copy)

@@ -7,7 +7,7 @@ from typing import Any
 
 from metastore.node import logs
 from metastore.node.opening import open_engine
-from metastore.node.raft.model import Role
+from metastore.node.raft.model import RaftRole
 from metastore.node.runtime.loop import NodeLoop
 from metastore.node.runtime.node import Node
 from metastore.node.runtime.system_environment import SystemEnvironment
@@ -82,7 +82,7 @@ class Bench:
         self.loop = NodeLoop(self.node)
         if is_started:
             self.loop.begin()
-            self.run_until(lambda: self.node.core.role is Role.LEADER)
+            self.run_until(lambda: self.node.core.role is RaftRole.LEADER)
 
     def run_until(self, condition: Callable[[], bool]) -> None:
         for _ in range(TURNS_MAX):

@@ -14,7 +14,7 @@ from metastore.engines.memory.store import MemoryStore
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.node import logs
 from metastore.node.access.node_keys import read_security
-from metastore.node.raft.model import Role
+from metastore.node.raft.model import RaftRole
 from metastore.node.runtime.loop import NodeLoop
 from metastore.node.runtime.node import Node
 from metastore.node.runtime.system_environment import SystemEnvironment
@@ -63,7 +63,7 @@ def run_until_it_asks_for_votes(settings: Settings, monkeypatch: pytest.MonkeyPa
 
         def stop_when_it_asks() -> None:
             publish()
-            if loop.node.core.role is Role.PRE_CANDIDATE:
+            if loop.node.core.role is RaftRole.PRE_CANDIDATE:
                 loop.request_stop()
 
         patched.setattr(loop._status, "on_tick", stop_when_it_asks)

@@ -108,7 +108,7 @@ class Announcement(NamedTuple):
     peer_urls: _Text
 
 
-class Registration(NamedTuple):
+class JoinRequest(NamedTuple):
     """JOIN: registers a node. The node itself sends this at each start."""
 
     kind: int
@@ -162,11 +162,11 @@ class ChangeById(NamedTuple):
 
 
 Change: TypeAlias = tuple[Any, ...]  # not checked yet
-AddressChange: TypeAlias = Announcement | Registration | Enrollment | MemberUpdate
+AddressChange: TypeAlias = Announcement | JoinRequest | Enrollment | MemberUpdate
 MemberChange: TypeAlias = AddressChange | ChangeById
 _CHANGES: dict[int, type[MemberChange]] = {
     ChangeKind.ADD: Announcement,
-    ChangeKind.JOIN: Registration,
+    ChangeKind.JOIN: JoinRequest,
     ChangeKind.PROMOTE: ChangeById,
     ChangeKind.REMOVE: ChangeById,
     ChangeKind.UPDATE: MemberUpdate,

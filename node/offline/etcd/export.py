@@ -22,9 +22,8 @@ from metastore.engines.state import State
 from metastore.node.offline.contents import Progress, ReadingFiles
 from metastore.node.offline.etcd import buckets
 from metastore.node.offline.etcd.auth import write_auth
-from metastore.node.offline.etcd.bolt import BoltWriter
+from metastore.node.offline.etcd.bolt import BoltWriter, new_snapshot_file
 from metastore.node.offline.etcd.messages import encode, encode_key_value, encode_lease
-from metastore.node.offline.etcd.snapshot_file import new_snapshot_file
 
 _PROGRESS_CHANGES = 1000  # between two progress reports
 _Row = tuple[int, KeyValue]

@@ -11,7 +11,7 @@ from metastore.node.consistency.checker import REQUESTED_PAUSE_MS, TIMEOUT_MS, W
 from metastore.node.consistency.comparison import with_members
 from metastore.node.member_record import Membership
 from metastore.node.raft.messages import AppendEntries, Heartbeat
-from metastore.node.raft.model import Entry, EntryType, Role
+from metastore.node.raft.model import Entry, EntryType, RaftRole
 from metastore.node.settings.schema import Settings
 from metastore.node.tests.checked import OWN_DIRECTORY, Checked, digest
 from metastore.node.tests.driven_node import CLIENT, Runtime, ask, put
@@ -331,7 +331,7 @@ def test_a_replica_starts_no_elections_while_it_is_fenced(
 ) -> None:
     fence(one)
     assert not one.node.core.raft.is_promotable
-    assert one.node.core.role is Role.LEADER, "until somebody else leads"
+    assert one.node.core.role is RaftRole.LEADER, "until somebody else leads"
     fence(one, is_on=False)
     assert one.node.core.raft.is_promotable
     assert [event for event in one.log.events if "fence" in event[1]] == [

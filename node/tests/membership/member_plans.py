@@ -4,8 +4,7 @@ from collections.abc import Collection
 from typing import Any
 
 from metastore.node.member_record import MemberRecord, Membership, decode_edits
-from metastore.node.membership.drafts import ChangeDenied, ChangePlan
-from metastore.node.membership.planning import plan
+from metastore.node.membership.planning import ChangeDenied, ChangePlan, plan
 from metastore.node.raft.model import Change as RaftChange
 from metastore.node.raft.model import ChangeType, Transition
 from metastore.node.tests.membership.member_records import record, three, with_learner

@@ -10,8 +10,8 @@ from metastore.transport.protocol.member_ops import (
     Announcement,
     ChangeById,
     ChangeKind,
+    JoinRequest,
     MemberUpdate,
-    Registration,
 )
 
 Addresses = tuple[str, str, str, str]
@@ -70,10 +70,10 @@ def join(
     client_urls: str = "",
     peer_urls: str = "",
     bootstrap: BootstrapId | None = None,
-) -> Registration:
+) -> JoinRequest:
     number = directory(node_id) if directory_id is None else directory_id
     reported = (number, name, client_urls, peer_urls, 1, bootstrap)
-    return Registration(ChangeKind.JOIN, node_id, role, *places(node_id, host), *reported)
+    return JoinRequest(ChangeKind.JOIN, node_id, role, *places(node_id, host), *reported)
 
 
 def promote(node_id: int) -> ChangeById:

@@ -9,8 +9,7 @@ from typing import Any
 import zmq
 
 from metastore.node.member_record import MemberRecord
-from metastore.node.membership.registration import Asked, Registrar, Report
-from metastore.node.membership.registration_frames import Application
+from metastore.node.membership.registration import Application, Asked, Registrar, Report
 from metastore.transport.encryption.curve_keys import CurveServer
 from metastore.transport.handshakes import ZapHandler
 from metastore.transport.protocol import envelope, schema

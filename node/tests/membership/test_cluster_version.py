@@ -3,7 +3,7 @@
 import pytest
 
 from metastore.node.member_record import Membership
-from metastore.node.membership.registration_frames import Application
+from metastore.node.membership.registration import Application
 from metastore.node.tests.membership.member_plans import made, refusal
 from metastore.node.tests.membership.member_records import (
     awaiting,

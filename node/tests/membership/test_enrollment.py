@@ -3,7 +3,6 @@
 import pytest
 
 from metastore.node.member_record import decode_edits
-from metastore.node.membership.drafts import ChangeDenied, ChangePlan
 from metastore.node.membership.enrollment import (
     APPLICATION_S,
     HAS_NO_DATA,
@@ -14,6 +13,7 @@ from metastore.node.membership.enrollment import (
     list_digest,
     place_or_none,
 )
+from metastore.node.membership.planning import ChangeDenied, ChangePlan
 from metastore.node.raft.model import ChangeType, ConfigurationState
 from metastore.node.tests.membership.member_plans import REMOVED_5, made, one, planned, refusal
 from metastore.node.tests.membership.member_records import (

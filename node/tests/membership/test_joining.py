@@ -28,7 +28,7 @@ from metastore.node.raft.model import (
 from metastore.node.settings.sources import load
 from metastore.node.storage.identity import Identity
 from metastore.node.storage.recovery import recover
-from metastore.node.storage.snapshots import Received
+from metastore.node.storage.snapshots import SnapshotReceived
 from metastore.node.tests.bootstrap import bootstrapped_by, initial_members
 from metastore.node.tests.data_directories import ENGINES
 from metastore.node.tests.driven_node import Runtime, ask, put
@@ -193,7 +193,9 @@ def hand_over_snapshot(leader: Runtime, joiner: Runtime) -> None:
     assert done.get(timeout=10) is None
     facts = {"message_term": message.term, "index": meta.index, "term": meta.term}
     facts["configuration"] = meta.configuration
-    received = joiner.snapshots.to_message(Received(1, facts, leader.store.export_snapshot(meta)))
+    received = joiner.snapshots.to_message(
+        SnapshotReceived(1, facts, leader.store.export_snapshot(meta))
+    )
     assert received is not None
     joiner.step(received)
     joiner.settle()

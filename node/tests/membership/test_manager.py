@@ -11,7 +11,7 @@ from metastore.node.raft.model import (
     ConfigurationChange,
     Entry,
     EntryType,
-    Role,
+    RaftRole,
 )
 from metastore.node.raft.node import RaftCore
 from metastore.node.tests.captured_logs import capture_logs
@@ -83,7 +83,7 @@ def test_a_learner_stays_one_through_updates_snapshots_and_a_new_leader_until_pr
     info = cluster.do(join(4, host="again")).members[4]
     wanted = (4, "learner", "member", *places(4, "again"), directory(4), 7, "", "", "")
     assert info == wanted
-    assert cluster.at(4).core.role is Role.FOLLOWER
+    assert cluster.at(4).core.role is RaftRole.FOLLOWER
     assert cluster.do(promote(4)).members[4].role == "voter"
     assert 4 in voters(cluster)
 
@@ -197,7 +197,7 @@ def test_a_new_leader_does_not_permanently_refuse_a_change_for_lack_of_a_quorum(
     cluster.filter = lambda m: not {m.sender, m.to} & {3, 4} or m.sender == 2
     cluster.leader.core.transfer_leadership(2)
     cluster.settle()
-    assert cluster.at(2).core.role is Role.LEADER
+    assert cluster.at(2).core.role is RaftRole.LEADER
     assert cluster.code(2, cluster.begin(2, remove(1))) == ErrorCode.UNAVAILABLE
     cluster.run()
     assert cluster.code(2, cluster.begin(2, remove(1))) == ErrorCode.UNAVAILABLE
@@ -228,7 +228,7 @@ def test_a_new_leader_refuses_changes_until_it_has_committed_an_entry_of_its_ter
     cluster.leader.core.transfer_leadership(2)
     cluster.settle()
     leader = cluster.at(2)
-    assert leader.core.role is Role.LEADER
+    assert leader.core.role is RaftRole.LEADER
     last_index = leader.core.last_index
     found = cluster.outcome(2, cluster.begin(2, add(5)))
     assert found is not None

@@ -6,7 +6,7 @@ The rules for voters are in test_planning_voters.py.
 import pytest
 
 from metastore.node.member_record import MemberRecord, Membership, decode_edits
-from metastore.node.membership.drafts import ChangeDenied, ChangePlan
+from metastore.node.membership.planning import ChangeDenied, ChangePlan
 from metastore.node.raft.model import Change as RaftChange
 from metastore.node.raft.model import ChangeType, ConfigurationState, Transition
 from metastore.node.settings.values import MEMBERS_MAX, NODE_ID_MAX

@@ -5,7 +5,7 @@ from collections.abc import Collection
 import pytest
 
 from metastore.node.member_record import Membership
-from metastore.node.membership.drafts import ChangeDenied, ChangePlan
+from metastore.node.membership.planning import ChangeDenied, ChangePlan
 from metastore.node.tests.membership.member_plans import planned
 from metastore.node.tests.membership.member_records import (
     add,

@@ -6,14 +6,14 @@ import pytest
 
 from metastore.node.member_record import MemberRecord, Membership
 from metastore.node.membership.manager import Presence
-from metastore.node.raft.model import ConfigurationState, Role
+from metastore.node.raft.model import ConfigurationState, RaftRole
 
 MEMBERSHIP = Membership(ConfigurationState(voters=(1, 2, 3), learners=(4,)))
 
 
 @pytest.fixture
 def core() -> SimpleNamespace:
-    return SimpleNamespace(id=1, role=Role.LEADER, hears_leader=True)
+    return SimpleNamespace(id=1, role=RaftRole.LEADER, hears_leader=True)
 
 
 def tick(presence: Presence, count: int) -> None:
@@ -37,7 +37,7 @@ def test_a_leader_counts_the_ticks_since_the_last_message_of_every_member(
 def test_a_follower_counts_the_silence_of_voters_only_while_it_has_no_leader(
     core: SimpleNamespace,
 ) -> None:
-    core.role = Role.FOLLOWER
+    core.role = RaftRole.FOLLOWER
     presence = Presence(core, 10)  # type: ignore[arg-type]
     tick(presence, 50)
     assert presence.silence() == {}
@@ -61,9 +61,9 @@ def test_the_silence_of_a_replaced_node_ends_when_it_registers(core: SimpleNames
 def test_a_new_leader_keeps_the_silence_counts_from_its_time_as_a_candidate(
     core: SimpleNamespace,
 ) -> None:
-    core.role, core.hears_leader = Role.CANDIDATE, False
+    core.role, core.hears_leader = RaftRole.CANDIDATE, False
     presence = Presence(core, 10)  # type: ignore[arg-type]
     tick(presence, 20)
-    core.role, core.hears_leader = Role.LEADER, True
+    core.role, core.hears_leader = RaftRole.LEADER, True
     tick(presence, 1)
     assert presence.silence() == {2: 20, 3: 20, 4: 0}

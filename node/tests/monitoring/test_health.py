@@ -7,7 +7,7 @@ import pytest
 
 from metastore.health.findings import FREE_BYTES_URGENT
 from metastore.node.monitoring.health import PERIOD_S, SLOW_SYNC, UNSENT_S_MIN, HealthMonitor
-from metastore.node.raft.model import ConfigurationState, Role
+from metastore.node.raft.model import ConfigurationState, RaftRole
 from metastore.node.storage.disk import SyncLatencies
 
 
@@ -38,7 +38,7 @@ class Observed:
             hears_leader=True,
             leader_id=1,
             term=3,
-            role=Role.LEADER,
+            role=RaftRole.LEADER,
             id=1,
             lossy_peers=lambda: self.lossy,
         )
@@ -83,7 +83,7 @@ def node() -> Observed:
 
 
 def lose_leader(node: Observed) -> None:
-    node.core.hears_leader, node.core.leader_id, node.core.role = False, 0, Role.FOLLOWER
+    node.core.hears_leader, node.core.leader_id, node.core.role = False, 0, RaftRole.FOLLOWER
 
 
 def test_a_leader_logs_a_lost_follower_once_and_its_return(node: Observed) -> None:

@@ -23,10 +23,9 @@ from metastore.engines.store import Store
 from metastore.node.member_record import Membership
 from metastore.node.offline.etcd import adoption, buckets, export
 from metastore.node.offline.etcd.adoption import adopt_snapshot
-from metastore.node.offline.etcd.bolt import BoltReader, BoltWriter
+from metastore.node.offline.etcd.bolt import BoltReader, BoltWriter, check_hash, is_etcd_snapshot
 from metastore.node.offline.etcd.export import export_snapshot
 from metastore.node.offline.etcd.messages import encode
-from metastore.node.offline.etcd.snapshot_file import check_hash, is_etcd_snapshot
 from metastore.node.offline.restore import BUMP_REVISION, RestoreRefused, opened_engine
 from metastore.node.offline.verify import Integrity, verify_directory, verify_file
 from metastore.node.storage.identity import open_data_directory

@@ -9,7 +9,7 @@ everything is healed. The cluster must then make progress and contain all acknow
 
 from typing import Any
 
-from metastore.node.raft.model import NO_NODE, Role, Transition
+from metastore.node.raft.model import NO_NODE, RaftRole, Transition
 from metastore.node.raft.progress import Progress
 from metastore.node.tests.raft.raft_checks import check
 from metastore.node.tests.raft.raft_network import Network
@@ -212,5 +212,5 @@ class Mix:
 
     def _some_leader(self) -> Server | None:
         """Returns a random node that regards itself as the leader, or None."""
-        leaders = [one for one in self._running() if one.core.role is Role.LEADER]
+        leaders = [one for one in self._running() if one.core.role is RaftRole.LEADER]
         return self.random.choice(leaders) if leaders else None

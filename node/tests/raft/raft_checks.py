@@ -11,7 +11,7 @@ from itertools import combinations
 
 from metastore.node.raft.configuration import Configuration, VoteResult, joint_vote
 from metastore.node.raft.model import Entry, EntryType
-from metastore.node.raft.storage import Compacted
+from metastore.node.raft.storage import LogCompacted
 from metastore.node.tests.raft.raft_server import Server
 
 # Matches the text of Broken if there are two leaders or contradictory commits.
@@ -122,7 +122,7 @@ class Checks:
             return
         try:
             entries = log.slice(low, log.commit_index + 1)
-        except Compacted:  # pragma: no cover - first_index was asked
+        except LogCompacted:  # pragma: no cover - first_index was asked
             return
         for entry in entries:
             known, _ = self.committed.setdefault(entry.index, (entry, term))

@@ -39,8 +39,8 @@ from metastore.node.raft.model import (
     Entry,
     EntryType,
     HardState,
+    RaftRole,
     ReadState,
-    Role,
     Snapshot,
 )
 from metastore.node.raft.node import RaftCore
@@ -183,7 +183,7 @@ class Server:
         self.core.campaign()
         while requests := [m for m in self.read() if isinstance(m, RequestVote | RequestPreVote)]:
             self.step(*(grant(request) for request in requests))
-            if self.core.role is Role.LEADER:
+            if self.core.role is RaftRole.LEADER:
                 break
         return self.read()
 
@@ -351,7 +351,7 @@ class Server:
 
     @property
     def leads(self) -> bool:
-        return self.is_running and self.core.role is Role.LEADER
+        return self.is_running and self.core.role is RaftRole.LEADER
 
     @property
     def members(self) -> str:

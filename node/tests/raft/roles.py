@@ -5,31 +5,31 @@ No vote requests and no appends are sent.
 """
 
 from metastore.node.raft.messages import AppendEntries, Message
-from metastore.node.raft.model import Role
+from metastore.node.raft.model import RaftRole
 from metastore.node.raft.progress import Progress
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import Server
 
 
-def put_in_role(server: Server, role: Role) -> Server:
+def put_in_role(server: Server, role: RaftRole) -> Server:
     """Sets the role of a server. A candidate or leader gets the next term; other roles keep the
     term.
     """
     raft = server.core.raft
-    if role is Role.FOLLOWER:
+    if role is RaftRole.FOLLOWER:
         raft.become_follower(raft.term, 0)
-    elif role is Role.PRE_CANDIDATE:
+    elif role is RaftRole.PRE_CANDIDATE:
         raft.become_pre_candidate()
     else:
         raft.become_candidate()
-        if role is Role.LEADER:
+        if role is RaftRole.LEADER:
             raft.become_leader()
     return server
 
 
 def as_leader(server: Server) -> Server:
     """Makes the server leader of the next term. Its empty entry is durable only on this server."""
-    put_in_role(server, Role.LEADER)
+    put_in_role(server, RaftRole.LEADER)
     server.read()
     return server
 
@@ -50,7 +50,7 @@ def proposed(server: Server, data: bytes = b"somedata") -> list[AppendEntries]:
     return appends(server.read())
 
 
-def roles(network: Network) -> list[Role]:
+def roles(network: Network) -> list[RaftRole]:
     return [server.core.role for server in network.servers.values()]
 
 

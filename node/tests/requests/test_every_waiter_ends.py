@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 from metastore.node.raft.messages import AppendEntries, AppendEntriesReply, HeartbeatReply
-from metastore.node.raft.model import RaftError, RaftFailed, Role
+from metastore.node.raft.model import RaftError, RaftFailed, RaftRole
 from metastore.node.requests.read_requests import READ_TIMEOUT_TICKS, ReadRequests
 from metastore.node.requests.request_handler import RequestHandler
-from metastore.node.storage.snapshots import Received
+from metastore.node.storage.snapshots import SnapshotReceived
 from metastore.node.tests.driven_node import ELECTION_TICKS, Runtime, ask, put
 from metastore.node.tests.driven_node import get as get_request
 from metastore.node.tests.leader_messages import normal
@@ -110,7 +110,7 @@ def test_a_lease_read_is_not_served_once_the_followers_may_have_elected_another_
     client.turn(ticks=ELECTION_TICKS - 1)
     client.read(ReadLevel.LEASE)
     client.turn()
-    assert leader.core.role is Role.LEADER  # the leader has not checked its quorum yet
+    assert leader.core.role is RaftRole.LEADER  # the leader has not checked its quorum yet
     assert client.unanswered == [1]
 
 
@@ -136,7 +136,7 @@ def receive(node: Runtime, folder: Path) -> None:
     """Installs a received snapshot, as the loop does."""
     folder.mkdir()
     sent = received_from(Node(folder / "of 2"), folder / "received")
-    received = Received(2, sent.facts, sent.path)
+    received = SnapshotReceived(2, sent.facts, sent.path)
     node.snapshots.prepare(received.sender, received.facts, received.path)
     message = node.snapshots.to_message(received)
     assert message is not None
@@ -226,7 +226,7 @@ class Fate:
 
     def lead(self) -> None:
         self.client.settle()
-        if self.node.core.role is not Role.LEADER:
+        if self.node.core.role is not RaftRole.LEADER:
             self.node.lead()
 
 

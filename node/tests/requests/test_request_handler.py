@@ -10,7 +10,7 @@ from metastore.node.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
 )
-from metastore.node.raft.model import Role
+from metastore.node.raft.model import RaftRole
 from metastore.node.requests.write_requests import (
     APPENDS_IN_FLIGHT_MAX,
     ENTRY_BYTES_MAX,
@@ -109,7 +109,7 @@ def test_a_write_that_waits_when_the_leadership_ends_is_refused_not_proposed(
     leader.core.step(
         AppendEntries(sender=2, to=1, term=leader.core.term + 1, prev_log_index=1, prev_log_term=1)
     )
-    assert leader.core.role is Role.FOLLOWER
+    assert leader.core.role is RaftRole.FOLLOWER
     leader.turn()
     [refused] = errors(leader)
     assert (refused.code, refused.leader_id) == (ErrorCode.NOT_LEADER, 2)

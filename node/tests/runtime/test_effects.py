@@ -23,12 +23,12 @@ from metastore.node.raft.model import (
     Entry,
     EntryType,
     RaftFailed,
-    Role,
+    RaftRole,
 )
 from metastore.node.requests.write_requests import Proposal
 from metastore.node.runtime import effects
 from metastore.node.storage.disk import Append
-from metastore.node.storage.snapshots import Received, Saved
+from metastore.node.storage.snapshots import Saved, SnapshotReceived
 from metastore.node.tests.bootstrap import record_of
 from metastore.node.tests.driven_node import CLIENT, Runtime
 from metastore.node.tests.leader_messages import append, normal, put
@@ -170,7 +170,7 @@ def received_snapshot(node: Runtime, folder: Path, index: int) -> InstallSnapsho
         "term": 2,
         "configuration": meta.configuration,
     }
-    message = node.snapshots.to_message(Received(2, facts, other.export_snapshot(meta)))
+    message = node.snapshots.to_message(SnapshotReceived(2, facts, other.export_snapshot(meta)))
     assert message is not None
     return message
 
@@ -236,7 +236,7 @@ def test_a_candidate_requests_votes_only_after_its_own_vote_is_durable(
     node.settle()
     node.sent()
     node.step(RequestPreVoteReply(sender=2, to=1, term=node.core.term + 1))
-    assert node.core.role is Role.CANDIDATE
+    assert node.core.role is RaftRole.CANDIDATE
     assert node.sent() == []
     node.work()
     assert [(type(message), message.to) for message in node.sent()] == [

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from metastore.node.raft.messages import AppendEntriesReply, Heartbeat, HeartbeatReply
-from metastore.node.raft.model import Role
+from metastore.node.raft.model import RaftRole
 from metastore.node.runtime.loop import NodeLoop
-from metastore.node.storage.snapshots import Received, Saved
+from metastore.node.storage.snapshots import Saved, SnapshotReceived
 from metastore.node.tests.driven_node import ELECTION_TICKS, Runtime, ask, get, put, results
 from metastore.node.tests.leader_messages import append, normal
 from metastore.transport.protocol import schema
@@ -60,7 +60,7 @@ def test_a_leader_sends_heartbeats_during_a_delete_and_replies_at_its_end(
         node.effects.carry_out_some()
         assert Heartbeat in map(type, node.sent())
         node.core.step(HeartbeatReply(sender=2, to=1, term=node.core.term))
-    assert (results(node), node.store.key_count, node.core.role) == ([1], 0, Role.LEADER)
+    assert (results(node), node.store.key_count, node.core.role) == ([1], 0, RaftRole.LEADER)
 
 
 def test_a_follower_replies_to_heartbeats_during_a_delete(
@@ -185,7 +185,7 @@ def test_a_report_about_a_snapshot_does_not_finish_a_delete_in_one_step(
     deleting: Runtime, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, kind: str
 ) -> None:
     monkeypatch.setattr(deleting.snapshots, "to_message", lambda received: object())
-    report = Saved(None) if kind == "saved" else Received(2, {}, tmp_path)
+    report = Saved(None) if kind == "saved" else SnapshotReceived(2, {}, tmp_path)
     loop = NodeLoop(deleting)
     loop._on_item(report)
     assert (deleting.store.is_busy, loop._postponed) == (True, [report])

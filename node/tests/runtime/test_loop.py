@@ -18,12 +18,12 @@ from metastore.node.raft.messages import (
     RequestVote,
     StorageApply,
 )
-from metastore.node.raft.model import ConfigurationState, Entry, EntryType, Role, Snapshot
+from metastore.node.raft.model import ConfigurationState, Entry, EntryType, RaftRole, Snapshot
 from metastore.node.runtime.node import Node
 from metastore.node.runtime.status import details_of
 from metastore.node.runtime.system_environment import ThreadDied
 from metastore.node.runtime.voting_rules import TERM_LEAP_MAX
-from metastore.node.storage.snapshots import Received, Saved, Sent, Unusable
+from metastore.node.storage.snapshots import Saved, Sent, SnapshotReceived, Unusable
 from metastore.node.tests.driven_node import Runtime
 from metastore.node.tests.sole_node import Bench
 from metastore.node.ticks import AT_ONCE_MAX
@@ -105,7 +105,7 @@ def test_the_status_shows_the_log_after_a_snapshot_and_the_peers_that_receive_no
 ) -> None:
     snapshot = Snapshot(50, 1, ConfigurationState(voters=(1, 2, 3)))
     node.core.step(InstallSnapshot(sender=2, to=1, term=9, snapshot=snapshot))
-    node.core.raft.role = Role.LEADER
+    node.core.raft.role = RaftRole.LEADER
     node.core.raft.tracker.progress[2].match_index = 50
     for node_id in (2, 3, 2, 3):
         node.loop._on_item(Sent(node_id, False, "no progress"))
@@ -143,7 +143,7 @@ def test_entries_are_applied_before_the_core_receives_a_snapshot(node: Runtime) 
     message = InstallSnapshot(sender=2, to=1, term=9, snapshot=Snapshot(50, 1))
     node.snapshots.to_message = lambda _: message
     node.core.step = lambda _: applied.append(node.store.last_applied)
-    node.loop._on_item(Received(2, {}, Path()))
+    node.loop._on_item(SnapshotReceived(2, {}, Path()))
     assert applied == [index]
 
 

@@ -14,7 +14,7 @@ from metastore.node.raft.messages import (
     RequestVote,
     TimeoutNow,
 )
-from metastore.node.raft.model import Entry, Role
+from metastore.node.raft.model import Entry, RaftRole
 from metastore.node.runtime.voting_rules import LoneVoter, LostTail
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import OtherBootstrap
@@ -61,7 +61,7 @@ def test_a_node_with_lost_entries_refuses_vote_requests_and_requests_to_lead(
 
 def test_a_node_with_lost_entries_starts_no_election_without_a_leader(node: Runtime) -> None:
     node.pass_ticks(5 * ELECTION_TICKS)
-    assert node.core.role is Role.FOLLOWER
+    assert node.core.role is RaftRole.FOLLOWER
 
 
 def test_a_node_takes_part_in_elections_again_after_it_has_committed_the_lost_entries(
@@ -78,7 +78,7 @@ def test_a_node_takes_part_in_elections_again_after_it_has_committed_the_lost_en
     assert not node.lost_tail.is_missing
     assert not any(node.lost_tail.refuses(message) for message in ELECTIONS)
     node.pass_ticks(2 * ELECTION_TICKS)
-    assert node.core.role is Role.PRE_CANDIDATE
+    assert node.core.role is RaftRole.PRE_CANDIDATE
 
 
 def test_the_commit_index_of_lost_entries_is_kept_over_a_restart(
@@ -116,7 +116,7 @@ APART = OtherBootstrap("another bootstrap")
 def test_a_single_node_starts_an_election_immediately(make_runtime: MakeRuntime) -> None:
     core = make_runtime((1,)).core
     LoneVoter(core, False).begin()
-    assert core.role is not Role.FOLLOWER
+    assert core.role is not RaftRole.FOLLOWER
 
 
 def test_a_sole_voter_contacts_the_other_members_in_its_settings_before_it_leads(
@@ -126,10 +126,10 @@ def test_a_sole_voter_contacts_the_other_members_in_its_settings_before_it_leads
     lone = LoneVoter(core, True)
     lone.begin()
     assert lone.is_waiting
-    assert core.role is Role.FOLLOWER
+    assert core.role is RaftRole.FOLLOWER
     lone.on_asked(None)
     assert not lone.is_waiting
-    assert core.role is not Role.FOLLOWER
+    assert core.role is not RaftRole.FOLLOWER
 
 
 def test_a_sole_voter_stops_if_another_cluster_with_the_same_name_has_a_leader(
@@ -147,4 +147,4 @@ def test_one_of_several_voters_ignores_the_leader_of_another_cluster(
     lone = LoneVoter(core, True)
     assert not lone.is_waiting
     lone.on_asked(APART)
-    assert core.role is Role.FOLLOWER
+    assert core.role is RaftRole.FOLLOWER

@@ -8,7 +8,7 @@ import pytest
 
 from metastore.base import system
 from metastore.client import ops
-from metastore.node.raft.model import Role
+from metastore.node.raft.model import RaftRole
 from metastore.node.runtime.system_environment import SystemEnvironment
 from metastore.node.tests.driven_node import Runtime, ask
 from metastore.node.tests.sole_node import Bench
@@ -79,7 +79,7 @@ def test_the_first_write_finds_no_overdue_key(machine: Machine) -> None:
     machine.bench.do(KEY)
     machine.open_again(HOUR_S)
     machine.bench.loop.begin()
-    machine.bench.run_until(lambda: machine.bench.node.core.role is Role.LEADER)
+    machine.bench.run_until(lambda: machine.bench.node.core.role is RaftRole.LEADER)
     machine.bench.do(ops.put("key", "new", if_absent=True))
     assert list(machine.bench.node.store.scan()) == [(b"key", b"new")]
 

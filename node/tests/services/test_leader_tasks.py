@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from metastore.engines.contract import SnapshotMeta
-from metastore.node.raft.model import ProposalDropped, Role
+from metastore.node.raft.model import ProposalDropped, RaftRole
 from metastore.node.services.leader_tasks import (
     COMPACT_SLICE_CHANGES,
     EXPIRATIONS_MAX,
@@ -27,7 +27,7 @@ class Core:
     """A leader of TERM that records all proposals."""
 
     def __init__(self) -> None:
-        self.role, self.term, self.last_index = Role.LEADER, TERM, 10
+        self.role, self.term, self.last_index = RaftRole.LEADER, TERM, 10
         self.proposed: list[tuple[int, list[object]]] = []
         self.takes_proposals = True
 
@@ -149,8 +149,8 @@ def test_a_new_leader_waits_until_an_entry_of_its_term_is_applied(bench: Bench) 
     assert bench.tick() == [(EXPIRE, 7, 70)]
 
 
-@pytest.mark.parametrize("role", [Role.FOLLOWER, Role.CANDIDATE, Role.PRE_CANDIDATE])
-def test_only_a_leader_proposes(bench: Bench, role: Role) -> None:
+@pytest.mark.parametrize("role", [RaftRole.FOLLOWER, RaftRole.CANDIDATE, RaftRole.PRE_CANDIDATE])
+def test_only_a_leader_proposes(bench: Bench, role: RaftRole) -> None:
     bench.leases.due = [7]
     bench.core.role = role
     assert bench.tick() == []

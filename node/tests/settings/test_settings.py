@@ -7,14 +7,9 @@ from pathlib import Path
 import pytest
 
 from metastore.node.settings import sources
-from metastore.node.settings.schema import (
-    Member,
-    Settings,
-    SettingsInvalid,
-    parse_cluster_id,
-    schema,
-)
+from metastore.node.settings.schema import Settings, SettingsInvalid, parse_cluster_id, schema
 from metastore.node.settings.sources import load, parser, settings_page, unknown_variables
+from metastore.node.settings.values import ListedMember
 
 REQUIRED = ["--node-id", "1", "--data-dir", "data"]
 MEMBERS = [f"{n}=127.0.0.1:70{n}1" for n in (1, 2, 3)]
@@ -271,7 +266,7 @@ def test_the_settings_page_of_the_documentation_is_current() -> None:
 
 
 def test_a_member_is_printed_in_the_format_of_the_settings() -> None:
-    member = Member(1, "tcp://a:1", "tcp://a:2", "tcp://a:3", "tcp://a:4")
+    member = ListedMember(1, "tcp://a:1", "tcp://a:2", "tcp://a:3", "tcp://a:4")
     assert str(member) == "1=a:1"
 
 

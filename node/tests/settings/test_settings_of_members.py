@@ -8,8 +8,9 @@ from pathlib import Path
 import pytest
 
 from metastore.node.settings.checks import with_node_id
-from metastore.node.settings.schema import Member, Settings, SettingsInvalid
+from metastore.node.settings.schema import Settings, SettingsInvalid
 from metastore.node.settings.sources import load
+from metastore.node.settings.values import ListedMember
 
 REQUIRED = ["--node-id", "1", "--data-dir", "data"]
 JOIN = ["--join", "tcp://127.0.0.1:8002"]
@@ -163,7 +164,7 @@ def test_the_dial_setting_overrides_the_address_of_a_member(tmp_path: Path) -> N
 
 
 def test_a_member_is_a_voter_by_default() -> None:
-    member = Member(1, "tcp://a:1", "tcp://a:2", "tcp://a:3", "tcp://a:4")
+    member = ListedMember(1, "tcp://a:1", "tcp://a:2", "tcp://a:3", "tcp://a:4")
     assert member.role == "voter"
     assert member.addresses == ("tcp://a:1", "tcp://a:2", "tcp://a:3", "tcp://a:4")
 

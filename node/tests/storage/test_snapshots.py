@@ -11,7 +11,7 @@ from metastore.node.codec import MalformedMessage
 from metastore.node.member_record import Membership
 from metastore.node.raft.messages import InstallSnapshot
 from metastore.node.storage.recovery import to_meta
-from metastore.node.storage.snapshots import NotNow, Received, Saved, Sent, Unusable
+from metastore.node.storage.snapshots import NotNow, Saved, Sent, SnapshotReceived, Unusable
 from metastore.node.tests.bootstrap import snapshot_of
 from metastore.node.tests.snapshot_keeping import (
     ADDRESS,
@@ -306,7 +306,7 @@ def test_a_backup_starts_no_second_save_while_one_is_under_way(node: Node) -> No
     assert node.store.asked == [11]
 
 
-def prepare(follower: Node, received: Received) -> None:
+def prepare(follower: Node, received: SnapshotReceived) -> None:
     follower.manager.prepare(received.sender, received.facts, received.path)
 
 

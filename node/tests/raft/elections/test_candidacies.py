@@ -6,17 +6,22 @@ Comments contain the name of the corresponding test of etcd's Raft library.
 import pytest
 
 from metastore.node.raft.messages import Heartbeat, RequestPreVoteReply, RequestVoteReply
-from metastore.node.raft.model import HardState, RaftFailed, Role
+from metastore.node.raft.model import HardState, RaftFailed, RaftRole
 from metastore.node.tests.raft.raft_server import Server
 from metastore.node.tests.raft.roles import as_leader
 
 PRE_VOTE = pytest.mark.parametrize("pre_vote", [False, True], ids=["vote", "pre-vote"])
-FOLLOWER, PRE, CANDIDATE, LEADER = Role.FOLLOWER, Role.PRE_CANDIDATE, Role.CANDIDATE, Role.LEADER
+FOLLOWER, PRE, CANDIDATE, LEADER = (
+    RaftRole.FOLLOWER,
+    RaftRole.PRE_CANDIDATE,
+    RaftRole.CANDIDATE,
+    RaftRole.LEADER,
+)
 
 
 @pytest.mark.parametrize(("start", "end"), [(FOLLOWER, LEADER), (LEADER, PRE), (LEADER, CANDIDATE)])
 def test_a_role_change_that_raft_does_not_allow_is_a_broken_invariant(
-    start: Role, end: Role
+    start: RaftRole, end: RaftRole
 ) -> None:
     # TestStateTransition; Figure 4
     server = Server(1, voters=(1,))

@@ -16,7 +16,7 @@ from metastore.node.raft.messages import (
 )
 from metastore.node.raft.model import (
     HardState,
-    Role,
+    RaftRole,
 )
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server
@@ -24,14 +24,14 @@ from metastore.node.tests.raft.roles import roles, terms
 
 
 def is_leader(server: Server) -> bool:
-    return server.core.role is Role.LEADER
+    return server.core.role is RaftRole.LEADER
 
 
 def checked_network(**settings: Any) -> Network:
     """Node 1 leads in term 2, and no follower's lease has expired."""
     network = Network.of(3, check_quorum=True, hard_state=HardState(term=1), **settings)
     network.campaign(1)
-    assert roles(network) == [Role.LEADER, Role.FOLLOWER, Role.FOLLOWER]
+    assert roles(network) == [RaftRole.LEADER, RaftRole.FOLLOWER, RaftRole.FOLLOWER]
     assert terms(network) == [2, 2, 2]
     return network
 
@@ -50,7 +50,7 @@ def test_a_leader_with_replies_from_a_majority_stays_leader() -> None:
     for _ in range(ELECTION_TIMEOUT_TICKS + 1):
         server.step(HeartbeatReply(sender=2, to=1, term=1))
         server.tick()
-    assert server.core.role is Role.LEADER
+    assert server.core.role is RaftRole.LEADER
 
 
 def test_a_leader_without_replies_steps_down() -> None:
@@ -58,7 +58,7 @@ def test_a_leader_without_replies_steps_down() -> None:
     server = Server(1, check_quorum=True)
     server.elect()
     server.tick(ELECTION_TIMEOUT_TICKS + 1)
-    assert (server.core.role, server.core.term, server.core.leader_id) == (Role.FOLLOWER, 1, 0)
+    assert (server.core.role, server.core.term, server.core.leader_id) == (RaftRole.FOLLOWER, 1, 0)
 
 
 def test_a_reply_counts_for_only_one_quorum_check() -> None:
@@ -76,19 +76,19 @@ def test_replies_of_learners_do_not_count_in_the_quorum_check() -> None:
     for _ in range(ELECTION_TIMEOUT_TICKS):
         server.step(*(HeartbeatReply(sender=node, to=1, term=1) for node in (4, 5)))
         server.tick()
-    assert server.core.role is Role.FOLLOWER
+    assert server.core.role is RaftRole.FOLLOWER
 
 
 def test_a_follower_of_an_active_leader_does_not_reply_to_a_candidate() -> None:
     # TestLeaderSupersedingWithCheckQuorum
     network = checked_network()
     network.campaign(3)
-    assert roles(network) == [Role.LEADER, Role.FOLLOWER, Role.CANDIDATE]
+    assert roles(network) == [RaftRole.LEADER, RaftRole.FOLLOWER, RaftRole.CANDIDATE]
     assert terms(network) == [2, 2, 3]
     let_lease_expire(network[2])
     network.campaign(3)
-    assert network[3].core.role is Role.LEADER
-    assert network[1].core.role is Role.FOLLOWER
+    assert network[3].core.role is RaftRole.LEADER
+    assert network[1].core.role is RaftRole.FOLLOWER
 
 
 def test_a_candidate_in_a_later_term_deposes_the_leader_and_can_then_be_elected() -> None:
@@ -97,13 +97,13 @@ def test_a_candidate_in_a_later_term_deposes_the_leader_and_can_then_be_elected(
     network.isolate(1)
     for term in (3, 4):
         network.campaign(3)
-        assert roles(network)[1:] == [Role.FOLLOWER, Role.CANDIDATE]
+        assert roles(network)[1:] == [RaftRole.FOLLOWER, RaftRole.CANDIDATE]
         assert terms(network) == [2, 2, term]
     network.heal()
     network.send(Heartbeat(sender=1, to=3, term=2))
-    assert (network[1].core.role, network[1].core.term) == (Role.FOLLOWER, 4)
+    assert (network[1].core.role, network[1].core.term) == (RaftRole.FOLLOWER, 4)
     network.campaign(3)
-    assert network[3].core.role is Role.LEADER
+    assert network[3].core.role is RaftRole.LEADER
 
 
 def test_without_pre_vote_a_follower_that_timed_out_deposes_the_leader() -> None:
@@ -113,7 +113,7 @@ def test_without_pre_vote_a_follower_that_timed_out_deposes_the_leader() -> None
     requests = network[3].read()
     assert {type(message) for message in requests} == {RequestVote}
     network.send(Heartbeat(sender=1, to=3, term=2))
-    assert roles(network) == [Role.FOLLOWER, Role.FOLLOWER, Role.CANDIDATE]
+    assert roles(network) == [RaftRole.FOLLOWER, RaftRole.FOLLOWER, RaftRole.CANDIDATE]
     assert terms(network) == [3, 2, 3]
 
 
@@ -125,10 +125,10 @@ def test_with_pre_vote_a_follower_that_is_behind_does_not_depose_the_leader() ->
         network.propose(1)
     network.heal()
     network.campaign(3)
-    assert roles(network) == [Role.LEADER, Role.FOLLOWER, Role.PRE_CANDIDATE]
+    assert roles(network) == [RaftRole.LEADER, RaftRole.FOLLOWER, RaftRole.PRE_CANDIDATE]
     assert terms(network) == [2, 2, 2]
     network.send(Heartbeat(sender=1, to=3, term=2))
-    assert roles(network) == [Role.LEADER, Role.FOLLOWER, Role.FOLLOWER]
+    assert roles(network) == [RaftRole.LEADER, RaftRole.FOLLOWER, RaftRole.FOLLOWER]
 
 
 @pytest.mark.parametrize("pre_vote", [False, True], ids=["vote", "pre-vote"])
@@ -138,7 +138,7 @@ def test_a_leadership_transfer_needs_no_pre_vote_and_bypasses_the_lease(pre_vote
     network.delivered.clear()
     network[1].core.transfer_leadership(2)
     network.settle()
-    assert roles(network) == [Role.FOLLOWER, Role.LEADER, Role.FOLLOWER]
+    assert roles(network) == [RaftRole.FOLLOWER, RaftRole.LEADER, RaftRole.FOLLOWER]
     assert terms(network) == [3, 3, 3]
     assert RequestPreVote not in {type(message) for message in network.delivered}
     assert all(m.forced for m in network.delivered if isinstance(m, RequestVote))

@@ -14,7 +14,7 @@ from metastore.node.raft.messages import (
     RequestVote,
     RequestVoteReply,
 )
-from metastore.node.raft.model import Entry, HardState, ProposalDropped, Role
+from metastore.node.raft.model import Entry, HardState, ProposalDropped, RaftRole
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import Server
 from metastore.node.tests.raft.roles import put_in_role, roles, terms
@@ -32,23 +32,23 @@ def last_indexes(network: Network) -> list[int]:
 @pytest.mark.parametrize(
     ("logs", "role", "term"),
     [
-        ((LIVE, LIVE, LIVE), Role.LEADER, 1),
-        ((LIVE, LIVE, HOLE), Role.LEADER, 1),
-        ((LIVE, HOLE, HOLE), Role.CANDIDATE, 1),
-        ((LIVE, HOLE, HOLE, LIVE), Role.CANDIDATE, 1),
-        ((LIVE, HOLE, HOLE, LIVE, LIVE), Role.LEADER, 1),
+        ((LIVE, LIVE, LIVE), RaftRole.LEADER, 1),
+        ((LIVE, LIVE, HOLE), RaftRole.LEADER, 1),
+        ((LIVE, HOLE, HOLE), RaftRole.CANDIDATE, 1),
+        ((LIVE, HOLE, HOLE, LIVE), RaftRole.CANDIDATE, 1),
+        ((LIVE, HOLE, HOLE, LIVE, LIVE), RaftRole.LEADER, 1),
         # three logs are more up to date than the candidate's
-        ((LIVE, (1,), (1,), (1, 1), LIVE), Role.FOLLOWER, 1),
+        ((LIVE, (1,), (1,), (1, 1), LIVE), RaftRole.FOLLOWER, 1),
     ],
 )
 def test_a_candidate_that_reaches_a_majority_is_elected(
-    logs: Sequence[Sequence[int] | None], role: Role, term: int, pre_vote: bool
+    logs: Sequence[Sequence[int] | None], role: RaftRole, term: int, pre_vote: bool
 ) -> None:
     # TestLeaderElection, TestLeaderElectionPreVote; §5.2
     network = Network.with_logs(*logs, pre_vote=pre_vote)
     network.campaign(1)
-    if pre_vote and role is Role.CANDIDATE:
-        role, term = Role.PRE_CANDIDATE, 0
+    if pre_vote and role is RaftRole.CANDIDATE:
+        role, term = RaftRole.PRE_CANDIDATE, 0
     assert (network[1].core.role, network[1].core.term) == (role, term)
 
 
@@ -67,24 +67,24 @@ def test_a_new_leader_overwrites_an_uncommitted_newer_entry_that_it_lacks(
         Server(5, voters=voters, hard_state=voted, pre_vote=pre_vote),
     )
     network.campaign(1)  # receives term 2
-    assert (network[1].core.role, network[1].core.term) == (Role.FOLLOWER, 2)
+    assert (network[1].core.role, network[1].core.term) == (RaftRole.FOLLOWER, 2)
     network.campaign(1)
-    assert (network[1].core.role, network[1].core.term) == (Role.LEADER, 3)
+    assert (network[1].core.role, network[1].core.term) == (RaftRole.LEADER, 3)
     assert [server.terms for server in network.servers.values()] == [[1, 3]] * 5
 
 
-@pytest.mark.parametrize("role", list(Role))
-def test_a_server_in_any_role_grants_its_vote_in_a_later_term(role: Role) -> None:
+@pytest.mark.parametrize("role", list(RaftRole))
+def test_a_server_in_any_role_grants_its_vote_in_a_later_term(role: RaftRole) -> None:
     # TestVoteFromAnyState; §5.1
     server = put_in_role(Server(1, hard_state=HardState(term=1)), role)
     term = server.core.term + 1
     server.step(RequestVote(sender=2, to=1, term=term, last_log_term=term, last_log_index=42))
     assert server.read()[-1] == RequestVoteReply(sender=1, to=2, term=term)
-    assert (server.core.role, server.core.term, server.voted_for) == (Role.FOLLOWER, term, 2)
+    assert (server.core.role, server.core.term, server.voted_for) == (RaftRole.FOLLOWER, term, 2)
 
 
-@pytest.mark.parametrize("role", list(Role))
-def test_a_pre_vote_is_granted_in_any_role_and_changes_nothing(role: Role) -> None:
+@pytest.mark.parametrize("role", list(RaftRole))
+def test_a_pre_vote_is_granted_in_any_role_and_changes_nothing(role: RaftRole) -> None:
     # TestPreVoteFromAnyState; §9.6 of the dissertation
     server = put_in_role(Server(1, hard_state=HardState(term=1)), role)
     server.read()
@@ -102,8 +102,8 @@ def duel(pre_vote: bool) -> Network:
     network.cut(1, 3)
     network.campaign(1)
     network.campaign(3)
-    assert roles(network)[0] is Role.LEADER
-    assert roles(network)[2] is (Role.FOLLOWER if pre_vote else Role.CANDIDATE)
+    assert roles(network)[0] is RaftRole.LEADER
+    assert roles(network)[2] is (RaftRole.FOLLOWER if pre_vote else RaftRole.CANDIDATE)
     network.heal()
     network.campaign(3)
     return network
@@ -112,7 +112,7 @@ def duel(pre_vote: bool) -> Network:
 def test_a_candidate_that_cannot_win_still_deposes_the_leader_without_pre_vote() -> None:
     # TestDuelingCandidates
     network = duel(pre_vote=False)
-    assert roles(network) == [Role.FOLLOWER] * 3
+    assert roles(network) == [RaftRole.FOLLOWER] * 3
     assert terms(network) == [2, 2, 2]
     assert last_indexes(network) == [1, 1, 0]
 
@@ -120,7 +120,7 @@ def test_a_candidate_that_cannot_win_still_deposes_the_leader_without_pre_vote()
 def test_a_pre_candidate_that_cannot_win_does_not_depose_the_leader() -> None:
     # TestDuelingPreCandidates; §9.6 of the dissertation
     network = duel(pre_vote=True)
-    assert roles(network) == [Role.LEADER, Role.FOLLOWER, Role.FOLLOWER]
+    assert roles(network) == [RaftRole.LEADER, RaftRole.FOLLOWER, RaftRole.FOLLOWER]
     assert terms(network) == [1, 1, 1]
     assert last_indexes(network) == [1, 1, 0]
 
@@ -129,21 +129,21 @@ def test_a_pre_candidate_that_cannot_win_does_not_depose_the_leader() -> None:
 @pytest.mark.parametrize(
     ("role", "last_index", "last_term", "voted_for", "refused"),
     [
-        *((Role.FOLLOWER, index, term, 0, term < 3) for index in (0, 1) for term in range(4)),
-        *((Role.FOLLOWER, index, term, 0, term < 2) for index in (2, 3) for term in range(4)),
-        (Role.FOLLOWER, 3, 2, 2, False),
-        (Role.FOLLOWER, 3, 2, 1, True),
-        (Role.LEADER, 3, 3, 1, True),
-        (Role.PRE_CANDIDATE, 3, 3, 1, True),
-        (Role.CANDIDATE, 3, 3, 1, True),
+        *((RaftRole.FOLLOWER, index, term, 0, term < 3) for index in (0, 1) for term in range(4)),
+        *((RaftRole.FOLLOWER, index, term, 0, term < 2) for index in (2, 3) for term in range(4)),
+        (RaftRole.FOLLOWER, 3, 2, 2, False),
+        (RaftRole.FOLLOWER, 3, 2, 1, True),
+        (RaftRole.LEADER, 3, 3, 1, True),
+        (RaftRole.PRE_CANDIDATE, 3, 3, 1, True),
+        (RaftRole.CANDIDATE, 3, 3, 1, True),
     ],
 )
 def test_a_vote_depends_on_the_logs_and_on_an_earlier_vote(
-    role: Role, last_index: int, last_term: int, voted_for: int, refused: bool, pre_vote: bool
+    role: RaftRole, last_index: int, last_term: int, voted_for: int, refused: bool, pre_vote: bool
 ) -> None:
     # TestRecvMsgVote, TestRecvMsgPreVote; §5.2, §5.4.1: own log [2, 2], request at the own term
     term = max(2, last_term)
-    if role in (Role.LEADER, Role.CANDIDATE):
+    if role in (RaftRole.LEADER, RaftRole.CANDIDATE):
         hard_state = HardState(term=term - 1)
     else:
         hard_state = HardState(term=term, voted_for=voted_for)

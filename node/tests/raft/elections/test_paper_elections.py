@@ -11,7 +11,7 @@ from metastore.node.raft.messages import (
     RequestVote,
     RequestVoteReply,
 )
-from metastore.node.raft.model import Entry, HardState, Role
+from metastore.node.raft.model import Entry, HardState, RaftRole
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server, grant, refuse
 
 
@@ -53,7 +53,7 @@ def test_a_server_that_receives_a_larger_term_adopts_it_and_becomes_a_follower(
     server = make()
     assert server.core.term == 1
     server.step(AppendEntries(sender=2, to=1, term=2))
-    assert (server.core.term, server.core.role) == (2, Role.FOLLOWER)
+    assert (server.core.term, server.core.role) == (2, RaftRole.FOLLOWER)
     assert server.core.leader_id == 2
 
 
@@ -69,7 +69,7 @@ def test_a_request_with_a_stale_term_has_no_effect() -> None:
 
 def test_servers_start_as_followers() -> None:
     # §5.2: When servers start up, they begin as followers.
-    assert Server(1).core.role is Role.FOLLOWER
+    assert Server(1).core.role is RaftRole.FOLLOWER
 
 
 def test_a_leader_sends_heartbeats_to_all_followers() -> None:
@@ -94,7 +94,7 @@ def test_a_server_without_messages_from_a_leader_starts_an_election(
     # it again.
     server = make()
     server.tick(2 * ELECTION_TIMEOUT_TICKS - 1)
-    assert (server.core.term, server.core.role) == (2, Role.CANDIDATE)
+    assert (server.core.term, server.core.role) == (2, RaftRole.CANDIDATE)
     assert server.voted_for == 1
     assert server.read() == [
         RequestVote(sender=1, to=2, term=2, last_log_index=0, last_log_term=0),
@@ -105,23 +105,23 @@ def test_a_server_without_messages_from_a_leader_starts_an_election(
 @pytest.mark.parametrize(
     ("size", "yes", "no", "role"),
     [
-        (1, "", "", Role.LEADER),
-        (3, "23", "", Role.LEADER),
-        (3, "2", "", Role.LEADER),
-        (5, "2345", "", Role.LEADER),
-        (5, "234", "", Role.LEADER),
-        (5, "23", "", Role.LEADER),
-        (3, "", "23", Role.FOLLOWER),
-        (5, "", "2345", Role.FOLLOWER),
-        (5, "2", "345", Role.FOLLOWER),
-        (3, "", "", Role.CANDIDATE),
-        (5, "2", "", Role.CANDIDATE),
-        (5, "", "23", Role.CANDIDATE),
-        (5, "", "", Role.CANDIDATE),
+        (1, "", "", RaftRole.LEADER),
+        (3, "23", "", RaftRole.LEADER),
+        (3, "2", "", RaftRole.LEADER),
+        (5, "2345", "", RaftRole.LEADER),
+        (5, "234", "", RaftRole.LEADER),
+        (5, "23", "", RaftRole.LEADER),
+        (3, "", "23", RaftRole.FOLLOWER),
+        (5, "", "2345", RaftRole.FOLLOWER),
+        (5, "2", "345", RaftRole.FOLLOWER),
+        (3, "", "", RaftRole.CANDIDATE),
+        (5, "2", "", RaftRole.CANDIDATE),
+        (5, "", "23", RaftRole.CANDIDATE),
+        (5, "", "", RaftRole.CANDIDATE),
     ],
 )
 def test_a_majority_of_votes_wins_and_a_majority_of_refusals_loses(
-    size: int, yes: str, no: str, role: Role
+    size: int, yes: str, no: str, role: RaftRole
 ) -> None:
     # §5.2: A candidate wins an election if it receives votes from a majority of the servers in the
     # full cluster for the same term.
@@ -175,7 +175,7 @@ def test_a_candidate_yields_to_a_leader_of_its_term_or_a_later_one(term: int) ->
     # candidate recognizes the leader as legitimate and returns to follower state.
     server = candidate()
     server.step(AppendEntries(sender=2, to=1, term=term))
-    assert (server.core.role, server.core.term) == (Role.FOLLOWER, term)
+    assert (server.core.role, server.core.term) == (RaftRole.FOLLOWER, term)
     assert server.core.leader_id == 2
 
 
@@ -188,16 +188,16 @@ def ticks_to_campaign(server: Server) -> int:
     raise AssertionError("no election was started")
 
 
-def server_in(role: Role, node_id: int, chance: random.Random) -> Server:
+def server_in(role: RaftRole, node_id: int, chance: random.Random) -> Server:
     server = Server(node_id, voters=range(1, 6), random=chance)
-    if role is Role.CANDIDATE:
+    if role is RaftRole.CANDIDATE:
         server.core.campaign()
         server.read()
     return server
 
 
-@pytest.mark.parametrize("role", [Role.FOLLOWER, Role.CANDIDATE])
-def test_election_timeouts_are_drawn_from_the_whole_interval(role: Role) -> None:
+@pytest.mark.parametrize("role", [RaftRole.FOLLOWER, RaftRole.CANDIDATE])
+def test_election_timeouts_are_drawn_from_the_whole_interval(role: RaftRole) -> None:
     # §5.2: Election timeouts are chosen randomly from a fixed interval.
     chance = random.Random(1)
     seen = {ticks_to_campaign(server_in(role, 1, chance)) for _ in range(500)}

@@ -6,7 +6,7 @@ Comments contain the name of the corresponding test of etcd's Raft library.
 from dataclasses import replace
 
 from metastore.node.raft.messages import Heartbeat, RequestPreVote, RequestPreVoteReply
-from metastore.node.raft.model import HardState, Role
+from metastore.node.raft.model import HardState, RaftRole
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import Server
 from metastore.node.tests.raft.roles import roles, terms
@@ -21,15 +21,15 @@ def test_a_server_that_missed_two_terms_takes_part_in_the_next_election() -> Non
     network.cut(2, 3)
     network.campaign(1)
     network.campaign(3)
-    assert roles(network) == [Role.LEADER, Role.FOLLOWER, Role.PRE_CANDIDATE]
+    assert roles(network) == [RaftRole.LEADER, RaftRole.FOLLOWER, RaftRole.PRE_CANDIDATE]
     network.campaign(2)
-    assert roles(network) == [Role.FOLLOWER, Role.LEADER, Role.PRE_CANDIDATE]
+    assert roles(network) == [RaftRole.FOLLOWER, RaftRole.LEADER, RaftRole.PRE_CANDIDATE]
     assert terms(network) == [3, 3, 1]
     network.heal()
     network.isolate(2)
     network.campaign(3)
     network.campaign(1)
-    assert Role.LEADER in (network[1].core.role, network[3].core.role)
+    assert RaftRole.LEADER in (network[1].core.role, network[3].core.role)
 
 
 def test_two_candidates_that_both_passed_the_pre_vote_split_the_vote_and_try_again() -> None:
@@ -40,10 +40,10 @@ def test_two_candidates_that_both_passed_the_pre_vote_split_the_vote_and_try_aga
     for node in (2, 3):
         network[node].core.campaign()
     network.settle()
-    assert roles(network)[1:] == [Role.CANDIDATE, Role.CANDIDATE]
+    assert roles(network)[1:] == [RaftRole.CANDIDATE, RaftRole.CANDIDATE]
     assert terms(network)[1:] == [3, 3]
     network.campaign(2)
-    assert roles(network)[1:] == [Role.LEADER, Role.FOLLOWER]
+    assert roles(network)[1:] == [RaftRole.LEADER, RaftRole.FOLLOWER]
     assert terms(network)[1:] == [4, 4]
 
 
@@ -54,7 +54,7 @@ def test_followers_that_lost_their_leader_elect_another_in_spite_of_their_leases
     network.isolate(1)
     network.campaign(3)
     network.campaign(2)
-    assert roles(network)[1:] == [Role.LEADER, Role.FOLLOWER]
+    assert roles(network)[1:] == [RaftRole.LEADER, RaftRole.FOLLOWER]
 
 
 def migrating_cluster() -> Network:
@@ -71,7 +71,7 @@ def migrating_cluster() -> Network:
     network.propose(1)
     network.campaign(3)
     network.campaign(3)
-    assert roles(network) == [Role.LEADER, Role.FOLLOWER, Role.CANDIDATE]
+    assert roles(network) == [RaftRole.LEADER, RaftRole.FOLLOWER, RaftRole.CANDIDATE]
     assert terms(network) == [2, 2, 4]
     migrated = network[3].core.raft
     migrated.config = replace(migrated.config, pre_vote=True)
@@ -85,10 +85,10 @@ def test_a_cluster_that_migrates_to_pre_vote_can_elect_a_leader() -> None:
     network.isolate(1)
     network.campaign(3)
     network.campaign(2)
-    assert roles(network)[1:] == [Role.FOLLOWER, Role.PRE_CANDIDATE]
+    assert roles(network)[1:] == [RaftRole.FOLLOWER, RaftRole.PRE_CANDIDATE]
     network.campaign(3)
     network.campaign(2)
-    assert Role.LEADER in roles(network)[1:]
+    assert RaftRole.LEADER in roles(network)[1:]
 
 
 def test_a_heartbeat_to_a_pre_candidate_of_a_later_term_deposes_the_leader() -> None:
@@ -96,10 +96,10 @@ def test_a_heartbeat_to_a_pre_candidate_of_a_later_term_deposes_the_leader() -> 
     network = migrating_cluster()
     for _ in range(2):
         network.campaign(3)
-        assert roles(network) == [Role.LEADER, Role.FOLLOWER, Role.PRE_CANDIDATE]
+        assert roles(network) == [RaftRole.LEADER, RaftRole.FOLLOWER, RaftRole.PRE_CANDIDATE]
         assert terms(network) == [2, 2, 4]
     network.send(Heartbeat(sender=1, to=3, term=2))
-    assert (network[1].core.role, network[1].core.term) == (Role.FOLLOWER, 4)
+    assert (network[1].core.role, network[1].core.term) == (RaftRole.FOLLOWER, 4)
 
 
 def test_a_pre_vote_request_of_an_earlier_term_is_refused_with_the_present_term() -> None:

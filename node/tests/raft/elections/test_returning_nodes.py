@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from metastore.node.raft.model import Role
+from metastore.node.raft.model import RaftRole
 from metastore.node.tests.raft.raft_checks import Broken
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS
@@ -86,14 +86,16 @@ def leader_goes_away(cut: Cut) -> None:
     network.pass_ticks(ELECTION_TIMEOUT_TICKS + 3)  # between two checks
     cut(network, 1)
     network.wait(
-        lambda: network[1].core.role is not Role.LEADER, "it steps down", STEPS_DOWN_WITHIN_TICKS
+        lambda: network[1].core.role is not RaftRole.LEADER,
+        "it steps down",
+        STEPS_DOWN_WITHIN_TICKS,
     )
     assert network[1].core.leader_id != 1
     network.decide(4 * ELECTION_TIMEOUT_TICKS)
     assert network.leader is not network[1]
     network.heal()
     network.pass_ticks(BACK_TICKS)
-    assert network[1].core.role is Role.FOLLOWER
+    assert network[1].core.role is RaftRole.FOLLOWER
 
 
 @pytest.mark.parametrize("cut", [isolated, deaf, mute])

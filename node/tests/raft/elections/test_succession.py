@@ -3,7 +3,7 @@
 import pytest
 
 from metastore.node.raft.messages import RequestPreVoteReply, RequestVote
-from metastore.node.raft.model import Role
+from metastore.node.raft.model import RaftRole
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS
 
@@ -24,7 +24,7 @@ def lose(network: Network, *node_ids: int) -> None:
 
 def leaders_of_term_2(network: Network) -> list[int]:
     cores = [server.core for server in network.servers.values()]
-    return [core.id for core in cores if core.role is Role.LEADER and core.term == 2]
+    return [core.id for core in cores if core.role is RaftRole.LEADER and core.term == 2]
 
 
 @pytest.mark.parametrize("order_of_notice", [(2, 3), (3, 2)])

@@ -19,7 +19,7 @@ from metastore.node.raft.model import (
     ConfigurationChange,
     ConfigurationState,
     ProposalDropped,
-    Role,
+    RaftRole,
     Transition,
 )
 from metastore.node.raft.progress import ProgressState
@@ -31,7 +31,7 @@ def elected(**settings: Any) -> Network:
     """Returns three nodes, of which 1 leads."""
     network = Network.of(3, **settings)
     network.campaign(1)
-    assert network[1].core.role is Role.LEADER
+    assert network[1].core.role is RaftRole.LEADER
     return network
 
 
@@ -47,7 +47,7 @@ def target(network: Network) -> int:
 def is_led_by(network: Network, leader: int) -> bool:
     """Returns whether node 1 has this leader and no pending transfer."""
     core = network[1].core
-    role = Role.LEADER if leader == 1 else Role.FOLLOWER
+    role = RaftRole.LEADER if leader == 1 else RaftRole.FOLLOWER
     return (core.role, core.leader_id, target(network)) == (role, leader, 0)
 
 
@@ -120,7 +120,7 @@ def test_a_transfer_target_that_needs_a_snapshot_leads_only_after_confirming_it(
     network.filter = hold
     transfer(network, 3)
     assert any(isinstance(message, InstallSnapshot) for message in network.delivered)
-    assert (leader.core.role, target(network)) == (Role.LEADER, 3)
+    assert (leader.core.role, target(network)) == (RaftRole.LEADER, 3)
     assert leader.core.raft.tracker.progress[3].state is ProgressState.SNAPSHOT
     assert network[3].core.last_applied == 2
     network.filter = lambda message: True
@@ -253,7 +253,7 @@ def test_a_node_outside_its_own_configuration_does_not_campaign_on_request() -> 
     server.step(TimeoutNow(sender=2, to=1, term=1))
     assert server.read() == []
     server.step(*(RequestVoteReply(sender=node, to=1, term=1) for node in (2, 3)))
-    assert server.core.role is Role.FOLLOWER
+    assert server.core.role is RaftRole.FOLLOWER
 
 
 def test_a_transfer_target_ignores_a_campaign_request_of_an_earlier_term() -> None:
@@ -262,7 +262,7 @@ def test_a_transfer_target_ignores_a_campaign_request_of_an_earlier_term() -> No
     late = TimeoutNow(sender=1, to=2, term=1)
     network.campaign(3)
     network.send(late)
-    assert network[3].core.role is Role.LEADER
+    assert network[3].core.role is RaftRole.LEADER
     assert network[2].core.leader_id == 3
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from metastore.node.raft.messages import AppendEntries, Message, RequestVote
-from metastore.node.raft.model import Role
+from metastore.node.raft.model import RaftRole
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import Server, grant, refuse
 
@@ -27,7 +27,7 @@ def two_of_five_hear_everything_three_times(*, pre_vote: bool) -> Network:
 @pytest.mark.parametrize("pre_vote", [False, True], ids=["vote", "pre-vote"])
 def test_votes_that_arrive_three_times_are_one_vote(pre_vote: bool) -> None:
     network = two_of_five_hear_everything_three_times(pre_vote=pre_vote)
-    assert network[1].core.role is not Role.LEADER
+    assert network[1].core.role is not RaftRole.LEADER
     assert network.leader is network[3]
 
 
@@ -67,7 +67,7 @@ def a_candidate_yields_and_starts_again() -> list[Message]:
     server.read()
     server.step(AppendEntries(sender=1, to=3, term=1))
     server.read()
-    assert (server.core.role, server.core.leader_id) == (Role.FOLLOWER, 1)
+    assert (server.core.role, server.core.leader_id) == (RaftRole.FOLLOWER, 1)
     server = Server(3, hard_state=server.storage.initial_state()[0])
     server.step(RequestVote(sender=2, to=3, term=1))
     return server.read()

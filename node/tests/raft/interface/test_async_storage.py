@@ -15,7 +15,7 @@ from metastore.node.raft.messages import (
     Message,
     RequestVote,
 )
-from metastore.node.raft.model import Change, ChangeType, ConfigurationChange, Entry, Role
+from metastore.node.raft.model import Change, ChangeType, ConfigurationChange, Entry, RaftRole
 from metastore.node.tests.raft.raft_server import Server, accept, grant
 
 
@@ -28,7 +28,7 @@ def leader(**settings: Any) -> Server:
     appends = [message for message in server.settle() if isinstance(message, AppendEntries)]
     server.step(*(accept(append) for append in appends))
     server.settle()
-    assert server.core.role is Role.LEADER
+    assert server.core.role is RaftRole.LEADER
     assert server.core.last_applied == 1
     return server
 

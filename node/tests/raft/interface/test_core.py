@@ -9,8 +9,8 @@ from metastore.node.raft.model import (
     HardState,
     LocalMessageRefused,
     PeerNotFound,
+    RaftRole,
     ReadState,
-    Role,
     Snapshot,
     SoftState,
 )
@@ -31,13 +31,13 @@ def looks(server: Server) -> object:
 
 
 @pytest.mark.parametrize("kind", names(LOCAL), ids=lambda kind: str(kind.name))
-@pytest.mark.parametrize("role", [Role.FOLLOWER, Role.LEADER])
+@pytest.mark.parametrize("role", [RaftRole.FOLLOWER, RaftRole.LEADER])
 def test_a_local_message_from_outside_is_refused_and_changes_nothing(
-    kind: type[m.Message], role: Role
+    kind: type[m.Message], role: RaftRole
 ) -> None:
     # RawNodeStep
     server = Server(1)
-    if role is Role.LEADER:
+    if role is RaftRole.LEADER:
         server.lead()
     before = looks(server)
     with pytest.raises(LocalMessageRefused, match="cannot step raft local message"):
@@ -52,7 +52,7 @@ def test_a_reply_from_a_node_outside_the_configuration_is_refused(kind: type[m.M
     server.lead()
     with pytest.raises(PeerNotFound, match="cannot step as peer not found"):
         server.core.step(kind(sender=9, to=1, term=5))
-    assert (server.core.term, server.core.role) == (1, Role.LEADER)
+    assert (server.core.term, server.core.role) == (1, RaftRole.LEADER)
 
 
 def test_a_request_from_a_node_outside_the_configuration_is_accepted() -> None:
@@ -130,11 +130,11 @@ def test_a_ready_contains_only_changed_states() -> None:
     server = Server(1, voters=(1,))
     server.core.campaign()
     ready = server.core.ready()
-    assert ready.soft_state == SoftState(0, Role.CANDIDATE)
+    assert ready.soft_state == SoftState(0, RaftRole.CANDIDATE)
     assert ready.hard_state == HardState(1, 1, 0)
     server.complete(ready)
     ready = server.core.ready()
-    assert (ready.soft_state, ready.hard_state) == (SoftState(1, Role.LEADER), None)
+    assert (ready.soft_state, ready.hard_state) == (SoftState(1, RaftRole.LEADER), None)
     server.complete(ready)
     server.read()
     server.core.propose(b"data")

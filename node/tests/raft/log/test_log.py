@@ -5,7 +5,7 @@ import pytest
 from metastore.node.raft.events import EventKind
 from metastore.node.raft.log import RaftLog
 from metastore.node.raft.model import ENTRY_OVERHEAD_BYTES, NO_LIMIT, Entry, RaftFailed, Snapshot
-from metastore.node.raft.storage import Compacted, MemoryStorage, Unavailable
+from metastore.node.raft.storage import LogCompacted, LogUnavailable, MemoryStorage
 from metastore.node.tests.raft.log_builder import Log, Terms, entries
 
 
@@ -108,9 +108,9 @@ def test_a_slice_cut_within_the_storage_contains_no_unstable_entries() -> None:
 
 
 def test_a_slice_below_the_first_index_raises_compacted() -> None:
-    with pytest.raises(Compacted):
+    with pytest.raises(LogCompacted):
         two_halves().slice(100, 103)
-    with pytest.raises(Compacted):
+    with pytest.raises(LogCompacted):
         two_halves().entries(99)
 
 
@@ -134,9 +134,9 @@ def test_a_scan_yields_every_entry_once(page_entries: int) -> None:
 def test_terms_are_known_from_the_compacted_position_to_the_end() -> None:
     log = Log(7, 8, stable=(5, 6), after=(100, 4))
     assert [log.term(index) for index in range(100, 105)] == [4, 5, 6, 7, 8]
-    with pytest.raises(Compacted):
+    with pytest.raises(LogCompacted):
         log.term(99)
-    with pytest.raises(Unavailable):
+    with pytest.raises(LogUnavailable):
         log.term(105)
     assert (log.term_or_zero(99), log.term_or_zero(105)) == (0, 0)
     assert (log.match_term(99, 0), log.match_term(105, 0)) == (False, False)
@@ -146,10 +146,10 @@ def test_a_pending_snapshot_hides_the_entries_in_the_storage() -> None:
     log = Log(stable=(1, 1, 1), after=(100, 1))
     log.restore(Snapshot(105, 3))
     for index in (100, 103, 104):
-        with pytest.raises(Compacted):
+        with pytest.raises(LogCompacted):
             log.term(index)
     assert log.term(105) == 3
-    with pytest.raises(Unavailable):
+    with pytest.raises(LogUnavailable):
         log.term(106)
     assert (log.first_index, log.last_index, log.last_term) == (106, 105, 3)
 
@@ -158,7 +158,7 @@ def test_an_unstable_truncation_hides_the_truncated_entries_in_the_storage() -> 
     log = Log(stable=(1, 1, 1))
     log.append(entries(2, 2))
     assert log.last_index == 2
-    with pytest.raises(Unavailable):
+    with pytest.raises(LogUnavailable):
         log.term(3)
 
 
@@ -196,7 +196,7 @@ def test_compaction_leaves_the_entries_above_it() -> None:
     for point, left in ((300, 700), (500, 500), (800, 200), (900, 100)):
         log.storage.compact(point)
         assert len(log.entries(log.first_index)) == left
-    with pytest.raises(Compacted):
+    with pytest.raises(LogCompacted):
         log.storage.compact(800)
     with pytest.raises(RaftFailed):
         log.storage.compact(1001)

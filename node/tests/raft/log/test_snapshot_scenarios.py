@@ -8,7 +8,7 @@ import pytest
 
 from metastore.node.raft.messages import AppendEntries, InstallSnapshot, Message
 from metastore.node.raft.model import ConfigurationState
-from metastore.node.raft.storage import Compacted, MemoryStorage
+from metastore.node.raft.storage import LogCompacted, MemoryStorage
 from metastore.node.tests.raft.raft_checks import check
 from metastore.node.tests.raft.raft_network import Network
 
@@ -100,7 +100,7 @@ def the_log_is_compacted_while_it_is_read(
 
     def compacted(self: MemoryStorage, low: int, high: int, bytes_max: int) -> object:
         if self is storage and low < 6:
-            raise Compacted(f"entry {low} was compacted just now")
+            raise LogCompacted(f"entry {low} was compacted just now")
         return entries(self, low, high, bytes_max)
 
     monkeypatch.setattr(MemoryStorage, "entries", compacted)

@@ -20,7 +20,7 @@ from metastore.node.raft.model import (
     Entry,
     EntryType,
     HardState,
-    Role,
+    RaftRole,
     Snapshot,
 )
 from metastore.node.raft.progress import ProgressState
@@ -178,7 +178,7 @@ def test_a_node_does_not_campaign_before_its_snapshot_is_durable() -> None:
     server = Server(2, voters=(1, 2))
     install(server, snapshot_of(1, 2, 3))
     server.tick(2 * ELECTION_TIMEOUT_TICKS)
-    assert (server.core.role, server.core.term) == (Role.FOLLOWER, TERM)
+    assert (server.core.role, server.core.term) == (RaftRole.FOLLOWER, TERM)
     server.read()
     server.tick(2 * ELECTION_TIMEOUT_TICKS)
     assert server.core.term > TERM

@@ -13,10 +13,10 @@ from metastore.node.raft.model import (
     payload_bytes,
 )
 from metastore.node.raft.storage import (
-    Compacted,
+    LogCompacted,
+    LogUnavailable,
     MemoryStorage,
     SnapshotOutOfDate,
-    Unavailable,
     limit_size,
 )
 
@@ -49,18 +49,18 @@ def test_a_term_is_known_from_the_compacted_position_to_the_last_entry(index: in
 
 
 def test_the_term_below_the_compacted_position_is_compacted() -> None:
-    with pytest.raises(Compacted):
+    with pytest.raises(LogCompacted):
         storage_345().term(2)
 
 
 def test_the_term_beyond_the_last_entry_is_unavailable() -> None:
-    with pytest.raises(Unavailable):
+    with pytest.raises(LogUnavailable):
         storage_345().term(6)
 
 
 @pytest.mark.parametrize("low", [2, 3])
 def test_compacted_entries_cannot_be_read(low: int) -> None:
-    with pytest.raises(Compacted):
+    with pytest.raises(LogCompacted):
         storage_345().entries(low, 6, NO_LIMIT)
 
 
@@ -144,7 +144,7 @@ def test_an_append_of_entries_that_are_not_contiguous_is_a_broken_invariant() ->
 
 @pytest.mark.parametrize("index", [2, 3])
 def test_compacting_at_an_already_compacted_index_is_refused(index: int) -> None:
-    with pytest.raises(Compacted):
+    with pytest.raises(LogCompacted):
         storage_345().compact(index)
 
 

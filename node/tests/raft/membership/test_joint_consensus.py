@@ -20,7 +20,7 @@ from metastore.node.raft.model import (
     Entry,
     EntryType,
     HardState,
-    Role,
+    RaftRole,
     Snapshot,
     Transition,
 )
@@ -106,7 +106,7 @@ def test_every_kind_of_change_leads_to_the_expected_configurations(
     entered: ConfigurationState,
     left: ConfigurationState | None,
 ) -> None:
-    # RawNodeProposeAndConfChange, table 12: from the single voter 1.
+    # RawNodeProposeAndConfChange: from the single voter 1.
     server = Server(1, voters=(1,))
     server.lead()
     server.core.propose(b"something before it")
@@ -133,7 +133,7 @@ def test_a_leader_demoted_by_a_joint_change_completes_it_and_still_leads() -> No
     server.lead()
     server.core.propose_change(change(*SWAP))
     run(server)
-    assert server.core.role is Role.LEADER
+    assert server.core.role is RaftRole.LEADER
     assert server.core.raft.tracker.progress[1].is_learner
     assert not server.core.raft.is_promotable
 
@@ -147,7 +147,7 @@ def test_a_joint_configuration_of_a_deposed_leader_is_left_by_the_next_leader() 
         server.complete(ready)
     # The change is committed and handed out. Then the server receives a later term.
     server.step(HeartbeatReply(sender=1, to=1, term=2))
-    assert server.core.role is Role.FOLLOWER
+    assert server.core.role is RaftRole.FOLLOWER
     server.complete(ready)
     assert run(server) == []
     assert server.core.raft.configuration.to_state() == state([1], [1], [2], auto_leave=True)
@@ -226,7 +226,7 @@ def test_an_election_in_a_joint_configuration_needs_both_majorities() -> None:
     for node in (4, 5, 2):
         server.step(RequestVoteReply(sender=node, to=1, term=1))
         roles.append(server.core.role)
-    assert roles == [Role.CANDIDATE, Role.CANDIDATE, Role.LEADER]
+    assert roles == [RaftRole.CANDIDATE, RaftRole.CANDIDATE, RaftRole.LEADER]
 
 
 def test_a_new_leader_leaves_a_joint_configuration_after_applying_inherited_entries() -> None:
@@ -243,7 +243,7 @@ def test_a_new_leader_leaves_a_joint_configuration_after_applying_inherited_entr
     for append in server.elect():
         index = server.core.last_index
         server.step(AppendEntriesReply(sender=append.to, to=1, term=2, index=index))
-    assert (server.core.role, server.core.commit_index) == (Role.LEADER, 8)
+    assert (server.core.role, server.core.commit_index) == (RaftRole.LEADER, 8)
     server.complete(server.core.ready())
     assert (server.core.last_applied, server.core.last_index) == (6, 8)
     server.complete(server.core.ready())

@@ -7,7 +7,7 @@ from metastore.node.raft.messages import (
     RequestVoteReply,
     TimeoutNow,
 )
-from metastore.node.raft.model import Role, Transition
+from metastore.node.raft.model import RaftRole, Transition
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server
 
@@ -16,7 +16,7 @@ def test_a_learner_starts_no_election() -> None:
     # LearnerElectionTimeout
     server = Server(2, voters=(1,), learners=(2,))
     server.tick(2 * ELECTION_TIMEOUT_TICKS)
-    assert (server.core.role, server.core.term) == (Role.FOLLOWER, 0)
+    assert (server.core.role, server.core.term) == (RaftRole.FOLLOWER, 0)
 
 
 def learning() -> Network:
@@ -31,8 +31,8 @@ def test_a_learner_does_not_campaign_even_on_request() -> None:
     network = learning()
     network.campaign(2)
     network.send(TimeoutNow(sender=1, to=2, term=1))
-    assert network[2].core.role is Role.FOLLOWER
-    assert network[1].core.role is Role.LEADER
+    assert network[2].core.role is RaftRole.FOLLOWER
+    assert network[1].core.role is RaftRole.LEADER
 
 
 def test_a_learner_without_heartbeats_keeps_its_leader_id_but_reports_lost_contact() -> None:

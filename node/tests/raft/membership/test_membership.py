@@ -17,7 +17,7 @@ from metastore.node.raft.model import (
     EntryType,
     HardState,
     ProposalDropped,
-    Role,
+    RaftRole,
     Transition,
 )
 from metastore.node.tests.raft.raft_network import Network
@@ -83,7 +83,7 @@ def test_only_a_voter_may_campaign(voters: tuple[int, ...], promotable: bool) ->
     server = Server(1, voters=voters)
     assert server.core.raft.is_promotable is promotable
     server.tick(2 * ELECTION_TIMEOUT_TICKS)
-    assert (server.core.role is not Role.FOLLOWER) is promotable
+    assert (server.core.role is not RaftRole.FOLLOWER) is promotable
 
 
 def test_the_members_are_in_ascending_order() -> None:
@@ -127,14 +127,14 @@ def test_a_node_with_a_committed_but_unapplied_change_does_not_campaign(
     server.read()
     server.step(TimeoutNow(sender=1, to=2, term=1))
     roles.append(server.core.role)
-    assert roles == [Role.FOLLOWER, Role.FOLLOWER, Role.CANDIDATE]
+    assert roles == [RaftRole.FOLLOWER, RaftRole.FOLLOWER, RaftRole.CANDIDATE]
 
 
 def test_an_uncommitted_change_does_not_prevent_a_campaign() -> None:
     log = [Entry(1, 1), Entry(1, 2, EntryType.CONFIGURATION, remove(3).encode())]
     server = Server(2, log=log, hard_state=HardState(1, 0, 1))
     server.core.campaign()
-    assert server.core.role is Role.CANDIDATE
+    assert server.core.role is RaftRole.CANDIDATE
 
 
 def test_a_follower_forwards_proposals_unless_forwarding_is_disabled() -> None:
@@ -171,7 +171,7 @@ def test_a_leader_does_not_step_down_because_a_new_node_has_not_replied_yet() ->
     server.core.propose_change(add(2))
     server.read()
     server.tick(ELECTION_TIMEOUT_TICKS)
-    assert server.core.role is Role.LEADER
+    assert server.core.role is RaftRole.LEADER
 
 
 @pytest.mark.parametrize("step_down", [False, True])
@@ -182,7 +182,7 @@ def test_a_removed_leader_steps_down_only_if_step_down_on_removal_is_set(step_do
     server.lead()
     state = server.core.apply_change(remove(1))
     assert state == ConfigurationState(voters=(2, 3))
-    assert (server.core.role is Role.LEADER) is not step_down
+    assert (server.core.role is RaftRole.LEADER) is not step_down
     with pytest.raises(ProposalDropped):
         server.core.propose(b"data")
 

@@ -23,7 +23,7 @@ from metastore.node.raft.model import (
     ConfigurationChange,
     Entry,
     EntryType,
-    Role,
+    RaftRole,
 )
 from metastore.node.tests.raft.membership_mix import Mix
 from metastore.node.tests.raft.raft_checks import Broken
@@ -51,7 +51,7 @@ def test_a_witness_never_starts_an_election() -> None:
     server.step(AppendEntries(sender=2, to=1, term=1))
     server.step(TimeoutNow(sender=2, to=1, term=1))
     server.tick(100)
-    assert server.core.role is Role.FOLLOWER
+    assert server.core.role is RaftRole.FOLLOWER
     assert server.core.term == 1
     assert not [one for one in server.read() if isinstance(one, RequestVote)]
 
@@ -63,16 +63,16 @@ def test_a_leadership_transfer_to_a_witness_ends_after_an_election_timeout() -> 
     network.catch_up()
     network.tick(1, 10)
     network.propose(1, b"still here")
-    assert network[1].core.role is Role.LEADER
-    assert network[3].core.role is Role.FOLLOWER
+    assert network[1].core.role is RaftRole.LEADER
+    assert network[3].core.role is RaftRole.FOLLOWER
 
 
 @pytest.mark.parametrize(
     ("witnesses", "voter", "role"),
-    [((3,), 3, Role.CANDIDATE), ((3,), 2, Role.LEADER), ((), 3, Role.LEADER)],
+    [((3,), 3, RaftRole.CANDIDATE), ((3,), 2, RaftRole.LEADER), ((), 3, RaftRole.LEADER)],
 )
 def test_a_node_being_removed_is_not_elected_with_only_the_vote_of_a_witness(
-    witnesses: tuple[int, ...], voter: int, role: Role
+    witnesses: tuple[int, ...], voter: int, role: RaftRole
 ) -> None:
     """Found by seed 1626 of the simulator. A node whose own removal is in its log became leader
     with only the vote of the witness.
@@ -99,7 +99,7 @@ def test_an_undecodable_change_of_a_later_release_does_not_prevent_an_election()
     server = Server(1, log=(1, Entry(1, 2, EntryType.CONFIGURATION, b"\x00\x01" + b"\xff" * 9)))
     server.core.set_witnesses(frozenset({3}))
     server.core.campaign()
-    assert server.core.role is Role.CANDIDATE
+    assert server.core.role is RaftRole.CANDIDATE
 
 
 # Two nodes with data and a witness
@@ -192,4 +192,4 @@ def test_a_node_that_the_member_list_marks_as_a_witness_starts_no_election() -> 
     server = Server(1, voters=(1,))
     server.core.set_witnesses(frozenset((1,)))
     server.core.campaign()
-    assert server.core.role is Role.FOLLOWER
+    assert server.core.role is RaftRole.FOLLOWER

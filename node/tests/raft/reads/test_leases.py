@@ -15,8 +15,8 @@ from metastore.node.raft.model import (
     Change,
     ChangeType,
     ConfigurationChange,
+    RaftRole,
     ReadState,
-    Role,
 )
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import Server
@@ -93,7 +93,7 @@ def test_a_lease_ends_before_the_followers_may_elect_another_leader() -> None:
     server.tick(ELECTION_TIMEOUT_TICKS - 3)
     assert lease_of(server) is not None
     server.tick()
-    assert server.core.role is Role.LEADER
+    assert server.core.role is RaftRole.LEADER
     assert lease_of(server) is None
 
 
@@ -103,7 +103,7 @@ def test_a_late_heartbeat_reply_renews_the_lease_from_the_time_of_the_heartbeat(
     (beat,) = [one for one in server.read() if isinstance(one, Heartbeat) and one.to == 2]
     server.tick(ELECTION_TIMEOUT_TICKS - 1)
     server.step(HeartbeatReply(sender=2, to=1, term=beat.term, read_sequence=beat.read_sequence))
-    assert server.core.role is Role.LEADER
+    assert server.core.role is RaftRole.LEADER
     assert lease_of(server) is None
 
 

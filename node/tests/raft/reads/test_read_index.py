@@ -19,8 +19,8 @@ from metastore.node.raft.model import (
     ChangeType,
     ConfigurationChange,
     HardState,
+    RaftRole,
     ReadState,
-    Role,
     Transition,
 )
 from metastore.node.tests.raft.raft_network import Network
@@ -98,7 +98,7 @@ def test_a_new_leader_answers_no_read_before_it_commits_in_its_term(
     )
     network.ignore(AppendEntries)
     network.campaign(1)
-    assert network[1].core.role is Role.LEADER
+    assert network[1].core.role is RaftRole.LEADER
     ask(network, 1)
     assert network[1].read_states == []
     network.heal()
@@ -131,7 +131,7 @@ def test_late_heartbeat_replies_do_not_confirm_later_reads() -> None:
     network.filter = lambda message: True
     network.campaign(2)
     network.propose(2)
-    assert (network[2].core.commit_index, network[1].core.role) == (4, Role.LEADER)
+    assert (network[2].core.commit_index, network[1].core.role) == (4, RaftRole.LEADER)
     network[1].core.read_index(b"after")  # the old leader does not know the new commits
     network[1].read()
     network[1].step(*late, *late)
@@ -142,7 +142,7 @@ def test_late_heartbeat_replies_do_not_confirm_later_reads() -> None:
     network.heal()
     network.beat(2)
     network.campaign(1)
-    assert network[1].core.role is Role.LEADER
+    assert network[1].core.role is RaftRole.LEADER
     committed = network[1].core.commit_index
     network.filter = keep_answers
     ask(network, 1, b"again")
@@ -289,7 +289,7 @@ def test_a_read_forwarded_during_a_leadership_transfer_is_not_stale() -> None:
     network[1].core.transfer_leadership(2)
     network[3].core.read_index(b"read")
     network.settle()
-    assert network[2].core.role is Role.LEADER
+    assert network[2].core.role is RaftRole.LEADER
     network.propose(2)
     network[3].core.read_index(b"again")
     network.settle()

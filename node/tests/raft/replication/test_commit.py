@@ -13,7 +13,7 @@ from metastore.node.raft.model import (
     ConfigurationChange,
     Entry,
     HardState,
-    Role,
+    RaftRole,
 )
 from metastore.node.raft.replication import advance_commit, broadcast_append
 from metastore.node.tests.raft.change_group import changes
@@ -39,7 +39,7 @@ def test_entries_of_earlier_terms_commit_only_with_an_entry_of_the_new_leaders_t
     network = leader_that_reached_one_of_four()
     network.ignore(AppendEntries)
     network.campaign(2)
-    assert network[2].core.role is Role.LEADER
+    assert network[2].core.role is RaftRole.LEADER
     assert network[2].core.commit_index == 1
     network.heal()
     network.beat(2)
@@ -155,7 +155,7 @@ def a_leader_that_is_no_voter(text: str) -> Network:
     network = Network.of(4, **without_step_down())
     network.campaign(1)
     network.change(1, ConfigurationChange(tuple(changes(text))))
-    assert network[1].core.role is Role.LEADER
+    assert network[1].core.role is RaftRole.LEADER
     network.isolate(3)
     network.isolate(4)
     if text.startswith("l"):

@@ -10,7 +10,7 @@ from metastore.node.raft.messages import (
     RequestVote,
     RequestVoteReply,
 )
-from metastore.node.raft.model import HardState, Role
+from metastore.node.raft.model import HardState, RaftRole
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server
 
@@ -81,7 +81,7 @@ def test_a_server_that_lacks_an_entry_on_a_majority_is_not_elected() -> None:
     network = Network.with_logs((1,), (1, 2), (1, 2))
     network.campaign(1)
     network.campaign(1)
-    assert network[1].core.role is Role.FOLLOWER
+    assert network[1].core.role is RaftRole.FOLLOWER
     network.campaign(2)
-    assert network[2].core.role is Role.LEADER
+    assert network[2].core.role is RaftRole.LEADER
     assert network[1].terms == network[3].terms == network[2].terms

@@ -14,7 +14,7 @@ from metastore.node.raft.messages import (
     HeartbeatReply,
     Propose,
 )
-from metastore.node.raft.model import Entry, HardState, LeaderLacksEntries, Role
+from metastore.node.raft.model import Entry, HardState, LeaderLacksEntries, RaftRole
 from metastore.node.raft.progress import ProgressState
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import Server, accept, entries_of
@@ -128,14 +128,14 @@ def test_a_leader_finds_the_last_matching_entry_from_the_replies(
 
 
 @pytest.mark.parametrize(
-    ("role", "count"), [(Role.LEADER, 2), (Role.CANDIDATE, 0), (Role.FOLLOWER, 0)]
+    ("role", "count"), [(RaftRole.LEADER, 2), (RaftRole.CANDIDATE, 0), (RaftRole.FOLLOWER, 0)]
 )
-def test_only_a_leader_sends_heartbeats(role: Role, count: int) -> None:
+def test_only_a_leader_sends_heartbeats(role: RaftRole, count: int) -> None:
     # TestRecvMsgBeat
     server = Server(1)
-    if role is Role.LEADER:
+    if role is RaftRole.LEADER:
         server.lead()
-    elif role is Role.CANDIDATE:
+    elif role is RaftRole.CANDIDATE:
         server.core.campaign()
         server.read()
     server.core.beat()

@@ -9,7 +9,7 @@ from metastore.engines.snapshots.snapshot_format import SnapshotReader
 from metastore.health.findings import ERROR, NOTE, WARNING, Finding, duration
 from metastore.node.offline.contents import ReadingFiles
 from metastore.node.offline.directory import NOT_READ, identity_of, text_of
-from metastore.node.offline.etcd.snapshot_file import is_etcd_snapshot
+from metastore.node.offline.etcd.bolt import is_etcd_snapshot
 from metastore.node.offline.verify import Integrity, verify_directory
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import IDENTITY_FILE, DataDirectoryForeign, DataDirectoryLocked

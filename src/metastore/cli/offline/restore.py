@@ -228,7 +228,7 @@ def _check_bump(
 ) -> None:
     """Raises click.UsageError if the revision would stay, although the file or a flag rules that
     out."""
-    from metastore.node.offline.etcd.snapshot_file import is_etcd_snapshot
+    from metastore.node.offline.etcd.bolt import is_etcd_snapshot
 
     if mark_compacted and not bump_revision:
         ctx.fail("--mark-compacted needs --bump-revision above 0")

@@ -12,7 +12,7 @@ from typing import Any
 from metastore.engines.contract import StorageDamaged, StorageFailed
 from metastore.node.raft.invariants import check_invariants
 from metastore.node.raft.messages import StorageAppend
-from metastore.node.raft.model import Entry, LogLost, RaftFailed, Role
+from metastore.node.raft.model import Entry, LogLost, RaftFailed, RaftRole
 from metastore.node.storage.disk import Append
 from metastore.node.storage.identity import LostData, RemovedFromCluster
 from metastore.testing.simulator.machine.node import SimulatedNode
@@ -26,7 +26,7 @@ class _Progress:
     term: int = 0
     commit_index: int = 0
     last_applied: int = 0
-    role: Role = Role.FOLLOWER
+    role: RaftRole = RaftRole.FOLLOWER
 
 
 @dataclass(slots=True)
@@ -90,8 +90,8 @@ class StandingCheckers:
         except RaftFailed as error:
             raise Violation(f"node {node.node_id}: {error}") from error
         self._check_growth(node, progress)
-        if core.role is Role.LEADER and (
-            progress.role is not Role.LEADER or progress.term != core.term
+        if core.role is RaftRole.LEADER and (
+            progress.role is not RaftRole.LEADER or progress.term != core.term
         ):
             self._check_new_leader(node)
             if self.trusts_clocks:

@@ -9,10 +9,10 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from metastore.node.raft.model import Role
+from metastore.node.raft.model import RaftRole
 from metastore.node.settings.checks import complete
 from metastore.node.settings.schema import Settings
-from metastore.node.settings.values import Member
+from metastore.node.settings.values import ListedMember
 from metastore.testing.simulator.checkers import StandingCheckers
 from metastore.testing.simulator.machine.environment import Networks
 from metastore.testing.simulator.machine.node import OpenEngine, SimulatedNode, open_engine
@@ -31,9 +31,9 @@ from metastore.testing.simulator.snapshot_network import SnapshotNetwork
 CLUSTER_ID = 0x51A1
 
 
-def member_of(node_id: int, role: str = "voter") -> Member:
+def member_of(node_id: int, role: str = "voter") -> ListedMember:
     peer, client, status, snapshot = (address_of(node_id, name) for name in PORTS)
-    return Member(node_id, peer, client, status, snapshot, role=role)
+    return ListedMember(node_id, peer, client, status, snapshot, role=role)
 
 
 class SimulatedCluster:
@@ -80,7 +80,11 @@ class SimulatedCluster:
             self._add(self._settings(node_id, tuple(map(member_of, self.initial_members)), ()))
 
     def _settings(
-        self, node_id: int, members: Sequence[Member], join: Sequence[str], role: str = "voter"
+        self,
+        node_id: int,
+        members: Sequence[ListedMember],
+        join: Sequence[str],
+        role: str = "voter",
     ) -> Settings:
         member = member_of(node_id, role)
         settings = Settings(
@@ -197,7 +201,7 @@ class SimulatedCluster:
 
     def leader_or_none(self) -> SimulatedNode | None:
         """Returns the running leader with the highest term, or None if there is no leader."""
-        leaders = [n for n in self.running() if n.real.core.role is Role.LEADER]
+        leaders = [n for n in self.running() if n.real.core.role is RaftRole.LEADER]
         return max(leaders, key=lambda n: n.real.core.term, default=None)
 
     def has_settled(self) -> bool:

@@ -12,8 +12,8 @@ from dataclasses import replace
 from typing import Any
 
 from metastore.client import ops
-from metastore.node.raft.model import Role
-from metastore.node.settings.values import Member
+from metastore.node.raft.model import RaftRole
+from metastore.node.settings.values import ListedMember
 from metastore.node.storage.identity import LostData, OtherBootstrap, RemovedFromCluster
 from metastore.testing.simulator.cluster import SimulatedCluster, member_of
 from metastore.testing.simulator.machine.environment import Networks
@@ -84,7 +84,7 @@ class MistakenNode:
         self._has_ended = True
         self.node.kill()
 
-    def _set_members(self, members: Sequence[Member]) -> None:
+    def _set_members(self, members: Sequence[ListedMember]) -> None:
         self.node.settings = replace(self.node.settings, members=tuple(members))
 
 
@@ -103,7 +103,7 @@ class MistakenNodeWatcher:
         if bootstrap is None or bootstrap.origin != self._origin:
             raise Violation(f"node {node.node_id} took the log of another bootstrap")
         voters = core.raft.configuration.all_voters
-        if core.role is Role.LEADER and voters != {node.node_id}:
+        if core.role is RaftRole.LEADER and voters != {node.node_id}:
             raise Violation(f"node {node.node_id} of another bootstrap leads {sorted(voters)}")
 
     def on_appending(self, node: SimulatedNode, job: Any) -> None:

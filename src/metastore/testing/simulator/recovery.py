@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from itertools import product
 
 from metastore.engines.contract import StorageDamaged
-from metastore.node.raft.model import LogLost, Role
+from metastore.node.raft.model import LogLost, RaftRole
 from metastore.node.storage.identity import LostData, RemovedFromCluster
 from metastore.testing.simulator.checkers import Violation
 from metastore.testing.simulator.cluster import SimulatedCluster
@@ -44,7 +44,7 @@ class Recovery:
 
         def has_progressed() -> bool:
             return cluster.checkers.last_committed > committed_before and any(
-                node.node_id in chosen and node.real.core.role is Role.LEADER
+                node.node_id in chosen and node.real.core.role is RaftRole.LEADER
                 for node in cluster.running()
             )
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass, field, replace
 
 from metastore.engines.contract import StorageDamaged
-from metastore.node.raft.model import Role
+from metastore.node.raft.model import RaftRole
 from metastore.testing.simulator.checkers import Violation
 from metastore.testing.simulator.clients.load import Load, LoadOptions
 from metastore.testing.simulator.cluster import SimulatedCluster
@@ -199,10 +199,10 @@ class Run:
 
 
 _LETTERS = {
-    Role.LEADER: "L",
-    Role.FOLLOWER: "f",
-    Role.CANDIDATE: "c",
-    Role.PRE_CANDIDATE: "p",
+    RaftRole.LEADER: "L",
+    RaftRole.FOLLOWER: "f",
+    RaftRole.CANDIDATE: "c",
+    RaftRole.PRE_CANDIDATE: "p",
 }
 
 

@@ -16,12 +16,12 @@ from metastore.engines.files import Files
 from metastore.node.access.node_keys import NodeSecurity
 from metastore.node.membership.registration import (
     NO_NODE_ANSWERS,
+    Application,
     Asked,
     Final,
     PermanentRefusal,
     Report,
 )
-from metastore.node.membership.registration_frames import Application
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.raft.config import RandomSource
 from metastore.node.raft.messages import StorageAppend
@@ -37,7 +37,7 @@ from metastore.node.storage.disk import (
     Durable,
 )
 from metastore.node.storage.identity import Identity, IdentityRefused, OtherBootstrap
-from metastore.node.storage.snapshots import Received
+from metastore.node.storage.snapshots import SnapshotReceived
 from metastore.testing.simulator.machine.files import SimulatedFiles
 from metastore.testing.simulator.network import (
     ClientChannel,
@@ -423,7 +423,9 @@ class SimulatedEnvironment:
             networks.snapshots,
             process,
             prepare=prepare,
-            on_received=lambda sender, facts, path: inbox.put(Received(sender, facts, path)),
+            on_received=lambda sender, facts, path: inbox.put(
+                SnapshotReceived(sender, facts, path)
+            ),
         )
         sender = SimulatedSender(ids, self._node_id, disk, networks.snapshots, process)
         return SimulatedSockets(peers, clients, sender, receiver)

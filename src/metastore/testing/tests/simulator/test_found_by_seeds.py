@@ -2,7 +2,7 @@
 
 from metastore.client import ops
 from metastore.node.raft.messages import RequestVoteReply, TimeoutNow
-from metastore.node.raft.model import Role
+from metastore.node.raft.model import RaftRole
 from metastore.node.storage.identity import RemovedFromCluster
 from metastore.testing.simulator.cluster import SimulatedCluster
 from metastore.testing.simulator.nemesis import Harm, ask_leader
@@ -78,7 +78,7 @@ def test_a_leader_elected_late_may_lack_entries_that_a_later_term_committed() ->
         cluster.links.cut(other.node_id, late.node_id)
     late.real.core.step(TimeoutNow(sender=leader.node_id, to=late.node_id, term=term - 1))
     assert simulation.run_until(lambda: voter.real.core.term == term, 5.0)
-    assert late.real.core.role is Role.CANDIDATE
+    assert late.real.core.role is RaftRole.CANDIDATE
     late.sleep()
     assert simulation.run_until(lambda: voter.real.core.leader_id not in (0, late.node_id), 30.0)
     ask_leader(Harm(cluster, simulation.chance("test")), ops.put("key", "value"))

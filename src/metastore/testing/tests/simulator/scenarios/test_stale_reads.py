@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from metastore.node.raft.model import Role
+from metastore.node.raft.model import RaftRole
 from metastore.testing.simulator.cluster import SimulatedCluster
 from metastore.testing.simulator.machine.node import SimulatedNode
 from metastore.testing.simulator.network import machine_of
@@ -48,7 +48,7 @@ class Play:
 
 
 def _leads(node: SimulatedNode) -> bool:
-    return node.real.core.role is Role.LEADER and node.real.core.raft.has_committed_in_term
+    return node.real.core.role is RaftRole.LEADER and node.real.core.raft.has_committed_in_term
 
 
 @pytest.mark.long
@@ -97,7 +97,7 @@ def test_a_restarted_node_elects_no_new_leader_while_a_leader_lease_may_be_valid
     follower, rival = play.others
     play.cluster.links.partition([play.leader.node_id], [rival.node_id])
     raft = rival.real.core.raft
-    play.wait(lambda: rival.real.core.role is not Role.FOLLOWER)
+    play.wait(lambda: rival.real.core.role is not RaftRole.FOLLOWER)
     while raft.randomized_election_timeout - raft.election_elapsed != 4:
         play.reader.ask(ReadLevel.LEASE)
         play.reader.value_read()

@@ -6,7 +6,7 @@ import msgpack
 import pytest
 
 from metastore.node.member_record import MemberRecord
-from metastore.node.membership.registration_frames import (
+from metastore.node.membership.registration import (
     TEXT_CHARACTERS_MAX,
     Application,
     decode_answer_or_none,
