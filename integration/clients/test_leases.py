@@ -1,9 +1,9 @@
-"""Leases while leaders are paused, killed and restarted. A lease must last at least as long as
+"""Leases while leaders are killed and restarted. A lease must last at least as long as
 granted, and must expire.
 
 A lease counts as too short only if the client could still rely on it when its key was missing in a
-reply. client/recipes/lease.py explains when that is so. METASTORE_LEASE_ROUNDS sets the number of
-killed leaders.
+reply. client/leases/lease_state.py explains when that is so. METASTORE_LEASE_ROUNDS sets the number
+of killed leaders.
 """
 
 import os
@@ -13,16 +13,13 @@ from collections.abc import Callable
 
 import pytest
 from node_processes import BOTH_ENGINES, NodeProcesses, eventually
-from replicas import at_node, paused, wait_applied, wait_for_same_hash
+from replicas import at_node, wait_for_same_hash
 
 from metastore import Client, Lease, MetastoreError, ops
 from metastore.client.results import TimeToLive
 
 ROUNDS = int(os.environ.get("METASTORE_LEASE_ROUNDS", "2"))
 TTL_S = 4
-# The last renewal can be a third of this time old when the leader is paused. The rest must be
-# enough for two elections, because the first one can end in a split vote.
-PAUSED_TTL_S = 10
 ELECTION_S = 2.0  # the longest default election timeout
 EXTENSION_S = 2.0  # for detection by the leader, the commit, and the test's read
 
@@ -61,30 +58,6 @@ def put_with_lease(client: Client, key: str, ttl_s: int, *, keep_alive: bool) ->
     lease = client.lease(ttl_s, keep_alive=keep_alive)
     client.put(key, "leased", lease=lease)
     return lease
-
-
-def test_a_resumed_old_leader_does_not_expire_a_lease_that_its_successor_renewed(
-    cluster: NodeProcesses,
-) -> None:
-    leader = cluster.leader()
-    with cluster.client(timeout_s=20) as client:
-        kept = put_with_lease(client, "kept", PAUSED_TTL_S, keep_alive=True)
-        left = put_with_lease(client, "left", PAUSED_TTL_S, keep_alive=False)
-        with paused(cluster, leader):
-            successor = cluster.leader(cluster.others(leader))
-            # When the old leader resumes, its clock shows both leases as expired, but only one has
-            # expired.
-            eventually("the other lease is over", lambda: client.get("left") is None)
-            kept.check()
-            assert client.time_to_live(left).ttl_s == -1
-        written = client.put("after", "it woke")
-        wait_applied(cluster, cluster.status(successor)["applied"], [leader])
-        kept.check()
-        assert client.get("kept") is not None
-        assert client.time_to_live(kept, keys=True).keys == (b"kept",)
-        wait_for_same_hash(cluster, written.revision)
-        kept.revoke()
-        assert client.get("kept") is None
 
 
 @pytest.mark.long

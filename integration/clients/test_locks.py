@@ -15,7 +15,7 @@ from etcd_tools import BINARIES
 from node_processes import BOTH_ENGINES, NodeProcesses, eventually
 
 from metastore import LeaseLost, Lock
-from metastore.testing import LocalCluster
+from metastore.testing import LocalCluster, SimulatedCluster
 
 TTL_S = 2
 NAME = "register"
@@ -57,7 +57,9 @@ def increment(register: Register, lock: Lock) -> None:
     register.write(token, register.read(token) + 1)
 
 
-def run_into_a_pause(register: Register, cluster: NodeProcesses) -> tuple[int, bool]:
+def run_into_a_pause(
+    register: Register, cluster: NodeProcesses | SimulatedCluster
+) -> tuple[int, bool]:
     """Delays a holder between its read and its write until its lease has expired and another holder
     has incremented the register.
 
@@ -89,12 +91,11 @@ def run_into_a_pause(register: Register, cluster: NodeProcesses) -> tuple[int, b
         return done, done == 2
 
 
-def test_a_paused_lock_holder_causes_a_lost_update_if_the_resource_ignores_fencing_tokens(
-    cluster: NodeProcesses,
-) -> None:
+def test_a_paused_lock_holder_causes_a_lost_update_if_the_resource_ignores_tokens() -> None:
     """The lost increment cannot be prevented. lock.py documents this limit."""
     register = Register(enforces_tokens=False)
-    done, _ = run_into_a_pause(register, cluster)
+    with SimulatedCluster(1) as cluster:
+        done, _ = run_into_a_pause(register, cluster)
     assert (done, register.value) == (2, 1), "two increments were done and one of them is lost"
 
 

@@ -50,8 +50,8 @@ def lines_of(machine: Journal) -> list[Any]:
 
 
 @pytest.fixture
-def simulated() -> Any:
-    with SimulatedCluster(3, seed=5) as cluster:
+def simulated(request: pytest.FixtureRequest) -> Any:
+    with SimulatedCluster(getattr(request, "param", 1), seed=5) as cluster:
         yield cluster
 
 
@@ -69,6 +69,7 @@ def test_a_linearizable_read_has_every_command_that_its_watch_has_not_delivered_
     assert bob.read(lines_of) == ["new"]
 
 
+@pytest.mark.parametrize("simulated", [3], indirect=True)
 def test_a_local_read_needs_no_cluster_until_it_could_be_too_stale(
     simulated: SimulatedCluster,
 ) -> None:
@@ -175,6 +176,7 @@ async def end_as_compacted(timeout_s: float) -> None:
     raise Compacted("compacted", 1)
 
 
+@pytest.mark.parametrize("simulated", [3], indirect=True)
 def test_no_command_is_lost_or_doubled_while_nodes_fail(
     simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

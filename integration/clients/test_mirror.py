@@ -22,8 +22,8 @@ from metastore.testing import SimulatedCluster
 
 
 @pytest.fixture
-def simulated() -> Iterator[SimulatedCluster]:
-    with SimulatedCluster(3) as cluster:
+def simulated(request: pytest.FixtureRequest) -> Iterator[SimulatedCluster]:
+    with SimulatedCluster(getattr(request, "param", 1)) as cluster:
         yield cluster
 
 
@@ -66,6 +66,7 @@ def test_the_keys_of_a_mirror_are_text_without_the_prefix(simulated: SimulatedCl
             mirror.get(keys[1])
 
 
+@pytest.mark.parametrize("simulated", [3], indirect=True)
 def test_a_mirror_that_missed_compacted_changes_returns_the_differences(
     simulated: SimulatedCluster,
 ) -> None:
@@ -156,6 +157,7 @@ def test_a_mirror_that_is_closed_while_it_reads_the_keys_keeps_no_watch(
     assert mirror._feed is None
 
 
+@pytest.mark.parametrize("simulated", [3], indirect=True)
 def test_a_mirror_leaves_a_node_that_is_cut_off_and_answers_at_once_without_a_leader(
     simulated: SimulatedCluster,
 ) -> None:

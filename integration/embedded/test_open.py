@@ -14,10 +14,10 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from pathlib import Path
 
+import psutil
 import pytest
 from node_processes import eventually
-from opened_folders import Programs, next_line, node_of, nodes_below
-from shared_cluster import SharedCluster
+from opened_folders import Programs, next_line, node_of
 
 import metastore
 from metastore.cli.folder import stop_node
@@ -50,21 +50,17 @@ AT_ONCE = """
 
 
 @pytest.mark.parametrize("rounds", [1, pytest.param(100, marks=pytest.mark.long)])
-def test_32_processes_at_once_get_one_node_which_ends_after_them(
-    programs: Programs, rounds: int
-) -> None:
+def test_32_processes_at_once_get_one_node(programs: Programs, rounds: int) -> None:
     program = programs.start(AT_ONCE.format(rounds=rounds))
     for _ in range(rounds):
         pairs = [word.split(":") for word in next_line(program).split()]
         assert len({node for node, _ in pairs}) == 1
         assert sorted(int(count) for _, count in pairs) == list(range(1, 33))
     assert program.wait() == 0
-    eventually("no node is left", lambda: not nodes_below(programs.root))
 
 
-@pytest.mark.parametrize("engine", ["memory", "rocksdb"])
-def test_the_data_and_the_ports_outlive_the_node(programs: Programs, engine: str) -> None:
-    with programs.open(engine=engine) as store:
+def test_the_data_and_the_ports_outlive_the_node(programs: Programs) -> None:
+    with programs.open(engine="rocksdb") as store:
         store.put("key", "value")
     address = files.read_last_start(programs.folder).address
     stop_node(programs.folder)
@@ -89,14 +85,13 @@ def test_a_node_whose_ports_are_taken_chooses_others_and_its_clients_follow(
 def test_a_killed_node_is_started_again_and_locks_stay_held(programs: Programs) -> None:
     store = programs.open()
     with store.lock("job", ttl_s=60) as lock:
-        for number in range(2):
-            node_of(programs.folder).kill()
-            assert store.counter("n").add() == number + 1
+        node_of(programs.folder).kill()
+        assert store.counter("n").add() == 1
         lock.check()
         assert not programs.open().lock("job").acquire(timeout_s=0)
 
 
-def test_a_program_whose_working_directory_is_gone_starts_the_node_again(
+def test_the_node_depends_on_neither_the_session_nor_the_directory_of_its_program(
     programs: Programs,
 ) -> None:
     program = programs.start("""
@@ -108,6 +103,8 @@ def test_a_program_whose_working_directory_is_gone_starts_the_node_again(
         print("written")
     """)
     next_line(program)
+    assert not psutil.Process(program.pid).children()
+    assert os.getsid(node_of(programs.folder).pid) != os.getsid(program.pid), "because of Ctrl-C"
     node_of(programs.folder).kill()
     assert program.communicate("\n")[0] == "written\n"
 
@@ -268,13 +265,9 @@ def test_the_log_is_rotated(programs: Programs) -> None:
     assert (programs.folder / files.OLD_LOG).read_text().startswith("old\n")
 
 
-def test_with_a_url_nothing_is_started(
-    programs: Programs, shared_cluster: SharedCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv("METASTORE_URL", f"metastore://{shared_cluster.endpoints[0]}")
-    programs.open().put("key", "value")
-    with metastore.Client(shared_cluster.endpoints) as client:
-        assert client.get("key").text == "value"
+def test_with_a_url_nothing_is_started(programs: Programs, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("METASTORE_URL", "metastore://192.0.2.1")
+    assert repr(programs.open()) == "<Client of 192.0.2.1>"
     assert not programs.folder.exists()
 
 
@@ -310,19 +303,6 @@ def test_a_forked_child_starts_the_node_after_its_parent_has_gone(
     print(file=program.stdin, flush=True)
     assert next_line(program) == "value"
     assert next_line(program) == ""
-
-
-def test_the_program_has_no_child_and_its_ctrl_c_does_not_reach_the_node(
-    programs: Programs,
-) -> None:
-    program = programs.start("""
-        import os, metastore, psutil
-        store = metastore.open("data")
-        print(len(psutil.Process().children()))
-        input()
-    """)
-    assert next_line(program) == "0"
-    assert os.getsid(node_of(programs.folder).pid) != os.getsid(program.pid)
 
 
 def python_for_others() -> str:

@@ -220,7 +220,14 @@ def test_a_development_server_runs_the_job_in_its_child_with_the_edited_code(
     (first,) = shop.wait_for_workers(1, {reloader})
     shop.check_sales()
 
-    source = shop.root / ("shop.py" if page == "flask" else "shop/tickets.py")
+    # Before `app.run`, nothing shows that the process will become a reloader.
+    assert place == "app.run" or reloader not in {report.pid for report in shop.reports()}
+    if place == "module":  # the reload itself is the same in all servers
+        edit_and_check(shop, shop.root / "shop.py", {reloader, first})
+    assert "Traceback" not in shop.output()
+
+
+def edit_and_check(shop: Shop, source: Path, gone: set[int]) -> None:
     (edited := shop.root / "edited").write_text(source.read_text().replace("reports", "counts"))
     edited.replace(source)
 
@@ -231,14 +238,11 @@ def test_a_development_server_runs_the_job_in_its_child_with_the_edited_code(
         return False
 
     eventually("the server restarts", has_restarted, WAIT_S)
-    shop.wait_for_workers(1, {reloader, first})
+    shop.wait_for_workers(1, gone)
     shop.check_sales()
     reports = shop.reports()
     assert reports[-1].verb == "counts"
     assert all(earlier.tick < later.tick for earlier, later in pairwise(reports))
-    # Before `app.run`, nothing shows that the process will become a reloader.
-    assert place == "app.run" or reloader not in {report.pid for report in reports}
-    assert "Traceback" not in shop.output()
 
 
 @pytest.mark.parametrize(

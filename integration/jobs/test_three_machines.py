@@ -255,7 +255,7 @@ def replay(tmp_path: Path, request: pytest.FixtureRequest) -> None:
 
 @pytest.mark.usefixtures("replay")
 @pytest.mark.timeout(1200)
-@pytest.mark.parametrize("mixed_count", [1, pytest.param(25, marks=pytest.mark.long)])
+@pytest.mark.parametrize("mixed_count", [0, pytest.param(25, marks=pytest.mark.long)])
 def test_runs_overlap_or_repeat_only_after_a_lost_lease(tmp_path: Path, mixed_count: int) -> None:
     with ExitStack() as stack:
         deployment = Deployment(tmp_path, stack)

@@ -62,7 +62,6 @@ def test_the_package_exports_the_names_of_the_client_and_a_version() -> None:
     assert metastore.Client is Client
     assert metastore.__version__ == importlib.metadata.version("metastore-raft")
     assert {"Client", "__version__", *metastore.__all__} <= set(dir(metastore))
-    assert set(metastore.__all__) <= set(dir(metastore))
     for name in metastore.__all__:
         assert getattr(metastore, name) is not None
     with pytest.raises(AttributeError, match="Cleint"):

@@ -128,3 +128,15 @@ def test_one_thread_keeps_all_leases_and_ends_with_the_client(cluster: Any) -> N
     assert not thread.is_alive()
     with pytest.raises(LeaseLost, match="client was closed"):
         leases[0].check()
+
+
+def test_a_resumed_old_leader_does_not_expire_a_lease_that_its_successor_renewed() -> None:
+    with SimulatedCluster(3) as cluster:
+        client, leader = cluster.client(timeout_s=20), cluster.leader()
+        client.put("kept", "", lease=(kept := client.lease(10)))
+        client.put("left", "", lease=client.lease(10, keep_alive=False))
+        cluster.pause(leader)
+        cluster.run_for(20)
+        cluster.resume(leader)  # by its clock, both leases have expired
+        cluster.run_for(5)
+        assert (kept.is_alive, keys_of(client)) == (True, [b"kept"])
