@@ -127,7 +127,7 @@ QUESTIONS = tuple(
 _ENCODERS: dict[type, Any] = {
     envelope.Hello: envelope.encode_hello,
     envelope.Request: envelope.encode_request_frame,
-    watches.WatchCursor: watches.encode_watch,
+    watches.WatchRequest: watches.encode_watch,
     watches.Credit: watches.encode_credit,
     watches.Cancel: watches.encode_cancel,
     watches.ProgressRequest: watches.encode_progress_request,

@@ -86,6 +86,7 @@ class HeldFrames:
         self._asker = asker
         self._has_data = has_data
         self.identities: set[bytes] = set()
+        self.has_work = False
         self._messages: list[ClientMessage] = []
         self._size_bytes = 0
         self._round = 0  # the number of the last request for a read index
@@ -106,16 +107,14 @@ class HeldFrames:
         self._size_bytes = size_bytes
         self._messages.append(message)
         self.identities.add(message.identity)
+        self.has_work = True
         return True
 
     def flush(self) -> None:
         """Requests one read index for all held frames, unless a request is in progress."""
         if self._messages and not self._covered:
-            self._round, self._covered, self._read_index = (
-                self._round + 1,
-                len(self._messages),
-                None,
-            )
+            self._round += 1
+            self._covered, self._read_index = len(self._messages), None
             self._ticks_left = self._core.raft.config.election_timeout_ticks
             self._core.read_index(self._asker + b"%d" % self._round)
 
@@ -142,6 +141,7 @@ class HeldFrames:
         messages, covered = self._messages, self._covered
         self._messages, self._size_bytes, self._covered = [], 0, 0
         self.identities.clear()
+        self.has_work = False
         return messages[:covered], self._is_confirmed, messages[covered:]
 
 

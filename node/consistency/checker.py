@@ -124,7 +124,8 @@ class ConsistencyChecker:
         self._tick += 1
         self._maybe_start_digests()
         if self._core.role is not RaftRole.LEADER:
-            self.give_up()
+            if self._comparison or self._next_waiters or self._is_requested:
+                self.give_up()
         elif not is_stopping and self._proposals.may_propose():
             self._evaluate_answers()
             self._propose_findings()

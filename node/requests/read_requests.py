@@ -8,6 +8,7 @@ are limited. Otherwise, fifty clients that read all data at once would make the 
 leadership, and then its successor (etcd#12342). Another thread computes a HASH.
 """
 
+import math
 from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import field
@@ -151,12 +152,6 @@ class PendingReads:
     def has_ready(self) -> bool:
         return bool(self._ready)
 
-    def _release(self, requests: list[DecodedRequest]) -> list[DecodedRequest]:
-        """Returns the removed reads, after subtracting their size."""
-        for request in requests:
-            self.size_bytes -= len(request.data)
-        return requests
-
     @property
     def must_ask(self) -> bool:
         """Returns whether reads wait for a request that can be made now."""
@@ -217,7 +212,7 @@ class PendingReads:
             self.size_bytes -= len(request.data)
             yield tick, request
 
-    def take_expired(self, tick: int) -> list[DecodedRequest]:
+    def take_expired(self, tick: float) -> list[DecodedRequest]:
         """Removes and returns the reads that have waited for READ_TIMEOUT_TICKS.
 
         Either no quorum confirmed the read, or this node never applied the read index, or the loop
@@ -235,18 +230,9 @@ class PendingReads:
             self._batch = None
         while self._waiting and tick - self._waiting[0][0] >= READ_TIMEOUT_TICKS:
             expired.append(self._waiting.pop(0)[1])
-        return self._release(expired)
-
-    def take_all(self) -> list[DecodedRequest]:
-        reads = [request for _, request in self._ready]
-        reads += [read.request for read in self._long]
-        reads += [request for batch in self._confirmed for request in batch.requests]
-        self._ready.clear()
-        self._long.clear()
-        reads += self._batch.requests if self._batch else []
-        reads += [request for _, request in self._waiting]
-        self._waiting, self._batch, self._confirmed = [], None, []
-        return self._release(reads)
+        for request in expired:
+            self.size_bytes -= len(request.data)
+        return expired
 
 
 class ReadRequests:
@@ -403,5 +389,5 @@ class ReadRequests:
 
     def give_up(self, reason: str) -> None:
         """Refuses all reads, because the node is stopping."""
-        waiters = [request.waiter for request in self.pending.take_all()]
+        waiters = [request.waiter for request in self.pending.take_expired(math.inf)]
         self._replies.refuse(waiters, ErrorCode.UNAVAILABLE, reason)

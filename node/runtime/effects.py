@@ -209,7 +209,9 @@ class Effects:
                 # One entry can take a long time. The other nodes must not wait for it, but apply
                 # their own entries meanwhile.
                 self._node.send_messages()
-            self._apply_until(end_s)
+            self._apply_next()
+            while self._unapplied and self._clock() < end_s:
+                self._apply_next()
             if self._clock() >= end_s:
                 return bool(self._unapplied) or self._core.has_ready()
             self._carry_out_ready()
@@ -326,13 +328,6 @@ class Effects:
             if self._slices is not None:
                 return False
         return True
-
-    def _apply_until(self, end_s: float) -> None:
-        """Applies at least one group of entries or one slice, if there are any."""
-        while self._unapplied:
-            self._apply_next()
-            if self._clock() >= end_s:
-                return
 
     def _apply_next(self) -> None:
         """Applies the next group of entries, or its next slice."""

@@ -42,12 +42,11 @@ class Inbox(Protocol):
     def close(self) -> None: ...
 
 
-class Registering(Protocol):
+class Registrations(Protocol):
     """Registers this node with the cluster; see membership/registration.py."""
 
     def ask(self, bootstrap: BootstrapId | None = None) -> None:
-        """Starts a registration. `bootstrap` identifies the bootstrap of the cluster that created
-        this node's log. `bootstrap` is None if the node has no log."""
+        """Starts a registration. `bootstrap` is the origin of this node's log, if it has one."""
         ...
 
     def close(self) -> None: ...
@@ -70,7 +69,7 @@ class Clients(Protocol):
     def close(self) -> None: ...
 
 
-class SnapshotSending(Protocol):
+class OutgoingSnapshots(Protocol):
     """Sends snapshots to other nodes; see transport/snapshots/snapshot_sender.py."""
 
     def start(
@@ -86,7 +85,7 @@ class SnapshotSending(Protocol):
     def close(self) -> None: ...
 
 
-class SnapshotReceiving(Protocol):
+class IncomingSnapshots(Protocol):
     """Receives snapshots from other nodes; see transport/snapshots/snapshot_receiver.py."""
 
     address: str
@@ -112,9 +111,9 @@ class AllSockets(Protocol):
     @property
     def clients(self) -> Clients: ...
     @property
-    def sender(self) -> SnapshotSending: ...
+    def sender(self) -> OutgoingSnapshots: ...
     @property
-    def receiver(self) -> SnapshotReceiving: ...
+    def receiver(self) -> IncomingSnapshots: ...
     @property
     def handshakes(self) -> HandshakeCounters: ...
     def with_ports(self, addresses: Sequence[str]) -> tuple[str, str, str, str]: ...
@@ -162,7 +161,7 @@ class Environment(Protocol):
         addresses: Callable[[], Sequence[str]],
         inbox: Inbox,
         security: NodeSecurity | None,
-    ) -> Registering: ...
+    ) -> Registrations: ...
 
     def tidy_memory(self) -> None:
         """Must be called after the state was replaced or saved completely, and between the slices

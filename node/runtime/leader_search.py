@@ -19,7 +19,7 @@ from metastore.node.membership.manager import MembershipManager
 from metastore.node.membership.registration import Application
 from metastore.node.raft.messages import AppendEntries, Heartbeat
 from metastore.node.raft.node import RaftCore
-from metastore.node.runtime.environment import AllSockets, Environment, Inbox, Registering
+from metastore.node.runtime.environment import AllSockets, Environment, Inbox, Registrations
 from metastore.node.runtime.voting_rules import LoneVoter
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import Identity, OtherBootstrap
@@ -42,7 +42,7 @@ def make_registrar(
     environment: Environment,
     inbox: Inbox,
     security: NodeSecurity | None,
-) -> Registering:
+) -> Registrations:
     """Returns the registrar of a node. Without a place in a cluster, it asks for one."""
     own_addresses = sockets.with_ports(settings.own_member.addresses)
     own = own_record(settings, own_addresses, identity.directory_id)
@@ -69,7 +69,7 @@ class LeaderSearch:
         self,
         core: RaftCore,
         address_book: AddressBook,
-        registrar: Registering,
+        registrar: Registrations,
         lone_voter: LoneVoter,
         peers: PeerCarrier,
         store: Store,

@@ -218,7 +218,7 @@ class NodeLoop:
         messages = self.node.sockets.clients.drain(CLIENT_BUDGET) if self._has_clients else ()
         if messages:
             self._serve_clients(messages)
-        if self.node.admission.held.identities:
+        if self.node.admission.held.has_work:
             self._serve_held()
         return had_payloads or bool(messages)
 

@@ -481,13 +481,11 @@ class Node:
         """Continues the work that may take several turns: slow watches, and the compaction of the
         store. Returns whether the next turn must begin at once."""
         has_more = self.watches.table.count > 0 and self.watches.flush()
-        if self.admission.held.identities and self.admission.held.is_due:
-            has_more = True
-        if self.writes.waiting_bytes:
-            has_more = has_more or self.writes.has_more
+        has_more |= self.admission.held.has_work and self.admission.held.is_due
+        has_more |= self.writes.waiting_bytes > 0 and self.writes.has_more
         if self.leader_tasks.is_behind:
             self.leader_tasks.compact_a_little(is_idle=is_idle)
-            has_more = has_more or self.leader_tasks.has_more
+            has_more |= self.leader_tasks.has_more
         return has_more
 
     def close(self, disk_close_s: float) -> None:

@@ -1,5 +1,6 @@
 """Linearizable reads wait for a confirmation that began after they arrived (§6.4)."""
 
+import math
 from collections.abc import Iterable
 
 import pytest
@@ -102,7 +103,7 @@ def test_a_long_read_delays_no_other_read_and_keeps_its_deadline() -> None:
     assert len(reads) == 0
 
 
-def test_take_all_returns_and_removes_all_waiting_reads() -> None:
+def test_reads_expire_in_every_stage() -> None:
     reads = PendingReads(b"a")
     reads.add(read("confirmed"), 0)
     reads.confirm(asked(reads), 9)
@@ -110,11 +111,11 @@ def test_take_all_returns_and_removes_all_waiting_reads() -> None:
     asked(reads)
     reads.add(read("waiting"), 0)
     assert len(reads) == 3
-    assert names(reads.take_all()) == ["confirmed", "asked", "waiting"]
+    assert names(reads.take_expired(math.inf)) == ["confirmed", "asked", "waiting"]
     assert len(reads) == 0
 
 
-@pytest.mark.parametrize("end", ["ready", "expired early", "expired late", "all"])
+@pytest.mark.parametrize("end", ["ready", "expired early", "expired late"])
 def test_the_total_size_of_waiting_reads_is_limited(
     monkeypatch: pytest.MonkeyPatch, end: str
 ) -> None:
@@ -127,8 +128,6 @@ def test_the_total_size_of_waiting_reads_is_limited(
     if end == "ready":
         reads.confirm(asked(reads), 5)
         assert list(reads.take_ready(5)) == [(0, large)]
-    elif end == "all":
-        assert reads.take_all() == [large]
     else:
         if end == "expired late":
             asked(reads)

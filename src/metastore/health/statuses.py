@@ -1,6 +1,6 @@
 """The statuses of the nodes that were asked, and the facts that several rules need.
 
-A status can come from another release, so a missing field counts as no problem.
+A status can come from a later release, so a missing field counts as no problem.
 """
 
 from collections.abc import Collection, Mapping, Sequence

@@ -1,7 +1,7 @@
 """Converts the status of a node to metrics, and metrics to the text that Prometheus reads.
 
 descriptions.py contains the names and help texts. Values that the status does not contain are left
-out, because a gateway can belong to a node of another release.
+out, because a gateway can belong to a node of a later release.
 """
 
 from collections.abc import Iterable, Iterator, Mapping

@@ -49,7 +49,7 @@ class SnapshotNetwork:
 
 
 class SimulatedReceiver:
-    """The snapshot receiver of one node process. Implements environment.SnapshotReceiving."""
+    """The snapshot receiver of one node process. Implements environment.IncomingSnapshots."""
 
     def __init__(
         self,
@@ -142,7 +142,7 @@ class SimulatedReceiver:
 
 
 class SimulatedSender:
-    """Implements environment.SnapshotSending for one node's process."""
+    """Implements environment.OutgoingSnapshots for one node's process."""
 
     def __init__(
         self,

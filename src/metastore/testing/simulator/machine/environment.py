@@ -65,7 +65,7 @@ _HELLO, _JOIN = 1, 2  # request ids
 
 
 class SimulatedRegistrar:
-    """Registers a node with the cluster. Implements environment.Registering."""
+    """Registers a node with the cluster. Implements environment.Registrations."""
 
     def __init__(
         self,
