@@ -10,7 +10,7 @@ import os
 import sys
 from importlib import import_module
 from pathlib import Path
-from typing import Any, NamedTuple, TextIO
+from typing import Any, TextIO
 
 import click
 from click.core import ParameterSource
@@ -22,63 +22,46 @@ from metastore.base.standard_streams import open_missing_streams
 from metastore.cli.exit_codes import ExitCode, exit_code_of
 from metastore.client.errors import MetastoreError
 
-
-class Entry(NamedTuple):
-    """The module and name of a subcommand, and its description in --help."""
-
-    module: str
-    attribute: str
-    summary: str
-
-
+# By name: the module and function of a subcommand, and its summary in --help.
 SUBCOMMANDS = {
-    "local": Entry("local.command", "local", "Start a cluster on this machine, for development."),
-    "new": Entry("new.command", "new", "Create a small service as a starting point for yours."),
-    "serve": Entry("serve", "serve", "Run one node of a cluster."),
-    "stop": Entry("folder", "stop", "Stop the node of a folder (--dir)."),
-    "ready": Entry("ready", "ready", "Check whether the node on this machine has caught up."),
-    "gateway": Entry(
-        "etcd.gateway", "gateway", "Serve the etcd API for a node that runs elsewhere."
+    "local": ("local.command:local", "Start a cluster on this machine, for development."),
+    "new": ("new.command:new", "Create a small service as a starting point for yours."),
+    "serve": ("serve:serve", "Run one node of a cluster."),
+    "stop": ("folder:stop", "Stop the node of a folder (--dir)."),
+    "ready": ("ready:ready", "Check whether the node on this machine has caught up."),
+    "gateway": ("etcd.gateway:gateway", "Serve the etcd API for a node that runs elsewhere."),
+    "etcd": ("etcd.etcd:etcd", "Run a node with the flags of etcd."),
+    "put": ("keys:put", "Store a value under a key."),
+    "get": ("keys:get", "Print the value of a key, or of many keys."),
+    "del": ("keys:delete", "Delete a key, or all keys with a prefix."),
+    "txn": ("txn:txn", "Change several keys at one revision if conditions are true."),
+    "watch": ("keys:watch", "Print changes as they happen."),
+    "lease": ("leases:lease", "Grant, renew, show and revoke leases."),
+    "lock": ("lock:lock", "Run a command while a lock is held."),
+    "locks": ("activity:locks", "Show who holds each lock, and who waits."),
+    "jobs": ("activity:jobs", "Show where each job runs, and its last result."),
+    "elect": ("lock:elect", "Stand for an election, or watch one."),
+    "compact": ("cluster.check:compact", "Delete old versions from before a revision."),
+    "check": ("cluster.check:check", "Compare the data of all replicas."),
+    "hash": ("cluster.check:hash_", "Compare the checksums of the keys of all nodes."),
+    "status": ("cluster.status:status", "Show every node, and whether the cluster is healthy."),
+    "doctor": ("doctor.command:doctor", "Find problems, and show what to do."),
+    "dashboard": ("cluster.dashboard:dashboard", "Show the cluster and its keys in a browser."),
+    "member": ("cluster.member:member", "Show and change the members of the cluster."),
+    "transfer": ("cluster.member:transfer", "Transfer the leadership to another node."),
+    "load": ("bulk:load", "Store keys and values from a file of JSON lines."),
+    "dump": ("bulk:dump", "Print keys and values as JSON lines."),
+    "backup": ("cluster.backup:backup", "Save all data of a running cluster to a file."),
+    "restore": ("offline.restore:restore", "Create a member of a new cluster from a backup."),
+    "convert": ("etcd.convert:convert", "Convert a backup to an etcd snapshot."),
+    "recover": ("offline.restore:recover", "Continue with one node after a majority is lost."),
+    "token": ("cluster.tokens:token", "Create, list and revoke the tokens of programs."),
+    "secret": ("cluster.secret:secret", "Create or rotate the secret of a cluster."),
+    "verify": (
+        "offline.inspection:verify",
+        "Check the data directory of a stopped node, or a backup.",
     ),
-    "etcd": Entry("etcd.etcd", "etcd", "Run a node with the flags of etcd."),
-    "put": Entry("keys", "put", "Store a value under a key."),
-    "get": Entry("keys", "get", "Print the value of a key, or of many keys."),
-    "del": Entry("keys", "delete", "Delete a key, or all keys with a prefix."),
-    "txn": Entry("txn", "txn", "Change several keys at one revision if conditions are true."),
-    "watch": Entry("keys", "watch", "Print changes as they happen."),
-    "lease": Entry("leases", "lease", "Grant, renew, show and revoke leases."),
-    "lock": Entry("lock", "lock", "Run a command while a lock is held."),
-    "locks": Entry("activity", "locks", "Show who holds each lock, and who waits."),
-    "jobs": Entry("activity", "jobs", "Show where each job runs, and its last result."),
-    "elect": Entry("lock", "elect", "Stand for an election, or watch one."),
-    "compact": Entry("cluster.check", "compact", "Delete old versions from before a revision."),
-    "check": Entry("cluster.check", "check", "Compare the data of all replicas."),
-    "hash": Entry("cluster.check", "hash_", "Compare the checksums of the keys of all nodes."),
-    "status": Entry(
-        "cluster.status", "status", "Show every node, and whether the cluster is healthy."
-    ),
-    "doctor": Entry("doctor.command", "doctor", "Find problems, and show what to do."),
-    "dashboard": Entry(
-        "cluster.dashboard", "dashboard", "Show the cluster and its keys in a browser."
-    ),
-    "member": Entry("cluster.member", "member", "Show and change the members of the cluster."),
-    "transfer": Entry("cluster.member", "transfer", "Transfer the leadership to another node."),
-    "load": Entry("bulk", "load", "Store keys and values from a file of JSON lines."),
-    "dump": Entry("bulk", "dump", "Print keys and values as JSON lines."),
-    "backup": Entry("cluster.backup", "backup", "Save all data of a running cluster to a file."),
-    "restore": Entry(
-        "offline.restore", "restore", "Create a member of a new cluster from a backup."
-    ),
-    "convert": Entry("etcd.convert", "convert", "Convert a backup to an etcd snapshot."),
-    "recover": Entry(
-        "offline.restore", "recover", "Continue with one node after a majority is lost."
-    ),
-    "token": Entry("cluster.tokens", "token", "Create, list and revoke the tokens of programs."),
-    "secret": Entry("cluster.secret", "secret", "Create or rotate the secret of a cluster."),
-    "verify": Entry(
-        "offline.inspection", "verify", "Check the data directory of a stopped node, or a backup."
-    ),
-    "inspect": Entry("offline.inspection", "inspect", "Show the data directory of a stopped node."),
+    "inspect": ("offline.inspection:inspect", "Show the data directory of a stopped node."),
 }
 
 
@@ -89,25 +72,24 @@ class LazyGroup(click.Group):
         return list(SUBCOMMANDS)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        entry = SUBCOMMANDS.get(cmd_name)
-        if entry is None:
+        if cmd_name not in SUBCOMMANDS:
             return None
-        module = import_module(f"metastore.cli.{entry.module}")
-        command: click.Command = getattr(module, entry.attribute)
+        module, function = SUBCOMMANDS[cmd_name][0].split(":")
+        command: click.Command = getattr(import_module(f"metastore.cli.{module}"), function)
         return command
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         """Completes names without an import of the subcommands, because a shell waits for this."""
         found = [
-            CompletionItem(name, help=entry.summary)
-            for name, entry in SUBCOMMANDS.items()
+            CompletionItem(name, help=summary)
+            for name, (_, summary) in SUBCOMMANDS.items()
             if name.startswith(incomplete)
         ]
         return [*found, *click.Command.shell_complete(self, ctx, incomplete)]
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         with formatter.section("Commands"):
-            formatter.write_dl([(name, entry.summary) for name, entry in SUBCOMMANDS.items()])
+            formatter.write_dl([(name, summary) for name, (_, summary) in SUBCOMMANDS.items()])
 
     def make_context(self, *arguments: Any, **options: Any) -> click.Context:
         """Parses the arguments. Handles a closed output while --help is printed."""

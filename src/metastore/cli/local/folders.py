@@ -13,7 +13,7 @@ from metastore.cli.local import layout as layouts
 from metastore.cli.local.layout import ClusterLayout, LayoutFailed
 from metastore.cli.local.processes import is_running
 from metastore.transport.encryption.secret import create_secret_file
-from metastore.transport.free_ports import PORTS_PER_NODE, is_free, random_ports
+from metastore.transport.free_ports import HOST, PORTS_PER_NODE, is_free, random_ports
 
 NODES_DEFAULT = 3
 ENGINE_DEFAULT = "memory"
@@ -53,7 +53,7 @@ def prepare(
     else:
         layout = _reuse(directory, kept, nodes, engine, base_port)
     if with_etcd and not layout.nodes[0].etcd:
-        layout = layouts.with_gateways(layout, _gateway_ports(len(layout.nodes), base_port))
+        layout = _with_gateways(layout, base_port)
     layouts.write(directory, layout)
     return layout
 
@@ -82,9 +82,7 @@ def _reuse(
     if base_port is None and all(is_free(port) for port in layouts.ports_of(kept)):
         return fresh
     moved = layouts.moved(fresh, _ports(len(kept.nodes), base_port))
-    if not kept.nodes[0].etcd:
-        return moved
-    return layouts.with_gateways(moved, _gateway_ports(len(kept.nodes), base_port))
+    return _with_gateways(moved, base_port) if kept.nodes[0].etcd else moved
 
 
 def _ports(nodes: int, base_port: int | None) -> list[int]:
@@ -94,11 +92,14 @@ def _ports(nodes: int, base_port: int | None) -> list[int]:
     return layouts.consecutive_ports(base_port, count)
 
 
-def _gateway_ports(nodes: int, base_port: int | None) -> list[int]:
-    """Returns the ports for the gateways, which follow the ports of the nodes."""
-    if base_port is None:
-        return random_ports(nodes)
-    return layouts.consecutive_ports(base_port + nodes * PORTS_PER_NODE, nodes)
+def _with_gateways(layout: ClusterLayout, base_port: int | None) -> ClusterLayout:
+    count, planned = len(layout.nodes), layouts.ports_of(layout)
+    if base_port is None:  # the ports of the nodes seem free, because no node listens yet
+        ports = [port for port in random_ports(count + len(planned)) if port not in planned]
+    else:
+        ports = layouts.consecutive_ports(base_port + count * PORTS_PER_NODE, count)
+    urls = (f"http://{HOST}:{port}" for port in ports)
+    return replace(layout, nodes=[replace(node, etcd=next(urls)) for node in layout.nodes])
 
 
 def temporary() -> Path:

@@ -83,15 +83,6 @@ def _plan_node(directory: Path, node_id: int, ports: Sequence[int]) -> NodeLayou
     )
 
 
-def with_gateways(layout: ClusterLayout, ports: Sequence[int]) -> ClusterLayout:
-    """Returns the layout with one gateway for each node. `ports` contains one number for each
-    node."""
-    pairs = zip(layout.nodes, ports, strict=True)
-    return replace(
-        layout, nodes=[replace(node, etcd=f"http://{HOST}:{port}") for node, port in pairs]
-    )
-
-
 def moved(layout: ClusterLayout, ports: Sequence[int]) -> ClusterLayout:
     """Returns the same cluster, with the same ids and folders, on other ports."""
     nodes = []

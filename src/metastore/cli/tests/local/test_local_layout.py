@@ -133,3 +133,10 @@ def test_wrong_arguments_and_unusable_folders_are_refused(
     Path("file").touch()
     refused = run("local", "--data-dir", *arguments.split())
     assert (refused.exit_code, problem in refused.stderr) == (code, True)
+
+
+def test_a_gateway_never_gets_a_port_of_a_node(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(folders, "random_ports", lambda count: [*range(11_000, 11_000 + count)])
+    assert len(set(layout.ports_of(folders.prepare(tmp_path, 3, None, None, with_etcd=True)))) == 15
