@@ -12,6 +12,7 @@ from metastore.testing.histories.history import (
     Operation,
     Outcome,
     Put,
+    Step,
     done_steps,
     steps_of,
 )
@@ -34,7 +35,7 @@ def check(history: History, steps_max: int = STEPS_MAX) -> list[Anomaly]:
 def check_origins(history: History) -> Iterator[Anomaly]:
     """Checks that each value of a read or an event comes from a write that may have been applied.
     Unlike the search, this covers local reads and watches."""
-    written = set()
+    written: set[Step] = set()
     for operation in history.operations:
         if operation.outcome is not Outcome.FAILED:
             steps = done_steps(operation.call, operation.result)
