@@ -1,6 +1,8 @@
-"""The client socket: it receives and sends frames, and no client can block it."""
+"""Tests the socket for clients: frames, connection ids, and clients that do not read."""
 
+import ctypes
 import random
+import threading
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -8,10 +10,11 @@ import msgpack
 import pytest
 import zmq
 
-from metastore.transport import limits
+from metastore.transport import client_socket, limits
 from metastore.transport.client_socket import (
     GONE,
     MALFORMED,
+    OWN_ID,
     SLOW,
     ClientMessage,
     ClientSocket,
@@ -19,6 +22,8 @@ from metastore.transport.client_socket import (
 )
 from metastore.transport.encryption.curve_keys import CLIENT_DOMAIN, CurveServer, new_keys
 from metastore.transport.handshakes import ZapHandler
+from metastore.transport.limits import LARGE_ANSWER_BYTES
+from metastore.transport.poller import Poller
 from metastore.transport.protocol.envelope import (
     Error,
     Hello,
@@ -29,6 +34,7 @@ from metastore.transport.protocol.envelope import (
     encode_request_frame,
     encode_results_frame,
 )
+from metastore.transport.sockets import open_router
 from metastore.transport.tests import keyed
 
 ANY_PORT = "tcp://127.0.0.1:*"
@@ -210,3 +216,162 @@ def test_a_client_that_copies_the_id_of_another_client_does_not_receive_its_repl
     assert [message.frame for message in receive(server, eventually)] == [Hello(3, 0)]
     assert server.reply(asked.identity, [encode_results_frame(1, b"secret")])
     assert decode_node_frame(owner.recv()) == Results(1, b"secret")
+
+
+def test_connection_ids_are_not_predictable(context: zmq.Context[Any], raw: Any) -> None:
+    seen = set()
+    for _ in range(2):
+        ctypes.CDLL(None).srand(1)  # as in every new process
+        router, address = open_router(context, keyed.ANY_PORT, **keyed.SIZES)
+        router.setsockopt(zmq.RCVTIMEO, keyed.WAIT_MS)
+        raw(address).send(b"x")
+        seen.add(router.recv_multipart()[0])
+    assert len(seen) == 2
+
+
+def test_with_keys_a_client_that_sets_its_own_routing_id_is_refused_with_the_reason(
+    context: zmq.Context[Any], eventually: Eventually
+) -> None:
+    zap = ZapHandler(context, lambda domain, key: "", lambda error: None)
+    server = ClientSocket(keyed.ANY_PORT, context, CurveServer(keyed.SERVER, CLIENT_DOMAIN))
+    chooser = keyed.connect(context, server.address, routing_id=b"worker-1")
+    chooser.send(encode_hello(1))
+    eventually(lambda: server.drain(10) or server.counters()["dropped"])
+    answer = decode_node_frame(chooser.recv())
+    assert isinstance(answer, Error)
+    assert (answer.request_id, answer.code) == (1, "permission_denied")
+    assert "set no ZeroMQ routing id" in answer.message
+    assert server.counters()["dropped"] == {OWN_ID: 1}
+    ordinary = keyed.connect(context, server.address)
+    ordinary.send(encode_hello(2))
+    assert [message.frame.request_id for message in eventually(lambda: server.drain(10))] == [2]
+    server.close()
+    zap.close()
+
+
+def test_no_client_can_use_the_id_of_a_forwarded_client(
+    context: zmq.Context[Any], eventually: Eventually
+) -> None:
+    server = ClientSocket(keyed.ANY_PORT, context)
+    with context.socket(zmq.DEALER) as chooser:
+        chooser.linger, chooser.routing_id = 0, b"\0forwarded"
+        chooser.connect(server.address)
+        chooser.send(encode_hello(1))
+        assert eventually(lambda: server.drain(10) or server.counters()["dropped"]) == {OWN_ID: 1}
+    server.close()
+
+
+SIZE = 4 * LARGE_ANSWER_BYTES  # more than the buffers of two sockets hold
+
+
+@pytest.fixture(autouse=True)
+def always_reviewed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(client_socket, "REVIEW_EVERY_S", 0.0)
+
+
+def test_large_replies_count_as_unsent_until_the_client_reads_them_or_disconnects(
+    context: zmq.Context[Any],
+    raw: Any,
+    eventually: Eventually,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    context.setsockopt(zmq.RCVHWM, 1)  # of the client's socket: it reads nothing ahead
+    server = ClientSocket("tcp://127.0.0.1:*", context)
+    client = raw(server.address)
+    client.send(encode_hello(1, 9))
+    (identity, _, _), *_ = eventually(lambda: server.drain(10))
+    for number in range(10):
+        assert server.reply(identity, [b"small", bytes([number]) * SIZE, b"last"])
+    monkeypatch.setattr(
+        client_socket, "UNSENT_BYTES_MAX", 1
+    )  # the messages that were sent do not count
+    assert 5 * SIZE < server.unsent_bytes() < 11 * SIZE
+    for number in range(5):
+        assert client.recv_multipart() == [b"small", bytes([number]) * SIZE, b"last"]
+    eventually(lambda: server.unsent_bytes() < 6 * SIZE)
+    assert server.unsent_bytes()
+    client.close()
+    # libzmq detects a disconnected client only while the socket is used, as the loop does.
+    eventually(lambda: not server.drain(1) and not server.unsent_bytes())
+    server.close()
+
+
+def test_a_client_that_reads_no_replies_gets_no_more_while_other_clients_do(
+    context: zmq.Context[Any],
+    raw: Any,
+    eventually: Eventually,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Many answers of a medium size fill the memory as well as a few large ones."""
+    monkeypatch.setattr(client_socket, "UNSENT_BYTES_MAX", 2 * SIZE)
+    context.setsockopt(zmq.RCVHWM, 1)
+    server = ClientSocket("tcp://127.0.0.1:*", context)
+    idle, reading = raw(server.address), raw(server.address)
+    identities = []
+    for client in (idle, reading):
+        client.send(encode_hello(1, 9))
+        (identity, _, _), *_ = eventually(lambda: server.drain(10))
+        identities.append(identity)
+    page = bytes(LARGE_ANSWER_BYTES // 4)
+    delivered = [server.reply(identities[0], [page]) for _ in range(100)]
+    assert delivered[-1] is Delivery.SLOW
+    assert server.unsent_bytes() < 3 * SIZE
+    for _ in range(20):
+        # libzmq can still hold the page that the client has just received.
+        eventually(lambda: server.reply(identities[1], [page]))
+        assert reading.recv_multipart() == [page]
+    for _ in range(delivered.count(Delivery.SENT)):
+        idle.recv_multipart()
+    eventually(lambda: server.reply(identities[0], [page]))
+    server.close()
+
+
+CLIENTS = 4
+MESSAGES_EACH = 25_000
+WINDOW = (
+    50  # unanswered at most; libzmq frees a queue of 128 by halves, and no answer may be dropped
+)
+STALL_MS = 20_000  # the test fails after a pause of this length
+BUDGET = 64
+
+
+class Asking:
+    """Sends its messages as fast as the answers allow, on a thread of its own."""
+
+    def __init__(self, socket: Any) -> None:
+        self._socket = socket
+        self.answered = 0
+        self.thread = threading.Thread(target=self._run, daemon=True)
+        self.thread.start()
+
+    def _run(self) -> None:
+        frame = encode_request_frame(1, 0, b"operations")
+        sent = 0
+        while self.answered < MESSAGES_EACH:
+            while sent < MESSAGES_EACH and sent - self.answered < WINDOW:
+                self._socket.send(frame)
+                sent += 1
+            if not self._socket.poll(STALL_MS):
+                return
+            while self._socket.poll(0):
+                self._socket.recv(zmq.NOBLOCK)
+                self.answered += 1
+
+
+def test_a_hundred_thousand_messages_are_drained_while_answers_are_sent(  # H4
+    server: ClientSocket, raw: Any
+) -> None:
+    clients = [Asking(raw(server.address)) for _ in range(CLIENTS)]
+    poller = Poller([server.pollable])
+    answer = encode_results_frame(1, b"results")
+    arrived = 0
+    while arrived < CLIENTS * MESSAGES_EACH:
+        assert poller.wait(STALL_MS / 1000), f"stalled after {arrived} messages"
+        for message in server.drain(BUDGET):
+            arrived += 1
+            assert server.reply(message.identity, [answer])
+    for client in clients:
+        client.thread.join(STALL_MS / 1000)
+    assert [client.answered for client in clients] == [MESSAGES_EACH] * CLIENTS
+    assert server.counters()["received"] == CLIENTS * MESSAGES_EACH
+    assert not server.drain(BUDGET)

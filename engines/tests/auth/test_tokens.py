@@ -1,12 +1,24 @@
-"""Tokens in the state: a token belongs to an ordinary user, and is added in one step."""
+"""Tests tokens, and the owners of leases and sessions."""
 
 import pytest
 
 from metastore.engines.auth import tables
-from metastore.engines.tests.auth_machine import BOTH, READ, add_user, done, key_of, token_add
+from metastore.engines.auth.authorizer import DENIED, NO_TOKEN
+from metastore.engines.tests.auth_machine import (
+    BOTH,
+    READ,
+    add_user,
+    done,
+    guarded,
+    key_of,
+    named,
+    token_add,
+    with_token,
+)
 from metastore.engines.tests.state_machine import Machine
-from metastore.transport.protocol.auth_ops import AuthAction, auth
-from metastore.transport.protocol.schema import Code, Operation
+from metastore.transport.protocol import schema
+from metastore.transport.protocol.auth_ops import AuthAction, as_token, as_user, auth
+from metastore.transport.protocol.schema import Code, Op, Operation, put, range_, txn
 
 JOBS, CONFIG = (BOTH, b"jobs/", b"jobs0"), (READ, b"config/", b"config0")
 
@@ -74,3 +86,125 @@ def test_a_refused_token_changes_nothing(text: str, monkeypatch: pytest.MonkeyPa
     before = list(machine.state.meta_rows())
     assert text in machine.one(*REFUSED[text])[1]
     assert list(machine.state.meta_rows()) == before
+
+
+LEASE, SESSION = 7, 9
+FIRST = (Op.SESSION, SESSION, 1, 0)
+USES: dict[str, Operation] = {
+    "renew": (Op.LEASE_KEEP_ALIVE, LEASE),
+    "revoke": (Op.LEASE_REVOKE, LEASE),
+    "put": put(b"k1", b"", lease=LEASE),
+    "put in a transaction": txn([], [], [put(b"k1", b"", lease=LEASE)]),
+    "extended put": (Op.EXTENDED_PUT, b"k1", b"", LEASE, 0, 0),
+    "claim": schema.claim(b"k1", b"k2", lease=LEASE),
+    "open the session": (Op.SESSION_OPEN, SESSION),
+    "close the session": (Op.SESSION_CLOSE, SESSION),
+}
+CREATE = ((Op.SHARED_LEASE_GRANT, LEASE, 60), (Op.SESSION_OPEN, SESSION))
+
+
+def with_tenants(machine: Machine) -> Machine:
+    """Adds the users a and b. Both may use the same keys, so that only the owner can matter."""
+    assert done(*machine.run(*(token_add(user, (BOTH, b"k", b"l")) for user in "ab")))
+    return machine
+
+
+def is_denied(results: list[Operation]) -> bool:
+    return all(result[0] == Code.PERMISSION_DENIED for result in results)
+
+
+def test_a_token_is_checked_while_auth_is_off_and_the_error_names_what_is_missing() -> None:
+    machine = with_tenants(Machine())
+    assert done(*with_token(machine, "a", put(b"k", b"v")))
+    refusal = (Code.PERMISSION_DENIED, "the user 'a' may not write 'z'")
+    assert with_token(machine, "a", put(b"k", b"w"), put(b"z", b"w")) == (refusal, refusal)
+    assert machine.read(*range_(b"k", b"\0"))[2][0][:2] == (b"k", b"v")
+    request = schema.encode_request([as_token(key_of("a")), range_(b"z/", b"z0")])
+    ((_, text),) = schema.decode_results(machine.state.read(request))
+    assert text == "the user 'a' may not read the keys with the prefix 'z/'"
+
+
+def test_a_change_of_permissions_and_a_revocation_apply_to_the_next_request() -> None:
+    machine = with_tenants(Machine())
+    assert done(*with_token(machine, "a", put(b"k", b"")))
+    machine.run(auth(AuthAction.ROLE_GRANT, "a", int(READ), b"k", b"l"))
+    assert is_denied(with_token(machine, "a", put(b"k", b"")))
+    machine.run(auth(AuthAction.TOKEN_REVOKE, "a", 0))
+    assert with_token(machine, "a", range_(b"k")) == (NO_TOKEN,)
+
+
+@pytest.mark.parametrize("use", USES)
+def test_only_the_owner_and_the_administrator_may_use_a_lease_or_a_session(use: str) -> None:
+    machine = with_tenants(guarded())
+    assert done(*with_token(machine, "a", *CREATE))
+    machine.reload()
+    list(machine.state.meta_rows())  # as for a snapshot, so that the next changes make copies
+    assert done(*with_token(machine, "a", FIRST, USES["renew"]))
+    assert is_denied(with_token(machine, "b", USES[use]))
+    assert named(machine, "b", USES[use]) == (DENIED,)
+    assert done(*with_token(machine, "a", USES[use]))
+    with_token(machine, "a", *CREATE)
+    assert done(*machine.run(USES[use]))
+
+
+@pytest.mark.parametrize("use", USES)
+def test_no_user_may_use_a_lease_or_a_session_of_the_administrator(use: str) -> None:
+    machine = with_tenants(guarded())
+    with_token(machine, "a", range_(b"k"))
+    machine.run(*CREATE)
+    assert is_denied(with_token(machine, "a", USES[use]))
+    assert not any(done(*named(machine, user, USES[use])) for user in ("a", ""))
+
+
+def test_the_users_of_the_etcd_api_share_their_leases_but_not_with_tokens() -> None:
+    machine = with_tenants(guarded())
+    named(machine, "a", (Op.LEASE_GRANT, LEASE, 60))
+    machine.reload()
+    assert done(*named(machine, "b", USES["put"], USES["renew"]))
+    assert is_denied(with_token(machine, "b", USES["renew"]))
+
+
+def test_the_lease_of_a_key_with_a_ttl_belongs_to_the_user_that_has_put_it() -> None:
+    machine = with_tenants(Machine())
+    with_token(machine, "a", (Op.EXTENDED_PUT, b"k", b"", 0, 0, 60))
+    renewal = (Op.LEASE_KEEP_ALIVE, machine.read(*range_(b"k"))[2][0][5])
+    assert is_denied(with_token(machine, "b", renewal))
+    assert with_token(machine, "a", renewal)[0][2] == 60
+
+
+def test_only_the_owner_of_a_session_gets_its_stored_replies() -> None:
+    machine = with_tenants(Machine())
+    with_token(machine, "a", (Op.SESSION_OPEN, SESSION))
+    first = with_token(machine, "a", FIRST, put(b"k", b""))
+    assert is_denied(with_token(machine, "b", FIRST, put(b"k", b"")))
+    assert is_denied(with_token(machine, "b", (Op.SESSION, SESSION, 5, 5), put(b"k", b"")))
+    assert with_token(machine, "a", FIRST, put(b"k", b"")) == first
+    machine.run(auth(AuthAction.TOKEN_REVOKE, "a", 0))
+    assert with_token(machine, "a", FIRST, put(b"k", b"")) == (NO_TOKEN,)
+
+
+def test_the_gateway_acts_for_a_token_within_its_own_session() -> None:
+    machine = with_tenants(Machine())
+    machine.run((Op.SESSION_OPEN, SESSION))
+    assert done(*machine.run(FIRST, as_token(key_of("a")), (Op.LEASE_GRANT, LEASE, 60)))
+    assert done(*with_token(machine, "a", USES["renew"]))
+    assert is_denied(machine.run((Op.SESSION, SESSION, 2, 0), as_token(key_of("b")), USES["renew"]))
+
+
+@pytest.mark.parametrize("session", [(), (FIRST,)])
+@pytest.mark.parametrize(
+    "smuggled", [as_user("root", 99), as_token(key_of("b")), auth(AuthAction.CREDENTIALS, "root")]
+)
+def test_not_even_a_token_of_root_can_name_another_user_or_read_credentials(
+    session: tuple[Operation, ...], smuggled: Operation
+) -> None:
+    machine = with_tenants(guarded())
+    assert done(*machine.run(token_add("root"), (Op.SESSION_OPEN, SESSION)))
+    ((code, _),) = with_token(machine, "root", *session, smuggled, range_(b"k"))
+    assert code == Code.INVALID_ARGUMENT
+
+
+def test_the_header_of_a_token_does_not_count_towards_the_limit_of_operations() -> None:
+    machine, reads = with_tenants(Machine()), [range_(b"k")] * schema.OPERATIONS_MAX
+    assert done(*with_token(machine, "a", *reads))
+    assert not done(*with_token(machine, "a", *reads, range_(b"k")))

@@ -1,31 +1,70 @@
-"""Snapshot files of the memory engine: power failures, damaged files and failed operations (A14,
-D5)."""
+"""Tests how the memory engine writes, loads and installs snapshots, and frees replaced states."""
 
 import errno
+import gc
 import queue
 import random
-from collections.abc import Callable
+import threading
+import time
+import weakref
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
+from threading import Event, current_thread
+from typing import Any, TypeVar
 
 import pytest
 
-from metastore.engines.contract import SnapshotMeta, StorageDamaged, StorageFailed
-from metastore.engines.memory.store import MemoryStore
+from metastore.engines import leases, sessions
+from metastore.engines.contract import LogRecord, SnapshotMeta, StorageDamaged, StorageFailed
+from metastore.engines.files import Files
+from metastore.engines.memory import records as records_module
+from metastore.engines.memory.records import MemoryRecords
+from metastore.engines.memory.store import MemoryStore, empty_state
+from metastore.engines.snapshots.background import BackgroundWork
 from metastore.engines.snapshots.directory import SNAPSHOTS_KEPT, snapshot_name
-from metastore.engines.snapshots.snapshot_format import WritingStopped
-from metastore.engines.tests.engines_under_test import apply_data, run_each
-from metastore.engines.tests.memory_snapshots import (
-    DIRECTORY,
-    NEW,
-    OLD,
-    RECEIVED,
-    REVISION,
-    Answers,
-    opened,
-    write,
+from metastore.engines.snapshots.snapshot_format import (
+    SnapshotHeader,
+    WritingStopped,
+    write_snapshot,
 )
-from metastore.transport.protocol.schema import Op, put
+from metastore.engines.tests.engines_under_test import (
+    OPEN,
+    apply_data,
+    hash_of,
+    install,
+    run,
+    run_each,
+)
+from metastore.engines.tests.record_changes import put as put_record
+from metastore.transport.protocol.schema import Op, decode_results, encode_internal, put
+
+DIRECTORY = Path("/state")
+RECEIVED = Path("/received/snapshot")
+OLD, NEW = SnapshotMeta(5, 1, b"members"), SnapshotMeta(9, 2, b"others")
+REVISION = 77
+Answers = queue.Queue[Any]
+
+
+def write(
+    disk: Files, meta: SnapshotMeta, count: int, path: Path | None = None, **changes: Any
+) -> Path:
+    """Writes a snapshot with `count` keys. Returns its path."""
+    path = path or DIRECTORY / snapshot_name(meta)
+    disk.make_directory(path.parent)
+    state = empty_state().state
+    state.keys.revision = REVISION
+    parts = {
+        "versions": [(b"k%05d" % place, b"v", 2, 3, 1, 0) for place in range(count)],
+        "order": (),
+        "meta_rows": state.meta_rows(),
+    }
+    write_snapshot(path, disk, SnapshotHeader(meta, REVISION, 0), **(parts | changes))
+    return path
+
+
+def opened(disk: Files, directory: Path = DIRECTORY) -> MemoryStore:
+    return MemoryStore(directory, node_id=1, files=disk)
+
 
 # Power cuts
 
@@ -201,3 +240,234 @@ def test_the_size_of_a_restored_store_excludes_compacted_versions(disk: Any) -> 
     while store.compact_step(10):
         pass
     assert (again.size_bytes, again.live_bytes) == (store.size_bytes, store.live_bytes)
+
+
+T = TypeVar("T")
+
+
+class HeldFiles(Files):
+    """Stops the snapshot writer before an operation until the test sets `go_on`."""
+
+    def __init__(self, operation: str = "sync") -> None:
+        self.reached = Event()
+        self.go_on = Event()
+        go_ahead = getattr(self, operation)
+
+        def wait(argument: Any) -> Any:
+            if current_thread().name == "snapshot-writer":
+                self.reached.set()
+                self.go_on.wait(timeout=30)
+            return go_ahead(argument)
+
+        setattr(self, operation, wait)
+
+
+@pytest.fixture
+def saving(tmp_path: Path) -> Iterator[Callable[..., tuple[MemoryStore, HeldFiles, Answers]]]:
+    stores: list[MemoryStore] = []
+
+    def start(
+        operation: str = "sync", work: Callable[[MemoryStore], object] = lambda store: None
+    ) -> tuple[MemoryStore, HeldFiles, Answers]:
+        files, done = HeldFiles(operation), queue.Queue[Any]()
+        stores.append(opened(files, tmp_path / "state"))
+        stores[-1].skip(1, 1, b"")
+        work(stores[-1])
+        stores[-1].save_snapshot(done.put)
+        assert files.reached.wait(timeout=30)
+        return stores[-1], files, done
+
+    yield start
+    for store in stores:
+        store.close()
+
+
+class WorkForLater(BackgroundWork):
+    """Starts no thread. Keeps the work functions instead."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.kept: list[Callable[[], object]] = []
+
+    def start(self, name: str, work: Callable[[], T], done: Callable[[T], None]) -> None:
+        self.kept.append(work)
+
+
+def test_snapshots_and_digests_encode_leases_and_sessions_in_a_background_thread(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    work = WorkForLater()
+    store = MemoryStore(tmp_path, node_id=1, work=work)
+    run_each(store, *((int(Op.LEASE_GRANT), lease, 60) for lease in range(1, 101)))
+    run_each(store, *((int(Op.SESSION_OPEN), session) for session in range(100)))
+    listed: list[object] = []
+    for module in (leases, sessions):
+        monkeypatch.setattr(module, "_encode", lambda kept: listed.append(kept) or b"row")
+    store.save_snapshot(lambda _: None)
+    store.report_digests(lambda _: None)
+    store.apply([LogRecord(1, store.last_applied + 1, 0, encode_internal(1, [(int(Op.CHECK),)]))])
+    assert (len(work.kept), listed) == (2, [])
+    for function in work.kept:
+        function()
+    assert len(listed) == 2 * 200
+
+
+def test_a_second_snapshot_is_refused_while_one_is_being_written(saving: Any) -> None:
+    store, files, done = saving()
+    with pytest.raises(ValueError, match="already being written"):
+        store.save_snapshot(done.put)
+    with pytest.raises(FileNotFoundError):
+        store.export_snapshot(SnapshotMeta(1, 1))
+    files.go_on.set()
+    assert done.get(timeout=30) is None
+    assert store.export_snapshot(SnapshotMeta(1, 1)).exists()
+
+
+def test_compaction_removes_no_versions_while_a_snapshot_is_written(
+    saving: Any, tmp_path: Path
+) -> None:
+    def fill(store: MemoryStore) -> None:
+        run_each(store, put(b"k", b"1"), put(b"k", b"2"), put(b"gone", b""))
+
+    store, files, done = saving("create", fill)  # not a byte is written yet
+    expected, size = hash_of(store, 4), store.size_bytes
+    run(store, (Op.DELETE_RANGE, b"\x00", b"\x00", 0))
+    run(store, (Op.COMPACT, store.revision, True))
+    assert store.compact_step(100)
+    assert store.size_bytes > size
+    files.go_on.set()
+    assert done.get(timeout=30) is None
+    again = opened(Files(), tmp_path / "state")
+    assert hash_of(again, 4) == expected
+    store.compact_step(100)
+    assert store.size_bytes < size
+
+
+def test_compaction_removes_no_versions_while_a_hash_is_computed(tmp_path: Path) -> None:
+    work = WorkForLater()
+    store = MemoryStore(tmp_path, node_id=1, work=work)
+    run_each(store, put(b"k", b"1"), put(b"k", b"2"), put(b"k", b"3"))
+    for _ in range(2):
+        store.hash_at(2, lambda _: None)
+    first, second = work.kept
+    expected, size = first(), store.size_bytes
+    run(store, (Op.COMPACT, store.revision, True))
+    assert store.compact_step(100)
+    assert store.size_bytes == size
+    assert second() == expected
+    store.compact_step(100)
+    assert store.size_bytes < size
+
+
+def test_an_older_snapshot_that_ends_late_does_not_become_the_latest(
+    saving: Any, tmp_path: Path
+) -> None:
+    received = write(Files(), NEW, 6, tmp_path / "received")
+    store, files, done = saving()
+    store.install_snapshot(NEW, received)
+    files.go_on.set()
+    assert done.get(timeout=30) is None
+    assert store.latest_snapshot() == NEW
+
+
+def test_the_callback_of_a_finished_snapshot_can_start_the_next_snapshot(disk: Any) -> None:
+    store = opened(disk.files)
+    store.skip(1, 1, b"")
+    answers: Answers = queue.Queue()
+
+    def again(problem: Exception | None) -> None:
+        answers.put(problem)
+        store.save_snapshot(answers.put)
+
+    store.save_snapshot(again)
+    assert [answers.get(timeout=30) for _ in range(2)] == [None, None]
+
+
+def test_a_closed_store_answers_a_hash_with_an_error(disk: Any) -> None:
+    store = opened(disk.files)
+    run(store, put(b"k", b"v"))
+    store.close()
+    replies: Answers = queue.Queue()
+    store.hash_at(0, replies.put)
+    ((_, message),) = decode_results(replies.get(timeout=30))
+    assert "closed" in message
+
+
+DEADLINE_S = 30.0
+
+
+@pytest.fixture
+def no_collector() -> Iterator[None]:
+    """Disables the cyclic garbage collector. A node excludes its state from this collector."""
+    gc.disable()
+    yield
+    gc.enable()
+
+
+def wait_until_done(store: MemoryStore) -> None:
+    deadline = time.monotonic() + DEADLINE_S
+    while store._work.count("dissolver"):
+        assert time.monotonic() < deadline
+        time.sleep(0.001)
+
+
+@pytest.mark.usefixtures("no_collector")
+def test_a_replaced_state_is_freed_without_the_garbage_collector(
+    open_store: OPEN, tmp_path: Path
+) -> None:
+    source, target = open_store("source"), open_store("target")
+    run(source, put(b"new", b""))
+    gone = weakref.ref(target._state)
+    install(source, target, tmp_path / "received")
+    assert gone() is None
+
+
+def replaced(tmp_path: Path) -> tuple[MemoryStore, MemoryStore, MemoryRecords]:
+    """Returns a store that sends a snapshot, a store that receives it, and the records of the
+    second store. The snapshot will replace these records."""
+    source = MemoryStore(tmp_path / "source", node_id=1)
+    target = MemoryStore(tmp_path / "target", node_id=2)
+    run(source, put(b"new", b""))
+    run(source, put(b"newer", b""))
+    run(target, *(put(b"k%d" % number, b"") for number in range(5)))
+    return source, target, target._records
+
+
+def test_replaced_records_are_kept_until_a_running_hash_is_finished(tmp_path: Path) -> None:
+    source, target, before = replaced(tmp_path)
+    may_end, has_ended = threading.Event(), threading.Event()
+    target._start("hasher", lambda: may_end.wait(DEADLINE_S), lambda _: has_ended.set())
+    install(source, target, tmp_path / "received")
+    wait_until_done(target)
+    assert len(before) == 5
+    may_end.set()
+    assert has_ended.wait(DEADLINE_S)
+    assert len(before) == 0
+
+
+def test_a_store_that_closes_does_not_wait_for_work_on_a_replaced_state(tmp_path: Path) -> None:
+    source, target, before = replaced(tmp_path)
+    target._state.keys.compaction_pauses += 1
+    install(source, target, tmp_path / "received")
+    target.close()
+    assert len(before) == 5
+
+
+class Clock:
+    """Replaces the module `time`, with a different sleep function."""
+
+    def __init__(self, sleep: Any) -> None:
+        self.sleep = sleep
+
+
+def test_replaced_records_are_freed_in_small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Freeing a million records at once would block every thread for longer than a heartbeat
+    interval."""
+    records, left = MemoryRecords(), list[int]()
+    for number in range(10):
+        put_record(records, b"k%d" % number, number + 2)
+    monkeypatch.setattr(records_module, "DISSOLVED_AT_ONCE", 4)
+    monkeypatch.setattr(records_module, "time", Clock(lambda _: left.append(len(records))))
+    records.dissolve()
+    assert left == [6, 2, 0]
+    assert list(records.changes(0, 99)) == records.select(b"", None, 0) == []

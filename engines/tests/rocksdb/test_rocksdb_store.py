@@ -1,4 +1,4 @@
-"""Tests for the RocksDB store only: writes during a snapshot, open scans, and a fast start."""
+"""Tests what is specific to the store of RocksDB: checkpoints, iterators and generations."""
 
 import queue
 from pathlib import Path
@@ -8,6 +8,7 @@ import pytest
 
 from metastore.engines.contract import StorageDamaged, StorageFailed
 from metastore.engines.files import UNFINISHED, Files
+from metastore.engines.records import record_bytes
 from metastore.engines.rocksdb.opening import open_database
 from metastore.engines.rocksdb.records import family_names
 from metastore.engines.rocksdb.store import RocksStore
@@ -174,3 +175,54 @@ def test_a_database_with_a_missing_column_family_is_refused_as_damaged(tmp_path:
     with pytest.raises(StorageDamaged, match=r"past\.1"):
         RocksStore(tmp_path / "data", node_id=7)
     open_database(tmp_path / "data" / "database").close()  # the lock is free again
+
+
+def overwrite_one_key(store: RocksStore) -> None:
+    run(store, (int(Op.LEASE_GRANT), 5, 60))
+    run_each(store, *(put(b"k", b"%d" % place, lease=5) for place in range(6)), put(b"l", b""))
+
+
+def versions_bytes(store: RocksStore) -> int:
+    return sum(map(record_bytes, store._records.versions()))
+
+
+def test_an_installed_snapshot_contains_no_compacted_versions(tmp_path: Path) -> None:
+    source = RocksStore(tmp_path / "source", node_id=1)
+    overwrite_one_key(source)
+    run(source, (int(Op.COMPACT), source.revision, False))
+    store = RocksStore(tmp_path / "data", node_id=7)
+    install(source, store, tmp_path / "received")
+    assert store.size_bytes == versions_bytes(store) < source.size_bytes
+    assert [change[2] for change in store._records._changes.between((0, 0), 99)] == [b"l"]
+    again = RocksStore(tmp_path / "again", node_id=7)
+    install(store, again, tmp_path / "received")
+    assert again.size_bytes == store.size_bytes
+    for opened in (source, store, again):
+        opened.close()
+
+
+def test_a_damaged_snapshot_leaves_no_data_in_the_database(tmp_path: Path) -> None:
+    source = RocksStore(tmp_path / "source", node_id=1)
+    overwrite_one_key(source)
+    meta = save(source)
+    received = export(source, meta, tmp_path / "received")
+    received.write_bytes(received.read_bytes()[:-1])
+    store = RocksStore(tmp_path / "data", node_id=7)
+    with pytest.raises(StorageDamaged):
+        store.prepare_snapshot(meta, received)
+    data = [name for name in store._binding.families() if "." in name]
+    assert data == sorted(family_names(1))
+    store.close()
+    source.close()
+
+
+def test_a_snapshot_gets_its_final_name_after_the_database_is_synced(tmp_path: Path) -> None:
+    power = Power(tmp_path / "data", tmp_path / "left")
+    store, _ = open_cut_store(power)
+    overwrite_one_key(store)
+    power.steps.clear()
+    save(store)
+    made = power.steps.index("checkpoint")
+    named = ["sync_directory", "sync", "rename", "sync_directory"]
+    assert power.steps[made + 1 :] == named
+    store.close()

@@ -1,8 +1,11 @@
-"""The receiver of snapshots: complete files only, resumed transfers, and refused senders."""
+"""Tests the receiver of snapshots and its partial file, frame by frame."""
 
 import errno
+import hashlib
+import os
 import random
 import shutil
+import zlib
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -13,18 +16,48 @@ import zmq
 from metastore.transport import limits
 from metastore.transport.errors import Malformed
 from metastore.transport.peers.peer_handshake import Header, encode_header
-from metastore.transport.snapshots.partial_file import IncomingFile
+from metastore.transport.snapshots.partial_file import IncomingFile, digest_of
 from metastore.transport.snapshots.snapshot_frames import (
     Acknowledged,
     Completed,
     Declined,
     FrameKind,
+    decode_receiver_frame,
     decode_sender_frame,
     encode_body,
     encode_offer,
 )
-from metastore.transport.tests.hand_sender import CHUNK, CLUSTER, CONTENT, DIGEST, HandSender
 from metastore.transport.tests.headers import of_version
+
+CLUSTER = 9
+META = {"index": 7, "term": 2, "configuration": b"\x01\x02"}
+CHUNK = limits.SNAPSHOT_CHUNK_BYTES
+CONTENT = random.Random(1).randbytes(3 * CHUNK + 17)
+DIGEST = hashlib.sha256(CONTENT).digest()
+HEADER = encode_header(Header(CLUSTER, 2, 77, 5))
+
+
+class HandSender:
+    """A raw socket (the fixture `raw`) to a receiver's address."""
+
+    def __init__(self, raw: Any, address: str, header: bytes = HEADER) -> None:
+        self.socket = raw(address)
+        self.header = header
+
+    def offer(self, transfer_id: int = 1, content: bytes = CONTENT, digest: bytes = DIGEST) -> None:
+        self.send(encode_offer(transfer_id, len(content), digest, META))
+
+    def chunk(self, number: int, transfer_id: int = 1, crc32: int | None = None) -> None:
+        data = CONTENT[number * CHUNK : (number + 1) * CHUNK]
+        check = zlib.crc32(data) if crc32 is None else crc32
+        self.send(encode_body(FrameKind.CHUNK, transfer_id, number * CHUNK, check), data)
+
+    def send(self, *frames: bytes) -> None:
+        self.socket.send_multipart([self.header, *frames])
+
+    def hear(self) -> Any:
+        return decode_receiver_frame(self.socket.recv_multipart()[1:])
+
 
 WAIT_S = 20
 
@@ -305,3 +338,60 @@ def test_closing_a_partial_file_on_a_full_disk_raises_nothing(
     file.close()
     file.discard()
     assert list(tmp_path.iterdir()) == []
+
+
+def test_a_file_is_synced_before_it_gets_its_final_name(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    names_at_sync: list[str] = []
+    monkeypatch.setattr(
+        os, "fsync", lambda number: names_at_sync.extend(p.name[:7] for p in tmp_path.iterdir())
+    )
+    file = IncomingFile(tmp_path, 10, DIGEST)
+    file.add(CONTENT)
+    whole = file.finish_or_none()
+    assert whole is not None
+    assert names_at_sync == ["partial"]
+    assert whole.read_bytes() == CONTENT
+
+
+def test_a_file_that_could_not_be_synced_is_deleted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A second sync might succeed without writing the data. The snapshot would be incomplete, and
+    the log entries that it replaces would be deleted.
+    """
+
+    def failing(descriptor: int) -> None:
+        raise OSError(5, "Input/output error")
+
+    file = IncomingFile(tmp_path, 10, DIGEST)
+    file.add(CONTENT)
+    monkeypatch.setattr(os, "fsync", failing)
+    with pytest.raises(OSError, match="Input/output"):
+        file.finish_or_none()
+    assert not list(tmp_path.iterdir())
+
+
+def test_only_the_partial_file_in_use_is_kept(tmp_path: Path) -> None:
+    other = IncomingFile(tmp_path, 10, bytes(32))
+    other.add(b"0")
+    other.close()
+    IncomingFile(tmp_path, 10, DIGEST).close()
+    assert [path.name for path in tmp_path.iterdir()] == [f"partial-{DIGEST.hex()}-10"]
+
+
+def test_bytes_beyond_the_size_are_cut_when_resuming(tmp_path: Path) -> None:
+    (tmp_path / f"partial-{DIGEST.hex()}-10").write_bytes(CONTENT + b"more")
+    file = IncomingFile(tmp_path, 10, DIGEST)
+    assert file.is_complete
+    whole = file.finish_or_none()
+    assert whole is not None
+    assert whole.read_bytes() == CONTENT
+
+
+def test_reading_a_file_for_its_digest_can_be_stopped(tmp_path: Path) -> None:
+    (tmp_path / "file").write_bytes(CONTENT)
+    assert digest_of(tmp_path / "file", lambda: False) == (10, DIGEST)
+    with pytest.raises(InterruptedError):
+        digest_of(tmp_path / "file", lambda: True)

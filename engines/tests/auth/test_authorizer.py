@@ -1,0 +1,485 @@
+"""Tests which requests a user of the etcd API may carry out."""
+
+import itertools
+from collections.abc import Sequence
+from typing import Any
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from metastore.engines import error_results
+from metastore.engines.auth import authorizer
+from metastore.engines.auth.authorizer import DENIED, NO_NAME, OLD_REVISION, KeySet
+from metastore.engines.leases import Leases
+from metastore.engines.sessions import SessionTable
+from metastore.engines.state import HASH_ELSEWHERE
+from metastore.engines.tests.auth_machine import (
+    DISABLE,
+    ENABLE,
+    FOREIGN,
+    OWN,
+    READ,
+    add_user,
+    done,
+    guarded,
+    named,
+    one_named,
+    peopled,
+    revision_of,
+)
+from metastore.engines.tests.state_machine import SEEN, Machine
+from metastore.transport.protocol import schema
+from metastore.transport.protocol.auth_ops import AuthAction, Need, Permission, as_user, auth
+from metastore.transport.protocol.schema import (
+    Code,
+    Op,
+    Operation,
+    compare,
+    delete_range,
+    put,
+    range_,
+    txn,
+)
+
+
+@pytest.fixture
+def machine() -> Machine:
+    return peopled()
+
+
+ALLOWED: dict[str, Operation] = {
+    "read one key": range_(b"a"),
+    "read across adjacent permissions": range_(b"a", b"e"),
+    "read an empty range inside": range_(b"b", b"aa"),
+    "filtered read": schema.filtered_range(range_(b"p", b"q")),
+    "write": put(b"w", b"2"),
+    "write with a look at what was there": put(b"p", b"2", prev_kv=True),
+    "write and keep the value": put(b"w", b"", ignore_value=True),
+    "write under a lease whose keys may be written": put(b"p", b"2", lease=OWN),
+    "delete": delete_range(b"w"),
+    "delete with a look": delete_range(b"p", b"q", prev_kv=True),
+    "put with a TTL": (Op.EXTENDED_PUT, b"w", b"", 0, 0, 5),
+    "add": (Op.ADD, b"p-number", 1, 0),
+    "claim": schema.claim(b"p1", b"p2", b"p3", OWN),
+    "empty transaction": txn([]),
+    "transaction": txn(
+        [compare(0, 0, b"a", 0), compare(0, 0, b"p", 0, b"q")],
+        [put(b"w", b"2"), range_(b"a"), txn([], [delete_range(b"p", prev_kv=True)])],
+        [put(b"p", b"2", prev_kv=True, lease=OWN)],
+    ),
+    "revoke a lease whose keys may be written": (Op.LEASE_REVOKE, OWN),
+    "time to live": (Op.LEASE_TIME_TO_LIVE, FOREIGN, False),
+    "keys of no lease": (Op.LEASE_TIME_TO_LIVE, 99, True),
+    "leases": (Op.LEASES,),
+    "compact": (Op.COMPACT, 2, False),
+    "oneself": auth(AuthAction.USER_GET, "u"),
+    "an own role": auth(AuthAction.ROLE_GET, "u"),
+    "check: read": auth(AuthAction.CHECK, int(Need.READ), b"a", b"e"),
+    "check: write": auth(AuthAction.CHECK, int(Need.WRITE), b"w", b""),
+}
+FOR_ANYBODY: dict[str, Operation] = {
+    "grant a lease": (Op.LEASE_GRANT, 0, 60),
+    "grant a shared lease": (Op.SHARED_LEASE_GRANT, 0, 60),
+    "keep a lease": (Op.LEASE_KEEP_ALIVE, FOREIGN),
+    "alarms": (Op.ALARMS,),
+    "open a session": (Op.SESSION_OPEN, 9),
+    "close a session": (Op.SESSION_CLOSE, 9),
+}
+DENIED_TO_U: dict[str, Operation] = {
+    "put with a TTL what may be read": (Op.EXTENDED_PUT, b"a", b"", 0, 0, 5),
+    "put if absent what may not be read": (Op.EXTENDED_PUT, b"w", b"", 0, schema.Flag.IF_ABSENT, 0),
+    "put next beyond a single key": (Op.EXTENDED_PUT, b"w", b"", 0, schema.Flag.SEQUENTIAL, 0),
+    "extended put under a foreign lease": (Op.EXTENDED_PUT, b"p", b"", FOREIGN, 0, 0),
+    "add to what may not be read": (Op.ADD, b"w", 1, 0),
+    "add to what may not be written": (Op.ADD, b"a", 1, 0),
+    "claim other keys": schema.claim(b"z", b"p2"),
+    "claim into other keys": schema.claim(b"p1", b"z"),
+    "count claims in other keys": schema.claim(b"p1", b"p2", b"z"),
+    "claim under a foreign lease": schema.claim(b"p1", b"p2", lease=FOREIGN),
+    "read another key": range_(b"z"),
+    "read what may be written": range_(b"w"),
+    "read beyond": range_(b"a", b"e\0"),
+    "read from before": range_(b"Z", b"b"),
+    "read to the end": range_(b"a", b"\0"),
+    "read everything": range_(b"\0", b"\0"),
+    "read an empty range outside": range_(b"e", b"a"),
+    "filtered read": schema.filtered_range(range_(b"w")),
+    "write what may be read": put(b"a", b"2"),
+    "write with a look": put(b"w", b"2", prev_kv=True),
+    "write under a lease with a foreign key": put(b"p", b"2", lease=FOREIGN),
+    "delete what may be read": delete_range(b"a"),
+    "delete with a look": delete_range(b"w", prev_kv=True),
+    "delete beyond": delete_range(b"p", b"q\0"),
+    "comparison": txn([compare(0, 0, b"w", 0)]),
+    "comparison of a range": txn([compare(0, 0, b"a", 0, b"f")]),
+    "the branch taken": txn([], [put(b"z", b"2")]),
+    "the branch not taken": txn([], [], [range_(b"z")]),
+    "nested comparison": txn([], [txn([compare(0, 0, b"z", 0)])]),
+    "nested": txn([], [txn([], [txn([], [], [put(b"z", b"2")])])]),
+    "transaction with a look": txn([], [put(b"w", b"2", prev_kv=True)]),
+    "transaction with a delete with a look": txn([], [delete_range(b"w", prev_kv=True)]),
+    "transaction with a foreign lease": txn([], [put(b"p", b"2", lease=FOREIGN)]),
+    "revoke a lease with a foreign key": (Op.LEASE_REVOKE, FOREIGN),
+    "keys of a lease, one of them unreadable": (Op.LEASE_TIME_TO_LIVE, OWN, True),
+    "hash": (Op.HASH, 0),
+    "change an alarm": (Op.ALARM_CHANGE, 1, True),
+    "lift a fence": (Op.UNFENCE, 3),
+    "status": auth(AuthAction.STATUS),
+    "enable": ENABLE,
+    "disable": DISABLE,
+    "add a user": auth(AuthAction.USER_ADD, "x", b""),
+    "delete a user": auth(AuthAction.USER_DELETE, "u"),
+    "change the own password": auth(AuthAction.USER_CHANGE_PASSWORD, "u", b""),
+    "take the role root": auth(AuthAction.USER_GRANT, "u", "root"),
+    "give a role back": auth(AuthAction.USER_REVOKE, "u", "u"),
+    "look at another user": auth(AuthAction.USER_GET, "root"),
+    "look at no user": auth(AuthAction.USER_GET, "x"),
+    "list users": auth(AuthAction.USER_LIST),
+    "add a role": auth(AuthAction.ROLE_ADD, "x"),
+    "delete a role": auth(AuthAction.ROLE_DELETE, "u"),
+    "grant a permission": auth(AuthAction.ROLE_GRANT, "u", 2, b"", b"\0"),
+    "revoke a permission": auth(AuthAction.ROLE_REVOKE, "u", b"w", b""),
+    "look at another role": auth(AuthAction.ROLE_GET, "root"),
+    "list roles": auth(AuthAction.ROLE_LIST),
+    "check: read": auth(AuthAction.CHECK, int(Need.READ), b"w", b""),
+    "check: write": auth(AuthAction.CHECK, int(Need.WRITE), b"a", b""),
+    "check: admin": auth(AuthAction.CHECK, int(Need.ADMIN), b"a", b""),
+}
+
+
+@pytest.mark.parametrize("name", [*ALLOWED, *FOR_ANYBODY])
+def test_an_operation_that_a_user_may_carry_out_succeeds(machine: Machine, name: str) -> None:
+    assert done(one_named(machine, "u", (ALLOWED | FOR_ANYBODY)[name]))
+
+
+@pytest.mark.parametrize("name", DENIED_TO_U)
+def test_a_denied_operation_changes_nothing(machine: Machine, name: str) -> None:
+    before = list(machine.state.meta_rows())
+    assert one_named(machine, "u", DENIED_TO_U[name]) == DENIED
+    assert list(machine.state.meta_rows()) == before
+
+
+@pytest.mark.parametrize("name", DENIED_TO_U)
+def test_root_may_do_everything(machine: Machine, name: str) -> None:
+    result = one_named(machine, "root", DENIED_TO_U[name])
+    assert result not in (DENIED, NO_NAME, OLD_REVISION)
+    assert result[0] != Code.PERMISSION_DENIED
+
+
+@pytest.mark.parametrize("name", [*ALLOWED, *DENIED_TO_U])
+def test_operations_that_need_a_permission_are_refused_without_a_user_name(
+    machine: Machine, name: str
+) -> None:
+    operation = (ALLOWED | DENIED_TO_U)[name]
+    is_open = name in ("empty transaction", "time to live")
+    result = one_named(machine, "", operation)
+    assert done(result) if is_open else result == NO_NAME
+
+
+@pytest.mark.parametrize("name", [*ALLOWED, *DENIED_TO_U])
+def test_operations_that_need_a_permission_are_denied_to_an_unknown_user(
+    machine: Machine, name: str
+) -> None:
+    operation = (ALLOWED | DENIED_TO_U)[name]
+    is_open = name in ("empty transaction", "time to live")
+    result = one_named(machine, "gone", operation)
+    assert done(result) if is_open else result == DENIED
+
+
+@pytest.mark.parametrize("name", FOR_ANYBODY)
+def test_granting_and_renewing_leases_and_using_sessions_need_no_user_name(
+    machine: Machine, name: str
+) -> None:
+    assert done(one_named(machine, "", FOR_ANYBODY[name]))
+
+
+@pytest.mark.parametrize("user", ["", "u", "gone"])
+def test_revoking_a_lease_without_keys_needs_no_permission(machine: Machine, user: str) -> None:
+    one_named(machine, "root", (Op.LEASE_GRANT, 9, 60))
+    assert done(one_named(machine, user, (Op.LEASE_REVOKE, 9)))
+
+
+def test_a_user_with_read_permission_for_all_keys_of_a_lease_can_list_the_keys(
+    machine: Machine,
+) -> None:
+    machine.run((Op.LEASE_GRANT, 9, 60), put(b"p9", b"", lease=9))
+    assert one_named(machine, "u", (Op.LEASE_TIME_TO_LIVE, 9, True))[4] == (b"p9",)
+
+
+def test_a_put_on_a_lease_does_not_check_every_key_of_the_lease(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    one_named(machine, "root", (Op.LEASE_GRANT, 9, 60))
+    machine.run(*(put(b"p%03d" % n, b"", lease=9) for n in range(1_000)))
+    checked: list[bytes] = []
+    covers = KeySet.covers
+
+    def counting(self: KeySet, key: bytes, range_end: bytes = b"") -> bool:
+        checked.append(key)
+        return covers(self, key, range_end)
+
+    monkeypatch.setattr(KeySet, "covers", counting)
+    puts = [put(b"p%03d" % n, b"2", lease=9) for n in range(100)]
+    assert done(one_named(machine, "u", txn([], puts)))
+    assert done(one_named(machine, "u", (Op.LEASE_TIME_TO_LIVE, 9, True)))
+    assert len(checked) <= 2 * len(puts) + 1
+
+
+def test_every_request_is_allowed_while_auth_is_disabled(machine: Machine) -> None:
+    machine.run(DISABLE)
+    for user in ("", "u", "gone"):
+        for operation in (put(b"z", b"2"), auth(AuthAction.USER_LIST)):
+            assert done(*machine.run(as_user(user, revision_of(machine)), operation))
+
+
+def test_a_request_with_an_old_auth_revision_is_refused_while_auth_is_disabled(
+    machine: Machine,
+) -> None:
+    before = as_user("u", revision_of(machine))
+    machine.run(DISABLE)
+    assert machine.run(before, put(b"p", b"2")) == (OLD_REVISION,)
+
+
+# A request as a whole
+
+
+def test_one_denied_operation_refuses_the_whole_request(machine: Machine) -> None:
+    revision = machine.state.keys.revision
+    results = named(machine, "u", put(b"p", b"2"), range_(b"a"), put(b"z", b"2"))
+    assert results == (DENIED, DENIED, DENIED)
+    assert machine.state.keys.revision == revision
+
+
+def test_a_request_with_an_old_auth_revision_is_refused_for_every_user(machine: Machine) -> None:
+    revision = revision_of(machine)
+    add_user(machine, "later")
+    for user in ("root", "u", ""):
+        results = machine.run(as_user(user, revision), put(b"p", b"2"), (Op.LEASE_GRANT, 0, 60))
+        assert results == (OLD_REVISION, OLD_REVISION)
+    assert done(*named(machine, "u", put(b"p", b"2")))
+
+
+def test_a_request_with_a_newer_auth_revision_is_checked_with_the_current_permissions(
+    machine: Machine,
+) -> None:
+    newer = as_user("u", revision_of(machine) + 9)
+    (allowed,) = machine.run(newer, put(b"p", b"2"))
+    assert done(allowed)
+    assert machine.run(newer, put(b"z", b"2")) == (DENIED,)
+
+
+def test_the_permissions_of_all_roles_count_together(machine: Machine) -> None:
+    add_user(machine, "other", (READ, b"e", b"g"))
+    assert one_named(machine, "u", range_(b"b", b"f")) == DENIED
+    machine.run(auth(AuthAction.USER_GRANT, "u", "other"))
+    assert done(one_named(machine, "u", range_(b"b", b"f")))
+
+
+def test_any_user_with_the_role_root_has_all_permissions(machine: Machine) -> None:
+    machine.run(auth(AuthAction.USER_GRANT, "u", "root"))
+    assert done(*named(machine, "u", put(b"z", b"2"), auth(AuthAction.USER_LIST)))
+
+
+def test_the_cache_of_user_permissions_is_limited(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(authorizer, "CALLERS_MAX", 3)
+    for number in range(9):
+        assert one_named(machine, f"nobody{number}", range_(b"a")) == DENIED
+    assert len(machine.state.authorizer._callers) <= 3
+    assert done(one_named(machine, "u", range_(b"a")))
+
+
+# Errors other than a missing permission
+
+
+@pytest.mark.parametrize(
+    ("operation", "expected"),
+    [
+        (range_(b""), error_results.NO_KEY),
+        (delete_range(b""), error_results.NO_KEY),
+        (put(b"", b""), error_results.NO_KEY),
+        (put(b"z", b"v", ignore_value=True), error_results.NEEDLESS_VALUE),
+        (put(b"z", b"v", ignore_lease=True, lease=1), error_results.NEEDLESS_LEASE),
+        (txn([], [put(b"z", b"1"), put(b"z", b"2")]), error_results.KEY_TWICE),
+        (txn([], [range_(b"z")] * 129), error_results.TOO_MANY),
+    ],
+)
+@pytest.mark.parametrize("user", ["", "u"])
+def test_a_malformed_operation_gets_its_specific_error_even_without_permission(
+    machine: Machine, user: str, operation: Operation, expected: Any
+) -> None:
+    assert one_named(machine, user, operation) == expected
+
+
+# SessionTable and reads
+
+
+def test_a_repeated_session_command_stays_denied_after_auth_is_disabled(machine: Machine) -> None:
+    command = ((Op.SESSION, 1, 1, 0), as_user("u", revision_of(machine)), put(b"z", b"2"))
+    assert machine.run(*command) == (DENIED,)
+    machine.run(DISABLE)
+    assert machine.run(*command) == (DENIED,)
+
+
+def test_a_repeated_session_command_of_a_user_is_carried_out_once(machine: Machine) -> None:
+    command = ((Op.SESSION, 1, 1, 0), as_user("u", revision_of(machine)), put(b"p", b"2"))
+    first = machine.run(*command)
+    assert done(*first)
+    machine.run(auth(AuthAction.ROLE_DELETE, "u"))
+    assert machine.run(*command) == first
+
+
+def read(machine: Machine, *operations: Operation) -> Any:
+    return schema.decode_results(machine.state.read(schema.encode_request(operations)))
+
+
+def test_reads_that_bypass_the_log_need_the_same_permissions(machine: Machine) -> None:
+    revision = revision_of(machine)
+    assert done(*read(machine, as_user("u", revision), range_(b"a"), range_(b"p", b"q")))
+    assert read(machine, as_user("u", revision), range_(b"a"), range_(b"z")) == (DENIED, DENIED)
+    assert read(machine, as_user("", revision), range_(b"a")) == (NO_NAME,)
+    assert read(machine, as_user("root", revision - 1), range_(b"a")) == (OLD_REVISION,)
+
+
+def test_a_hash_in_a_read_request_is_unimplemented_for_root_and_denied_to_others(
+    machine: Machine,
+) -> None:
+    header = as_user("root", revision_of(machine))
+    assert read(machine, header, (Op.HASH, 0)) == ((Code.UNIMPLEMENTED, HASH_ELSEWHERE),)
+    assert read(machine, as_user("u", header[2]), (Op.HASH, 0)) == (DENIED,)
+
+
+def test_internal_entries_of_the_leader_need_no_permission(machine: Machine) -> None:
+    machine.lead((Op.LEASE_EXPIRE, FOREIGN, SEEN))
+    assert not machine.state.leases.exists(FOREIGN)
+
+
+def test_an_unknown_operation_needs_the_role_root() -> None:
+    tables = guarded().state.auth
+    judge = authorizer.Authorizer(tables, Leases(), SessionTable())
+    for user, expected in (("root", None), ("u", DENIED), ("", NO_NAME)):
+        assert judge.refusal_or_none(as_user(user, tables.revision), [(99,)]) == expected
+
+
+ENDS = (b"", b"\x00", b"a", b"a\x00", b"a\x00\x00", b"aa", b"ab", b"b", b"\xff", b"\xff\xff")
+POINTS = sorted({*ENDS, *(end + b"\x00" for end in ENDS)})
+Range = tuple[bytes, bytes]
+
+ranges = st.tuples(st.sampled_from(ENDS), st.sampled_from(ENDS))
+grants = st.lists(st.tuples(st.sampled_from(list(Permission)), *[st.sampled_from(ENDS)] * 2))
+
+
+def points(span: Range) -> set[bytes]:
+    key, range_end = span
+    if not range_end:
+        return {key}
+    if range_end == b"\x00":
+        return {point for point in POINTS if point >= key}
+    return {point for point in POINTS if key <= point < range_end}
+
+
+def covers(granted: Sequence[Range], asked: Range) -> bool:
+    """Returns whether the model grants the whole range. For an empty range, only the start key
+    counts."""
+    there: set[bytes] = set().union(*map(points, granted))
+    return (points(asked) or {asked[0]}) <= there
+
+
+@pytest.mark.long
+@settings(derandomize=True, deadline=None, max_examples=1500)
+@given(granted=st.lists(ranges, max_size=6), asked=ranges)
+def test_permissions_cover_a_range_if_they_cover_every_key_in_the_range(
+    granted: list[Range], asked: Range
+) -> None:
+    assert KeySet(granted).covers(*asked) is covers(granted, asked)
+
+
+@pytest.mark.long
+@settings(derandomize=True, deadline=None, max_examples=500)
+@given(granted=st.lists(ranges, max_size=6), keys=st.sets(st.sampled_from(POINTS)))
+def test_covers_all_returns_true_if_each_single_key_is_covered(
+    granted: list[Range], keys: set[bytes]
+) -> None:
+    permitted = KeySet(granted)
+    assert permitted.covers_all(sorted(keys)) is all(map(permitted.covers, keys))
+
+
+def is_allowed(granted: Sequence[tuple[Permission, bytes, bytes]], operation: Operation) -> bool:
+    """Returns whether the model permits the operation. The model uses sets of keys."""
+    reads = [grant[1:] for grant in granted if grant[0] != Permission.WRITE]
+    writes = [grant[1:] for grant in granted if grant[0] != Permission.READ]
+    code, key = operation[0], operation[1]
+    if code == PUT:
+        return covers(writes, (key, b"")) and (not operation[4] or covers(reads, (key, b"")))
+    if code == RANGE:
+        return covers(reads, (key, operation[2]))
+    if code == DELETE:
+        span = (key, operation[2])
+        return covers(writes, span) and (not operation[3] or covers(reads, span))
+    compares, *branches = operation[1:]
+    return all(covers(reads, (one[2], one[3])) for one in compares) and all(
+        is_allowed(granted, nested) for branch in branches for nested in branch
+    )
+
+
+PUT, DELETE, RANGE = put(b"", b"")[0], delete_range(b"")[0], range_(b"")[0]
+KEYS = st.sampled_from(ENDS[1:])
+simple = st.one_of(
+    st.builds(lambda key, prev: put(key, b"", prev_kv=prev), KEYS, st.booleans()),
+    st.builds(range_, KEYS, st.sampled_from(ENDS)),
+    st.builds(
+        lambda key, end, prev: delete_range(key, end, prev_kv=prev),
+        KEYS,
+        st.sampled_from(ENDS),
+        st.booleans(),
+    ),
+)
+compares = st.builds(lambda key, end: compare(0, 0, key, 1, end), KEYS, st.sampled_from(ENDS))
+reads_only = st.builds(range_, KEYS, st.sampled_from(ENDS))
+
+
+def transactions(branch: st.SearchStrategy[Operation]) -> st.SearchStrategy[Operation]:
+    branches = st.lists(branch, max_size=2)
+    return st.builds(txn, st.lists(compares, max_size=2), branches, branches)
+
+
+# At most one write in each branch, because a transaction that writes a key twice is refused.
+operations = st.one_of(
+    simple,
+    st.builds(lambda a, b: txn([], [a], [b]), simple, simple),
+    transactions(st.one_of(reads_only, transactions(reads_only))),
+)
+
+
+@pytest.mark.long
+@settings(derandomize=True, deadline=None, max_examples=400)
+@given(first=grants, second=grants, operation=operations)
+def test_a_request_is_carried_out_exactly_if_all_its_keys_are_permitted(
+    first: list[tuple[Permission, bytes, bytes]],
+    second: list[tuple[Permission, bytes, bytes]],
+    operation: Operation,
+) -> None:
+    machine = guarded()
+    add_user(machine, "other", *second)
+    add_user(machine, "u", *first)
+    machine.run((18, 7, "u", "other"))
+    # Within a role, a later grant of the same range replaces the earlier one.
+    granted = [
+        (permission, *span)
+        for role in (first, second)
+        for span, permission in {grant[1:]: grant[0] for grant in role}.items()
+    ]
+    result = one_named(machine, "u", operation)
+    assert (result == DENIED) is not is_allowed(granted, operation)
+    assert result[0] in (Code.OK, Code.PERMISSION_DENIED)
+
+
+@pytest.mark.parametrize("count", [1, 2, 1000])
+def test_permissions_for_adjacent_ranges_are_merged(count: int) -> None:
+    keys = [b"%04d" % number for number in range(count + 1)]
+    joined = KeySet(itertools.pairwise(keys))
+    assert joined.covers(keys[0], keys[-1])
+    assert not joined.covers(keys[0], keys[-1] + b"\x00")
+    assert len(joined._starts) == 1

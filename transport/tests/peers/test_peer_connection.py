@@ -1,0 +1,364 @@
+"""Tests how a node finds a peer among its addresses, and replaces useless connections."""
+
+import contextlib
+import socket as tcp
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+import zmq
+
+from metastore.transport.errors import BindFailed
+from metastore.transport.peers.peer_connection import (
+    ANSWER_TIMEOUT_S,
+    ASK_EVERY_S,
+    CHECK_EVERY_S,
+    DIAL_TIMEOUT_S,
+    HANDSHAKE_TIMEOUT_S,
+    PeerConnection,
+    PeerEndpoint,
+)
+from metastore.transport.peers.peer_handshake import ACCEPTED, MAGIC, PeerRefusal
+from metastore.transport.peers.peer_transport import PeerTransport
+
+NOWHERE = "tcp://127.0.0.1:1"
+DIRECTORY, OTHER_DIRECTORY = 77, 78
+
+Opener = Callable[..., PeerTransport]
+Eventually = Callable[[Callable[[], Any]], Any]
+
+
+class Clock:
+    """A clock that changes only when the test sets it."""
+
+    def __init__(self) -> None:
+        self.now = 0.0
+
+    def __call__(self) -> float:
+        return self.now
+
+
+@pytest.fixture
+def clock() -> Clock:
+    return Clock()
+
+
+def drain_after_send(sender: PeerTransport, to: int, receiver: PeerTransport) -> list[bytes]:
+    sender.send(to, b"x")
+    return [payload for _, payload in receiver.drain(100)]
+
+
+def checked(link: PeerConnection) -> PeerConnection:
+    link.check_state()
+    return link
+
+
+def becomes_connected(transport: PeerTransport, peer: int, eventually: Eventually) -> None:
+    eventually(lambda: peer in transport.counters()["connected"])
+
+
+@contextlib.contextmanager
+def listening() -> Iterator[tuple[str, Callable[[], tcp.socket]]]:
+    """Yields an address that accepts connections but sends nothing, and a function that accepts a
+    connection.
+    """
+    with tcp.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(20)
+        yield f"tcp://127.0.0.1:{server.getsockname()[1]}", lambda: server.accept()[0]
+
+
+# Accepted senders
+
+
+def test_a_node_is_never_its_own_peer(node: Opener) -> None:
+    one = node(1, {})
+    one.set_members({1: [NOWHERE]}, {1: 0}, ())
+    assert not one.send(1, b"x")
+    assert one.counters()["dropped"] == {0: {"unknown peer": 1}}
+
+
+# Addresses
+
+
+def test_a_connection_stays_open_while_other_peers_are_added_and_removed(
+    pair: tuple[PeerTransport, PeerTransport],
+) -> None:
+    one, two = pair
+    link = one._links[2]._socket
+    one.set_members({2: [two.address], 3: [NOWHERE]}, {2: DIRECTORY, 3: 0}, {4})
+    one.set_members({2: [NOWHERE, two.address]}, {2: DIRECTORY}, {3, 4})
+    assert one._links[2]._socket is link
+    assert one.send(2, b"still here")
+    assert not one.send(3, b"x")
+
+
+def test_the_address_search_for_a_peer_does_not_restart_when_another_peer_is_added(
+    node: Opener, clock: Clock
+) -> None:
+    one = node(1, {}, clock=clock)
+    places = [NOWHERE, "tcp://127.0.0.1:2"]
+    one.set_members({2: places}, {2: 0}, ())
+    clock.now = DIAL_TIMEOUT_S
+    one.tick()
+    one.set_members({2: places, 3: [NOWHERE]}, {2: 0, 3: 0}, ())
+    assert one._links[2]._endpoint.address == places[1]
+
+
+def test_the_second_address_is_tried_when_the_first_does_not_answer(
+    node: Opener, clock: Clock, eventually: Eventually
+) -> None:
+    one = node(1, {}, clock=clock)
+    two = node(2, {1: one.address})
+    one.set_members({2: [NOWHERE, two.address]}, {2: 0}, ())
+    clock.now = DIAL_TIMEOUT_S - 0.01
+    one.tick()
+    assert one._links[2]._endpoint.address == NOWHERE
+    clock.now = DIAL_TIMEOUT_S
+    one.tick()
+    becomes_connected(one, 2, eventually)
+    clock.now = 100.0
+    one.tick()
+    assert one._links[2]._endpoint.address == two.address
+    assert eventually(lambda: drain_after_send(one, 2, two))
+
+
+def test_after_the_last_address_of_a_peer_the_first_one_is_tried_again(
+    node: Opener, clock: Clock
+) -> None:
+    one = node(1, {}, clock=clock)
+    places = [f"tcp://127.0.0.1:{port}" for port in (1, 2, 3)]
+    one.set_members({2: places}, {2: 0}, ())
+    seen = []
+    for number in range(4):
+        seen.append(one._links[2]._endpoint.address)
+        clock.now = (number + 1) * DIAL_TIMEOUT_S
+        one.tick()
+    assert seen == [*places, places[0]]
+
+
+@pytest.mark.parametrize(
+    ("taken_by", "why"),
+    [
+        ({"node_id": 1}, "duplicate node"),
+        ({"node_id": 2, "cluster": 8}, "stranger cluster"),
+        ({"node_id": 3}, "wrong node"),
+    ],
+)
+def test_the_next_address_is_tried_at_once_when_another_node_answers_at_the_first(
+    taken_by: dict[str, int], why: str, node: Opener, clock: Clock, eventually: Eventually
+) -> None:
+    one = node(1, {}, clock=clock)
+    two = node(2, {1: one.address})
+    other = node(peers={1: one.address}, **taken_by)
+    one.set_members({2: [other.address, two.address]}, {2: 0}, ())
+    eventually(lambda: drain_after_send(one, 2, other) or one.refusals)
+    assert one.refusals == {2: why}
+    one.tick()
+    assert eventually(lambda: drain_after_send(one, 2, two))
+
+
+def test_a_new_address_of_an_unreachable_peer_is_tried_at_once(
+    node: Opener, clock: Clock, eventually: Eventually
+) -> None:
+    one = node(1, {2: NOWHERE}, clock=clock)
+    two = node(2, {1: one.address})
+    one.set_members({2: [two.address, NOWHERE]}, {2: 0}, ())
+    becomes_connected(one, 2, eventually)
+
+
+def test_a_peer_without_an_address_can_send_but_not_receive_messages(
+    node: Opener, eventually: Eventually
+) -> None:
+    one = node(1, {})
+    one.set_members({2: []}, {2: 0}, ())
+    two = node(2, {1: one.address})
+    assert eventually(lambda: drain_after_send(two, 1, one))
+    assert not one.send(2, b"x")
+
+
+def test_a_slow_handshake_is_waited_for_before_the_next_address_is_tried(
+    node: Opener, clock: Clock, eventually: Eventually
+) -> None:
+    one = node(1, {}, clock=clock)
+    with listening() as (address, accept):
+        one.set_members({2: [address, NOWHERE]}, {2: 0}, ())
+        connection = accept()
+        eventually(lambda: checked(one._links[2])._is_in_handshake)
+        clock.now = 2 * DIAL_TIMEOUT_S
+        one.tick()
+        assert one._links[2]._endpoint.address == address
+        connection.close()
+        eventually(lambda: checked(one._links[2])._has_failed)
+        one.tick()
+        assert one._links[2]._endpoint.address == NOWHERE
+
+
+def test_a_new_connection_looks_for_a_refusal_at_every_tick(eventually: Eventually) -> None:
+    """A node that has lost its data must learn this before it can win an election."""
+    with zmq.Context() as context, context.socket(zmq.ROUTER) as peer:
+        port = peer.bind_to_random_port("tcp://127.0.0.1")
+        endpoint = PeerEndpoint(f"tcp://127.0.0.1:{port}", None)
+        connection = PeerConnection(context, b"header", [endpoint], 0.0)
+        received: list[list[bytes]] = []
+
+        def is_question_answered() -> bool:
+            connection.tick(0.0)
+            if not received and peer.poll(0):
+                received.append(peer.recv_multipart())
+                peer.send_multipart([received[0][0], MAGIC, ACCEPTED])
+            return bool(received) and connection.is_connected and connection._has_answered
+
+        def is_refused() -> bool:
+            connection.tick(CHECK_EVERY_S / 2)
+            return connection.refusal is PeerRefusal.LOST_DATA
+
+        eventually(is_question_answered)
+        peer.send_multipart([received[0][0], MAGIC, PeerRefusal.LOST_DATA.encode()])
+        eventually(is_refused)
+        connection.close()
+
+
+class Pair:
+    """Node 1 sends to node 2."""
+
+    def __init__(self, node: Opener, raw: Callable[..., Any], eventually: Eventually) -> None:
+        self.now = 0.0
+        self._raw = raw
+        self._eventually = eventually
+        self.two = node(2, {1: NOWHERE})
+        self.one = node(1, {2: self.two.address}, clock=lambda: self.now)
+
+    @property
+    def link(self) -> PeerConnection:
+        return self.one._links[2]
+
+    @property
+    def connection_id(self) -> bytes:
+        return bytes(self.link._socket.getsockopt(zmq.ROUTING_ID))
+
+    def wait_heard(self) -> None:
+        """Waits until node 2 receives messages. Afterwards no earlier message is in transit."""
+
+        def is_heard() -> bool:
+            self.one.send(2, b"x")
+            return (1, b"x") in self.two.drain(100)
+
+        self._eventually(is_heard)
+        self.one.send(2, b"last")
+        self._eventually(lambda: (1, b"last") in self.two.drain(100))
+
+    def connect_under(self, connection_id: bytes) -> None:
+        """Opens a foreign connection to node 2 with this id, and waits until node 2 has received a
+        message from it.
+        """
+        other = self._raw(self.two.address, routing_id=connection_id)
+        other.send_multipart([b"no", b"header"])
+
+        def is_refused() -> bool:
+            self.two.drain(100)
+            return bool(self.two.counters()["refused"])
+
+        self._eventually(is_refused)
+
+
+@pytest.fixture
+def pair(node: Opener, raw: Callable[..., Any], eventually: Eventually) -> Pair:
+    return Pair(node, raw, eventually)
+
+
+def test_a_connection_whose_messages_the_peer_ignores_is_replaced(pair: Pair) -> None:
+    pair.wait_heard()
+    pair.connect_under(pair.connection_id)
+    for wait_s in (ASK_EVERY_S, ANSWER_TIMEOUT_S):
+        pair.now += wait_s
+        pair.one.tick()
+    pair.wait_heard()
+
+
+def test_a_peer_that_answers_keeps_its_connection(pair: Pair, eventually: Eventually) -> None:
+    pair.wait_heard()
+    before = pair.link._socket
+
+    def has_answered() -> bool:
+        assert pair.two.drain(100) == []  # the reply is not a message
+        pair.link.check_state()
+        return pair.link._has_answered
+
+    for _ in range(3):
+        pair.now += ASK_EVERY_S
+        pair.one.tick()
+        assert not pair.link._has_answered
+        eventually(has_answered)
+        pair.now += ANSWER_TIMEOUT_S
+        pair.one.tick()
+        eventually(has_answered)
+    assert pair.link._socket is before
+
+
+def test_a_late_connection_of_a_closed_socket_does_not_replace_the_current_one(
+    pair: Pair,
+) -> None:
+    pair.wait_heard()
+    closed_id = pair.connection_id
+    pair.link._move_to(pair.link._endpoint, pair.now)
+    pair.wait_heard()
+    pair.connect_under(closed_id)
+    pair.wait_heard()
+
+
+GRPC = bytes.fromhex("00000c0400000000000003000000640004003fffff")
+HTTP = b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n"
+
+
+@pytest.fixture
+def stranger() -> Iterator[tcp.socket]:
+    with tcp.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(20)
+        yield server
+
+
+def address_of(server: tcp.socket) -> str:
+    return f"tcp://127.0.0.1:{server.getsockname()[1]}"
+
+
+def is_heard(sender: PeerTransport, receiver: PeerTransport) -> bool:
+    sender.send(2, b"x")
+    return (1, b"x") in receiver.drain(100)
+
+
+def test_a_peer_is_reached_after_another_program_answered_at_its_only_address(
+    stranger: tcp.socket, node: Opener, meet: Any, eventually: Eventually
+) -> None:
+    now = [0.0]
+    one = node(1, {}, clock=lambda: now[0])
+    address = address_of(stranger)
+    meet(one, {2: address})
+    with stranger.accept()[0] as connection:
+        connection.sendall(GRPC)
+        eventually(lambda: checked(one._links[2])._has_failed)
+    stranger.close()
+
+    def open_or_none() -> PeerTransport | None:
+        with contextlib.suppress(BindFailed):
+            return node(2, {1: one.address}, bind=address)
+        return None
+
+    two = eventually(open_or_none)
+    now[0] = DIAL_TIMEOUT_S
+    one.tick()
+    eventually(lambda: is_heard(one, two))
+
+
+def test_a_program_that_never_disconnects_does_not_block_the_next_address_of_a_peer(
+    stranger: tcp.socket, node: Opener, eventually: Eventually
+) -> None:
+    now = [0.0]
+    one = node(1, {}, clock=lambda: now[0])
+    two = node(2, {1: one.address})
+    one.set_members({2: [address_of(stranger), two.address]}, {2: 0}, ())
+    with stranger.accept()[0] as connection:
+        connection.sendall(HTTP)
+        eventually(lambda: checked(one._links[2])._is_in_handshake)
+        now[0] = HANDSHAKE_TIMEOUT_S
+        one.tick()
+        eventually(lambda: is_heard(one, two))
