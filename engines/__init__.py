@@ -2,8 +2,8 @@
 
     store, durable_log       what a node calls; contract.py has the values and errors of the calls
     state                    applies the entries of the log to the state of the cluster
-    mvcc                     the semantics of keys, with reading/ and error_results.py
-    transactions             transactions and atomic operations; txn_validation.py checks them
+    mvcc                     the semantics of keys, with reading/ and validation.py
+    transactions             transactions and atomic operations
     leases, sessions, auth/  the other parts of the state, with alarms.py
     records, meta_rows       what an engine stores: the versions of keys, and all other state
     memory/, rocksdb/        the two engines; they store the same records in different ways

@@ -14,9 +14,14 @@ from typing import Protocol
 
 from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.contract import LeaseChange, StorageDamaged
-from metastore.engines.error_results import NO_SUCH_LEASE, TOO_MANY_LEASES, TTL_TOO_LARGE
 from metastore.engines.meta_rows import decode_owner, encode_owner, in_order
 from metastore.engines.records import Sliced
+from metastore.engines.validation import (
+    LEASE_TTL_MAX_S,
+    NO_SUCH_LEASE,
+    TOO_MANY_LEASES,
+    TTL_TOO_LARGE,
+)
 from metastore.transport.protocol.schema import (
     LEASE_EXISTS,
     Code,
@@ -28,7 +33,6 @@ from metastore.transport.protocol.schema import (
 
 # The minimum of etcd with its default election timeout. A shorter TTL is raised to this value.
 LEASE_TTL_MIN_S = 2
-LEASE_TTL_MAX_S = 9_000_000_000  # the maximum of etcd
 LEASES_MAX = 500_000  # about 200 MB
 SHARED_LEASES_EXTRA = 50_000  # so that keys with a TTL cannot use up the leases of locks
 EMPTIED_AT_ONCE = 2_000  # leases; part of the rules of the replicated state

@@ -9,15 +9,6 @@ from collections.abc import Iterator
 
 from metastore.engines import transactions
 from metastore.engines.contract import Event, KeySpan, StorageDamaged
-from metastore.engines.error_results import (
-    COMPACTED_AWAY,
-    IGNORES,
-    IN_THE_FUTURE,
-    NO_KEY,
-    NO_SUCH_KEY,
-    NO_SUCH_LEASE,
-    put_refusal,
-)
 from metastore.engines.leases import Leases
 from metastore.engines.meta_rows import Scalars
 from metastore.engines.reading.range_counts import OldCounts
@@ -36,6 +27,15 @@ from metastore.engines.records import (
     record_bytes,
 )
 from metastore.engines.transactions import Cursors
+from metastore.engines.validation import (
+    COMPACTED_AWAY,
+    IGNORES,
+    IN_THE_FUTURE,
+    NO_KEY,
+    NO_SUCH_KEY,
+    NO_SUCH_LEASE,
+    put_refusal,
+)
 from metastore.transport.protocol.schema import Flag, Op, Operation, Result
 
 FIRST_REVISION = 1  # the revision of an empty store; the first write has revision 2

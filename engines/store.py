@@ -56,7 +56,7 @@ WRITER, HASHER, DIGESTER = "snapshot-writer", "hasher", "digester"  # names of b
 T = TypeVar("T")
 
 
-class _Totals(NamedTuple):
+class _KeyTotals(NamedTuple):
     revision: int = 0
     key_count: int = 0
     size_bytes: int = 0
@@ -83,7 +83,7 @@ class Store(ABC):
         self._state = state
         self.applied = SnapshotMeta()
         self.is_busy = False
-        self._before = _Totals()  # shown while the store is busy
+        self._before = _KeyTotals()  # shown while the store is busy
         self._has_missed_events = False  # whether events were first wanted while the store was busy
         self._gone_leases: list[LeaseChange] = []  # ended because their state was replaced
         self._report_digest: Callable[[Digest], None] | None = None
@@ -166,7 +166,7 @@ class Store(ABC):
         before = (keys.revision, len(keys.records), keys.size_bytes, keys.live_bytes)
         applied: list[Applied] = []
         for _ in self._apply(entries, applied):
-            self._before, self.is_busy = _Totals(*before), True
+            self._before, self.is_busy = _KeyTotals(*before), True
             yield
             self.is_busy = False
         return applied

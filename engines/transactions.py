@@ -19,17 +19,6 @@ from itertools import islice
 from operator import eq, gt, lt, ne
 from typing import Any, NamedTuple, Protocol, TypeAlias
 
-from metastore.engines.error_results import (
-    COMPACTED_AWAY,
-    IGNORES,
-    IN_THE_FUTURE,
-    KEY_TWICE,
-    NO_SUCH_KEY,
-    NO_SUCH_LEASE,
-    NOT_A_NUMBER,
-    NUMBER_TOO_LARGE,
-    TOO_MANY_LEASES,
-)
 from metastore.engines.leases import Leases
 from metastore.engines.reading.ranges import select, select_within
 from metastore.engines.reading.response_budget import ResponseBudget
@@ -47,7 +36,20 @@ from metastore.engines.records import (
     is_tombstone,
     tombstone,
 )
-from metastore.engines.txn_validation import atomic_refusal, txn_refusal, writes_twice
+from metastore.engines.validation import (
+    COMPACTED_AWAY,
+    IGNORES,
+    IN_THE_FUTURE,
+    KEY_TWICE,
+    NO_SUCH_KEY,
+    NO_SUCH_LEASE,
+    NOT_A_NUMBER,
+    NUMBER_TOO_LARGE,
+    TOO_MANY_LEASES,
+    atomic_refusal,
+    txn_refusal,
+    writes_twice,
+)
 from metastore.transport.protocol.schema import (
     ATOMIC_OPERATIONS,
     CompareResult,

@@ -133,7 +133,7 @@ class Position(NamedTuple):
     sent: int = 0
 
 
-class Piece:
+class EventPiece:
     """The content of one frame. The last piece of a large revision can be without events."""
 
     __slots__ = ("_encoded", "end", "events", "is_fragment", "revision")
@@ -158,7 +158,7 @@ class PendingEvents(NamedTuple):
 
     watch: "WatchCursor"
     start: Position
-    pieces: Sequence[Piece]
+    pieces: Sequence[EventPiece]
     end: Position
 
 
@@ -308,7 +308,7 @@ class WatchTable:
     ) -> Sequence[PendingEvents]:
         pending: list[PendingEvents] = []
         for watched_range, watches in watchers:
-            shared: dict[tuple[View, Position], tuple[Sequence[Piece], Position]] = {}
+            shared: dict[tuple[View, Position], tuple[Sequence[EventPiece], Position]] = {}
             for watch in watches:
                 start = max(watch.position, first)
                 made = shared.get((watch.view, start))
@@ -358,20 +358,20 @@ def _event_bytes(event: Event) -> int:
 
 def cut(
     events: Sequence[Event], view: View, start: Position, end: Position
-) -> tuple[Sequence[Piece], Position]:
+) -> tuple[Sequence[EventPiece], Position]:
     """Cuts the events of one range into pieces, from `start` up to `end`. Returns the pieces and
     the position of the watch after them. The pieces contain only the events that `view` selects.
     A revision is split only if it is too large for one frame, or if `end` lies within it."""
     if end <= start:  # the watch starts at a future revision
         return (), start
-    pieces: list[Piece] = []
+    pieces: list[EventPiece] = []
     filling: list[Event] = []
     size = 0
 
     def close(end: Position) -> None:
         nonlocal filling, size
         if filling:
-            pieces.append(Piece(filling, end))
+            pieces.append(EventPiece(filling, end))
         filling, size = [], 0
 
     runs = _runs(events, view, start.revision)
@@ -396,7 +396,7 @@ def cut(
             size += _event_bytes(event)
     close(end)
     if start.skipped and not pieces and end.revision > start.revision:
-        pieces.append(Piece((), end))  # the client may have fragments, and waits for their end
+        pieces.append(EventPiece((), end))  # the client may have fragments, and waits for their end
     return pieces, end
 
 

@@ -7,7 +7,7 @@ import logging
 from functools import partialmethod
 from typing import Any
 
-from metastore.base.log_lines import Event
+from metastore.base.log_lines import LogEvent
 from metastore.node.raft.events import EventKind, Tracer
 
 # Events of the core that are logged for operators: the event name and the fields of each line.
@@ -25,7 +25,7 @@ class Logger:
 
     def _log(self, level: int, has_traceback: bool, event: str, /, **fields: Any) -> None:
         if self._logger.isEnabledFor(level):
-            message = Event({**self._fields, **fields, "event": event})
+            message = LogEvent({**self._fields, **fields, "event": event})
             self._logger.log(level, message, exc_info=has_traceback)
 
     debug = partialmethod(_log, logging.DEBUG, False)

@@ -68,9 +68,9 @@ def check_engine(settings: Settings) -> None:
 
     Must be called before the data directory is created. Otherwise, the directory would belong to an
     engine that cannot run."""
-    driver = settings.rocksdb_binding
-    if settings.engine == "rocksdb" and find_spec(driver) is None:
-        raise PackageMissing("engine", settings.engine, driver, "rocksdb")
+    binding = settings.rocksdb_binding
+    if settings.engine == "rocksdb" and find_spec(binding) is None:
+        raise PackageMissing("engine", settings.engine, binding, "rocksdb")
 
 
 def _engine_missing(settings: Settings, reason: str) -> SettingsInvalid:

@@ -16,11 +16,10 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
 from metastore.engines.auth.tables import AuthTables, User
-from metastore.engines.error_results import NO_KEY, put_refusal
 from metastore.engines.leases import Leases
 from metastore.engines.reading.ranges import NO_END
 from metastore.engines.sessions import SessionTable
-from metastore.engines.txn_validation import txn_refusal
+from metastore.engines.validation import NO_KEY, put_refusal, txn_refusal
 from metastore.transport.protocol import auth_ops
 from metastore.transport.protocol.auth_ops import AS_TOKEN, ROOT, AuthAction, Need, Permission
 from metastore.transport.protocol.schema import (

@@ -1,6 +1,6 @@
 """Carries out the operations on users, roles and tokens. Those of etcd have the results of etcd.
 
-Last in the reading order of engines/auth. authorizer.py has already checked the permissions of the
+authorizer.py has already checked the permissions of the
 caller. The error texts, the codes and the changes that create a new auth revision were compared
 with etcd 3.5:
 
@@ -22,8 +22,8 @@ from metastore.engines.auth.tables import (
     StoredToken,
     User,
 )
-from metastore.engines.error_results import invalid
 from metastore.engines.mvcc import KeySpace
+from metastore.engines.validation import invalid
 from metastore.transport.protocol import auth_ops
 from metastore.transport.protocol.auth_ops import ROOT, AuthAction
 from metastore.transport.protocol.schema import Code, Operation, Result

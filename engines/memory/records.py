@@ -27,7 +27,7 @@ from metastore.engines.records import (
     record_bytes,
     tombstone,
 )
-from metastore.engines.snapshots.snapshot_format import Order, shared_revisions
+from metastore.engines.snapshots.snapshot_format import Order
 
 # New keys stay unsorted until a caller needs the order, or until there are this many. A put does
 # not have to pay for an order that no caller reads. A read never has to sort more new keys than
@@ -355,4 +355,7 @@ class FrozenRecords(NamedTuple):
         the order of their changes."""
         changes, low, high = self.changes
         places = range(bisect_left(changes, first, low, high, key=_mod), high)
-        return shared_revisions(changes[place] for place in places)
+        for revision, group in groupby((changes[place] for place in places), key=_mod):
+            keys = [record[KEY] for record in group]
+            if len(keys) > 1:
+                yield revision, keys

@@ -20,10 +20,10 @@ import msgpack
 
 from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.contract import SnapshotMeta, StorageDamaged, StorageFailed
-from metastore.engines.error_results import COMPACTED_AWAY, IN_THE_FUTURE
 from metastore.engines.meta_rows import SCALARS_ROW, MetaRow, Scalars, decode_scalars
 from metastore.engines.records import KeyValue, visible
 from metastore.engines.snapshots.background import PAUSE_S
+from metastore.engines.validation import COMPACTED_AWAY, IN_THE_FUTURE
 from metastore.transport.protocol.schema import Code, encode_results
 
 DIGEST_BYTES = 16

@@ -25,8 +25,6 @@ import struct
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
-from itertools import groupby
-from operator import itemgetter
 from pathlib import Path
 from typing import Any, BinaryIO, Self, TypeAlias
 
@@ -121,17 +119,10 @@ class BlockReader:
         content: Sequence[Any] = self._next[1]
         if tuple(map(type, content)) != tuple(types):
             raise self.damaged(f"a block of kind {kind} with other fields")
-        self._next = None
-        return content
-
-    def another(self) -> None:
-        """Reads the next block. Must be called after `one` if another block follows."""
-        self._next = self._block()
-
-    def end(self) -> None:
-        """Verifies that the file ends here. Must be called after `one`."""
-        if self._stream.read(1):
+        self._next = None if kind == _FOOTER else self._block()
+        if kind == _FOOTER and self._stream.read(1):
             raise self.damaged("something follows the footer")
+        return content
 
     def damaged(self, problem: str) -> StorageDamaged:
         return StorageDamaged(f"{self._path}: before byte {self._place}: {problem}")
@@ -226,15 +217,6 @@ def write_snapshot(
     files.write_atomically(path, pieces())
 
 
-def shared_revisions(changes: Iterable[KeyValue]) -> Iterator[Order]:
-    """Yields the ORDER items of `changes`, which must be sorted by revision. Revisions with only
-    one change are left out."""
-    for revision, group in groupby(changes, key=itemgetter(MOD)):
-        keys = [record[KEY] for record in group]
-        if len(keys) > 1:
-            yield revision, keys
-
-
 def verify(path: Path, files: Files) -> SnapshotHeader:
     """Reads the whole file to verify it, and returns its header. Raises OSError, and StorageDamaged
     if the file is damaged."""
@@ -267,7 +249,6 @@ class SnapshotReader:
         try:
             self._blocks.start()
             index, term, members, *revisions = self._blocks.one(_HEADER, _HEADER_TYPES)
-            self._blocks.another()
         except BaseException:
             self._blocks.close()
             raise
@@ -330,7 +311,6 @@ class SnapshotReader:
                 last = row[0]
                 yield row
         promised = SnapshotFooter(*self._blocks.one(_FOOTER, _FOOTER_TYPES))
-        self._blocks.end()
         found = self.footer
         if (promised.key_count, promised.version_count) != (found.key_count, found.version_count):
             raise self._blocks.damaged(f"{promised} promised, {found} found")

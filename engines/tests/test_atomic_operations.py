@@ -9,7 +9,8 @@ import pytest
 from metastore.client import ops
 from metastore.engines import leases, transactions
 from metastore.engines.contract import LogRecord
-from metastore.engines.error_results import (
+from metastore.engines.tests.state_machine import SEEN, Machine
+from metastore.engines.validation import (
     KEY_TWICE,
     NO_SUCH_LEASE,
     NOT_A_NUMBER,
@@ -17,7 +18,6 @@ from metastore.engines.error_results import (
     PREFIXES_OVERLAP,
     TOO_MANY_LEASES,
 )
-from metastore.engines.tests.state_machine import SEEN, Machine
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.schema import Op
 

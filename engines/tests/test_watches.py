@@ -11,8 +11,8 @@ from metastore.engines import watches
 from metastore.engines.contract import Event
 from metastore.engines.records import tombstone
 from metastore.engines.watches import (
+    EventPiece,
     PendingEvents,
-    Piece,
     Position,
     Range,
     View,
@@ -36,7 +36,7 @@ def gone(key: bytes, revision: int) -> Event:
     return (tombstone(key, revision), (key, b"old", 1, 1, 1, 0))
 
 
-def keys_of(piece: Piece) -> bytes:
+def keys_of(piece: EventPiece) -> bytes:
     return b"".join(record[0] for record, _ in piece.events)
 
 

@@ -5,7 +5,6 @@ the process. The seed, the target and the `number` of an input determine its con
 input that killed or blocked the process can be created again.
 """
 
-import json
 import mmap
 import os
 import random
@@ -14,10 +13,9 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import IO
 
 import msgpack
 from fuzzing.mutation import Mutator, Parts
@@ -98,12 +96,18 @@ def run(
         )
         with mmap.mmap(shared.fileno(), STATE.size) as state:
             try:
-                return _watch(
-                    worker, state, message, list(targets.values()), (seed, folder, reported)
-                )
+                place, number, counts = _watch(worker, state, reported)
+                code = worker.returncode
             finally:
                 worker.kill()
                 worker.wait()
+        if code == 0:
+            return counts
+        target = list(targets.values())[place]
+        end = f"no end after {HANG_S:.0f} s" if code is None else f"the process ended with {code}"
+        message.seek(0)
+        sentence = message.read().strip() or f"{target.name}: {end}"
+        raise Finding(sentence, write_input(folder, target, seed, number))
 
 
 def environment() -> dict[str, str]:
@@ -112,50 +116,17 @@ def environment() -> dict[str, str]:
 
 
 def _watch(
-    worker: "subprocess.Popen[bytes]",
-    state: mmap.mmap,
-    message: IO[str],
-    targets: list[Target],
-    run_of: tuple[int, Path, Callable[[Counts], None]],
-) -> Counts:
-    seed, folder, reported = run_of
-    for place, number, counts in _states(worker, state, reported):
-        if place < 0:
-            return counts
-        target = targets[place]
-        if worker.returncode is None:
-            sentence = f"{target.name}: no end after {HANG_S:.0f} s"
-        elif worker.returncode == 1:
-            message.seek(0)
-            text = message.read()
-            sentence = json.loads(text)["what"] if text else f"{target.name}: the worker failed"
-        else:
-            sentence = f"{target.name}: the process ended with {worker.returncode}"
-        raise Finding(sentence, write_input(folder, target, seed, number))
-    raise RuntimeError("the states of a worker end with its own end")
-
-
-def _states(
     worker: "subprocess.Popen[bytes]", state: mmap.mmap, reported: Callable[[Counts], None]
-) -> Iterator[tuple[int, int, Counts]]:
-    """Yields once, when the worker has exited or hangs.
-
-    The item contains the index of the target, the number of its input, and the counts. The index is
-    -1 if the worker exited without a finding.
-    """
+) -> tuple[int, int, Counts]:
+    """Waits until the worker has exited or hangs. Returns the index of its last target, the number
+    of the input, and the counts."""
     last, since = b"", time.monotonic()
     while True:
-        returncode = worker.poll()
-        now = state[: STATE.size]
-        place, number, inputs, accepted = STATE.unpack(now)
-        counts = Counts(inputs, accepted)
-        reported(counts)
-        if returncode is not None:
-            yield (-1 if returncode == 0 else place), number, counts
-            return
-        if now != last:
+        has_exited = worker.poll() is not None
+        if (now := state[: STATE.size]) != last:
             last, since = now, time.monotonic()
-        elif time.monotonic() - since > HANG_S:
-            yield place, number, counts
-            return
+        place, number, inputs, accepted = STATE.unpack(now)
+        reported(counts := Counts(inputs, accepted))
+        if has_exited or time.monotonic() - since > HANG_S:
+            return place, number, counts
         time.sleep(_POLL_S)

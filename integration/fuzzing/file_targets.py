@@ -154,7 +154,7 @@ def _segment(data: bytes) -> Any:
 
 
 class _Rows:
-    """The part of a database driver that the recovery of a log needs. Maps (family, key) to a
+    """The part of a database binding that the recovery of a log needs. Maps (family, key) to a
     value.
     """
 

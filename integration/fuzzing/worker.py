@@ -1,11 +1,10 @@
 """The process that tries inputs: worker.py TARGETS SECONDS SEED DESCRIPTOR. Started by decoding.py.
 
-Stores the number of each input before trying it. For a finding, prints one line of JSON and exits
+Stores the number of each input before trying it. For a finding, prints its text and exits
 with code 1. Exits with code 0 when the time is over.
 """
 
 import gc
-import json
 import logging
 import mmap
 import resource
@@ -95,7 +94,7 @@ def main() -> int:
         try:
             run([known[name] for name in names.split(",")], float(seconds), int(seed), state)
         except Broken as broken:
-            print(json.dumps({"what": str(broken)}), flush=True)
+            print(broken, flush=True)
             return 1
     return 0
 

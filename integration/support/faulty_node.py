@@ -4,7 +4,7 @@
 
 A fault is ACTION@STEP:NUMBER, e.g. `kill-before@sync:3`, which acts at the third sync. The step
 `any` counts all steps. Counting starts when the node runs, or with `--from-install` at the first
-received snapshot. The node's code is unchanged and only uses other Files and another Driver. The
+received snapshot. The node's code is unchanged and only uses other Files and another Binding. The
 exception is `--change`, which applies a change of node_changes.py. With `--switch FILE`, a test can
 start a fault at any time: it writes the action, such as `hang`, into this file.
 """
@@ -166,9 +166,9 @@ class FaultyFiles(Files):
 
 
 class FaultyBinding:
-    """A database driver with a possible fault at each step.
+    """A database binding with a possible fault at each step.
 
-    As with real drivers, a failed step raises StorageFailed, and so do all later steps. Only a
+    As with real bindings, a failed step raises StorageFailed, and so do all later steps. Only a
     failed checkpoint does not affect later steps.
     """
 
@@ -248,10 +248,10 @@ def opener(faults: Faults) -> Callable[[Settings, DataDirectory], tuple[Store, D
         database = path / "database"
         directory.check_log(database)
         path.mkdir(exist_ok=True)
-        driver = FaultyBinding(
+        binding = FaultyBinding(
             open_database(database, name=settings.rocksdb_binding), database, faults
         )
-        rocks = RocksStore(path, node_id=node_id, binding=driver, files=files)
+        rocks = RocksStore(path, node_id=node_id, binding=binding, files=files)
         return rocks, rocks.raft_log
 
     return open_engine

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from metastore.base.log_lines import Event
+from metastore.base.log_lines import LogEvent
 
 
 @contextmanager
@@ -14,7 +14,7 @@ def capture_logs() -> Iterator[list[dict[str, Any]]]:
     lines: list[dict[str, Any]] = []
 
     def collect(record: logging.LogRecord) -> bool:
-        if isinstance(record.msg, Event):
+        if isinstance(record.msg, LogEvent):
             lines.append({**record.msg, "log_level": record.levelname.lower()})
         return False
 

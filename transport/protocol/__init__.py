@@ -2,9 +2,8 @@
 
 schema                        the operations of a request, and their results
 auth_ops, member_ops          the operations on users and roles, and on members
-validation                    checks the fields of operations
+validation                    checks the fields of operations, and finds requests that only read
 versions                      the cluster version that each operation needs
-read_only_requests            decides which requests need no log entry
 envelope                      the frames that carry requests, results, watches and backups
 raft_status                   the record that the status socket sends
 """

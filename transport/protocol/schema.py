@@ -61,9 +61,9 @@ import msgpack
 
 from metastore.transport.limits import REQUEST_BYTES_MAX as REQUEST_BYTES_MAX
 from metastore.transport.protocol import validation
-from metastore.transport.protocol.read_only_requests import is_read_only as is_read_only
 from metastore.transport.protocol.validation import OPERATIONS_MAX as OPERATIONS_MAX
 from metastore.transport.protocol.validation import MalformedRequest as MalformedRequest
+from metastore.transport.protocol.validation import is_read_only as is_read_only
 
 Operation: TypeAlias = Sequence[Any]
 Result: TypeAlias = Sequence[Any]

@@ -115,6 +115,22 @@ _COMPARE = (int, int, bytes, bytes)  # the operand follows
 _RESULT_MAX, _TARGET_MAX, _VALUE_TARGET = 3, 4, 3
 _ORDER_MAX, _SORT_TARGET_MAX = 2, 4
 
+# The headers that name the user of a request change nothing, so they count as reads.
+_READS = frozenset((AS, AS_TOKEN, RANGE, FILTERED_RANGE, LEASE_TIME_TO_LIVE, LEASES, HASH, ALARMS))
+_READING_ACTIONS = frozenset(
+    (
+        AuthAction.STATUS,
+        AuthAction.CREDENTIALS,
+        AuthAction.CHECK,
+        AuthAction.USER_GET,
+        AuthAction.USER_LIST,
+        AuthAction.ROLE_GET,
+        AuthAction.ROLE_LIST,
+        AuthAction.TOKEN_LIST,
+        AuthAction.TOKEN_GET,
+    )
+)
+
 
 class MalformedRequest(ValueError):
     """The bytes are not a valid request. The message describes what is wrong."""
@@ -306,3 +322,18 @@ def check_auth(operation: Sequence[Any]) -> None:
             check_name(value)
     if action == AuthAction.TOKEN_ADD:
         check_key(operation[3])
+
+
+def is_read_only(operations: Sequence[Sequence[Any]]) -> bool:
+    """Returns whether all operations only read.
+
+    `operations` is a whole request or one branch of a transaction. It must have been checked.
+    """
+    for operation in operations:  # not a generator, which would cost two calls for every read
+        if not (
+            operation[0] in _READS
+            or (operation[0] == TXN and all(map(is_read_only, operation[2:])))
+            or (operation[0] == AUTH and operation[1] in _READING_ACTIONS)
+        ):
+            return False
+    return True

@@ -1,8 +1,6 @@
-"""Fixtures for the transport's tests: contexts, nodes, receivers, and waiting for a condition."""
+"""Fixtures for the transport's tests: contexts, nodes and receivers."""
 
 import queue
-import threading
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -12,49 +10,16 @@ import zmq
 
 from metastore.transport.peers.peer_transport import PeerTransport
 from metastore.transport.snapshots.snapshot_receiver import SnapshotReceiver
-
-DEADLINE_S = 20.0
-ANY_PORT = "tcp://127.0.0.1:*"
-NOWHERE = "tcp://127.0.0.1:1"
-CLUSTER = 9
-DIRECTORY = 77
-
-Opener = Callable[..., PeerTransport]
-Eventually = Callable[[Callable[[], Any]], Any]
-
-
-def _eventually(condition: Callable[[], Any]) -> Any:
-    """Returns the first true value of `condition`. Fails the test at the deadline."""
-    deadline = time.monotonic() + DEADLINE_S
-    pause = threading.Event()
-    while time.monotonic() < deadline:
-        value = condition()
-        if value:
-            return value
-        pause.wait(0.002)
-    pytest.fail("the condition did not become true in time")
-
-
-@pytest.fixture
-def eventually() -> Callable[[Callable[[], Any]], Any]:
-    return _eventually
-
-
-@pytest.fixture
-def collect() -> Callable[[Callable[[], list[Any]], int], list[Any]]:
-    """Returns a function that calls `drain` repeatedly until it has returned `count` items."""
-
-    def collect(drain: Callable[[], list[Any]], count: int) -> list[Any]:
-        arrived: list[Any] = []
-
-        def is_complete() -> bool:
-            arrived.extend(drain())
-            return len(arrived) >= count
-
-        _eventually(is_complete)
-        return arrived
-
-    return collect
+from metastore.transport.tests.helpers import (
+    ANY_PORT,
+    CLUSTER,
+    DEADLINE_S,
+    DIRECTORY,
+    NOWHERE,
+    Opener,
+    eventually,
+    meet,
+)
 
 
 @pytest.fixture
@@ -105,7 +70,7 @@ def node(context: zmq.Context[Any]) -> Iterator[Opener]:
             cluster, node_id, directory, incarnation, bind, context, **options
         )
         opened.append(transport)
-        _meet(transport, peers)
+        meet(transport, peers)
         return transport
 
     yield make
@@ -113,25 +78,12 @@ def node(context: zmq.Context[Any]) -> Iterator[Opener]:
         transport.close()
 
 
-def _meet(transport: PeerTransport, peers: dict[int, str]) -> None:
-    addresses = {peer: [address] for peer, address in peers.items()}
-    transport.set_members(addresses, dict.fromkeys(peers, 0), ())
-
-
 @pytest.fixture
-def meet() -> Callable[[PeerTransport, dict[int, str]], None]:
-    """Returns a function that sets a transport's peers, each with one address and any data
-    directory.
-    """
-    return _meet
-
-
-@pytest.fixture
-def pair(node: Opener, eventually: Eventually) -> tuple[PeerTransport, PeerTransport]:
+def pair(node: Opener) -> tuple[PeerTransport, PeerTransport]:
     """Nodes 1 and 2, connected in both directions."""
     one = node(1, {2: NOWHERE})
     two = node(2, {1: one.address})
-    _meet(one, {2: two.address})
+    meet(one, {2: two.address})
     eventually(lambda: one.counters()["connected"] and two.counters()["connected"])
     return one, two
 

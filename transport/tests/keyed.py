@@ -9,8 +9,8 @@ import zmq
 from metastore.transport.dialing import connect_socket
 from metastore.transport.encryption.curve_keys import CurveClient, CurveServer, Keys, new_keys
 from metastore.transport.sockets import make_dealer, open_router
+from metastore.transport.tests.helpers import ANY_PORT
 
-ANY_PORT = "tcp://127.0.0.1:*"
 SERVER = new_keys()
 KNOWN = new_keys()
 UNKNOWN = new_keys()

@@ -3,7 +3,7 @@
 import ctypes
 import random
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 import msgpack
@@ -36,9 +36,7 @@ from metastore.transport.protocol.envelope import (
 )
 from metastore.transport.sockets import open_router
 from metastore.transport.tests import keyed
-
-ANY_PORT = "tcp://127.0.0.1:*"
-Eventually = Callable[[Callable[[], Any]], Any]
+from metastore.transport.tests.helpers import ANY_PORT, collect, eventually
 
 
 @pytest.fixture
@@ -48,16 +46,16 @@ def server(context: zmq.Context[Any]) -> Iterator[ClientSocket]:
     server.close()
 
 
-def receive(server: ClientSocket, eventually: Eventually) -> list[ClientMessage]:
+def receive(server: ClientSocket) -> list[ClientMessage]:
     return list(eventually(lambda: server.drain(100)))
 
 
 def test_a_hello_and_a_request_arrive_and_their_answer_returns(
-    server: ClientSocket, raw: Any, eventually: Eventually
+    server: ClientSocket, raw: Any
 ) -> None:
     client = raw(server.address)
     client.send_multipart([encode_hello(1, 9), encode_request_frame(2, 0, b"operations")])
-    arrived = receive(server, eventually)
+    arrived = receive(server)
     assert [message.frame for message in arrived] == [Hello(1, 9), Request(2, 0, b"operations")]
     answers = [encode_results_frame(2, b"results"), encode_results_frame(3, b"more")]
     assert server.reply(arrived[0].identity, answers)
@@ -68,9 +66,7 @@ def test_a_hello_and_a_request_arrive_and_their_answer_returns(
     assert server.counters() == {"received": 2, "replied": 2, "dropped": {}}
 
 
-def test_a_drain_counts_frames_against_its_budget(
-    server: ClientSocket, raw: Any, eventually: Eventually
-) -> None:
+def test_a_drain_counts_frames_against_its_budget(server: ClientSocket, raw: Any) -> None:
     client = raw(server.address)
     for number in range(4):
         client.send_multipart([encode_request_frame(number, 0, b"x")] * 3)
@@ -82,14 +78,14 @@ def test_a_drain_counts_frames_against_its_budget(
 
 
 def test_a_drain_stops_at_its_byte_limit(
-    server: ClientSocket, raw: Any, eventually: Eventually, monkeypatch: pytest.MonkeyPatch
+    server: ClientSocket, raw: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "CLIENT_DRAIN_BYTES_MAX", 10)
     client = raw(server.address)
     for number in range(3):
         client.send(encode_request_frame(number, 0, bytes(10)))
     for _ in range(3):
-        assert len(receive(server, eventually)) == 1
+        assert len(receive(server)) == 1
 
 
 @pytest.mark.parametrize(
@@ -104,34 +100,32 @@ def test_a_drain_stops_at_its_byte_limit(
     ],
 )
 def test_a_malformed_frame_is_answered_with_an_error_and_the_next_frame_is_processed(
-    frame: bytes, request_id: int, code: str, server: ClientSocket, raw: Any, eventually: Eventually
+    frame: bytes, request_id: int, code: str, server: ClientSocket, raw: Any
 ) -> None:
     client = raw(server.address)
     client.send_multipart([frame, encode_request_frame(6, 0, b"good")])
-    assert [message.frame for message in receive(server, eventually)] == [Request(6, 0, b"good")]
+    assert [message.frame for message in receive(server)] == [Request(6, 0, b"good")]
     answer = decode_node_frame(client.recv())
     assert isinstance(answer, Error)
     assert (answer.request_id, answer.code) == (request_id, code)
     assert server.counters()["dropped"] == {MALFORMED: 1}
 
 
-def test_a_message_of_too_many_frames_is_refused_whole(
-    server: ClientSocket, raw: Any, eventually: Eventually
-) -> None:
+def test_a_message_of_too_many_frames_is_refused_whole(server: ClientSocket, raw: Any) -> None:
     client = raw(server.address)
     frame = encode_request_frame(1, 0, b"x")
     client.send_multipart([frame] * (limits.CLIENT_FRAMES_MAX + 1))
     client.send(frame)
-    assert len(receive(server, eventually)) == 1
+    assert len(receive(server)) == 1
     assert isinstance(decode_node_frame(client.recv()), Error)
 
 
 def test_an_answer_to_a_client_that_left_is_dropped_and_counted(
-    server: ClientSocket, raw: Any, eventually: Eventually
+    server: ClientSocket, raw: Any
 ) -> None:
     client = raw(server.address)
     client.send(encode_hello(1))
-    identity = receive(server, eventually)[0].identity
+    identity = receive(server)[0].identity
     client.close(0)
     eventually(lambda: not server.reply(identity, [b"x"]))
     assert server.counters()["dropped"] == {GONE: 1}
@@ -139,16 +133,16 @@ def test_an_answer_to_a_client_that_left_is_dropped_and_counted(
 
 
 def test_answers_to_a_client_that_does_not_read_are_bounded_and_counted(
-    server: ClientSocket, raw: Any, eventually: Eventually
+    server: ClientSocket, raw: Any
 ) -> None:  # H1
     client = raw(server.address)
     client.setsockopt(zmq.RCVHWM, 1)
     client.send(encode_hello(1))
-    identity = receive(server, eventually)[0].identity
+    identity = receive(server)[0].identity
     eventually(lambda: server.reply(identity, [bytes(256 << 10)]) is Delivery.SLOW)
     assert server.counters()["dropped"] == {SLOW: 1}
     raw(server.address).send(encode_hello(2))
-    assert receive(server, eventually)[0].frame == Hello(2, 0)
+    assert receive(server)[0].frame == Hello(2, 0)
 
 
 @pytest.fixture
@@ -166,7 +160,7 @@ def with_keys(context: zmq.Context[Any]) -> ClientSocket:
 
 
 def test_requests_that_were_queued_under_a_replaced_secret_are_dropped(
-    context: zmq.Context[Any], zap: ZapHandler, collect: Any, eventually: Eventually
+    context: zmq.Context[Any], zap: ZapHandler
 ) -> None:
     server, following = with_keys(context), new_keys()
     old = keyed.connect(context, server.address)
@@ -183,7 +177,7 @@ def test_requests_that_were_queued_under_a_replaced_secret_are_dropped(
 
 
 def test_with_keys_every_frame_names_the_key_of_its_own_connection(
-    context: zmq.Context[Any], zap: ZapHandler, collect: Any
+    context: zmq.Context[Any], zap: ZapHandler
 ) -> None:
     server = with_keys(context)
     other = new_keys()
@@ -204,16 +198,16 @@ def test_with_keys_every_frame_names_the_key_of_its_own_connection(
 
 
 def test_a_client_that_copies_the_id_of_another_client_does_not_receive_its_replies(
-    server: ClientSocket, raw: Any, eventually: Eventually
+    server: ClientSocket, raw: Any
 ) -> None:
     owner = raw(server.address, routing_id=b"id")
     owner.send(encode_hello(1))
-    [asked] = receive(server, eventually)
+    [asked] = receive(server)
     thief = raw(server.address, routing_id=b"id")
     thief.send(encode_hello(2))
     later = raw(server.address)
     later.send(encode_hello(3))
-    assert [message.frame for message in receive(server, eventually)] == [Hello(3, 0)]
+    assert [message.frame for message in receive(server)] == [Hello(3, 0)]
     assert server.reply(asked.identity, [encode_results_frame(1, b"secret")])
     assert decode_node_frame(owner.recv()) == Results(1, b"secret")
 
@@ -230,7 +224,7 @@ def test_connection_ids_are_not_predictable(context: zmq.Context[Any], raw: Any)
 
 
 def test_with_keys_a_client_that_sets_its_own_routing_id_is_refused_with_the_reason(
-    context: zmq.Context[Any], eventually: Eventually
+    context: zmq.Context[Any],
 ) -> None:
     zap = ZapHandler(context, lambda domain, key: "", lambda error: None)
     server = ClientSocket(keyed.ANY_PORT, context, CurveServer(keyed.SERVER, CLIENT_DOMAIN))
@@ -249,9 +243,7 @@ def test_with_keys_a_client_that_sets_its_own_routing_id_is_refused_with_the_rea
     zap.close()
 
 
-def test_no_client_can_use_the_id_of_a_forwarded_client(
-    context: zmq.Context[Any], eventually: Eventually
-) -> None:
+def test_no_client_can_use_the_id_of_a_forwarded_client(context: zmq.Context[Any]) -> None:
     server = ClientSocket(keyed.ANY_PORT, context)
     with context.socket(zmq.DEALER) as chooser:
         chooser.linger, chooser.routing_id = 0, b"\0forwarded"
@@ -270,10 +262,7 @@ def always_reviewed(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_large_replies_count_as_unsent_until_the_client_reads_them_or_disconnects(
-    context: zmq.Context[Any],
-    raw: Any,
-    eventually: Eventually,
-    monkeypatch: pytest.MonkeyPatch,
+    context: zmq.Context[Any], raw: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     context.setsockopt(zmq.RCVHWM, 1)  # of the client's socket: it reads nothing ahead
     server = ClientSocket("tcp://127.0.0.1:*", context)
@@ -297,10 +286,7 @@ def test_large_replies_count_as_unsent_until_the_client_reads_them_or_disconnect
 
 
 def test_a_client_that_reads_no_replies_gets_no_more_while_other_clients_do(
-    context: zmq.Context[Any],
-    raw: Any,
-    eventually: Eventually,
-    monkeypatch: pytest.MonkeyPatch,
+    context: zmq.Context[Any], raw: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Many answers of a medium size fill the memory as well as a few large ones."""
     monkeypatch.setattr(client_socket, "UNSENT_BYTES_MAX", 2 * SIZE)

@@ -1,5 +1,6 @@
 """Host names: resolved on a thread of their own, and every address of a name is tried."""
 
+from metastore.transport.tests.helpers import DEADLINE_S, ANY_PORT, NOWHERE, CLUSTER, DIRECTORY, Opener, eventually, meet, collect
 import shutil
 import socket
 import subprocess
@@ -92,7 +93,7 @@ def test_the_lookup_of_an_invalid_name_fails() -> None:
 
 
 def test_a_socket_is_connected_when_its_name_has_been_resolved(
-    context: "zmq.Context[Any]", answers: Any, eventually: Callable[[Callable[[], bool]], None]
+    context: "zmq.Context[Any]", answers: Any, None]
 ) -> None:
     router, address = open_router(context, "tcp://127.0.0.1:0", **SIZES)
     answers["slow-host"] = silence = threading.Event()
@@ -125,7 +126,7 @@ def test_a_connection_uses_the_address_of_a_name_at_which_a_process_listens(
 
 @pytest.mark.parametrize("later", [["::1"], ["127.0.0.1", "::1"]], ids=["moved", "both"])
 def test_a_peer_is_reached_though_its_name_led_to_another_node_before(
-    node: Callable[..., PeerTransport], answers: Any, eventually: Any, later: list[str]
+    node: Callable[..., PeerTransport], answers: Any, later: list[str]
 ) -> None:
     now = 0.0
     one = node(1, {}, clock=lambda: now)

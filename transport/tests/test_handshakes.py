@@ -33,8 +33,7 @@ from metastore.transport.limits import (
 )
 from metastore.transport.sockets import close_router
 from metastore.transport.tests import keyed
-
-Eventually = Callable[[Callable[[], Any]], Any]
+from metastore.transport.tests.helpers import eventually
 
 GREETING = b"\xff" + bytes(8) + b"\x7f\x03\x00"
 NULL_GREETING = GREETING + b"NULL".ljust(20, b"\0") + bytes(32)
@@ -87,10 +86,7 @@ def lines(caplog: pytest.LogCaptureFixture) -> set[str]:
 
 
 def test_a_plaintext_client_is_refused_counted_and_logged_and_the_others_are_served(
-    watching: Watching,
-    context: zmq.Context[Any],
-    eventually: Eventually,
-    caplog: pytest.LogCaptureFixture,
+    watching: Watching, context: zmq.Context[Any], caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("DEBUG", "metastore.transport.handshakes")
     plain = [keyed.connect(context, watching.address, None) for _ in range(3)]
@@ -122,7 +118,7 @@ def test_a_plaintext_client_is_refused_counted_and_logged_and_the_others_are_ser
     ids=["plaintext", "broken hello", "http", "old protocol"],
 )
 def test_a_connection_without_an_encrypted_handshake_is_counted_with_the_reason(
-    watching: Watching, eventually: Eventually, data: bytes, reason: str
+    watching: Watching, data: bytes, reason: str
 ) -> None:
     connections = [watching.dial(data) for _ in range(2)]
     eventually(lambda: watching.count(reason) == 2)
@@ -132,7 +128,7 @@ def test_a_connection_without_an_encrypted_handshake_is_counted_with_the_reason(
 
 
 def test_a_client_that_expects_another_server_key_is_counted_separately(
-    watching: Watching, context: zmq.Context[Any], eventually: Eventually
+    watching: Watching, context: zmq.Context[Any]
 ) -> None:
     lost = keyed.connect(context, watching.address, server_key=new_keys().public)
     keyed.try_to_send(lost, b"x")
@@ -140,7 +136,7 @@ def test_a_client_that_expects_another_server_key_is_counted_separately(
 
 
 def test_an_accepted_client_that_disconnects_is_not_counted_as_refused(
-    watching: Watching, context: zmq.Context[Any], eventually: Eventually
+    watching: Watching, context: zmq.Context[Any]
 ) -> None:
     known = keyed.connect(context, watching.address)
     known.send(b"x")
@@ -284,10 +280,7 @@ def start(context: zmq.Context[Any]) -> Iterator[Start]:
 
 
 def test_an_unknown_key_is_refused_counted_and_logged_once_with_address_and_reason(
-    context: zmq.Context[Any],
-    start: Start,
-    eventually: Eventually,
-    caplog: pytest.LogCaptureFixture,
+    context: zmq.Context[Any], start: Start, caplog: pytest.LogCaptureFixture
 ) -> None:
     handler = start()
     router, address = keyed.listen(context)
@@ -308,7 +301,7 @@ def test_an_unknown_key_is_refused_counted_and_logged_once_with_address_and_reas
 
 # A client's key opens no peer socket.
 def test_each_socket_accepts_only_the_keys_that_are_allowed_for_it(
-    context: zmq.Context[Any], start: Start, eventually: Eventually
+    context: zmq.Context[Any], start: Start
 ) -> None:
     handler = start(lambda domain, key: "" if domain == "client" else f"not for {domain}")
     peers, peer_address = keyed.listen(context, "peer")
@@ -323,7 +316,7 @@ def test_each_socket_accepts_only_the_keys_that_are_allowed_for_it(
 
 
 def test_without_a_handler_no_connection_is_accepted(
-    context: zmq.Context[Any], start: Start, eventually: Eventually
+    context: zmq.Context[Any], start: Start
 ) -> None:
     router, address = keyed.listen(context)
     monitor = router.get_monitor_socket(
@@ -364,10 +357,7 @@ def test_a_second_handler_on_a_context_is_refused(start: Start) -> None:
 
 
 def test_a_key_check_that_raises_refuses_the_key_and_the_next_key_is_checked(
-    context: zmq.Context[Any],
-    start: Start,
-    eventually: Eventually,
-    caplog: pytest.LogCaptureFixture,
+    context: zmq.Context[Any], start: Start, caplog: pytest.LogCaptureFixture
 ) -> None:
     def allow(domain: str, key: str) -> str:
         if key == keyed.UNKNOWN.public:

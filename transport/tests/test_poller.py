@@ -3,7 +3,6 @@
 import math
 import os
 import select
-from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -13,6 +12,7 @@ from metastore.transport.client_socket import ClientSocket
 from metastore.transport.poller import PolledSocket, Poller
 from metastore.transport.protocol.envelope import encode_hello
 from metastore.transport.sockets import inproc_address, receive
+from metastore.transport.tests.helpers import eventually
 
 Pair = tuple[PolledSocket, Any]
 
@@ -82,9 +82,7 @@ def test_a_message_that_was_only_noticed_ends_every_wait(pair: Pair) -> None:
     assert poller.wait(0) == poller.wait(0) == [polled]
 
 
-def test_a_send_that_consumes_the_signal_of_a_message_does_not_hide_it(
-    pair: Pair, eventually: Callable[..., Any]
-) -> None:
+def test_a_send_that_consumes_the_signal_of_a_message_does_not_hide_it(pair: Pair) -> None:
     polled, far = pair
     poller = Poller([polled])
     assert poller.wait(0) == []
@@ -100,7 +98,7 @@ def test_a_send_that_consumes_the_signal_of_a_message_does_not_hide_it(
 
 
 def test_a_reply_that_consumes_the_signal_of_a_request_does_not_hide_it(
-    context: zmq.Context[Any], raw: Any, eventually: Callable[..., Any]
+    context: zmq.Context[Any], raw: Any
 ) -> None:
     server = ClientSocket("tcp://127.0.0.1:*", context)
     poller, client = Poller([server.pollable]), raw(server.address)
@@ -129,9 +127,7 @@ def test_a_wait_ends_when_a_full_socket_has_room_again(pair: Pair) -> None:
     assert poller.wait(0) == [polled]
 
 
-def test_a_request_costs_two_checks_and_idle_sockets_cost_none(
-    context: zmq.Context[Any],
-) -> None:
+def test_a_request_costs_two_checks_and_idle_sockets_cost_none(context: zmq.Context[Any]) -> None:
     """The budget of ZeroMQ calls per turn. zmq.Poller would check each socket twice per wait."""
     pairs = [open_pair(context) for _ in range(5)]
     sockets: list[Any] = [polled.socket for polled, _ in pairs]

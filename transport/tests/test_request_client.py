@@ -9,8 +9,7 @@ import zmq
 from metastore.transport.errors import Malformed
 from metastore.transport.protocol.envelope import Error, ErrorCode, encode_error, encode_hello
 from metastore.transport.request_client import RequestClient, connect_to_node
-
-DEADLINE_S = 20.0
+from metastore.transport.tests.helpers import DEADLINE_S
 
 
 class Connected(NamedTuple):

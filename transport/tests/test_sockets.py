@@ -14,8 +14,8 @@ from metastore.transport.sockets import (
     open_monitor,
     open_router,
 )
+from metastore.transport.tests.helpers import ANY_PORT, eventually
 
-ANY_PORT = "tcp://127.0.0.1:*"
 SIZES: dict[str, Any] = {"frame_bytes_max": 4096, "send_max": 5, "receive_max": 6}
 FENCE = 100  # messages of another connection; an earlier message must have arrived before them
 COMMON = {
@@ -55,7 +55,7 @@ def test_a_listening_socket_has_the_expected_option(option: str, context: zmq.Co
 
 
 def test_a_connection_whose_id_is_used_twice_is_closed_when_its_client_disconnects(
-    context: zmq.Context[Any], raw: Any, eventually: Any
+    context: zmq.Context[Any], raw: Any
 ) -> None:  # found by scripts/fuzz
     router, address = open_router(context, ANY_PORT, **SIZES)
     router.setsockopt(zmq.RCVTIMEO, 20_000)

@@ -2,20 +2,16 @@
 
 import os
 import resource
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from metastore.engines import files
 from metastore.transport.peers.peer_connection import DIAL_TIMEOUT_S
 from metastore.transport.peers.peer_transport import PeerTransport
-
-NOWHERE = "tcp://127.0.0.1:1"
-
-Opener = Callable[..., PeerTransport]
+from metastore.transport.tests.helpers import NOWHERE, Opener, eventually
 
 
 @contextmanager
@@ -47,7 +43,7 @@ def test_storage_waits_for_a_free_descriptor_for_a_limited_time(
 
 
 def test_a_peer_is_reached_after_a_temporary_lack_of_file_descriptors(
-    node: Opener, eventually: Any, caplog: pytest.LogCaptureFixture
+    node: Opener, caplog: pytest.LogCaptureFixture
 ) -> None:
     now = 0.0
     one = node(1, {}, clock=lambda: now)
@@ -66,7 +62,7 @@ def test_a_peer_is_reached_after_a_temporary_lack_of_file_descriptors(
 
 @pytest.mark.parametrize("before", [{}, {2: [NOWHERE]}], ids=["new", "moved"])
 def test_a_peer_address_set_during_a_lack_of_file_descriptors_is_connected_later(
-    node: Opener, eventually: Any, before: dict[int, list[str]]
+    node: Opener, before: dict[int, list[str]]
 ) -> None:
     one = node(1, {}, clock=lambda: 0.0)
     two = node(2, {1: one.address})

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from metastore.engines import error_results
+from metastore.engines import validation
 from metastore.engines.auth import authorizer
 from metastore.engines.auth.authorizer import DENIED, NO_NAME, OLD_REVISION, KeySet
 from metastore.engines.leases import Leases
@@ -297,13 +297,13 @@ def test_the_cache_of_user_permissions_is_limited(
 @pytest.mark.parametrize(
     ("operation", "expected"),
     [
-        (range_(b""), error_results.NO_KEY),
-        (delete_range(b""), error_results.NO_KEY),
-        (put(b"", b""), error_results.NO_KEY),
-        (put(b"z", b"v", ignore_value=True), error_results.NEEDLESS_VALUE),
-        (put(b"z", b"v", ignore_lease=True, lease=1), error_results.NEEDLESS_LEASE),
-        (txn([], [put(b"z", b"1"), put(b"z", b"2")]), error_results.KEY_TWICE),
-        (txn([], [range_(b"z")] * 129), error_results.TOO_MANY),
+        (range_(b""), validation.NO_KEY),
+        (delete_range(b""), validation.NO_KEY),
+        (put(b"", b""), validation.NO_KEY),
+        (put(b"z", b"v", ignore_value=True), validation.NEEDLESS_VALUE),
+        (put(b"z", b"v", ignore_lease=True, lease=1), validation.NEEDLESS_LEASE),
+        (txn([], [put(b"z", b"1"), put(b"z", b"2")]), validation.KEY_TWICE),
+        (txn([], [range_(b"z")] * 129), validation.TOO_MANY),
     ],
 )
 @pytest.mark.parametrize("user", ["", "u"])

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from metastore.base.external_sort import ExternalSorter
 from metastore.engines.contract import SnapshotMeta, StorageDamaged
 from metastore.engines.files import Files
-from metastore.engines.leases import LEASE_TTL_MAX_S, LEASE_TTL_MIN_S, LEASES_MAX
+from metastore.engines.leases import LEASE_TTL_MIN_S, LEASES_MAX
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.meta_rows import MetaRow
 from metastore.engines.mvcc import FIRST_REVISION
@@ -33,6 +33,7 @@ from metastore.engines.records import (
 )
 from metastore.engines.snapshots.snapshot_format import Order, SnapshotHeader, write_snapshot
 from metastore.engines.state import State
+from metastore.engines.validation import LEASE_TTL_MAX_S
 from metastore.node.member_record import Membership
 from metastore.node.offline.contents import Progress
 from metastore.node.offline.etcd import buckets

@@ -1,7 +1,7 @@
 """Writes the log of a node or a gateway as structured lines on standard error.
 
 The thread that logs writes each line at once or drops it. So a full pipe whose reader is paused
-cannot block the process. The fields of a line come from an Event, or from the argument `extra`.
+cannot block the process. The fields of a line come from a LogEvent, or from the argument `extra`.
 """
 
 import json
@@ -71,7 +71,7 @@ def configure(
     logging.getLogger("metastore").setLevel(level.upper())
 
 
-class Event(dict[str, Any]):
+class LogEvent(dict[str, Any]):
     """The message of a log record: the name of the event under "event", and its fields."""
 
     def __str__(self) -> str:
@@ -88,7 +88,7 @@ class _Formatter(logging.Formatter):
         self._has_colors = has_colors
 
     def format(self, record: logging.LogRecord) -> str:
-        if isinstance(record.msg, Event):
+        if isinstance(record.msg, LogEvent):
             fields = dict(record.msg)
         else:
             fields = {k: v for k, v in vars(record).items() if k not in _STANDARD_ATTRIBUTES}

@@ -20,12 +20,9 @@ from metastore.transport.peers.peer_connection import (
 )
 from metastore.transport.peers.peer_handshake import ACCEPTED, MAGIC, PeerRefusal
 from metastore.transport.peers.peer_transport import PeerTransport
+from metastore.transport.tests.helpers import NOWHERE, Opener, eventually, meet
 
-NOWHERE = "tcp://127.0.0.1:1"
 DIRECTORY, OTHER_DIRECTORY = 77, 78
-
-Opener = Callable[..., PeerTransport]
-Eventually = Callable[[Callable[[], Any]], Any]
 
 
 class Clock:
@@ -53,7 +50,7 @@ def checked(link: PeerConnection) -> PeerConnection:
     return link
 
 
-def becomes_connected(transport: PeerTransport, peer: int, eventually: Eventually) -> None:
+def becomes_connected(transport: PeerTransport, peer: int) -> None:
     eventually(lambda: peer in transport.counters()["connected"])
 
 
@@ -105,7 +102,7 @@ def test_the_address_search_for_a_peer_does_not_restart_when_another_peer_is_add
 
 
 def test_the_second_address_is_tried_when_the_first_does_not_answer(
-    node: Opener, clock: Clock, eventually: Eventually
+    node: Opener, clock: Clock
 ) -> None:
     one = node(1, {}, clock=clock)
     two = node(2, {1: one.address})
@@ -115,7 +112,7 @@ def test_the_second_address_is_tried_when_the_first_does_not_answer(
     assert one._links[2]._endpoint.address == NOWHERE
     clock.now = DIAL_TIMEOUT_S
     one.tick()
-    becomes_connected(one, 2, eventually)
+    becomes_connected(one, 2)
     clock.now = 100.0
     one.tick()
     assert one._links[2]._endpoint.address == two.address
@@ -145,7 +142,7 @@ def test_after_the_last_address_of_a_peer_the_first_one_is_tried_again(
     ],
 )
 def test_the_next_address_is_tried_at_once_when_another_node_answers_at_the_first(
-    taken_by: dict[str, int], why: str, node: Opener, clock: Clock, eventually: Eventually
+    taken_by: dict[str, int], why: str, node: Opener, clock: Clock
 ) -> None:
     one = node(1, {}, clock=clock)
     two = node(2, {1: one.address})
@@ -157,18 +154,14 @@ def test_the_next_address_is_tried_at_once_when_another_node_answers_at_the_firs
     assert eventually(lambda: drain_after_send(one, 2, two))
 
 
-def test_a_new_address_of_an_unreachable_peer_is_tried_at_once(
-    node: Opener, clock: Clock, eventually: Eventually
-) -> None:
+def test_a_new_address_of_an_unreachable_peer_is_tried_at_once(node: Opener, clock: Clock) -> None:
     one = node(1, {2: NOWHERE}, clock=clock)
     two = node(2, {1: one.address})
     one.set_members({2: [two.address, NOWHERE]}, {2: 0}, ())
-    becomes_connected(one, 2, eventually)
+    becomes_connected(one, 2)
 
 
-def test_a_peer_without_an_address_can_send_but_not_receive_messages(
-    node: Opener, eventually: Eventually
-) -> None:
+def test_a_peer_without_an_address_can_send_but_not_receive_messages(node: Opener) -> None:
     one = node(1, {})
     one.set_members({2: []}, {2: 0}, ())
     two = node(2, {1: one.address})
@@ -177,7 +170,7 @@ def test_a_peer_without_an_address_can_send_but_not_receive_messages(
 
 
 def test_a_slow_handshake_is_waited_for_before_the_next_address_is_tried(
-    node: Opener, clock: Clock, eventually: Eventually
+    node: Opener, clock: Clock
 ) -> None:
     one = node(1, {}, clock=clock)
     with listening() as (address, accept):
@@ -193,7 +186,7 @@ def test_a_slow_handshake_is_waited_for_before_the_next_address_is_tried(
         assert one._links[2]._endpoint.address == NOWHERE
 
 
-def test_a_new_connection_looks_for_a_refusal_at_every_tick(eventually: Eventually) -> None:
+def test_a_new_connection_looks_for_a_refusal_at_every_tick() -> None:
     """A node that has lost its data must learn this before it can win an election."""
     with zmq.Context() as context, context.socket(zmq.ROUTER) as peer:
         port = peer.bind_to_random_port("tcp://127.0.0.1")
@@ -221,10 +214,9 @@ def test_a_new_connection_looks_for_a_refusal_at_every_tick(eventually: Eventual
 class Pair:
     """Node 1 sends to node 2."""
 
-    def __init__(self, node: Opener, raw: Callable[..., Any], eventually: Eventually) -> None:
+    def __init__(self, node: Opener, raw: Callable[..., Any]) -> None:
         self.now = 0.0
         self._raw = raw
-        self._eventually = eventually
         self.two = node(2, {1: NOWHERE})
         self.one = node(1, {2: self.two.address}, clock=lambda: self.now)
 
@@ -243,9 +235,9 @@ class Pair:
             self.one.send(2, b"x")
             return (1, b"x") in self.two.drain(100)
 
-        self._eventually(is_heard)
+        eventually(is_heard)
         self.one.send(2, b"last")
-        self._eventually(lambda: (1, b"last") in self.two.drain(100))
+        eventually(lambda: (1, b"last") in self.two.drain(100))
 
     def connect_under(self, connection_id: bytes) -> None:
         """Opens a foreign connection to node 2 with this id, and waits until node 2 has received a
@@ -258,12 +250,12 @@ class Pair:
             self.two.drain(100)
             return bool(self.two.counters()["refused"])
 
-        self._eventually(is_refused)
+        eventually(is_refused)
 
 
 @pytest.fixture
-def pair(node: Opener, raw: Callable[..., Any], eventually: Eventually) -> Pair:
-    return Pair(node, raw, eventually)
+def pair(node: Opener, raw: Callable[..., Any]) -> Pair:
+    return Pair(node, raw)
 
 
 def test_a_connection_whose_messages_the_peer_ignores_is_replaced(pair: Pair) -> None:
@@ -275,7 +267,7 @@ def test_a_connection_whose_messages_the_peer_ignores_is_replaced(pair: Pair) ->
     pair.wait_heard()
 
 
-def test_a_peer_that_answers_keeps_its_connection(pair: Pair, eventually: Eventually) -> None:
+def test_a_peer_that_answers_keeps_its_connection(pair: Pair) -> None:
     pair.wait_heard()
     before = pair.link._socket
 
@@ -295,9 +287,7 @@ def test_a_peer_that_answers_keeps_its_connection(pair: Pair, eventually: Eventu
     assert pair.link._socket is before
 
 
-def test_a_late_connection_of_a_closed_socket_does_not_replace_the_current_one(
-    pair: Pair,
-) -> None:
+def test_a_late_connection_of_a_closed_socket_does_not_replace_the_current_one(pair: Pair) -> None:
     pair.wait_heard()
     closed_id = pair.connection_id
     pair.link._move_to(pair.link._endpoint, pair.now)
@@ -327,7 +317,7 @@ def is_heard(sender: PeerTransport, receiver: PeerTransport) -> bool:
 
 
 def test_a_peer_is_reached_after_another_program_answered_at_its_only_address(
-    stranger: tcp.socket, node: Opener, meet: Any, eventually: Eventually
+    stranger: tcp.socket, node: Opener
 ) -> None:
     now = [0.0]
     one = node(1, {}, clock=lambda: now[0])
@@ -350,7 +340,7 @@ def test_a_peer_is_reached_after_another_program_answered_at_its_only_address(
 
 
 def test_a_program_that_never_disconnects_does_not_block_the_next_address_of_a_peer(
-    stranger: tcp.socket, node: Opener, eventually: Eventually
+    stranger: tcp.socket, node: Opener
 ) -> None:
     now = [0.0]
     one = node(1, {}, clock=lambda: now[0])

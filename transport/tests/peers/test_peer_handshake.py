@@ -13,7 +13,7 @@ from metastore.transport.peers.peer_handshake import (
     decode_verdict,
     encode_header,
 )
-from metastore.transport.tests.headers import of_version
+from metastore.transport.tests.helpers import of_version
 
 CLUSTER, ME, PEER, GONE = 9, 1, 2, 4
 DIRECTORY, OTHER_DIRECTORY = 77, 78
@@ -114,9 +114,7 @@ def test_a_node_without_a_log_uses_the_bootstrap_of_the_sender_in_its_replies(
     assert admission.judge(header()) is PeerRefusal.OTHER_BOOTSTRAP
 
 
-def test_messages_to_this_node_id_or_to_any_node_are_accepted(
-    admission: PeerVerifier,
-) -> None:
+def test_messages_to_this_node_id_or_to_any_node_are_accepted(admission: PeerVerifier) -> None:
     assert admission.judge(header(to=ME)) == PEER
     assert admission.judge(header(to=0)) == PEER
 

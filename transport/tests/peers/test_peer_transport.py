@@ -3,7 +3,6 @@
 import contextlib
 import os
 import random
-from collections.abc import Callable
 from typing import Any, cast
 
 import pytest
@@ -19,15 +18,18 @@ from metastore.transport.peers.peer_transport import (
     PeerTransport,
 )
 from metastore.transport.poller import Poller
-from metastore.transport.tests.headers import of_version
+from metastore.transport.tests.helpers import (
+    CLUSTER,
+    NOWHERE,
+    Opener,
+    collect,
+    eventually,
+    meet,
+    of_version,
+)
 
-NOWHERE = "tcp://127.0.0.1:1"
 
-Opener = Callable[..., PeerTransport]
-Eventually = Callable[[Callable[[], Any]], Any]
-
-
-def reopen(node: Opener, eventually: Eventually, *args: Any, **options: Any) -> PeerTransport:
+def reopen(node: Opener, *args: Any, **options: Any) -> PeerTransport:
     """Opens a node as soon as its port is free. libzmq releases a port in the background."""
 
     def open_or_none() -> PeerTransport | None:
@@ -38,7 +40,7 @@ def reopen(node: Opener, eventually: Eventually, *args: Any, **options: Any) -> 
     return cast(PeerTransport, eventually(open_or_none))
 
 
-def receive(transport: PeerTransport, eventually: Eventually) -> list[tuple[int, bytes]]:
+def receive(transport: PeerTransport) -> list[tuple[int, bytes]]:
     return list(eventually(lambda: transport.drain(100)))
 
 
@@ -46,7 +48,7 @@ def receive(transport: PeerTransport, eventually: Eventually) -> list[tuple[int,
 
 
 def test_messages_arrive_with_their_sender_in_order(
-    pair: tuple[PeerTransport, PeerTransport], collect: Any
+    pair: tuple[PeerTransport, PeerTransport],
 ) -> None:
     one, two = pair
     big = os.urandom(1 << 20)
@@ -58,7 +60,7 @@ def test_messages_arrive_with_their_sender_in_order(
 
 
 def test_a_drain_stops_at_its_budget_and_the_rest_stays(
-    pair: tuple[PeerTransport, PeerTransport], eventually: Eventually
+    pair: tuple[PeerTransport, PeerTransport],
 ) -> None:
     one, two = pair
     for number in range(5):
@@ -74,16 +76,14 @@ def test_a_drain_stops_at_its_budget_and_the_rest_stays(
 
 
 def test_a_drain_stops_at_its_byte_limit(
-    pair: tuple[PeerTransport, PeerTransport],
-    eventually: Eventually,
-    monkeypatch: pytest.MonkeyPatch,
+    pair: tuple[PeerTransport, PeerTransport], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     one, two = pair
     monkeypatch.setattr(limits, "PEER_DRAIN_BYTES_MAX", 10)
     for _ in range(3):
         one.send(2, bytes(10))
     for _ in range(3):
-        assert len(receive(two, eventually)) == 1
+        assert len(receive(two)) == 1
 
 
 # Drops: H1 and H2
@@ -103,33 +103,31 @@ def test_a_message_over_the_limit_is_dropped_by_the_sender(
     assert one.counters()["dropped"] == {2: {"oversized": 1}}
 
 
-def test_nothing_queues_for_a_peer_that_was_never_there(
-    node: Opener, meet: Any, eventually: Eventually
-) -> None:  # H2
+def test_nothing_queues_for_a_peer_that_was_never_there(node: Opener) -> None:  # H2
     one = node(1, {2: NOWHERE})
     assert not any(one.send(2, b"stale") for _ in range(300))
     assert one.counters()["dropped"] == {2: {NOT_CONNECTED: 300}}
     two = node(2, {1: one.address})
     meet(one, {2: two.address})
     eventually(lambda: one.send(2, b"fresh"))
-    assert receive(two, eventually)[0] == (1, b"fresh")
+    assert receive(two)[0] == (1, b"fresh")
 
 
 def test_nothing_queues_for_a_peer_that_went_away(
-    pair: tuple[PeerTransport, PeerTransport], node: Opener, eventually: Eventually
+    pair: tuple[PeerTransport, PeerTransport], node: Opener
 ) -> None:  # H2
     one, two = pair
     two.close()
     eventually(lambda: not one.send(2, b"lost"))
     assert not any(one.send(2, b"stale") for _ in range(300))
     assert one.counters()["connected"] == []
-    again = reopen(node, eventually, 2, {1: one.address}, incarnation=2, bind=two.address)
+    again = reopen(node, 2, {1: one.address}, incarnation=2, bind=two.address)
     eventually(lambda: one.send(2, b"fresh"))
-    assert {payload for _, payload in receive(again, eventually)} == {b"fresh"}
+    assert {payload for _, payload in receive(again)} == {b"fresh"}
 
 
 def test_messages_over_the_queue_limit_are_dropped_and_all_others_arrive(
-    pair: tuple[PeerTransport, PeerTransport], collect: Any
+    pair: tuple[PeerTransport, PeerTransport],
 ) -> None:  # H1
     one, two = pair
     payload = bytes(64 << 10)
@@ -154,7 +152,7 @@ def test_a_message_to_a_peer_whose_name_does_not_resolve_is_dropped(node: Opener
 
 
 def test_a_bad_peer_address_changes_nothing_and_leaves_no_socket_open(
-    pair: tuple[PeerTransport, PeerTransport], eventually: Eventually, context: zmq.Context[Any]
+    pair: tuple[PeerTransport, PeerTransport], context: zmq.Context[Any]
 ) -> None:  # H5, H6
     one, two = pair
     with pytest.raises(BadAddress):
@@ -162,7 +160,7 @@ def test_a_bad_peer_address_changes_nothing_and_leaves_no_socket_open(
     assert not one.send(3, b"x")
     assert one.send(2, b"still here")
     two.send(1, b"heard")
-    assert receive(one, eventually) == [(2, b"heard")]
+    assert receive(one) == [(2, b"heard")]
     one.close()
     two.close()
     context.term()  # would wait for a socket left open
@@ -177,9 +175,6 @@ def test_closing_a_transport_with_unsent_messages_does_not_block(
     one.close()
     two.close()
     context.term()
-
-
-CLUSTER = 9
 
 
 def speak(raw: Any, address: str, header: bytes, *frames: bytes) -> Any:
@@ -201,7 +196,7 @@ def speak(raw: Any, address: str, header: bytes, *frames: bytes) -> Any:
     ],
 )
 def test_a_message_from_an_invalid_sender_is_refused_counted_and_answered_with_the_reason(
-    header: bytes, reason: str, node: Opener, raw: Any, eventually: Eventually
+    header: bytes, reason: str, node: Opener, raw: Any
 ) -> None:
     one = node(1, {2: NOWHERE})
     socket = speak(raw, one.address, header, b"payload")
@@ -210,9 +205,7 @@ def test_a_message_from_an_invalid_sender_is_refused_counted_and_answered_with_t
     assert socket.recv_multipart()[1] == reason.encode()
 
 
-def test_a_refusal_is_reported_to_the_sender_until_the_sender_is_accepted(
-    node: Opener, meet: Any, eventually: Eventually
-) -> None:
+def test_a_refusal_is_reported_to_the_sender_until_the_sender_is_accepted(node: Opener) -> None:
     one = node(1, {})
     two = node(2, {1: one.address})
 
@@ -227,9 +220,7 @@ def test_a_refusal_is_reported_to_the_sender_until_the_sender_is_accepted(
     assert two.refusals == {}
 
 
-def test_a_refusal_is_cleared_when_its_connection_ends(
-    node: Opener, eventually: Eventually
-) -> None:
+def test_a_refusal_is_cleared_when_its_connection_ends(node: Opener) -> None:
     one = node(1, {})
     two = node(2, {1: one.address})
     eventually(lambda: (two.send(1, b"x"), one.drain(10), two.refusals)[2])
@@ -238,7 +229,7 @@ def test_a_refusal_is_cleared_when_its_connection_ends(
 
 
 def test_a_refused_unknown_sender_is_logged_with_the_reason(
-    node: Opener, raw: Any, eventually: Eventually, caplog: pytest.LogCaptureFixture
+    node: Opener, raw: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     now = 0.0
     one = node(1, {2: NOWHERE}, clock=lambda: now)
@@ -256,13 +247,13 @@ def test_a_refused_unknown_sender_is_logged_with_the_reason(
 
 
 def test_a_node_of_another_cluster_with_the_id_of_a_peer_does_not_take_its_connection(
-    pair: tuple[PeerTransport, PeerTransport], node: Opener, eventually: Eventually
+    pair: tuple[PeerTransport, PeerTransport], node: Opener
 ) -> None:
     one, two = pair
     stranger = node(2, {1: one.address}, cluster=8)
     eventually(lambda: (stranger.send(1, b"z"), one.drain(10), stranger.refusals)[2])
     assert two.send(1, b"still here")
-    assert receive(one, eventually) == [(2, b"still here")]
+    assert receive(one) == [(2, b"still here")]
     assert two.counters()["connected"] == [1]
 
 
@@ -284,17 +275,17 @@ def test_a_node_of_another_cluster_with_the_id_of_a_peer_does_not_take_its_conne
     ],
 )
 def test_a_malformed_message_is_counted_and_the_next_one_arrives(
-    frames: list[bytes], node: Opener, raw: Any, eventually: Eventually
+    frames: list[bytes], node: Opener, raw: Any
 ) -> None:
     one = node(1, {2: NOWHERE})
     socket = speak(raw, one.address, *frames)
     socket.send_multipart([encode_header(Header(CLUSTER, 2, 77, 1)), b"good"])
-    assert receive(one, eventually) == [(2, b"good")]
+    assert receive(one) == [(2, b"good")]
     assert one.counters()["refused"] == {0: {"malformed": 1}}
 
 
 def test_a_frame_over_the_limit_ends_its_connection_and_no_other(
-    pair: tuple[PeerTransport, PeerTransport], raw: Any, eventually: Eventually
+    pair: tuple[PeerTransport, PeerTransport], raw: Any
 ) -> None:
     one, two = pair
     header = encode_header(Header(CLUSTER, 2, 77, 1))
@@ -304,4 +295,4 @@ def test_a_frame_over_the_limit_ends_its_connection_and_no_other(
     assert monitor.poll(20_000)
     huge.disable_monitor()
     assert two.send(1, b"good")
-    assert receive(one, eventually) == [(2, b"good")]
+    assert receive(one) == [(2, b"good")]

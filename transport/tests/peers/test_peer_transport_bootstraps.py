@@ -1,24 +1,20 @@
 """Nodes of two bootstraps, and old copies of a node, are refused, and the log contains advice."""
 
 import logging
-from collections.abc import Callable
-from typing import Any
 
 import pytest
 
 from metastore.transport.peers.peer_connection import QUESTION
 from metastore.transport.peers.peer_handshake import NO_BOOTSTRAP, BootstrapId
 from metastore.transport.peers.peer_transport import PeerTransport
+from metastore.transport.tests.helpers import Opener, eventually, meet
 
 BOOTSTRAPPED = BootstrapId(11, 0)
 SEALED, SEALED_ANEW = BootstrapId(11, 5), BootstrapId(11, 6)
 
-Opener = Callable[..., PeerTransport]
-Eventually = Callable[[Callable[[], Any]], Any]
-
 
 @pytest.fixture
-def pair(node: Opener, meet: Any, eventually: Eventually) -> tuple[PeerTransport, PeerTransport]:
+def pair(node: Opener) -> tuple[PeerTransport, PeerTransport]:
     """Both initial members, before the first registration."""
     one, two = node(1, {}), node(2, {})
     for transport in (one, two):
@@ -37,9 +33,7 @@ def arrives(sender: PeerTransport, receiver: PeerTransport) -> bool:
 
 
 def test_a_peer_whose_bootstrap_has_diverged_is_refused_on_the_open_connection(
-    pair: tuple[PeerTransport, PeerTransport],
-    eventually: Eventually,
-    caplog: pytest.LogCaptureFixture,
+    pair: tuple[PeerTransport, PeerTransport], caplog: pytest.LogCaptureFixture
 ) -> None:
     one, two = pair
     one.set_bootstrap(SEALED)
@@ -58,7 +52,7 @@ def test_a_peer_whose_bootstrap_has_diverged_is_refused_on_the_open_connection(
 
 
 def test_a_node_without_a_log_sends_nothing_before_it_knows_the_bootstrap(
-    pair: tuple[PeerTransport, PeerTransport], eventually: Eventually
+    pair: tuple[PeerTransport, PeerTransport],
 ) -> None:
     leader, joining = pair
     joining.set_bootstrap(NO_BOOTSTRAP)  # as at its start
@@ -70,7 +64,7 @@ def test_a_node_without_a_log_sends_nothing_before_it_knows_the_bootstrap(
 
 
 def test_a_node_id_that_two_running_processes_use_is_reported_until_one_of_them_stops(
-    node: Opener, meet: Any, eventually: Eventually
+    node: Opener,
 ) -> None:
     now = [0.0]  # seconds
     one = node(1, {}, clock=lambda: now[0])
@@ -107,7 +101,7 @@ def test_a_node_id_that_two_running_processes_use_is_reported_until_one_of_them_
 
 
 def test_an_older_copy_of_a_node_is_refused_and_logs_the_command_that_repairs_it(
-    node: Opener, meet: Any, eventually: Eventually, caplog: pytest.LogCaptureFixture
+    node: Opener, caplog: pytest.LogCaptureFixture
 ) -> None:
     one = node(1, {})
     newest = node(2, {1: one.address}, incarnation=5)

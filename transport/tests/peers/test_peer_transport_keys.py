@@ -3,7 +3,7 @@
 import os
 import queue
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -17,13 +17,10 @@ from metastore.transport.handshakes import ZapHandler
 from metastore.transport.peers.peer_connection import DIAL_TIMEOUT_S, PeerConnection
 from metastore.transport.peers.peer_transport import PeerTransport
 from metastore.transport.snapshots.snapshot_sender import SnapshotSender
+from metastore.transport.tests.helpers import NOWHERE, Opener, collect, eventually, meet
 
-NOWHERE = "tcp://127.0.0.1:1"
 WAIT_S = 20
 OLD, NEW = new_secret(), new_secret()
-
-Opener = Callable[..., PeerTransport]
-Eventually = Callable[[Callable[[], Any]], Any]
 
 
 @pytest.fixture(autouse=True)
@@ -52,7 +49,7 @@ def drain_new(receiver: PeerTransport) -> list[tuple[int, bytes]]:
 
 
 @pytest.fixture
-def pair(node: Opener, meet: Any, eventually: Eventually) -> tuple[PeerTransport, PeerTransport]:
+def pair(node: Opener) -> tuple[PeerTransport, PeerTransport]:
     """Two connected nodes. The clock of the second one stands still."""
     one = node(1, {}, secrets=[OLD])
     two = node(2, {1: one.address}, secrets=[OLD], clock=lambda: 0.0)
@@ -62,7 +59,7 @@ def pair(node: Opener, meet: Any, eventually: Eventually) -> tuple[PeerTransport
     return one, two
 
 
-def test_messages_of_every_size_arrive_whole_and_in_order(pair: Any, collect: Any) -> None:
+def test_messages_of_every_size_arrive_whole_and_in_order(pair: Any) -> None:
     one, two = pair
     big = os.urandom(limits.PEER_PAYLOAD_BYTES_MAX)
     assert all(one.send(2, payload) for payload in (b"a", big, b"c"))
@@ -70,9 +67,7 @@ def test_messages_of_every_size_arrive_whole_and_in_order(pair: Any, collect: An
 
 
 @pytest.mark.parametrize("secrets", [[], [NEW]])
-def test_a_node_without_the_secret_is_refused(
-    secrets: Any, node: Opener, eventually: Eventually
-) -> None:
+def test_a_node_without_the_secret_is_refused(secrets: Any, node: Opener) -> None:
     one = node(1, {2: NOWHERE}, secrets=[OLD])
     two = node(2, {1: one.address}, secrets=secrets)
     eventually(lambda: checked(two._links[1])._has_failed)
@@ -80,9 +75,7 @@ def test_a_node_without_the_secret_is_refused(
     assert one.drain(10) == []
 
 
-def test_a_refused_node_connects_after_its_key_is_allowed(
-    node: Opener, allowed: set[str], eventually: Eventually
-) -> None:
+def test_a_refused_node_connects_after_its_key_is_allowed(node: Opener, allowed: set[str]) -> None:
     """libzmq permanently gives up a connection after its key was refused."""
     allowed.clear()
     one = node(1, {2: NOWHERE}, secrets=[OLD])
@@ -98,9 +91,7 @@ def test_a_refused_node_connects_after_its_key_is_allowed(
     assert eventually(lambda: drain_after_send(two, 1, one))
 
 
-def test_the_beginning_of_a_rotation_keeps_the_connections(
-    pair: Any, eventually: Eventually
-) -> None:
+def test_the_beginning_of_a_rotation_keeps_the_connections(pair: Any) -> None:
     one, two = pair
     for transport in pair:
         transport.set_secrets([OLD, NEW])
@@ -109,18 +100,14 @@ def test_the_beginning_of_a_rotation_keeps_the_connections(
     assert not two.has_peer_with(NEW)
 
 
-def test_another_secret_closes_the_connections_of_the_old_one(
-    pair: Any, eventually: Eventually
-) -> None:
+def test_another_secret_closes_the_connections_of_the_old_one(pair: Any) -> None:
     one, two = pair
     one.set_secrets([NEW])
     eventually(lambda: not one.drain(100) and not two.has_peer_with(OLD))
     assert not two.send(1, b"with the old secret")
 
 
-def test_a_peer_that_has_finished_the_rotation_is_found_without_a_pause(
-    pair: Any, eventually: Eventually
-) -> None:
+def test_a_peer_that_has_finished_the_rotation_is_found_without_a_pause(pair: Any) -> None:
     one, two = pair
     two.set_secrets([OLD, NEW])
     one.set_secrets([NEW])

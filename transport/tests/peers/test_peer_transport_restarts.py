@@ -4,7 +4,6 @@ queued for it meanwhile. Each protecting option is disabled once to show its eff
 
 import contextlib
 import itertools
-from collections.abc import Callable
 from typing import Any, cast
 
 import pytest
@@ -13,12 +12,9 @@ from metastore.transport.errors import BindFailed
 from metastore.transport.peers import peer_connection
 from metastore.transport.peers.peer_transport import PeerTransport
 from metastore.transport.poller import Poller
+from metastore.transport.tests.helpers import NOWHERE, Opener, eventually, meet
 
-NOWHERE = "tcp://127.0.0.1:1"
 RESTARTS = 30
-
-Opener = Callable[..., PeerTransport]
-Eventually = Callable[[Callable[[], Any]], Any]
 
 
 class Restarting:
@@ -26,10 +22,9 @@ class Restarting:
     broken line. Node 1 therefore keeps the connection.
     """
 
-    def __init__(self, node: Opener, one: PeerTransport, eventually: Eventually) -> None:
+    def __init__(self, node: Opener, one: PeerTransport) -> None:
         self._node = node
         self._one = one
-        self._eventually = eventually
         self.incarnation = 1
         self._held: list[Any] = []
         self.transport: PeerTransport = node(2, {1: one.address})
@@ -43,7 +38,7 @@ class Restarting:
             link.close()
         self._held = [self.transport._links.pop(1)]
         self.transport.close()
-        self.transport = cast(PeerTransport, self._eventually(self._open_or_none))
+        self.transport = cast(PeerTransport, eventually(self._open_or_none))
 
     def _open_or_none(self) -> PeerTransport | None:
         with contextlib.suppress(BindFailed):  # libzmq releases a port in the background
@@ -69,8 +64,8 @@ def one(node: Opener) -> PeerTransport:
 
 
 @pytest.fixture
-def two(one: PeerTransport, node: Opener, meet: Any, eventually: Eventually) -> Any:
-    restarting = Restarting(node, one, eventually)
+def two(one: PeerTransport, node: Opener) -> Any:
+    restarting = Restarting(node, one)
     meet(one, {2: restarting.address})
     yield restarting
     restarting.end()
@@ -83,7 +78,7 @@ def is_heard(sender: PeerTransport, receiver: PeerTransport, to: int, mark: byte
 
 @pytest.mark.parametrize("is_new_process", [True, False], ids=["new process", "same process"])
 def test_messages_flow_both_ways_after_each_restart_with_the_old_connection_open(
-    one: PeerTransport, two: Restarting, eventually: Eventually, is_new_process: bool
+    one: PeerTransport, two: Restarting, is_new_process: bool
 ) -> None:  # H3
     for number in range(RESTARTS):
         two.restart(is_new_process=is_new_process)
@@ -93,9 +88,7 @@ def test_messages_flow_both_ways_after_each_restart_with_the_old_connection_open
     assert one.counters()["refused"] == {}
 
 
-def test_the_end_of_a_peer_wakes_a_poller_and_is_reported(
-    node: Opener, eventually: Eventually
-) -> None:
+def test_the_end_of_a_peer_wakes_a_poller_and_is_reported(node: Opener) -> None:
     two = node(2, {1: NOWHERE})
     one = node(1, {2: two.address, 3: NOWHERE})
     eventually(lambda: one.counters()["connected"] == [2])

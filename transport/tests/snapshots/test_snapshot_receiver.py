@@ -27,9 +27,8 @@ from metastore.transport.snapshots.snapshot_frames import (
     encode_body,
     encode_offer,
 )
-from metastore.transport.tests.headers import of_version
+from metastore.transport.tests.helpers import CLUSTER, of_version
 
-CLUSTER = 9
 META = {"index": 7, "term": 2, "configuration": b"\x01\x02"}
 CHUNK = limits.SNAPSHOT_CHUNK_BYTES
 CONTENT = random.Random(1).randbytes(3 * CHUNK + 17)

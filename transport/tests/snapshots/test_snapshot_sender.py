@@ -21,6 +21,7 @@ from metastore.transport.snapshots.snapshot_frames import (
 )
 from metastore.transport.snapshots.snapshot_receiver import SnapshotReceiver
 from metastore.transport.snapshots.snapshot_sender import SnapshotSender
+from metastore.transport.tests.helpers import eventually
 
 META = {"index": 7, "term": 2, "configuration": b"\x01\x02"}
 CHUNK = limits.SNAPSHOT_CHUNK_BYTES
@@ -62,7 +63,7 @@ def test_a_file_arrives_whole_with_its_meta_and_its_sender(
 
 
 def test_a_transfer_waits_for_a_receiver_that_is_not_there_yet(
-    open_receiver: Any, sender: SnapshotSender, source: Path, eventually: Any, monkeypatch: Any
+    open_receiver: Any, sender: SnapshotSender, source: Path, monkeypatch: Any
 ) -> None:
     absent = open_receiver()
     absent.server.close()
@@ -171,7 +172,7 @@ def test_the_sender_keeps_to_its_window(
 
 
 def test_the_sender_knows_which_receivers_it_can_reach(
-    open_receiver: Any, sender: SnapshotSender, eventually: Any
+    open_receiver: Any, sender: SnapshotSender
 ) -> None:
     first, second = open_receiver().server, open_receiver().server
     addresses = {1: first.address, 3: second.address}
@@ -218,11 +219,7 @@ def test_a_file_that_cannot_be_prepared_is_deleted_and_declined(
 
 
 def test_a_sender_waits_while_the_receiver_prepares_the_file(
-    receiving: Any,
-    sender: SnapshotSender,
-    source: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    eventually: Any,
+    receiving: Any, sender: SnapshotSender, source: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "SNAPSHOT_SILENCE_MS", 5)
     monkeypatch.setattr(limits, "SNAPSHOT_STALL_MS", 500)

@@ -1,6 +1,6 @@
-"""Checks a transaction independently of the state: its size, its keys and duplicate writes.
+"""The error results of key operations, and the checks that do not depend on the state.
 
-This module reads operations, never records.
+These are the checks of fields, of the size of a transaction, and of keys that are written twice.
 """
 
 from collections import Counter
@@ -8,26 +8,63 @@ from collections.abc import Iterator, Sequence
 from itertools import permutations
 from typing import NamedTuple
 
-from metastore.engines.error_results import (
-    KEY_TWICE,
-    NEEDLESS_LEASE,
-    NO_KEY,
-    PREFIXES_OVERLAP,
-    TOO_MANY,
-    TTL_TOO_LARGE,
-    put_refusal,
-)
-from metastore.engines.leases import LEASE_TTL_MAX_S
 from metastore.engines.reading.ranges import NO_END
+from metastore.transport.protocol import schema
 from metastore.transport.protocol.schema import (
     ATOMIC_OPERATIONS,
+    COMPACTED,
+    FUTURE_REVISION,
+    LEASE_NOT_FOUND,
+    LEASE_TTL_TOO_LARGE,
     TXN_OPERATIONS_MAX,
+    Code,
+    Flag,
     Op,
     Operation,
     Result,
 )
 
+LEASE_TTL_MAX_S = 9_000_000_000  # the maximum of etcd
+NO_SUCH_LEASE: Result = (int(Code.NOT_FOUND), LEASE_NOT_FOUND)
+IN_THE_FUTURE: Result = (int(Code.OUT_OF_RANGE), FUTURE_REVISION)
+COMPACTED_AWAY: Result = (int(Code.OUT_OF_RANGE), COMPACTED)
+TTL_TOO_LARGE: Result = (int(Code.OUT_OF_RANGE), LEASE_TTL_TOO_LARGE)
+TOO_MANY_LEASES: Result = (int(Code.RESOURCE_EXHAUSTED), "metastore: too many leases")
+
+# Plain ints, because an operation with a member of Flag takes ten times as long.
+_IGNORE_VALUE, _IGNORE_LEASE = int(Flag.IGNORE_VALUE), int(Flag.IGNORE_LEASE)
+IGNORES = _IGNORE_VALUE | _IGNORE_LEASE
+
 _PUT, _DELETE_RANGE, _TXN = int(Op.PUT), int(Op.DELETE_RANGE), int(Op.TXN)
+
+_END, _START, _PUT_HERE = range(3)  # the sort order at equal keys: a range does not contain its end
+
+
+def invalid(message: str) -> Result:
+    return (int(Code.INVALID_ARGUMENT), message)
+
+
+NO_KEY = invalid(schema.KEY_NOT_PROVIDED)
+NO_SUCH_KEY = invalid(schema.KEY_NOT_FOUND)
+NEEDLESS_VALUE = invalid(schema.VALUE_PROVIDED)
+NEEDLESS_LEASE = invalid(schema.LEASE_PROVIDED)
+KEY_TWICE = invalid(schema.DUPLICATE_KEY)
+TOO_MANY = invalid(schema.TOO_MANY_OPERATIONS)
+NOT_A_NUMBER = invalid("the value of the key is no whole number")
+NUMBER_TOO_LARGE = invalid("the sum does not fit into 64 bits")
+PREFIXES_OVERLAP = invalid("no prefix of a claim may begin with another one")
+
+
+def put_refusal(operation: Operation) -> Result | None:
+    """Returns an error if the put is not well-formed, else None."""
+    _, key, value, lease, flags = operation
+    if not key:
+        return NO_KEY
+    if flags & _IGNORE_VALUE and value:
+        return NEEDLESS_VALUE
+    if flags & _IGNORE_LEASE and lease:
+        return NEEDLESS_LEASE
+    return None
 
 
 def txn_refusal(operation: Operation) -> Result | None:
@@ -124,9 +161,6 @@ def _step_or_none(operation: Operation) -> _Writes | None:
         end = None if range_end == NO_END else range_end or key + b"\x00"
         return _Writes((), ((key, end),))
     return _Writes((), ())
-
-
-_END, _START, _PUT_HERE = range(3)  # the sort order at equal keys: a range does not contain its end
 
 
 def _collide(steps: Sequence[_Writes]) -> bool:
