@@ -16,7 +16,6 @@ from metastore.transport import handshakes, status_socket
 from metastore.transport.errors import Malformed
 from metastore.transport.limits import ANSWER_FRAME_BYTES_MAX
 from metastore.transport.protocol import auth_ops, envelope, member_ops, schema
-from metastore.transport.protocol import envelope as watches
 from metastore.transport.protocol.auth_ops import AuthAction, auth
 from metastore.transport.protocol.envelope import decode_array
 from metastore.transport.protocol.member_ops import ChangeKind, MemberRequest, Role
@@ -100,21 +99,21 @@ CLIENT_FRAMES = (
     *(envelope.encode_request_frame(4, 0, data) for data in MEMBER_REQUESTS),
     envelope.encode_request_frame(5, 0, REQUESTS[0], may_be_forwarded=True),
     msgpack.packb((1, 2, 3, 0, REQUESTS[0])),
-    watches.encode_watch(5, b"a", b"b", 1, watches.ALL_FLAGS, 10),
-    watches.encode_credit(5, 3),
-    watches.encode_progress_request(5),
-    watches.encode_cancel(5),
+    envelope.encode_watch(5, b"a", b"b", 1, envelope.ALL_FLAGS, 10),
+    envelope.encode_credit(5, 3),
+    envelope.encode_progress_request(5),
+    envelope.encode_cancel(5),
     envelope.encode_backup_request(6),
     envelope.encode_fetch(7, 6, 0, 1000),
 )
-_EVENTS = watches.encode_event_list(((KV, None), ((b"b", b"", 0, 5, 0, 0), KV)))
+_EVENTS = envelope.encode_event_list(((KV, None), ((b"b", b"", 0, 5, 0, 0), KV)))
 NODE_FRAMES = (
     envelope.encode_welcome(1, 9, 1, 2, (_MEMBER, (3, "", ""))),
     envelope.encode_results_frame(3, schema.encode_results(_RESULTS[0])),
     envelope.encode_error(3, "not_leader", "node 2 leads", 2),
-    watches.encode_watched(5, 8),
-    watches.encode_events(5, 8, _EVENTS, True),
-    watches.encode_canceled(5, 4, "compacted"),
+    envelope.encode_watched(5, 8),
+    envelope.encode_events(5, 8, _EVENTS, True),
+    envelope.encode_canceled(5, 4, "compacted"),
 )
 _BACKUPS = (
     envelope.encode_backup_ready(6, 1000, 5, 9, b"\x11" * 32),
@@ -127,18 +126,18 @@ QUESTIONS = tuple(
 _ENCODERS: dict[type, Any] = {
     envelope.Hello: envelope.encode_hello,
     envelope.Request: envelope.encode_request_frame,
-    watches.WatchRequest: watches.encode_watch,
-    watches.Credit: watches.encode_credit,
-    watches.Cancel: watches.encode_cancel,
-    watches.ProgressRequest: watches.encode_progress_request,
+    envelope.WatchRequest: envelope.encode_watch,
+    envelope.Credit: envelope.encode_credit,
+    envelope.Cancel: envelope.encode_cancel,
+    envelope.ProgressRequest: envelope.encode_progress_request,
     envelope.BackupRequest: envelope.encode_backup_request,
     envelope.Fetch: envelope.encode_fetch,
     envelope.Welcome: envelope.encode_welcome,
     envelope.Results: envelope.encode_results_frame,
     envelope.Error: envelope.encode_error,
-    watches.Watched: watches.encode_watched,
-    watches.Events: watches.encode_events,
-    watches.Canceled: watches.encode_canceled,
+    envelope.Watched: envelope.encode_watched,
+    envelope.Events: envelope.encode_events,
+    envelope.Canceled: envelope.encode_canceled,
     envelope.BackupReady: envelope.encode_backup_ready,
     envelope.Fetched: envelope.encode_fetched,
 }
@@ -241,9 +240,9 @@ def targets() -> Sequence[Target]:
         Target(
             "events",
             each(_EVENTS),
-            one(watches.decode_event_list),
+            one(envelope.decode_event_list),
             malformed,
-            lambda events: (watches.encode_event_list(events),),
+            lambda events: (envelope.encode_event_list(events),),
         ),
         Target(
             "request",

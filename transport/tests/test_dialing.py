@@ -1,6 +1,5 @@
 """Host names: resolved on a thread of their own, and every address of a name is tried."""
 
-from metastore.transport.tests.helpers import DEADLINE_S, ANY_PORT, NOWHERE, CLUSTER, DIRECTORY, Opener, eventually, meet, collect
 import shutil
 import socket
 import subprocess
@@ -18,6 +17,7 @@ from metastore.transport.dialing import Dialing, HostNames, connect_socket
 from metastore.transport.peers.peer_connection import DIAL_TIMEOUT_S
 from metastore.transport.peers.peer_transport import PeerTransport
 from metastore.transport.sockets import open_dealer, open_router
+from metastore.transport.tests.helpers import eventually
 
 SIZES: dict[str, Any] = {"frame_bytes_max": 4096, "send_max": 5, "receive_max": 6}
 NAMES = "127.0.0.1 localhost only-4 both\n::1 only-6 both\n"
@@ -93,7 +93,7 @@ def test_the_lookup_of_an_invalid_name_fails() -> None:
 
 
 def test_a_socket_is_connected_when_its_name_has_been_resolved(
-    context: "zmq.Context[Any]", answers: Any, None]
+    context: "zmq.Context[Any]", answers: Any
 ) -> None:
     router, address = open_router(context, "tcp://127.0.0.1:0", **SIZES)
     answers["slow-host"] = silence = threading.Event()
