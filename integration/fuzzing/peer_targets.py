@@ -101,9 +101,9 @@ _FACTS = {
 OFFER = snapshot_frames.encode_offer(7, 1 << 20, b"\x22" * 32, _FACTS)
 CHUNK = (snapshot_frames.encode_body(FrameKind.CHUNK, 7, 0, 12345), b"data" * 100)
 RECEIVER_FRAMES = (
-    snapshot_frames.encode_body(FrameKind.PROGRESS, 7, 100, False),
+    snapshot_frames.encode_body(FrameKind.ACKNOWLEDGED, 7, 100, False),
     snapshot_frames.encode_body(FrameKind.DECLINED, 7, "no"),
-    snapshot_frames.encode_body(FrameKind.DONE, 7),
+    snapshot_frames.encode_body(FrameKind.COMPLETED, 7),
 )
 _INFO = MemberInfo(
     1,

@@ -3,13 +3,13 @@
 A body is a msgpack array that starts with its kind. Decoding raises Malformed if the frames break
 the protocol, and no other exception. Offsets and sizes are in bytes of the file.
 
-    OFFER     sender    [1, transfer_id, size, sha256, meta]
-    CHUNK     sender    [2, transfer_id, offset, crc32] + data
-    PROGRESS  receiver  [3, transfer_id, received, rewind]  also the answer to an OFFER; if `rewind`
-                                                            is set, the sender must continue at the
-                                                            offset `received`
-    DECLINED  receiver  [4, transfer_id, reason]            ends the transfer without success
-    DONE      receiver  [5, transfer_id]                    the file is complete, synced, prepared
+    OFFER         sender    [1, transfer_id, size, sha256, meta]
+    CHUNK         sender    [2, transfer_id, offset, crc32] + data
+    ACKNOWLEDGED  receiver  [3, transfer_id, received, rewind]
+    DECLINED      receiver  [4, transfer_id, reason]    ends the transfer without success
+    COMPLETED     receiver  [5, transfer_id]            the file is complete, synced and prepared
+
+An OFFER is acknowledged, too. With `rewind`, the sender must continue at the offset `received`.
 """
 
 from enum import IntEnum
@@ -28,9 +28,9 @@ _REASON_CHARACTERS_MAX = 500
 class FrameKind(IntEnum):
     OFFER = 1
     CHUNK = 2
-    PROGRESS = 3
+    ACKNOWLEDGED = 3
     DECLINED = 4
-    DONE = 5
+    COMPLETED = 5
 
 
 class Offer(NamedTuple):
@@ -68,9 +68,9 @@ ReceiverFrame: TypeAlias = Acknowledged | Declined | Completed
 _SHAPES: dict[int, tuple[type, ...]] = {
     FrameKind.OFFER: (int, int, bytes, bytes),
     FrameKind.CHUNK: (int, int, int),
-    FrameKind.PROGRESS: (int, int, bool),
+    FrameKind.ACKNOWLEDGED: (int, int, bool),
     FrameKind.DECLINED: (int, str),
-    FrameKind.DONE: (int,),
+    FrameKind.COMPLETED: (int,),
 }
 
 
@@ -114,11 +114,11 @@ def decode_receiver_frame(parts: list[bytes]) -> ReceiverFrame:
     Raises Malformed if they break the protocol."""
     kind, fields = _decode_body(parts)
     if len(parts) == 1:
-        if kind == FrameKind.PROGRESS:
+        if kind == FrameKind.ACKNOWLEDGED:
             return Acknowledged(*fields)
         if kind == FrameKind.DECLINED:
             return Declined(fields[0], fields[1][:_REASON_CHARACTERS_MAX])
-        if kind == FrameKind.DONE:
+        if kind == FrameKind.COMPLETED:
             return Completed(*fields)
     raise Malformed(f"kind {kind} with {len(parts)} frames is not a receiver's")
 

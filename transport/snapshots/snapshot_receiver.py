@@ -206,9 +206,9 @@ class SnapshotReceiver:
 
     def _on_offer(self, identity: bytes, header: bytes, offer: Offer) -> None:
         if self._completed_offer is not None and self._completed_offer == offer:
-            # The sender did not get the first DONE. `accept` would now decline the snapshot,
+            # The sender did not get the first COMPLETED. `accept` would now decline the snapshot,
             # because it is already installed.
-            self._answer(identity, FrameKind.DONE, offer.transfer_id)
+            self._answer(identity, FrameKind.COMPLETED, offer.transfer_id)
             return
         if self._is_being_prepared(identity, offer):
             return
@@ -228,7 +228,7 @@ class SnapshotReceiver:
         self._maybe_finish()
 
     def _is_being_prepared(self, identity: bytes, offer: Offer) -> bool:
-        """Returns whether the offered file is being prepared, and sends PROGRESS if so.
+        """Returns whether the offered file is being prepared, and sends ACKNOWLEDGED if so.
 
         The sender repeats its offer once a second. Without these replies, the sender would give up.
         """
@@ -236,7 +236,7 @@ class SnapshotReceiver:
         if preparing is None or preparing.active.offer != offer:
             return False
         preparing.active = preparing.active._replace(identity=identity)
-        self._answer(identity, FrameKind.PROGRESS, offer.transfer_id, offer.size, True)
+        self._answer(identity, FrameKind.ACKNOWLEDGED, offer.transfer_id, offer.size, True)
         return True
 
     def _admit(self, header: bytes, offer: Offer) -> int | str:
@@ -287,7 +287,7 @@ class SnapshotReceiver:
             self._rewind(force=True)
             return
         file.add(chunk.data)
-        self._answer(identity, FrameKind.PROGRESS, chunk.transfer_id, file.received, False)
+        self._answer(identity, FrameKind.ACKNOWLEDGED, chunk.transfer_id, file.received, False)
         self._maybe_finish()
 
     def _rewind(self, force: bool = False) -> None:
@@ -300,7 +300,7 @@ class SnapshotReceiver:
             return
         self._rewound_to = active.file.received
         transfer_id = active.offer.transfer_id
-        self._answer(active.identity, FrameKind.PROGRESS, transfer_id, self._rewound_to, True)
+        self._answer(active.identity, FrameKind.ACKNOWLEDGED, transfer_id, self._rewound_to, True)
 
     def _maybe_finish(self) -> None:
         active = self._active
@@ -330,7 +330,7 @@ class SnapshotReceiver:
         self._completed_offer = active.offer
         self._counters["received"] += 1
         self._on_received(active.sender, active.offer.meta, path)
-        self._answer(active.identity, FrameKind.DONE, active.offer.transfer_id)
+        self._answer(active.identity, FrameKind.COMPLETED, active.offer.transfer_id)
 
     def _drop_active(self) -> None:
         if self._active is not None:

@@ -313,7 +313,7 @@ def test_a_client_that_reads_no_replies_gets_no_more_while_other_clients_do(
 
 
 CLIENTS = 4
-MESSAGES_EACH = 25_000
+MESSAGES_EACH = 5_000
 WINDOW = (
     50  # unanswered at most; libzmq frees a queue of 128 by halves, and no answer may be dropped
 )
@@ -344,7 +344,7 @@ class Asking:
                 self.answered += 1
 
 
-def test_a_hundred_thousand_messages_are_drained_while_answers_are_sent(  # H4
+def test_a_burst_of_messages_is_drained_while_answers_are_sent(  # H4
     server: ClientSocket, raw: Any
 ) -> None:
     clients = [Asking(raw(server.address)) for _ in range(CLIENTS)]

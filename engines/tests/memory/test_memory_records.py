@@ -8,7 +8,7 @@ from itertools import product
 
 import pytest
 
-from metastore.engines.memory import records as key_order
+from metastore.engines.memory import records as records_module
 from metastore.engines.memory.records import KeyOrder, MemoryRecords
 from metastore.engines.records import MOD, KeyValue
 from metastore.engines.tests.record_changes import delete, put, versions
@@ -116,7 +116,7 @@ class _Watched(dict[bytes, KeyValue]):
 
 
 def test_the_number_of_unsorted_keys_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(key_order, "UNSORTED_KEYS_MAX", 5)
+    monkeypatch.setattr(records_module, "UNSORTED_KEYS_MAX", 5)
     keys = KeyOrder()
     for place in range(100):
         keys.add(b"%03d" % place)

@@ -211,7 +211,7 @@ def test_a_new_connection_looks_for_a_refusal_at_every_tick() -> None:
         connection.close()
 
 
-class Pair:
+class TwoPeers:
     """Node 1 sends to node 2."""
 
     def __init__(self, node: Opener, raw: Callable[..., Any]) -> None:
@@ -254,46 +254,48 @@ class Pair:
 
 
 @pytest.fixture
-def pair(node: Opener, raw: Callable[..., Any]) -> Pair:
-    return Pair(node, raw)
+def peers(node: Opener, raw: Callable[..., Any]) -> TwoPeers:
+    return TwoPeers(node, raw)
 
 
-def test_a_connection_whose_messages_the_peer_ignores_is_replaced(pair: Pair) -> None:
-    pair.wait_heard()
-    pair.connect_under(pair.connection_id)
+def test_a_connection_whose_messages_the_peer_ignores_is_replaced(peers: TwoPeers) -> None:
+    peers.wait_heard()
+    peers.connect_under(peers.connection_id)
     for wait_s in (ASK_EVERY_S, ANSWER_TIMEOUT_S):
-        pair.now += wait_s
-        pair.one.tick()
-    pair.wait_heard()
+        peers.now += wait_s
+        peers.one.tick()
+    peers.wait_heard()
 
 
-def test_a_peer_that_answers_keeps_its_connection(pair: Pair) -> None:
-    pair.wait_heard()
-    before = pair.link._socket
+def test_a_peer_that_answers_keeps_its_connection(peers: TwoPeers) -> None:
+    peers.wait_heard()
+    before = peers.link._socket
 
     def has_answered() -> bool:
-        assert pair.two.drain(100) == []  # the reply is not a message
-        pair.link.check_state()
-        return pair.link._has_answered
+        assert peers.two.drain(100) == []  # the reply is not a message
+        peers.link.check_state()
+        return peers.link._has_answered
 
     for _ in range(3):
-        pair.now += ASK_EVERY_S
-        pair.one.tick()
-        assert not pair.link._has_answered
+        peers.now += ASK_EVERY_S
+        peers.one.tick()
+        assert not peers.link._has_answered
         eventually(has_answered)
-        pair.now += ANSWER_TIMEOUT_S
-        pair.one.tick()
+        peers.now += ANSWER_TIMEOUT_S
+        peers.one.tick()
         eventually(has_answered)
-    assert pair.link._socket is before
+    assert peers.link._socket is before
 
 
-def test_a_late_connection_of_a_closed_socket_does_not_replace_the_current_one(pair: Pair) -> None:
-    pair.wait_heard()
-    closed_id = pair.connection_id
-    pair.link._move_to(pair.link._endpoint, pair.now)
-    pair.wait_heard()
-    pair.connect_under(closed_id)
-    pair.wait_heard()
+def test_a_late_connection_of_a_closed_socket_does_not_replace_the_current_one(
+    peers: TwoPeers,
+) -> None:
+    peers.wait_heard()
+    closed_id = peers.connection_id
+    peers.link._move_to(peers.link._endpoint, peers.now)
+    peers.wait_heard()
+    peers.connect_under(closed_id)
+    peers.wait_heard()
 
 
 GRPC = bytes.fromhex("00000c0400000000000003000000640004003fffff")

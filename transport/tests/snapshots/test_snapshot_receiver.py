@@ -1,8 +1,7 @@
-"""Tests the receiver of snapshots and its partial file, frame by frame."""
+"""Tests the receiver of snapshots, frame by frame."""
 
 import errno
 import hashlib
-import os
 import random
 import shutil
 import zlib
@@ -16,7 +15,7 @@ import zmq
 from metastore.transport import limits
 from metastore.transport.errors import Malformed
 from metastore.transport.peers.peer_handshake import Header, encode_header
-from metastore.transport.snapshots.partial_file import IncomingFile, digest_of
+from metastore.transport.snapshots.partial_file import IncomingFile
 from metastore.transport.snapshots.snapshot_frames import (
     Acknowledged,
     Completed,
@@ -289,8 +288,8 @@ def test_a_callback_that_raises_ends_the_transfer_and_not_the_thread(
         [encode_body(FrameKind.OFFER, 1, 1, DIGEST, b"\x90")],
         [encode_body(FrameKind.OFFER, 1, 1, DIGEST, b"\x81\x01\x01")],
         [encode_body(FrameKind.OFFER, 1, 1, DIGEST, b"x" * (limits.SNAPSHOT_META_BYTES_MAX + 1))],
-        [encode_body(FrameKind.DONE, 1)],
-        [encode_body(FrameKind.PROGRESS, 1, 0, True)],
+        [encode_body(FrameKind.COMPLETED, 1)],
+        [encode_body(FrameKind.ACKNOWLEDGED, 1, 0, True)],
     ],
 )
 def test_a_malformed_frame_is_counted_and_the_next_offer_is_accepted(
@@ -337,60 +336,3 @@ def test_closing_a_partial_file_on_a_full_disk_raises_nothing(
     file.close()
     file.discard()
     assert list(tmp_path.iterdir()) == []
-
-
-def test_a_file_is_synced_before_it_gets_its_final_name(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    names_at_sync: list[str] = []
-    monkeypatch.setattr(
-        os, "fsync", lambda number: names_at_sync.extend(p.name[:7] for p in tmp_path.iterdir())
-    )
-    file = IncomingFile(tmp_path, 10, DIGEST)
-    file.add(CONTENT)
-    whole = file.finish_or_none()
-    assert whole is not None
-    assert names_at_sync == ["partial"]
-    assert whole.read_bytes() == CONTENT
-
-
-def test_a_file_that_could_not_be_synced_is_deleted(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A second sync might succeed without writing the data. The snapshot would be incomplete, and
-    the log entries that it replaces would be deleted.
-    """
-
-    def failing(descriptor: int) -> None:
-        raise OSError(5, "Input/output error")
-
-    file = IncomingFile(tmp_path, 10, DIGEST)
-    file.add(CONTENT)
-    monkeypatch.setattr(os, "fsync", failing)
-    with pytest.raises(OSError, match="Input/output"):
-        file.finish_or_none()
-    assert not list(tmp_path.iterdir())
-
-
-def test_only_the_partial_file_in_use_is_kept(tmp_path: Path) -> None:
-    other = IncomingFile(tmp_path, 10, bytes(32))
-    other.add(b"0")
-    other.close()
-    IncomingFile(tmp_path, 10, DIGEST).close()
-    assert [path.name for path in tmp_path.iterdir()] == [f"partial-{DIGEST.hex()}-10"]
-
-
-def test_bytes_beyond_the_size_are_cut_when_resuming(tmp_path: Path) -> None:
-    (tmp_path / f"partial-{DIGEST.hex()}-10").write_bytes(CONTENT + b"more")
-    file = IncomingFile(tmp_path, 10, DIGEST)
-    assert file.is_complete
-    whole = file.finish_or_none()
-    assert whole is not None
-    assert whole.read_bytes() == CONTENT
-
-
-def test_reading_a_file_for_its_digest_can_be_stopped(tmp_path: Path) -> None:
-    (tmp_path / "file").write_bytes(CONTENT)
-    assert digest_of(tmp_path / "file", lambda: False) == (10, DIGEST)
-    with pytest.raises(InterruptedError):
-        digest_of(tmp_path / "file", lambda: True)

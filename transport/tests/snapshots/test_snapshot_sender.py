@@ -140,15 +140,15 @@ def test_the_sender_resumes_at_the_position_that_the_receiver_requests(
     outcome = send(sender, f"tcp://127.0.0.1:{port}", source)
     identity, _, offer = router.recv_multipart()
     transfer_id = decode_sender_frame([offer])[0]
-    answer = encode_body(FrameKind.PROGRESS, transfer_id, 2 * CHUNK, True)
+    answer = encode_body(FrameKind.ACKNOWLEDGED, transfer_id, 2 * CHUNK, True)
     router.send_multipart([identity, b"", b"not a frame"])
-    of_another = encode_body(FrameKind.DONE, transfer_id ^ 1)
+    of_another = encode_body(FrameKind.COMPLETED, transfer_id ^ 1)
     router.send_multipart([identity, b"", of_another])
     router.send_multipart([identity, b"", answer])
     frame = decode_sender_frame(router.recv_multipart()[2:])
     assert frame[1] == 2 * CHUNK
     assert frame[3] == CONTENT[2 * CHUNK : 3 * CHUNK]
-    router.send_multipart([identity, b"", encode_body(FrameKind.DONE, transfer_id)])
+    router.send_multipart([identity, b"", encode_body(FrameKind.COMPLETED, transfer_id)])
     assert outcome.get(timeout=WAIT_S) == (True, "")
 
 
@@ -162,7 +162,9 @@ def test_the_sender_keeps_to_its_window(
     outcome = send(sender, f"tcp://127.0.0.1:{port}", tmp_path / "large")
     identity, _, offer = router.recv_multipart()
     transfer_id = decode_sender_frame([offer])[0]
-    router.send_multipart([identity, b"", encode_body(FrameKind.PROGRESS, transfer_id, 0, True)])
+    router.send_multipart(
+        [identity, b"", encode_body(FrameKind.ACKNOWLEDGED, transfer_id, 0, True)]
+    )
     kinds: list[str] = []
     while not kinds or kinds[-1] == "Chunk":  # without a reply, it repeats its offer
         kinds.append(type(decode_sender_frame(router.recv_multipart()[2:])).__name__)
