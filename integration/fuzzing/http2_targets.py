@@ -10,11 +10,11 @@ from fuzzing.targets import Target, each, of_one
 from metastore.etcd.calls import ApiError, Caller
 from metastore.etcd.grpc import heads
 from metastore.etcd.grpc.framing import MessageReader, framed
-from metastore.etcd.grpc.limits import METADATA_BYTES_MAX
 from metastore.etcd.http2.connection import Failed, Opened, Received, ServerConnection
 from metastore.etcd.http2.fields import FieldReader, FieldsInvalid, write_fields
 from metastore.etcd.http2.frames import HEADER_BYTES, PREFACE, FrameType, encode_frame, read_header
 from metastore.etcd.http2.requests import RequestMalformed
+from metastore.etcd.limits import METADATA_BYTES_MAX
 
 FIELDS = (
     (b":method", b"POST"),

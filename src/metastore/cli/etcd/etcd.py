@@ -12,14 +12,14 @@ from typing import NamedTuple
 import click
 
 from metastore.base.etcd_options import ETCD_VERSION
-from metastore.cli.etcd.etcd_flag_table import (
+from metastore.cli.etcd.etcd_flags import (
     PEER_CERTIFICATES,
     REFUSED,
     USED,
     USED_SWITCHES,
     WITHOUT_EFFECT,
+    read_flags,
 )
-from metastore.cli.etcd.etcd_flags import read_flags
 from metastore.cli.etcd.etcd_mapping import MemberLayout, data_dir, layout_of, node_arguments
 from metastore.cli.terminal.forwarding import (
     FORWARDED,

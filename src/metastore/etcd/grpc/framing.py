@@ -12,7 +12,7 @@ from typing import Any
 from google.protobuf.message import DecodeError
 
 from metastore.etcd.calls import ApiError, Method, Status
-from metastore.etcd.grpc.limits import MESSAGE_BYTES_MAX
+from metastore.etcd.limits import MESSAGE_BYTES_MAX
 
 IDENTITY = b"identity"
 # The window bits for zlib. "deflate" of gRPC is the zlib format, with a header.

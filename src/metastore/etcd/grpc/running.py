@@ -8,7 +8,7 @@ from typing import Protocol
 
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.failures import NO_LEADER, STOPPED, TOO_MANY
-from metastore.etcd.grpc.limits import CALLS_MAX, REQUEST_BYTES_FREE
+from metastore.etcd.limits import CALLS_MAX, REQUEST_BYTES_FREE
 
 
 class RunningCall(Protocol):

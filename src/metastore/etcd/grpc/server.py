@@ -10,9 +10,10 @@ import time
 from collections.abc import Callable, Iterable
 from typing import Any
 
+from metastore.etcd import limits
 from metastore.etcd.calls import ApiError, Caller, Method, Status
 from metastore.etcd.calls import methods as methods_of
-from metastore.etcd.grpc import heads, limits
+from metastore.etcd.grpc import heads
 from metastore.etcd.grpc.call import UNFINISHED, Call, StreamCall, UnaryCall
 from metastore.etcd.grpc.heads import Head, InvalidCall, Methods
 from metastore.etcd.grpc.running import RunningCalls

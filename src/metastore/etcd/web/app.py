@@ -16,6 +16,7 @@ from typing import Any
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
+from metastore.etcd import limits
 from metastore.etcd.calls import ApiError, Caller, Method, Status
 from metastore.etcd.grpc.call import FAILED, TOO_LATE
 from metastore.etcd.grpc.running import RunningCalls
@@ -23,7 +24,6 @@ from metastore.etcd.grpc.server import GrpcServer
 from metastore.etcd.listener import Listener
 from metastore.etcd.metrics import Metrics
 from metastore.etcd.node_client import NodeClient
-from metastore.etcd.web import limits
 from metastore.etcd.web.browsers import BrowserRules
 from metastore.etcd.web.health import HealthPages, Page
 from metastore.etcd.web.incoming import BadRequest, Incoming, caller_of, timeout_s_of

@@ -10,9 +10,9 @@ from aiohttp import web
 
 from metastore.base.etcd_options import cluster_version_of
 from metastore.etcd.calls import ApiError
+from metastore.etcd.limits import CHECK_S
 from metastore.etcd.metrics import Metrics
 from metastore.etcd.node_client import NodeClient
-from metastore.etcd.web.limits import CHECK_S
 from metastore.etcd.web.outgoing import HEADERS, answer, json_bytes, plain
 from metastore.health.statuses import is_on
 from metastore.health.verdict import ALL_ALARMS, why_not_alive, why_unhealthy

@@ -13,15 +13,14 @@ from typing import Any
 from aiohttp import web
 from aiohttp.web_protocol import RequestPayloadError
 
+from metastore.etcd import limits
 from metastore.etcd.calls import ApiError, Caller, Method, Status
 from metastore.etcd.grpc.call import UNFINISHED
 from metastore.etcd.grpc.framing import too_large
 from metastore.etcd.grpc.heads import timeout_of
-from metastore.etcd.grpc.limits import MESSAGE_BYTES_MAX
+from metastore.etcd.limits import BODY_BYTES_MAX, MESSAGE_BYTES_MAX
 from metastore.etcd.metrics import Metrics
-from metastore.etcd.web import limits
 from metastore.etcd.web.json_messages import JsonStream, Malformed, first_value, text_of, to_message
-from metastore.etcd.web.limits import BODY_BYTES_MAX
 
 _NO_MORE = object()
 

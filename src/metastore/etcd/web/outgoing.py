@@ -8,9 +8,9 @@ from typing import Any
 from aiohttp import HttpVersion11, WSMsgType, web
 
 from metastore.etcd.calls import ApiError, Status
+from metastore.etcd.limits import BODY_BYTES_MAX
 from metastore.etcd.metrics import Metrics
 from metastore.etcd.web.json_messages import to_json
-from metastore.etcd.web.limits import BODY_BYTES_MAX
 
 JSON = "application/json"
 NOT_FOUND = "404 page not found"

@@ -3,15 +3,19 @@ sufficient.
 """
 
 import asyncio
+from typing import Any
 
 import pytest
 
 from metastore.etcd.access import authenticator
-from metastore.etcd.access.authenticator import INVALID_TOKEN
+from metastore.etcd.access.authenticator import INVALID_TOKEN, NO_SECRET, Authenticator
+from metastore.etcd.access.passwords import Passwords
 from metastore.etcd.access.tokens import Claims, SimpleTokens, TokenSubject
-from metastore.etcd.calls import Caller, Identity
+from metastore.etcd.calls import ApiError, Caller, Identity
+from metastore.etcd.failures import TIMED_OUT
 from metastore.etcd.tests.access.access_setup import SECRET, Setup, logged_in, refused
-from metastore.transport.protocol.auth_ops import AUTH_NOT_ENABLED
+from metastore.transport.protocol.auth_ops import AUTH_NOT_ENABLED, SECRET_BYTES, AuthAction
+from metastore.transport.protocol.envelope import ReadLevel
 
 
 async def test_with_auth_disabled_callers_cause_no_requests_and_tokens_are_refused() -> None:
@@ -178,3 +182,106 @@ def test_a_simple_token_that_is_too_long_is_not_read() -> None:
     for length, is_read in ((4000, True), (8000, False)):
         token = SimpleTokens().issue(TokenSubject("n" * length, 6, 6, SECRET), 1000.0)
         assert (SimpleTokens().read_or_none(token, SECRET) is not None) == is_read
+
+
+async def test_without_a_leader_a_new_gateway_identifies_callers_of_local_reads() -> None:
+    setup = Setup()
+    setup.cluster.has_leader = False
+    assert await refused(setup.identity()) == (14, TIMED_OUT)
+    found = await setup.authenticator.identity_of(Caller(), ReadLevel.LOCAL)
+    assert found == Identity("", 5)
+
+
+async def test_without_a_leader_a_token_of_another_gateway_is_valid_for_local_reads() -> None:
+    setup = Setup()
+    await setup.add_user("ann", "right")
+    caller = Caller(await setup.log_in("ann", "right"))
+    setup.cluster.has_leader = False
+    other = setup.another()
+    assert await refused(other.identity_of(caller)) == (14, TIMED_OUT)
+    assert await other.identity_of(caller, ReadLevel.LOCAL) == Identity("ann", 6)
+
+
+async def test_a_token_that_is_invalid_on_the_own_node_is_also_checked_with_the_leader() -> None:
+    setup = Setup()
+    caller = Caller("no token")
+    assert await refused(setup.authenticator.identity_of(caller, ReadLevel.LOCAL)) == (
+        16,
+        INVALID_TOKEN,
+    )
+    setup.cluster.has_leader = False
+    assert await refused(setup.authenticator.identity_of(caller, ReadLevel.LOCAL)) == (
+        14,
+        TIMED_OUT,
+    )
+
+
+async def test_without_a_leader_a_refresh_reads_the_auth_revision_of_the_own_node() -> None:
+    setup = Setup()
+    await setup.identity()
+    setup.cluster.has_leader = False
+    setup.cluster.revision = 8
+    await setup.authenticator.refresh(ReadLevel.LOCAL)
+    assert await setup.identity() == Identity("", 8)
+
+
+async def test_a_refresh_from_a_lagging_node_does_not_replace_newer_auth_data() -> None:
+    setup = Setup()
+    await setup.identity()
+    setup.cluster.lag = 2
+    await setup.authenticator.refresh(ReadLevel.LOCAL)
+    assert await setup.identity() == Identity("", 5)
+
+
+CHEAP = 4  # bcrypt's least cost
+
+
+class RestoredCluster:
+    """A cluster that was restored from a snapshot of etcd. It has users, but no token secret."""
+
+    def __init__(self, password_hash: bytes) -> None:
+        self.secret = b""
+        self.enabled_count = 0
+        self._hash = password_hash
+
+    async def ask_as_gateway(self, operation: Any, **_: Any) -> Any:
+        if operation[1] == AuthAction.ENABLE:
+            self.enabled_count += 1
+            self.secret = self.secret or operation[2]
+            return (0, 9)
+        known = (self._hash, 5) if operation[2] == "ann" else (b"", 0)
+        return (0, 9, True, 5, *known, self.secret)
+
+
+async def test_a_login_fails_if_the_cluster_has_no_token_secret() -> None:
+    class Deaf(RestoredCluster):
+        async def ask_as_gateway(self, operation: Any, **more: Any) -> Any:
+            answer = await super().ask_as_gateway(operation, **more)
+            self.secret = b""
+            return answer
+
+    passwords = Passwords(CHEAP)
+    cluster: Any = Deaf(await passwords.hash("right"))
+    with pytest.raises(ApiError) as caught:
+        await Authenticator(cluster, passwords=passwords).log_in("ann", "right")
+    assert caught.value.message == NO_SECRET
+    passwords.close()
+
+
+async def test_a_restored_cluster_gets_a_token_secret_at_the_first_successful_login() -> None:
+    passwords = Passwords(CHEAP)
+    cluster: Any = RestoredCluster(await passwords.hash("right"))
+    gateway = Authenticator(cluster, "simple", passwords=passwords, clock=lambda: 1000.0)
+    forged = SimpleTokens().issue(TokenSubject("ann", 5, 5, b""), 1000.0)
+    with pytest.raises(ApiError) as caught:
+        await gateway.identity_of(Caller(forged))
+    assert caught.value.message == INVALID_TOKEN
+    with pytest.raises(ApiError) as caught:
+        await gateway.log_in("ann", "wrong")
+    assert cluster.secret == b""
+    token = (await gateway.log_in("ann", "right")).token
+    assert len(cluster.secret) == SECRET_BYTES
+    other = Authenticator(cluster, "simple", passwords=passwords, clock=lambda: 1000.0)
+    assert (await other.identity_of(Caller(token))).user == "ann"
+    assert cluster.enabled_count == 1
+    passwords.close()

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from metastore.etcd.grpc import limits
+from metastore.etcd import limits
 from metastore.etcd.grpc.framing import framed
 from metastore.etcd.grpc.server import GrpcConnection, GrpcServer
 from metastore.etcd.http2 import connection as http2_connection

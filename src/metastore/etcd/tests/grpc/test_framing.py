@@ -9,7 +9,7 @@ import pytest
 
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.grpc.framing import MessageReader, framed
-from metastore.etcd.grpc.limits import MESSAGE_BYTES_MAX
+from metastore.etcd.limits import MESSAGE_BYTES_MAX
 
 
 def packed(message: bytes) -> bytes:

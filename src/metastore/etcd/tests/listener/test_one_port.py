@@ -8,8 +8,8 @@ import aiohttp
 import grpc
 import pytest
 
+from metastore.etcd import limits as grpc_limits
 from metastore.etcd import listener
-from metastore.etcd.grpc import limits as grpc_limits
 from metastore.etcd.tests.grpc.grpc_serving import LIMIT_S, status_of
 from metastore.etcd.tests.listener.fronting import PREFACE, REQUEST, ask_put, fronted
 

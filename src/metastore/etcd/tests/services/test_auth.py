@@ -1,15 +1,89 @@
 """The Auth service in front of the real state machine; whole scenarios are compared with etcd in
 integration/."""
 
+import asyncio
+from collections.abc import Coroutine, Sequence
+from typing import Any
+
 import pytest
 
-from metastore.etcd.access.authenticator import INVALID_TOKEN
-from metastore.etcd.calls import Caller
+from metastore.etcd.access.authenticator import INVALID_TOKEN, Authenticator
+from metastore.etcd.access.passwords import Passwords
+from metastore.etcd.calls import ApiError, Caller
+from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import auth as authpb
 from metastore.etcd.protocol.messages import rpc
-from metastore.etcd.tests.services.auth_link import AuthLink, Gateway, outcome
-from metastore.transport.protocol.auth_ops import PERMISSION_DENIED, USER_EMPTY, AuthAction
-from metastore.transport.protocol.schema import Op
+from metastore.etcd.services.auth import AuthService
+from metastore.etcd.tests.services.engine_link import EngineLink
+from metastore.transport.encryption.curve_keys import new_keys
+from metastore.transport.encryption.tokens import Token, format_url
+from metastore.transport.protocol.auth_ops import (
+    PERMISSION_DENIED,
+    USER_EMPTY,
+    AuthAction,
+    Permission,
+    auth,
+)
+from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.schema import Op, Operation, put, range_
+
+CHEAP = 4  # bcrypt's least cost
+
+
+class AuthLink(EngineLink):
+    ask = NodeClient.ask
+    ask_all = NodeClient.ask_all
+    ask_as_gateway = NodeClient.ask_as_gateway
+    check = NodeClient.check
+    security = None
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.access: Any = None
+        self.performed: list[Operation] = []
+
+    async def _perform(self, operations: Sequence[Operation], *_: Any) -> Sequence[Sequence[Any]]:
+        self.performed.append(operations[-1])
+        return self.apply(*operations)
+
+
+class Gateway:
+    """One gateway. `other` returns another gateway of the same store, with its own cache."""
+
+    def __init__(self, link: AuthLink) -> None:
+        self.link = link
+        self.access = Authenticator(link, passwords=Passwords(CHEAP))
+        link.access = self.access
+        self.service = AuthService(link, self.access)
+
+    def other(self) -> "Gateway":
+        link = AuthLink()
+        link.state = self.link.state
+        link._index = 1_000_000
+        return Gateway(link)
+
+    async def log_in(self, name: str, password: str) -> Caller:
+        request = rpc.AuthenticateRequest(name=name, password=password)
+        return Caller((await self.service.authenticate(request, Caller())).token)
+
+    async def with_root(self) -> Caller:
+        """Enables auth for root (password "r") and ann (password "a", no permissions)."""
+        nobody, service = Caller(), self.service
+        for name in ("root", "ann"):
+            await service.user_add(rpc.AuthUserAddRequest(name=name, password=name[0]), nobody)
+        grant = rpc.AuthUserGrantRoleRequest(user="root", role="root")
+        await service.user_grant_role(grant, nobody)
+        await service.auth_enable(rpc.AuthEnableRequest(), nobody)
+        return await self.log_in("root", "r")
+
+
+async def outcome(call: Coroutine[Any, Any, Any]) -> Any:
+    """Returns the reply of the call, or (code, text) of its error."""
+    try:
+        return await call
+    except ApiError as error:
+        return (int(error.code), error.message)
+
 
 NOBODY = Caller()
 
@@ -100,3 +174,36 @@ async def test_an_invalid_role_grant_by_an_unprivileged_user_returns_permission_
         assert await outcome(grant(request, ann)) == (7, PERMISSION_DENIED)
         assert (await outcome(grant(request, root)))[0] == 3
     assert AuthAction.ROLE_GRANT not in actions_of(gateway.link)
+
+
+KEYS = new_keys()
+CALLER = Caller(format_url(Token(KEYS, (new_keys().public,)), ["a"]))
+ADD = auth(AuthAction.TOKEN_ADD, "web", KEYS.public, ((int(Permission.READWRITE), b"k", b""),))
+
+
+class LaggingLink(AuthLink):
+    """Local reads go to `own_node`, which gets only the operations that a test applies there."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.own_node = AuthLink()
+
+    async def _perform(self, operations: Sequence[Operation], *how: Any) -> Sequence[Sequence[Any]]:
+        return (self.own_node if how[0] == ReadLevel.LOCAL else self).apply(*operations)
+
+
+def test_a_new_token_works_at_once_for_local_reads() -> None:
+    link = Gateway(LaggingLink()).link
+    link.apply(ADD, put(b"k", b"v"))
+    result = asyncio.run(link.ask(CALLER, range_(b"k"), level=ReadLevel.LOCAL))
+    assert result[2][0][1] == b"v"
+
+
+async def test_a_revoked_token_cannot_write_although_the_own_node_still_knows_it() -> None:
+    link = LaggingLink()
+    Gateway(link)
+    for node in (link, link.own_node):
+        node.apply(ADD)
+    await link.ask(CALLER, range_(b"k"), level=ReadLevel.LOCAL)
+    link.apply(auth(AuthAction.TOKEN_REVOKE, "web", 0))
+    assert await outcome(link.ask(CALLER, put(b"k", b"v"))) == (16, INVALID_TOKEN)

@@ -8,11 +8,11 @@ from aiohttp.web_protocol import RequestPayloadError
 
 from metastore.etcd.failures import STOPPED
 from metastore.etcd.grpc.call import FAILED
+from metastore.etcd.limits import BODY_BYTES_MAX
 from metastore.etcd.metrics import Metrics
 from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.tests.web.web_serving import LIMIT_S, Fakes, Served
 from metastore.etcd.web.incoming import BadRequest, Incoming
-from metastore.etcd.web.limits import BODY_BYTES_MAX
 
 RANGE, PUT = "/v3/kv/range", "/v3/kv/put"
 KEY = '{"key":"YQ=="}'
@@ -129,7 +129,7 @@ async def test_a_stopping_server_finishes_running_calls_and_refuses_new_ones(one
 async def test_a_call_that_exceeds_the_stop_timeout_fails_with_server_stopped(
     one: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("metastore.etcd.web.limits.STOP_S", 0.01)
+    monkeypatch.setattr("metastore.etcd.limits.STOP_S", 0.01)
     client = await one.connect()
     client.request(RANGE, '{"key":"d2FpdA=="}')
     await one.fakes.is_waiting.wait()
