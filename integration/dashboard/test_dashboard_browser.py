@@ -36,21 +36,23 @@ def cluster() -> Iterator[LocalCluster]:
 
 
 @pytest.fixture(scope="module")
-def browser() -> Iterator["api.Browser"]:
+def context() -> Iterator["api.BrowserContext"]:
+    """All pages share it, because a new one is expensive and the page stores nothing."""
     with running_browser() as running:
-        yield running
+        shared = running.new_context()
+        shared.new_page()  # keeps the window open between the tests
+        yield shared
 
 
 @pytest.fixture
-def open_page(browser: "api.Browser") -> Iterator[Open]:
+def open_page(context: "api.BrowserContext") -> Iterator[Open]:
     """Returns a function that opens the dashboard of a gateway. The test fails if the page throws
     an exception or violates its own security policy."""
     errors: list[str] = []
-    contexts = []
 
     def open_(url: str, view: str = "", width: int = 1280) -> "api.Page":
-        contexts.append(browser.new_context(viewport={"width": width, "height": 800}))
-        page = contexts[-1].new_page()
+        page = context.new_page()
+        page.set_viewport_size({"width": width, "height": 800})
         page.set_default_timeout(WAIT_MS)
         page.on("pageerror", lambda error: errors.append(str(error)))
         page.on("console", lambda message: errors.append(message.text))
@@ -58,8 +60,8 @@ def open_page(browser: "api.Browser") -> Iterator[Open]:
         return page
 
     yield open_
-    for context in contexts:
-        context.close()
+    for page in context.pages[1:]:
+        page.close()
     # The browser itself reports requests that were refused or found no server.
     assert [error for error in errors if not error.startswith("Failed to load resource")] == []
 

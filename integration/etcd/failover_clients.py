@@ -14,6 +14,7 @@ from typing import Any
 
 import grpc
 from etcd_tools import BINARIES
+from services.compared_systems import stub
 
 from metastore.etcd.protocol.messages import lock as locks
 from metastore.etcd.protocol.messages import rpc
@@ -29,7 +30,6 @@ CHANNEL_OPTIONS = [
     ("grpc.use_local_subchannel_pool", 1),  # each client has its own connections
     ("grpc.enable_http_proxy", 0),
 ]
-_MESSAGES = {"etcdserverpb": rpc, "v3lockpb": locks}
 
 
 class EtcdChannel:
@@ -41,18 +41,12 @@ class EtcdChannel:
 
     def call(self, method: str, request: Any, timeout_s: float | None = ANSWER_S) -> Any:
         """Calls a unary method and returns its response. Raises grpc.RpcError."""
-        return self._method("unary_unary", method)(request, timeout=timeout_s)
+        return stub(self._channel, method.partition("/")[2])(request, timeout=timeout_s)
 
     def stream(self, method: str, requests: Iterator[Any], timeout_s: float | None = None) -> Any:
         """Opens a stream that requires a leader. Returns an iterator over the responses."""
-        ask = self._method("stream_stream", method)
+        ask = stub(self._channel, method.partition("/")[2])
         return ask(requests, timeout=timeout_s, metadata=HAS_LEADER)
-
-    def _method(self, kind: str, method: str) -> Any:
-        package = "v3lockpb" if method.startswith("Lock/") else "etcdserverpb"
-        reply = getattr(_MESSAGES[package], method.partition("/")[2] + "Response")
-        make = getattr(self._channel, kind)
-        return make(f"/{package}.{method}", lambda m: m.SerializeToString(), reply.FromString)
 
     def put(self, key: bytes, value: bytes, lease: int = 0, timeout_s: float | None = 5.0) -> int:
         """Writes a key and returns the revision of the write. Raises grpc.RpcError."""

@@ -5,7 +5,6 @@ and it must release everything. The node must keep working.
 """
 
 import asyncio
-import http.client
 import json
 import os
 import random
@@ -20,9 +19,10 @@ import grpc
 import psutil
 import pytest
 import raw_http2 as h2
-from gateways import GatewayCluster
+from gateways import GatewayCluster, get_json
 from node_processes import ask_status, eventually
 from raw_http2 import connect
+from services.compared_systems import stub
 
 from metastore.etcd.protocol.messages import pool, rpc
 from metastore.etcd.web.paths import PATHS
@@ -64,12 +64,6 @@ class Target:
     def channel(self) -> grpc.Channel:
         return grpc.insecure_channel(self.host, OWN_CONNECTION)
 
-    def ask_http(self, verb: str, path: str, body: Any = None) -> tuple[int, dict[str, Any]]:
-        with closing(http.client.HTTPConnection(self.host, timeout=ANSWER_S)) as connection:
-            connection.request(verb, path, None if body is None else json.dumps(body))
-            answer = connection.getresponse()
-            return answer.status, json.loads(answer.read())
-
     def check_well(self) -> None:
         """Checks that writes and reads work through both protocols, that the node has a leader, and
         that the gateway was not restarted.
@@ -77,11 +71,10 @@ class Target:
         self._count += 1
         value = b"%d" % self._count
         with self.channel() as channel:
-            ask(channel, PUT, rpc.PutRequest(key=b"well", value=value), rpc.PutResponse)
-            found = ask(channel, RANGE, rpc.RangeRequest(key=b"well"), rpc.RangeResponse)
+            stub(channel, "Put")(rpc.PutRequest(key=b"well", value=value), ANSWER_S)
+            found = stub(channel, "Range")(rpc.RangeRequest(key=b"well"), ANSWER_S)
         assert [kv.value for kv in found.kvs] == [value]
-        status, answer = self.ask_http("GET", "/health")
-        assert (status, answer["health"]) == (200, "true")
+        assert get_json(self._cluster.urls[1], "/health", ANSWER_S)["health"] == "true"
         assert self.node_status()["leader_id"] == 1
         assert self._cluster.gateway_pid(1) == self.pid
 
@@ -89,11 +82,6 @@ class Target:
         """Waits until the descriptors and watches of all disconnected clients are released."""
         eventually("the descriptors are free", lambda: self.descriptor_count() <= descriptors)
         eventually("the watches are gone", lambda: self.node_status()["store"]["watches"] == 0)
-
-
-def ask(channel: grpc.Channel, path: str, request: Any, reply_class: Any) -> Any:
-    call = channel.unary_unary(path, None, reply_class.FromString)
-    return call(request.SerializeToString(), timeout=ANSWER_S)
 
 
 def fault_of(channel: grpc.Channel, path: str, data: bytes) -> tuple[str, str]:

@@ -4,7 +4,7 @@ permanently.
 
 import os
 import signal
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 from queue import SimpleQueue
@@ -16,6 +16,7 @@ from etcd_tools import all_keys, done
 from failover_clients import ANSWER_S, EtcdChannel
 from gateways import GatewayCluster, get_json
 from node_processes import eventually
+from services.compared_systems import stub
 
 from metastore.etcd.protocol.messages import rpc
 
@@ -39,17 +40,6 @@ def left_alone(ours: GatewayCluster) -> str:
     return url
 
 
-def watched(channel: grpc.Channel, requests: "SimpleQueue[Any]") -> Iterator[Any]:
-    """Opens a stream of watches that requires no leader. Returns its responses."""
-    method = channel.stream_stream(
-        "/etcdserverpb.Watch/Watch",
-        rpc.WatchRequest.SerializeToString,
-        rpc.WatchResponse.FromString,
-    )
-    answers: Iterator[Any] = method(iter(requests.get, None), timeout=4 * ANSWER_S)
-    return answers
-
-
 @pytest.mark.long
 def test_a_watch_can_start_without_a_majority_and_receives_events_after_a_majority_returns(
     make_gateways: Callable[..., GatewayCluster],
@@ -59,7 +49,7 @@ def test_a_watch_can_start_without_a_majority_and_receives_events_after_a_majori
     requests: SimpleQueue[Any] = SimpleQueue()
     requests.put(rpc.WatchRequest(create_request=rpc.WatchCreateRequest(key=KEY)))
     with grpc.insecure_channel(url.removeprefix("http://")) as channel:
-        answers = watched(channel, requests)
+        answers = stub(channel, "Watch")(iter(requests.get, None), timeout=4 * ANSWER_S)
         first = next(answers)
         assert (first.created, first.canceled, first.cancel_reason) == (True, False, "")
         ours.start(*(node_id for node_id in ours.node_ids if ours.urls[node_id] != url))

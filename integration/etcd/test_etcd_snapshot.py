@@ -2,16 +2,15 @@
 snapshots of a real etcd.
 """
 
-import json
 import subprocess
-import urllib.request
 from collections.abc import Iterator, Sequence
 from pathlib import Path
+from typing import Any
 
 import pytest
 from etcd_process import EtcdProcess
+from etcd_starts import post
 from etcd_tools import BINARIES, all_keys, ask, done, run
-from gateways import GatewayCluster
 
 LEASE = "5ca1ab1e"
 TTL_S = 3600
@@ -26,23 +25,6 @@ def etcds(tmp_path: Path) -> Iterator[list[EtcdProcess]]:
         process.stop()
 
 
-@pytest.fixture
-def gateways(tmp_path: Path) -> Iterator[list[GatewayCluster]]:
-    started: list[GatewayCluster] = []
-    yield started
-    for cluster in started:
-        cluster.end()
-
-
-def new_cluster(
-    folder: Path, started: list[GatewayCluster], engine: str = "memory"
-) -> GatewayCluster:
-    folder.mkdir()
-    cluster = GatewayCluster(folder, 1, engine=engine)
-    started.append(cluster)
-    return cluster
-
-
 def fill(endpoint: str) -> None:
     """Writes revisions with one change and with several changes, deletions, a lease and a large
     value. Compacts a part of the history.
@@ -51,21 +33,15 @@ def fill(endpoint: str) -> None:
     for number in range(8):
         done(*to, "put", f"key/{number % 5}", f"value {number}")
     done(*to, "txn", text="\nput z 1\nput a 1\ndel key/3\n\n\n")
-    ask_lease = {"ID": int(LEASE, 16), "TTL": TTL_S}
-    grant(endpoint, **ask_lease)
+    post(
+        endpoint, "/v3/lease/grant", {"ID": int(LEASE, 16), "TTL": TTL_S}
+    )  # etcdctl cannot set the id
     done(*to, "put", "leased", "by a lease", f"--lease={LEASE}")
     done(*to, "put", "large", text="x" * 1_000_000)
     done(*to, "del", "a")
     done(*to, "compact", "5")
     done(*to, "put", "a", "again")
     done(*to, "put", "key/1", "newest")
-
-
-def grant(endpoint: str, **fields: int) -> None:
-    """Grants a lease with a chosen id. etcdctl cannot choose the id."""
-    request = urllib.request.Request(f"{endpoint}/v3/lease/grant", json.dumps(fields).encode())
-    with urllib.request.urlopen(request, timeout=10) as answer:
-        assert json.loads(answer.read())["ID"] == str(fields["ID"])
 
 
 def history(endpoint: str, first: int) -> str:
@@ -100,13 +76,11 @@ def same_contents(ours: str, other: str, *, revisions: Sequence[int]) -> None:
 @pytest.mark.parametrize("engine", ["memory", "rocksdb"])
 def test_a_real_etcd_can_restore_and_serve_a_snapshot_of_metastore(
     tmp_path: Path,
-    gateways: list[GatewayCluster],
+    make_gateways: Any,
     etcds: list[EtcdProcess],
     engine: str,
 ) -> None:
-    if engine == "rocksdb":
-        pytest.importorskip("rocksdict")
-    cluster = new_cluster(tmp_path / "ours", gateways, engine)
+    cluster = make_gateways(1)
     cluster.start_with_gateways()
     (endpoint,) = cluster.etcd_endpoints
     fill(endpoint)
@@ -137,19 +111,17 @@ def test_a_real_etcd_can_restore_and_serve_a_snapshot_of_metastore(
 @pytest.mark.parametrize("engine", ["memory", "rocksdb"])
 def test_metastore_can_restore_and_serve_a_snapshot_of_a_real_etcd(
     tmp_path: Path,
-    gateways: list[GatewayCluster],
+    make_gateways: Any,
     etcds: list[EtcdProcess],
     engine: str,
 ) -> None:
-    if engine == "rocksdb":
-        pytest.importorskip("rocksdict")
     etcds.append(EtcdProcess(tmp_path))
     other = f"http://127.0.0.1:{etcds[0].port}"
     fill(other)
     file = tmp_path / "snapshot"
     done("etcdctl", "--endpoints", other, "snapshot", "save", file)
     assert "of an etcd" in done("metastore", "verify", file)
-    cluster = new_cluster(tmp_path / "ours", gateways, engine)
+    cluster = make_gateways(1)
     done(
         "metastore", "restore", file, "--data-dir", cluster.data_dir(1), "--node-id", 1,
         "--cluster-id", cluster.folder.name, "--engine", engine,
@@ -164,7 +136,7 @@ def test_metastore_can_restore_and_serve_a_snapshot_of_a_real_etcd(
 
 @pytest.mark.long
 def test_snapshots_between_etcd_and_metastore_keep_users_passwords_and_permissions(
-    tmp_path: Path, gateways: list[GatewayCluster], etcds: list[EtcdProcess]
+    tmp_path: Path, make_gateways: Any, etcds: list[EtcdProcess]
 ) -> None:
     etcds.append(EtcdProcess(tmp_path))
     other = f"http://127.0.0.1:{etcds[0].port}"
@@ -180,7 +152,7 @@ def test_snapshots_between_etcd_and_metastore_keep_users_passwords_and_permissio
     done(*to, "auth", "enable")
     file = tmp_path / "snapshot"
     done(*to, "--user", "root:pass", "snapshot", "save", file)
-    cluster = new_cluster(tmp_path / "ours", gateways)
+    cluster = make_gateways(1)
     done(
         "metastore", "restore", file, "--data-dir", cluster.data_dir(1), "--node-id", 1,
         "--cluster-id", cluster.folder.name,

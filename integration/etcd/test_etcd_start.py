@@ -22,6 +22,7 @@ from etcd_tools import done
 from gateways import GatewayCluster, get_json, is_healthy
 from node_keys import Keyring
 from node_processes import LOOPBACK, eventually
+from services.compared_systems import stub
 
 from metastore.etcd.protocol.messages import rpc
 from metastore.testing.ports import free_ports
@@ -286,16 +287,6 @@ def test_ctrl_c_during_the_imports_of_a_gateway_ends_the_process_without_a_trace
     assert "KeyboardInterrupt" not in message
 
 
-def caller(channel: grpc.Channel) -> Callable[[str, Any, Any], Any]:
-    """Returns a function call(path, request, class of the reply)."""
-
-    def call(path: str, request: Any, reply: Any) -> Any:
-        method = channel.unary_unary(path, type(request).SerializeToString, reply.FromString)
-        return method(request, timeout=10)
-
-    return call
-
-
 def start_with_tls(
     cluster: GatewayCluster, authority: Authority, server: Sequence[Path], *more: str
 ) -> str:
@@ -339,17 +330,15 @@ def test_a_tls_gateway_serves_http_and_grpc_and_uses_the_common_name_as_the_user
         authority.file.read_bytes(), client[1].read_bytes(), client[0].read_bytes()
     )
     with grpc.secure_channel(host, credentials) as channel:
-        call = caller(channel)
-        auth = "/etcdserverpb.Auth/"
         for user in ("root", "ann"):
-            call(auth + "UserAdd", rpc.AuthUserAddRequest(name=user), rpc.AuthUserAddResponse)
+            stub(channel, "UserAdd")(rpc.AuthUserAddRequest(name=user))
         grant = rpc.AuthUserGrantRoleRequest(user="root", role="root")
-        call(auth + "UserGrantRole", grant, rpc.AuthUserGrantRoleResponse)
-        call(auth + "AuthEnable", rpc.AuthEnableRequest(), rpc.AuthEnableResponse)
+        stub(channel, "UserGrantRole")(grant)
+        stub(channel, "AuthEnable")(rpc.AuthEnableRequest())
         # The certificate's name is "ann". This user may read her own record but no key.
-        me = call(auth + "UserGet", rpc.AuthUserGetRequest(name="ann"), rpc.AuthUserGetResponse)
+        me = stub(channel, "UserGet")(rpc.AuthUserGetRequest(name="ann"))
         assert me.roles == []
         with pytest.raises(grpc.RpcError) as caught:
-            call("/etcdserverpb.KV/Range", rpc.RangeRequest(key=b"a"), rpc.RangeResponse)
+            stub(channel, "Range")(rpc.RangeRequest(key=b"a"))
         error: Any = caught.value
         assert error.details() == "etcdserver: permission denied"

@@ -10,7 +10,7 @@ from fuzzing.targets import Target, each, of_one
 from metastore.etcd.calls import ApiError, Caller
 from metastore.etcd.grpc import heads
 from metastore.etcd.grpc.framing import MessageReader, framed
-from metastore.etcd.http2.connection import Failed, Opened, Received, ServerConnection
+from metastore.etcd.http2.connection import DataReceived, Failed, Opened, ServerConnection
 from metastore.etcd.http2.fields import FieldReader, FieldsInvalid, write_fields
 from metastore.etcd.http2.frames import HEADER_BYTES, PREFACE, FrameType, encode_frame, read_header
 from metastore.etcd.http2.requests import RequestMalformed
@@ -92,7 +92,7 @@ def _serve(parts: Parts) -> None:
     connection = ServerConnection(heads.head_reader(heads.Methods(()), Caller()), lambda: 0.0)
     for data in (PREFACE, *parts):
         for event in connection.receive(data):
-            if isinstance(event, Opened | Received) and event.is_complete:
+            if isinstance(event, Opened | DataReceived) and event.is_complete:
                 connection.send(
                     event.stream_id, headers=heads.HEADERS, data=_REQUEST, trailers=heads.OK
                 )

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from typing import Any
 
 NAMES = ("chromium", "chromium-browser", "google-chrome")
+NO_GPU = ("--disable-gpu", "--disable-software-rasterizer")  # an emulated one is slow
 CHROMIUM = next(filter(None, map(shutil.which, NAMES)), None)
 
 
@@ -18,6 +19,6 @@ def running_browser() -> Iterator[Any]:
     # Chromium refuses to run as root with its sandbox.
     options = ["--disable-background-networking", *(["--no-sandbox"] if os.getuid() == 0 else [])]
     with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=CHROMIUM, args=options)
+        browser = playwright.chromium.launch(executable_path=CHROMIUM, args=[*options, *NO_GPU])
         yield browser
         browser.close()

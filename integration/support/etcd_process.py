@@ -15,13 +15,12 @@ from metastore.testing.ports import free_ports
 
 
 class EtcdProcess:
-    """A running etcd with one member. `port` serves gRPC and HTTP/JSON. For TLS, pass certificates
-    in `options`, and set `scheme` to "https"."""
+    """A running etcd with one member. `port` serves gRPC and HTTP/JSON."""
 
-    def __init__(self, folder: Path, options: Sequence[str] = (), scheme: str = "http") -> None:
+    def __init__(self, folder: Path, options: Sequence[str] = ()) -> None:
         client, peer, health = free_ports(3)
         self.port = client
-        url = f"{scheme}://127.0.0.1:{client}"
+        url = f"http://127.0.0.1:{client}"
         peer_url = f"http://127.0.0.1:{peer}"
         health_url = f"http://127.0.0.1:{health}"
         command = [str(BINARIES / "etcd"), "--name", "one", "--data-dir", str(folder / "etcd")]

@@ -2,6 +2,7 @@
 
 listener         the single port: TLS, and the first bytes, which select the server
 grpc/, web/      the gRPC server, which uses http2/, and the server for JSON and health
+limits           the sizes, numbers and times that both servers accept
 calls            the caller of a call, and the table of methods for both servers
 services/        one module for each service of etcd: translates messages to operations
 access/          identifies callers by tokens, passwords and certificates

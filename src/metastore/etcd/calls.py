@@ -129,7 +129,7 @@ def _snake_case(name: str) -> str:
     return re.sub(r"(?<=[a-z])(?=[A-Z])", "_", name.replace("KV", "Kv")).lower()
 
 
-class Identity(NamedTuple):
+class UserIdentity(NamedTuple):
     """A caller as the node identifies it. `user` is "" for an anonymous caller. `token_key` is the
     public key of a token of `metastore token create`."""
 
@@ -144,7 +144,7 @@ class Identity(NamedTuple):
         return auth_ops.as_user(self.user, self.auth_revision)
 
 
-NOBODY = Identity("", 0)
+NOBODY = UserIdentity("", 0)
 
 
 class Access(Protocol):
@@ -152,12 +152,12 @@ class Access(Protocol):
 
     async def identity_of(
         self, caller: Caller, level: ReadLevel = ReadLevel.LINEARIZABLE
-    ) -> Identity:
+    ) -> UserIdentity:
         """Returns the user of the caller. LOCAL accepts the data of the own node, so no leader is
         needed. Raises ApiError if the token is not valid."""
         ...
 
-    def known_or_none(self, caller: Caller) -> Identity | None:
+    def known_or_none(self, caller: Caller) -> UserIdentity | None:
         """Returns the user of the caller, or None if `identity_of` has to ask the cluster."""
         ...
 

@@ -1,4 +1,4 @@
-"""Every limit of the gRPC server."""
+"""The limits of the gRPC server and of the HTTP server."""
 
 MESSAGE_BYTES_MAX = 2 << 20  # of a request, as in etcd: 1.5 MiB plus 512 KiB of overhead
 METADATA_BYTES_MAX = 64 << 10  # of a call; tokens that were signed with long keys need this size
@@ -13,6 +13,8 @@ REQUEST_BYTES_FREE = 4096
 # call with one request must not lack it at two checks. Idle connections and streams have no limit.
 UNFINISHED_S = 30.0
 FLUSH_S = 10.0  # for a client to read the last bytes; then the server aborts the connection
+
+# HTTP
 
 # For a body, or for one message in it. Sufficient for the largest gRPC request as base64, with the
 # names of its fields.

@@ -22,9 +22,6 @@ class MethodCounts:
         self.started_count = 0
         self.handled_counts = {Status.OK: 0}
 
-    def begin(self) -> None:
-        self.started_count += 1
-
     def end(self, code: Status) -> None:
         self.handled_counts[code] = self.handled_counts.get(code, 0) + 1
 
@@ -36,10 +33,9 @@ class Metrics:
     def __init__(self, version: str = ETCD_VERSION) -> None:
         self.version = version
         self._methods: dict[tuple[str, str], MethodCounts] = {}
-        self._received_bytes = 0
-        self._sent_bytes = 0
-        self._health_successes = 0
-        self._health_failures = 0
+        self.received_bytes = 0
+        self.sent_bytes = 0
+        self.health_counts = {True: 0, False: 0}  # by whether the check has passed
 
     def of(self, method: Method) -> MethodCounts:
         name = method.service, method.name
@@ -47,19 +43,6 @@ class Metrics:
         if counts is None:
             counts = self._methods[name] = MethodCounts(method)
         return counts
-
-    def received(self, size: int) -> None:
-        self._received_bytes += size
-
-    def sent(self, size: int) -> None:
-        self._sent_bytes += size
-
-    def health(self, *, is_good: bool) -> None:
-        """Counts one health check and its result."""
-        if is_good:
-            self._health_successes += 1
-        else:
-            self._health_failures += 1
 
     def text(self, status: dict[str, Any] | None) -> bytes:
         """Returns all metrics as text. `status` is the reply of the node's status socket, or None
@@ -69,8 +52,8 @@ class Metrics:
     def _own(self) -> Iterator[Metric]:
         yield metric("etcd_server_version", ((self.version,), 1))
         yield metric("etcd_cluster_version", ((self.version.rpartition(".")[0],), 1))
-        yield metric("etcd_server_health_success", ((), self._health_successes))
-        yield metric("etcd_server_health_failures", ((), self._health_failures))
+        yield metric("etcd_server_health_success", ((), self.health_counts[True]))
+        yield metric("etcd_server_health_failures", ((), self.health_counts[False]))
         methods = self._methods.values()
         yield metric(
             "grpc_server_started_total", *((one.labels, one.started_count) for one in methods)
@@ -83,8 +66,8 @@ class Metrics:
                 for code, count in one.handled_counts.items()
             ),
         )
-        yield metric("etcd_network_client_grpc_received_bytes_total", ((), self._received_bytes))
-        yield metric("etcd_network_client_grpc_sent_bytes_total", ((), self._sent_bytes))
+        yield metric("etcd_network_client_grpc_received_bytes_total", ((), self.received_bytes))
+        yield metric("etcd_network_client_grpc_sent_bytes_total", ((), self.sent_bytes))
 
 
 def _labels_of(method: Method) -> tuple[str, str, str]:

@@ -24,7 +24,7 @@ from metastore.client.connections.driver import Driver
 from metastore.client.connections.routing import HEADER_BYTES_MAX
 from metastore.client.connections.watch_state import WatchState
 from metastore.client.system_environment import SocketEnvironment
-from metastore.etcd.calls import NOBODY, Access, ApiError, Caller, Identity, Status
+from metastore.etcd.calls import NOBODY, Access, ApiError, Caller, Status, UserIdentity
 from metastore.etcd.failures import TIMED_OUT, TOO_LARGE, translated
 from metastore.etcd.followed_watch import FollowedWatch
 from metastore.etcd.own_node import LocalReads, OwnNode
@@ -89,7 +89,7 @@ class NodeClient:
         self._header = rpc.ResponseHeader()  # for all responses, without the revision
         self._next_look_at = 0.0  # clock.now() of the next check for the own node
         # By user, read level, and whether the operations write.
-        self._shared: dict[tuple[Identity, ReadLevel, bool], SharedRequests] = {}
+        self._shared: dict[tuple[UserIdentity, ReadLevel, bool], SharedRequests] = {}
 
     async def start(self, timeout_s: float) -> None:
         """Waits until the own node has sent its identity. Raises ApiError with the reason if this
@@ -238,7 +238,7 @@ class NodeClient:
         shared.add(operation, caller, take, is_dropped)
         return True
 
-    def _share(self, identity: Identity, level: ReadLevel, writes: bool) -> SharedRequests:
+    def _share(self, identity: UserIdentity, level: ReadLevel, writes: bool) -> SharedRequests:
         header = () if self.access is None else (identity.header,)
 
         async def ask(operations: Sequence[Operation]) -> Sequence[Any]:

@@ -23,7 +23,7 @@ from metastore.etcd.services.concurrency import ElectionService, LockService
 from metastore.etcd.services.kv import KvService
 from metastore.etcd.services.lease import LeaseService
 from metastore.etcd.services.maintenance import MaintenanceService
-from metastore.etcd.services.watch.service import WatchService
+from metastore.etcd.services.watch.service import WatchStreamService
 from metastore.etcd.services.watch.subscription import WatchResources
 from metastore.etcd.web.app import WebApp
 from metastore.etcd.web.browsers import BrowserRules
@@ -93,7 +93,7 @@ def _services(
     watches = WatchResources(notice_s=settings.etcd_watch_progress_ms / 1000)
     return (
         ("etcdserverpb.KV", KvService(link)),
-        ("etcdserverpb.Watch", WatchService(link, watches)),
+        ("etcdserverpb.Watch", WatchStreamService(link, watches)),
         ("etcdserverpb.Lease", LeaseService(link)),
         ("etcdserverpb.Cluster", ClusterService(link, learners_max=settings.etcd_learners_max)),
         ("etcdserverpb.Maintenance", maintenance),

@@ -3,6 +3,9 @@
 Used by etcd.py. The syntax is that of Go: one dash or two, `=` or a space, and a switch without a
 value is true. As in etcd, the command line has priority over the environment. This module does not
 depend on the node.
+
+The tables list the flags of etcd 3.4 to 3.7. A flag that changes what clients see has its effect,
+or is refused. Many flags lost the prefix `experimental-` in 3.6, and are accepted with it, too.
 """
 
 from collections.abc import Mapping, Sequence

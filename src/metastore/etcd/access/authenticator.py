@@ -17,7 +17,6 @@ from metastore.base.etcd_options import TOKEN_TTL_S
 from metastore.etcd.access.known_users import (
     AuthState,
     ClusterTokens,
-    Credentials,
     KnownToken,
     KnownUser,
     KnownUsers,
@@ -30,7 +29,7 @@ from metastore.etcd.access.tokens import (
     TokenSpecInvalid,
     TokenSubject,
 )
-from metastore.etcd.calls import ApiError, Caller, Identity, Status
+from metastore.etcd.calls import ApiError, Caller, Status, UserIdentity
 from metastore.etcd.node_client import NodeClient
 from metastore.transport.protocol.auth_ops import (
     AUTH_NOT_ENABLED,
@@ -118,15 +117,15 @@ class Authenticator:
         self._link = link
         self._clock = clock
         self._timer = timer
-        self._known_users = KnownUsers(link)
-        self._cluster_tokens = ClusterTokens(link, self._known_users)
+        self.known_users = KnownUsers(link)
+        self._cluster_tokens = ClusterTokens(link, self.known_users)
         # The most recently used token is last.
         self._bearers: OrderedDict[str, _Bearer] = OrderedDict()
         self._read_with = b""  # the secret that decoded the tokens in _bearers
 
     async def identity_of(
         self, caller: Caller, level: ReadLevel = ReadLevel.LINEARIZABLE
-    ) -> Identity:
+    ) -> UserIdentity:
         """Returns the user of the caller. LOCAL uses the data of the own node if they are
         sufficient, so that no leader is needed. Raises ApiError if the token is not valid, or if
         the caller lacks a credential."""
@@ -139,26 +138,26 @@ class Authenticator:
             return await self._looked_up(caller.token, level)
         if self._is_stranger(caller):
             # After etcd's own error, clients that have a password log in.
-            if (await self._known_users.ask(level=ReadLevel.LOCAL)).state.is_enabled:
+            if (await self.known_users.ask(level=ReadLevel.LOCAL)).state.is_enabled:
                 raise ApiError(Status.INVALID_ARGUMENT, USER_EMPTY)
             raise ApiError(Status.UNAUTHENTICATED, NO_CREDENTIAL)
-        await self._known_users.ask(level=level)
+        await self.known_users.ask(level=level)
         return self._without_token(caller)
 
-    def known_or_none(self, caller: Caller) -> Identity | None:
+    def known_or_none(self, caller: Caller) -> UserIdentity | None:
         """Returns the user of the caller, or None if `identity_of` has to ask the cluster."""
         if token := caller.token:
             return self._cluster_tokens.remembered_or_none(token) or self._remembered_or_none(token)
-        if self._known_users.state is None or self._is_stranger(caller):
+        if self.known_users.state is None or self._is_stranger(caller):
             return None
         return self._without_token(caller)
 
     def _is_stranger(self, caller: Caller) -> bool:
         return self.needs_credential and not caller.has_certificate
 
-    def _without_token(self, caller: Caller) -> Identity:
-        nobody, name = self._known_users.nobody, caller.certificate_name
-        return Identity(name, nobody.auth_revision) if name else nobody
+    def _without_token(self, caller: Caller) -> UserIdentity:
+        nobody, name = self.known_users.nobody, caller.certificate_name
+        return UserIdentity(name, nobody.auth_revision) if name else nobody
 
     def is_cluster_token(self, text: str) -> bool:
         """Returns whether the text has the form of the tokens of `metastore token create`."""
@@ -171,18 +170,10 @@ class Authenticator:
             raise ApiError(Status.UNAUTHENTICATED, INVALID_TOKEN)
         return token
 
-    async def local_auth_revision(self) -> int:
-        """Returns the revision of users, roles and tokens at the own node. Raises ApiError."""
-        return (await self._known_users.ask(level=ReadLevel.LOCAL)).state.auth_revision
-
     async def refresh(self, level: ReadLevel = ReadLevel.LINEARIZABLE) -> None:
         """Reads the auth state again, because users or roles have changed. Afterwards the cache is
         newer than this call. With LOCAL, it is at least as new as the data of the own node."""
-        await self._known_users.ask(level=level)
-
-    async def credentials(self, name: str) -> Credentials:
-        """Reads the credentials of a user from the cluster. Raises ApiError."""
-        return await self._known_users.ask(name)
+        await self.known_users.ask(level=level)
 
     async def log_in(self, name: str, password: str) -> LogIn:
         """Returns a new token if the password is right. Raises ApiError.
@@ -194,7 +185,7 @@ class Authenticator:
             if token is None or name not in ("", token.identity.user):
                 raise ApiError(Status.INVALID_ARGUMENT, AUTH_FAILED)
             return LogIn(password.strip(), token.revision)
-        found = await self._known_users.ask(name)
+        found = await self.known_users.ask(name)
         if not found.state.is_enabled:
             raise ApiError(Status.FAILED_PRECONDITION, AUTH_NOT_ENABLED)
         # An unknown user's password is also checked. Otherwise the response time would show which
@@ -214,12 +205,12 @@ class Authenticator:
         """Creates the token secret of a cluster that started with users and roles from an etcd."""
         secret = secrets.token_bytes(SECRET_BYTES)
         await self._link.ask_as_gateway(auth(AuthAction.ENABLE, secret))
-        state = (await self._known_users.ask()).state
+        state = (await self.known_users.ask()).state
         if not state.token_secret:
             raise ApiError(Status.UNKNOWN, NO_SECRET)
         return state.token_secret
 
-    async def _looked_up(self, token: str, level: ReadLevel) -> Identity:
+    async def _looked_up(self, token: str, level: ReadLevel) -> UserIdentity:
         """Identifies the token with new data. The cache may be too old for a token that was just
         issued or revoked."""
         identity = await self._queried_or_none(token, level)
@@ -230,29 +221,29 @@ class Authenticator:
             raise ApiError(Status.UNAUTHENTICATED, INVALID_TOKEN)
         return identity
 
-    async def _queried_or_none(self, token: str, level: ReadLevel) -> Identity | None:
-        await self._known_users.ask(level=level)
+    async def _queried_or_none(self, token: str, level: ReadLevel) -> UserIdentity | None:
+        await self.known_users.ask(level=level)
         identity = self._remembered_or_none(token)
         bearer = self._bearers.get(token)
         if identity is not None or bearer is None:
             return identity
         name = bearer.claims.user
-        found = await self._known_users.ask(name, level)
+        found = await self.known_users.ask(name, level)
         if level != ReadLevel.LINEARIZABLE:
             return self._remembered_or_none(token)  # the cache may be newer than the own node
         # A newer reply may have cleared the cache in the meantime, so the cache may lack the user.
-        user = KnownUser(Identity(name, found.state.auth_revision), found.password_revision)
+        user = KnownUser(UserIdentity(name, found.state.auth_revision), found.password_revision)
         return self._identity_or_none(token, found.state, user)
 
-    def _remembered_or_none(self, token: str) -> Identity | None:
+    def _remembered_or_none(self, token: str) -> UserIdentity | None:
         """Returns the user according to the cache, or None if the token is not valid there. The
         cache may be incomplete. This is a hot path."""
-        state = self._known_users.state
+        state = self.known_users.state
         return None if state is None else self._identity_or_none(token, state)
 
     def _identity_or_none(
         self, token: str, state: AuthState, user: KnownUser | None = None
-    ) -> Identity | None:
+    ) -> UserIdentity | None:
         """Returns the user, or None if the token is not valid in this state. Without `user`, looks
         up the user of the token in the cache."""
         # While auth is off, the state machine allows everything to the user of such a token.
@@ -265,7 +256,7 @@ class Authenticator:
         if now_s >= bearer.ends_s:
             del self._bearers[token]
             return None
-        user = user or self._known_users.find(bearer.claims.user)
+        user = user or self.known_users.find(bearer.claims.user)
         if user is None or not bearer.claims.is_of(user.password_revision):
             return None
         self._bearers.move_to_end(token)

@@ -110,7 +110,8 @@ class Guard:
             with suppress(ApiError):  # no node replies, so no stream can send a response
                 if not self._streams:
                     continue
-                revision = await self._authenticator.local_auth_revision()
+                found = await self._authenticator.known_users.ask(level=ReadLevel.LOCAL)
+                revision = found.state.auth_revision
                 if revision != checked_revision:
                     await asyncio.gather(*map(self._end_if_denied, self._streams))
                     checked_revision = revision

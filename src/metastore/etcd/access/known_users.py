@@ -10,7 +10,7 @@ import time
 from collections import OrderedDict
 from typing import Any, NamedTuple
 
-from metastore.etcd.calls import Identity
+from metastore.etcd.calls import UserIdentity
 from metastore.etcd.node_client import NodeClient
 from metastore.transport.encryption.tokens import token_or_none
 from metastore.transport.protocol.auth_ops import ROOT, AuthAction, auth
@@ -41,7 +41,7 @@ class Credentials(NamedTuple):
 
 
 class KnownUser(NamedTuple):
-    identity: Identity
+    identity: UserIdentity
     password_revision: int
 
 
@@ -51,7 +51,7 @@ class KnownUsers:
 
     def __init__(self, link: NodeClient) -> None:
         self.state: AuthState | None = None
-        self.nobody = Identity("", 0)
+        self.nobody = UserIdentity("", 0)
         self._link = link
         self._users: OrderedDict[str, KnownUser] = OrderedDict()  # in the current state
         self._sent_count = 0  # number of requests so far
@@ -107,11 +107,11 @@ class KnownUsers:
             self._stored_number = number
             if state != self.state:
                 self.state = state
-                self.nobody = Identity("", state.auth_revision)
+                self.nobody = UserIdentity("", state.auth_revision)
                 self._users.clear()
         # Otherwise a newer request was answered first, and its reply counts.
         if found.password_revision and state == self.state:
-            identity = Identity(name, state.auth_revision)
+            identity = UserIdentity(name, state.auth_revision)
             self._users[name] = KnownUser(identity, found.password_revision)
             if len(self._users) > USERS_MAX:
                 self._users.popitem(last=False)
@@ -122,7 +122,7 @@ class KnownToken(NamedTuple):
     user, and ROOT if the user has this role. `revision` is a revision of the store at which the
     token had these rights."""
 
-    identity: Identity
+    identity: UserIdentity
     rights: frozenset[Any]
     revision: int
     cluster_keys: tuple[str, ...]
@@ -159,7 +159,7 @@ class ClusterTokens:
         """Returns whether the text has the form of a token."""
         return text in self._tokens or token_or_none(text) is not None
 
-    def remembered_or_none(self, text: str) -> Identity | None:
+    def remembered_or_none(self, text: str) -> UserIdentity | None:
         """Returns the identity if users and roles have not changed since the token was read."""
         known = self._tokens.get(text)
         if known is None or known.identity.auth_revision != self._known_users.nobody.auth_revision:
@@ -188,7 +188,7 @@ class ClusterTokens:
             return None
         ((user, _, _, roles, grants),) = rows
         rights = frozenset((*map(tuple, grants), *({ROOT} & set(roles))))
-        identity = Identity(user, found.state.auth_revision, key)
+        identity = UserIdentity(user, found.state.auth_revision, key)
         known = KnownToken(identity, rights, found.revision, token.cluster_keys)
         self._tokens[text] = known
         if len(self._tokens) > TOKENS_MAX:

@@ -6,7 +6,6 @@
     running            counts all running calls, and ends calls that must not continue
     heads              the headers of a request, and the headers and trailers of a response
     framing            separates, decompresses and decodes the messages of a request
-    limits             limits for sizes, numbers and times
     standard_services  health and reflection, for tools
 
 This package uses the table of methods (metastore.etcd.calls), but not the services themselves.

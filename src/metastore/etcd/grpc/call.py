@@ -88,7 +88,7 @@ class Call:
         self._task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._counts = metrics.of(head.method)
-        self._counts.begin()
+        self._counts.started_count += 1
         try:
             running.begin(self)
         except ApiError as error:
@@ -122,10 +122,8 @@ class Call:
         """Stops the call and sends the error to the client. Has no effect after the end."""
         if self._is_over:
             return
-        if self._has_headers:
-            self._connection.send(self._id, trailers=heads.failure_block(fault))
-        else:
-            self._connection.send(self._id, trailers=heads.refusal_block(fault))
+        block = heads.failure_block if self._has_headers else heads.refusal_block
+        self._connection.send(self._id, trailers=block(fault))
         self._end(fault.code)
         self._cancel_task()
 
@@ -213,7 +211,7 @@ class UnaryCall(Call):
         return None
 
     def _serve(self, message: bytes) -> None:
-        self._metrics.received(len(message))
+        self._metrics.received_bytes += len(message)
         self._running.hold(self, len(message))
         method, caller = self._head.method, self._head.caller
         request = decoded(method, message)
@@ -237,7 +235,7 @@ class UnaryCall(Call):
     def _respond(self, reply: Any) -> None:
         data = reply.SerializeToString()
         if not self._is_over:
-            self._metrics.sent(len(data))
+            self._metrics.sent_bytes += len(data)
             self._connection.send(
                 self._id, headers=heads.HEADERS, data=framed(data), trailers=heads.OK
             )
@@ -268,8 +266,7 @@ class StreamCall(Call):
         self._is_complete = is_complete
         try:
             messages = self._reader.take(data) if data else ()
-            for message in messages:
-                self._metrics.received(len(message))
+            self._metrics.received_bytes += sum(map(len, messages))
             if self._method.takes_stream:
                 self._messages.extend(messages)
                 self._wake_reader()
@@ -310,7 +307,7 @@ class StreamCall(Call):
 
     async def _write(self, data: bytes) -> None:
         """Sends one message. Returns when the next message can be sent."""
-        self._metrics.sent(len(data))
+        self._metrics.sent_bytes += len(data)
         headers = b"" if self._has_headers else heads.HEADERS
         self._has_headers = True
         if not self._connection.send(self._id, headers=headers, data=framed(data)):

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from metastore.etcd.calls import ApiError, Caller, Method, Status
 from metastore.etcd.grpc.framing import ENCODINGS, IDENTITY
 from metastore.etcd.http2.fields import Field, write_fields
-from metastore.etcd.http2.requests import Request, read_request
+from metastore.etcd.http2.requests import RequestHead, read_request
 
 _CONTENT_TYPE = b"application/grpc"
 _TIMEOUT_DIGITS_MAX = 8
@@ -57,11 +57,11 @@ class Methods:
 
 def head_reader(
     methods: Methods, peer: Caller
-) -> Callable[[Sequence[Field]], Head | InvalidCall | Request]:
+) -> Callable[[Sequence[Field]], Head | InvalidCall | RequestHead]:
     """Returns the function that reads the requests of a connection from `peer`. The function
-    returns a Request if the request is not gRPC."""
+    returns a RequestHead if the request is not gRPC."""
 
-    def read(fields: Sequence[Field]) -> Head | InvalidCall | Request:
+    def read(fields: Sequence[Field]) -> Head | InvalidCall | RequestHead:
         request = read_request(fields)
         texts = dict(reversed(request.fields))  # the first of repeated fields counts
         if not texts.get(b"content-type", b"").startswith(_CONTENT_TYPE):

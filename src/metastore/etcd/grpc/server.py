@@ -21,14 +21,14 @@ from metastore.etcd.grpc.standard_services import HEALTH, REFLECTIONS, HealthSer
 from metastore.etcd.grpc.web_request import WebRequest
 from metastore.etcd.http2.connection import (
     Abandoned,
+    DataReceived,
     Failed,
     Flushed,
     Opened,
-    Received,
     ServerConnection,
 )
-from metastore.etcd.http2.frames import ErrorCode
-from metastore.etcd.http2.requests import Request
+from metastore.etcd.http2.frames import Http2Error
+from metastore.etcd.http2.requests import RequestHead
 from metastore.etcd.metrics import Metrics
 
 WRITE_BYTES = 64 << 10
@@ -79,7 +79,7 @@ class GrpcConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         for event in self._http.receive(data):
-            if isinstance(event, Received):
+            if isinstance(event, DataReceived):
                 call = self._calls.get(event.stream_id)
                 if call is not None:
                     call.receive(event.data, event.is_complete)
@@ -147,7 +147,7 @@ class GrpcConnection(asyncio.Protocol):
         self._write_soon()
         self._http.make_room(stream_id, size)
 
-    def reset(self, stream_id: int, code: ErrorCode) -> None:
+    def reset(self, stream_id: int, code: Http2Error) -> None:
         self._write_soon()
         self._http.reset(stream_id, code)
 
@@ -198,7 +198,9 @@ class GrpcConnection(asyncio.Protocol):
         if self._transport is not None:
             self._transport.abort()
 
-    def _open(self, stream_id: int, head: Head | InvalidCall | Request, is_complete: bool) -> None:
+    def _open(
+        self, stream_id: int, head: Head | InvalidCall | RequestHead, is_complete: bool
+    ) -> None:
         if isinstance(head, InvalidCall):
             self._http.send(stream_id, trailers=heads.refusal_block(*head))
             return

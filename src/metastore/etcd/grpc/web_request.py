@@ -13,8 +13,8 @@ from metastore.etcd.calls import ApiError, Caller
 from metastore.etcd.grpc.call import CallConnection
 from metastore.etcd.grpc.running import RunningCalls
 from metastore.etcd.http2.fields import Field, write_fields
-from metastore.etcd.http2.frames import WINDOW_DEFAULT, ErrorCode
-from metastore.etcd.http2.requests import FORBIDDEN_FIELDS, Request
+from metastore.etcd.http2.frames import WINDOW_DEFAULT, Http2Error
+from metastore.etcd.http2.requests import FORBIDDEN_FIELDS, RequestHead
 from metastore.etcd.http2.sending import NO_TRAILERS
 
 _NOT_PASSED_ON = (b"content-length", b"te")  # the body is passed on in chunks
@@ -31,7 +31,7 @@ class WebConnection(CallConnection, Protocol):
 
     def extra_info(self, name: str) -> Any: ...
 
-    def reset(self, stream_id: int, code: ErrorCode) -> None: ...
+    def reset(self, stream_id: int, code: Http2Error) -> None: ...
 
 
 class WebRequest(asyncio.Transport):
@@ -43,7 +43,7 @@ class WebRequest(asyncio.Transport):
         self,
         connection: WebConnection,
         stream_id: int,
-        request: Request,
+        request: RequestHead,
         running: RunningCalls,
         make_protocol: Callable[[], asyncio.Protocol],
     ) -> None:
@@ -71,7 +71,7 @@ class WebRequest(asyncio.Transport):
     def receive(self, data: bytes, is_complete: bool) -> None:
         self._received_bytes += len(data)
         if is_complete and self._announced_bytes not in (None, b"%d" % self._received_bytes):
-            self._abort(ErrorCode.PROTOCOL_ERROR)
+            self._abort(Http2Error.PROTOCOL_ERROR)
             return
         chunk = b"%x\r\n%b\r\n" % (len(data), data) if data else b""
         if chunk or is_complete:
@@ -131,9 +131,9 @@ class WebRequest(asyncio.Transport):
         self.abort()  # a complete response has already ended the stream
 
     def abort(self) -> None:
-        self._abort(ErrorCode.INTERNAL_ERROR)
+        self._abort(Http2Error.INTERNAL_ERROR)
 
-    def _abort(self, code: ErrorCode) -> None:
+    def _abort(self, code: Http2Error) -> None:
         if not self._is_over:
             self._connection.reset(self._id, code)
             self.on_abandoned()
@@ -160,7 +160,7 @@ class WebRequest(asyncio.Transport):
         return default if found is None else found
 
 
-def _head_of(request: Request) -> bytes:
+def _head_of(request: RequestHead) -> bytes:
     """Returns the request line and the headers. `read_request` has refused line breaks in them."""
     host = request.authority or dict(request.fields).get(b"host", b"")
     fields = [field for field in request.fields if field[0] not in (b"host", *_NOT_PASSED_ON)]

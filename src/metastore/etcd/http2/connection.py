@@ -19,9 +19,9 @@ from metastore.etcd.http2.frames import (
     WINDOW_DEFAULT,
     WINDOW_MAX,
     ConnectionFailed,
-    ErrorCode,
-    Flag,
+    FrameFlag,
     FrameType,
+    Http2Error,
     Setting,
     encode_frame,
     read_header,
@@ -45,9 +45,9 @@ _DATA, _HEADERS, _CONTINUATION = (
     int(FrameType.HEADERS),
     int(FrameType.CONTINUATION),
 )
-_END_STREAM, _END_HEADERS = int(Flag.END_STREAM), int(Flag.END_HEADERS)
+_END_STREAM, _END_HEADERS = int(FrameFlag.END_STREAM), int(FrameFlag.END_HEADERS)
 _WHOLE_REQUEST = _END_HEADERS | _END_STREAM
-_PADDED, _PRIORITY, _ACK = int(Flag.PADDED), int(Flag.PRIORITY), int(Flag.ACK)
+_PADDED, _PRIORITY, _ACK = int(FrameFlag.PADDED), int(FrameFlag.PRIORITY), int(FrameFlag.ACK)
 _U32 = struct.Struct(">I")
 _SETTING = struct.Struct(">HI")
 
@@ -60,7 +60,7 @@ class Opened(NamedTuple, Generic[T]):
     is_complete: bool
 
 
-class Received(NamedTuple):
+class DataReceived(NamedTuple):
     """A part of the content of a request. The last part has `is_complete` and may be empty."""
 
     stream_id: int
@@ -83,11 +83,11 @@ class Flushed(NamedTuple):
 class Failed(NamedTuple):
     """The client broke a rule of HTTP/2. The caller writes the output and closes the connection."""
 
-    code: ErrorCode
+    code: Http2Error
     reason: str
 
 
-Event: TypeAlias = Opened[T] | Received | Abandoned | Flushed | Failed
+Event: TypeAlias = Opened[T] | DataReceived | Abandoned | Flushed | Failed
 
 
 class ServerConnection(Generic[T]):
@@ -198,7 +198,7 @@ class ServerConnection(Generic[T]):
             stream.receive_window += more
             self._sending.output.append(_window_update(stream_id, more))
 
-    def reset(self, stream_id: int, code: ErrorCode = ErrorCode.CANCEL) -> None:
+    def reset(self, stream_id: int, code: Http2Error = Http2Error.CANCEL) -> None:
         """Ends a stream without a complete response."""
         if self._streams.pop(stream_id, None) is not None:
             self._sending.output.append(reset(stream_id, code))
@@ -206,7 +206,7 @@ class ServerConnection(Generic[T]):
     def shut_down(self) -> None:
         """Asks the client to open no more streams. Open streams continue."""
         self._accepted_id_max = min(self._accepted_id_max, self._last_id)
-        self._go_away(ErrorCode.NO_ERROR, "")
+        self._go_away(Http2Error.NO_ERROR, "")
 
     # Reading
 
@@ -217,14 +217,14 @@ class ServerConnection(Generic[T]):
             if not data.startswith(PREFACE):
                 if PREFACE.startswith(data):
                     return data
-                raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "this is not HTTP/2")
+                raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "this is not HTTP/2")
             self._has_preface = True
             place = len(PREFACE)
         while end - place >= HEADER_BYTES and not self._is_throttled:
             high, low, kind, flags, stream_id = read_header(data, place)
             size = high << 16 | low
             if size > FRAME_BYTES_DEFAULT:
-                raise ConnectionFailed(ErrorCode.FRAME_SIZE_ERROR, f"a frame of {size} bytes")
+                raise ConnectionFailed(Http2Error.FRAME_SIZE_ERROR, f"a frame of {size} bytes")
             start = place + HEADER_BYTES
             if start + size > end:
                 break
@@ -232,7 +232,7 @@ class ServerConnection(Generic[T]):
             payload = data[start:place]
             stream_id &= STREAM_ID_MAX
             if blocks.open_stream and (kind != _CONTINUATION or stream_id != blocks.open_stream):
-                raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "a frame between header fields")
+                raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "a frame between header fields")
             if kind == _DATA:
                 self._on_data(flags, stream_id, payload)
             elif kind == _HEADERS:
@@ -262,25 +262,25 @@ class ServerConnection(Generic[T]):
         is_complete = bool(flags & _END_STREAM)
         stream.receive_window -= size
         if stream.receive_window < 0:
-            self._fail(stream_id, ErrorCode.FLOW_CONTROL_ERROR)
+            self._fail(stream_id, Http2Error.FLOW_CONTROL_ERROR)
             return
         if is_complete:
             stream.is_receiving = False
         elif not payload:
             self._on_control()
-        self._events.append(Received(stream_id, payload, is_complete))
+        self._events.append(DataReceived(stream_id, payload, is_complete))
 
     def _on_headers(self, flags: int, stream_id: int, payload: bytes) -> None:
         if flags & _PADDED:
             payload = unpadded(payload)
         if flags & _PRIORITY:
             if len(payload) < 5:
-                raise ConnectionFailed(ErrorCode.FRAME_SIZE_ERROR, "truncated priority")
+                raise ConnectionFailed(Http2Error.FRAME_SIZE_ERROR, "truncated priority")
             if _U32.unpack_from(payload)[0] & STREAM_ID_MAX == stream_id:
-                raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "a stream depends on itself")
+                raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "a stream depends on itself")
             payload = payload[5:]
         if stream_id == 0:
-            raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "HEADERS without a stream")
+            raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "HEADERS without a stream")
         if flags & _END_HEADERS:
             self._on_block(flags, stream_id, payload)
         else:
@@ -288,7 +288,7 @@ class ServerConnection(Generic[T]):
 
     def _on_continuation(self, flags: int, stream_id: int, payload: bytes) -> None:
         if not self._blocks.open_stream:
-            raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "CONTINUATION without HEADERS")
+            raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "CONTINUATION without HEADERS")
         self._blocks.go_on(payload)
         if flags & _END_HEADERS:
             first_flags, block = self._blocks.complete()
@@ -303,31 +303,31 @@ class ServerConnection(Generic[T]):
         stream = self._streams.get(stream_id)
         if stream is None and fields and fields[0][0].startswith(b":"):
             # Only trailers can cross the end of their stream. This is a new request.
-            raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, f"stream {stream_id} is not new")
+            raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, f"stream {stream_id} is not new")
         if stream is None or not stream.is_receiving:
             self._on_closed_stream(stream_id)
         elif not is_complete:
-            self._fail(stream_id, ErrorCode.PROTOCOL_ERROR)
+            self._fail(stream_id, Http2Error.PROTOCOL_ERROR)
         else:  # trailers; gRPC clients send no fields in them
             stream.is_receiving = False
-            self._events.append(Received(stream_id, b"", True))
+            self._events.append(DataReceived(stream_id, b"", True))
 
     def _open(self, stream_id: int, block: bytes, is_complete: bool) -> None:
         if not stream_id & 1:
-            raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "the stream id must be odd")
+            raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "the stream id must be odd")
         self._last_id = stream_id
         try:
             request = self._blocks.request_or_none(block)
         except RequestMalformed:
-            self._fail(stream_id, ErrorCode.PROTOCOL_ERROR)
+            self._fail(stream_id, Http2Error.PROTOCOL_ERROR)
             return
         if stream_id > self._accepted_id_max:
             return  # sent before the client received the GOAWAY; the client repeats it elsewhere
         if request is None:
-            self._fail(stream_id, ErrorCode.ENHANCE_YOUR_CALM)
+            self._fail(stream_id, Http2Error.ENHANCE_YOUR_CALM)
             return
         if len(self._streams) >= self._streams_max:
-            self._fail(stream_id, ErrorCode.REFUSED_STREAM)
+            self._fail(stream_id, Http2Error.REFUSED_STREAM)
             return
         stream = Stream(stream_id, WINDOW_DEFAULT, self._sending.window_of_new, self._clock())
         stream.is_receiving = not is_complete
@@ -338,9 +338,9 @@ class ServerConnection(Generic[T]):
         """Handles a frame of a stream that has ended. Such a frame can arrive after the server has
         ended the stream. Fails the connection if the stream was never open."""
         if stream_id == 0 or stream_id > self._last_id:
-            raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, f"stream {stream_id} is not open")
+            raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, f"stream {stream_id} is not open")
         if stream_id <= self._accepted_id_max:
-            self._fail(stream_id, ErrorCode.STREAM_CLOSED, cost=1)
+            self._fail(stream_id, Http2Error.STREAM_CLOSED, cost=1)
 
     # Frames that carry no request
 
@@ -354,17 +354,17 @@ class ServerConnection(Generic[T]):
 
     def _on_priority(self, _: int, stream_id: int, payload: bytes) -> None:
         if stream_id == 0:
-            raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "PRIORITY without a stream")
+            raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "PRIORITY without a stream")
         if len(payload) != 5:
-            self._fail(stream_id, ErrorCode.FRAME_SIZE_ERROR)
+            self._fail(stream_id, Http2Error.FRAME_SIZE_ERROR)
         elif _U32.unpack_from(payload)[0] & STREAM_ID_MAX == stream_id:
-            raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "a stream depends on itself")
+            raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "a stream depends on itself")
 
     def _on_reset(self, _: int, stream_id: int, payload: bytes) -> None:
         if len(payload) != 4:
-            raise ConnectionFailed(ErrorCode.FRAME_SIZE_ERROR, "a reset without a code")
+            raise ConnectionFailed(Http2Error.FRAME_SIZE_ERROR, "a reset without a code")
         if stream_id == 0 or stream_id > self._last_id:
-            raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, f"stream {stream_id} is not open")
+            raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, f"stream {stream_id} is not open")
         stream = self._streams.pop(stream_id, None)
         if stream is not None:
             self._events.append(Abandoned(stream_id))
@@ -374,15 +374,15 @@ class ServerConnection(Generic[T]):
     def _on_settings(self, flags: int, stream_id: int, payload: bytes) -> None:
         self._has_settings = True
         if stream_id:
-            raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "SETTINGS on a stream")
+            raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "SETTINGS on a stream")
         if len(payload) % _SETTING.size or (flags & _ACK and payload):
-            raise ConnectionFailed(ErrorCode.FRAME_SIZE_ERROR, "truncated SETTINGS")
+            raise ConnectionFailed(Http2Error.FRAME_SIZE_ERROR, "truncated SETTINGS")
         if flags & _ACK:
             return
         # A later value replaces an earlier one. Each change of the windows visits all streams.
         for name, value in dict(_SETTING.iter_unpack(payload)).items():
             if name == Setting.ENABLE_PUSH and value > 1:
-                raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "ENABLE_PUSH must be 0 or 1")
+                raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "ENABLE_PUSH must be 0 or 1")
             if name == Setting.HEADER_TABLE_SIZE and value < TABLE_BYTES_DEFAULT:
                 # The encoder uses no table, but must confirm the smaller size (RFC 7541, 4.2).
                 self._sending.table_update = EMPTY_TABLE
@@ -391,44 +391,44 @@ class ServerConnection(Generic[T]):
                 self._sending.change_windows(value)
             elif name == Setting.MAX_FRAME_SIZE:
                 if not FRAME_BYTES_DEFAULT <= value <= FRAME_BYTES_MAX:
-                    raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, f"frames of {value} bytes")
+                    raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, f"frames of {value} bytes")
                 self._sending.frame_bytes_max = value
         # The ACK comes before any data that only the new windows allow.
         self._sending.output.append(encode_frame(FrameType.SETTINGS, _ACK, 0))
         self._sending.send_queued()
 
     def _on_push_promise(self, *_: object) -> None:
-        raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "PUSH_PROMISE from a client")
+        raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "PUSH_PROMISE from a client")
 
     def _on_ping(self, flags: int, stream_id: int, payload: bytes) -> None:
         if stream_id:
-            raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "PING on a stream")
+            raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "PING on a stream")
         if len(payload) != 8:
-            raise ConnectionFailed(ErrorCode.FRAME_SIZE_ERROR, "a ping has 8 bytes")
+            raise ConnectionFailed(Http2Error.FRAME_SIZE_ERROR, "a ping has 8 bytes")
         if not flags & _ACK:
-            self._sending.output.append(encode_frame(FrameType.PING, Flag.ACK, 0, payload))
+            self._sending.output.append(encode_frame(FrameType.PING, FrameFlag.ACK, 0, payload))
 
     def _on_go_away(self, _: int, stream_id: int, payload: bytes) -> None:
         """Checks the frame. The client will open no more streams, so no other action is needed."""
         if stream_id or len(payload) < 8:
-            raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "malformed GOAWAY")
+            raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "malformed GOAWAY")
 
     def _on_window_update(self, _: int, stream_id: int, payload: bytes) -> None:
         if len(payload) != 4:
-            raise ConnectionFailed(ErrorCode.FRAME_SIZE_ERROR, "malformed WINDOW_UPDATE")
+            raise ConnectionFailed(Http2Error.FRAME_SIZE_ERROR, "malformed WINDOW_UPDATE")
         more = _U32.unpack(payload)[0] & STREAM_ID_MAX
         if stream_id == 0:
             self._sending.window += more
             if more == 0:
-                raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "WINDOW_UPDATE of 0 bytes")
+                raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "WINDOW_UPDATE of 0 bytes")
             if self._sending.window > WINDOW_MAX:
-                raise ConnectionFailed(ErrorCode.FLOW_CONTROL_ERROR, "a window is too large")
+                raise ConnectionFailed(Http2Error.FLOW_CONTROL_ERROR, "a window is too large")
         elif stream_id > self._last_id:
-            raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, f"stream {stream_id} is not open")
+            raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, f"stream {stream_id} is not open")
         elif (stream := self._streams.get(stream_id)) is not None:
             stream.send_window += more
             if more == 0 or stream.send_window > WINDOW_MAX:
-                code = ErrorCode.FLOW_CONTROL_ERROR if more else ErrorCode.PROTOCOL_ERROR
+                code = Http2Error.FLOW_CONTROL_ERROR if more else Http2Error.PROTOCOL_ERROR
                 self._fail(stream_id, code)
                 return
             self._sending.queue_up(stream)
@@ -439,18 +439,18 @@ class ServerConnection(Generic[T]):
     def _on_flushed(self, stream_id: int) -> None:
         self._events.append(Flushed(stream_id))
 
-    def _fail(self, stream_id: int, code: ErrorCode, cost: int = RESET_COST) -> None:
+    def _fail(self, stream_id: int, code: Http2Error, cost: int = RESET_COST) -> None:
         """Resets one stream after an error of the client, and counts it like a client's reset."""
         self._sending.output.append(reset(stream_id, code))
         if self._streams.pop(stream_id, None) is not None:
             self._events.append(Abandoned(stream_id))
         self._on_control(cost)
 
-    def _go_away(self, code: ErrorCode, reason: str) -> None:
+    def _go_away(self, code: Http2Error, reason: str) -> None:
         payload = _U32.pack(self._last_id) + _U32.pack(code) + reason.encode()
         self._sending.output.append(encode_frame(FrameType.GOAWAY, 0, 0, payload))
 
-    def _end(self, code: ErrorCode, reason: str) -> None:
+    def _end(self, code: Http2Error, reason: str) -> None:
         self._is_over = True
         self._unread = b""
         self._streams.clear()

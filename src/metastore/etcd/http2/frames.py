@@ -29,7 +29,7 @@ class FrameType(IntEnum):
     CONTINUATION = 9
 
 
-class Flag(IntEnum):
+class FrameFlag(IntEnum):
     """SETTINGS and PING have ACK. DATA, HEADERS and CONTINUATION have the other flags."""
 
     ACK = 0x1
@@ -48,7 +48,7 @@ class Setting(IntEnum):
     MAX_HEADER_LIST_SIZE = 6
 
 
-class ErrorCode(IntEnum):
+class Http2Error(IntEnum):
     NO_ERROR = 0
     PROTOCOL_ERROR = 1
     INTERNAL_ERROR = 2
@@ -68,7 +68,7 @@ class ErrorCode(IntEnum):
 class ConnectionFailed(Exception):
     """The client broke a rule in a way that ends the connection."""
 
-    def __init__(self, code: ErrorCode, reason: str) -> None:
+    def __init__(self, code: Http2Error, reason: str) -> None:
         super().__init__(reason)
         self.code = code
         self.reason = reason
@@ -82,5 +82,5 @@ def encode_frame(kind: int, flags: int, stream_id: int, payload: bytes = b"") ->
 def unpadded(payload: bytes) -> bytes:
     """Returns the payload of a PADDED frame without the padding. Raises ConnectionFailed."""
     if not payload or payload[0] >= len(payload):
-        raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "more padding than frame")
+        raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "more padding than frame")
     return payload[1 : len(payload) - payload[0]]

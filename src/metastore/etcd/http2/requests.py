@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 from typing import Generic, NamedTuple, TypeVar
 
 from metastore.etcd.http2.fields import Field, FieldReader, FieldsInvalid
-from metastore.etcd.http2.frames import ConnectionFailed, ErrorCode
+from metastore.etcd.http2.frames import ConnectionFailed, Http2Error
 
 _PSEUDO = (b":method", b":scheme", b":path", b":authority")
 _REQUIRED = _PSEUDO[:3]
@@ -25,7 +25,7 @@ class RequestMalformed(ValueError):
     """The request breaks a rule. Its stream is reset, and the connection continues."""
 
 
-class Request(NamedTuple):
+class RequestHead(NamedTuple):
     """`fields` are the fields whose names do not begin with a colon, in their order."""
 
     method: bytes
@@ -34,7 +34,7 @@ class Request(NamedTuple):
     authority: bytes = b""
 
 
-def read_request(fields: Sequence[Field]) -> Request:
+def read_request(fields: Sequence[Field]) -> RequestHead:
     """Separates the pseudo-header fields from the others. Raises RequestMalformed."""
     pseudo: dict[bytes, bytes] = {}
     others: list[Field] = []
@@ -53,7 +53,7 @@ def read_request(fields: Sequence[Field]) -> Request:
         others.append((name, value))
     if missing := [name for name in _REQUIRED if not pseudo.get(name)]:
         raise RequestMalformed(f"the field {missing[0]!r} is missing")
-    return Request(
+    return RequestHead(
         pseudo[b":method"], pseudo[b":path"], tuple(others), pseudo.get(b":authority", b"")
     )
 
@@ -83,7 +83,7 @@ class Blocks(Generic[T]):
         self._parts.append(part)
         self._bytes += len(part)
         if self._bytes > 2 * self._fields_bytes_max:
-            raise ConnectionFailed(ErrorCode.ENHANCE_YOUR_CALM, "header fields are too large")
+            raise ConnectionFailed(Http2Error.ENHANCE_YOUR_CALM, "header fields are too large")
 
     def complete(self) -> tuple[int, bytes]:
         """Returns the flags of the first frame and the whole block."""
@@ -115,4 +115,4 @@ class Blocks(Generic[T]):
         try:
             return self._reader.read(block, self._fields_bytes_max)
         except FieldsInvalid as error:
-            raise ConnectionFailed(ErrorCode.COMPRESSION_ERROR, str(error)) from None
+            raise ConnectionFailed(Http2Error.COMPRESSION_ERROR, str(error)) from None

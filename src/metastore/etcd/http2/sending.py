@@ -12,16 +12,16 @@ from metastore.etcd.http2.frames import (
     WINDOW_DEFAULT,
     WINDOW_MAX,
     ConnectionFailed,
-    ErrorCode,
-    Flag,
+    FrameFlag,
     FrameType,
+    Http2Error,
     encode_frame,
     write_header,
 )
 
 _DATA, _HEADERS = int(FrameType.DATA), int(FrameType.HEADERS)
 _CONTINUATION = int(FrameType.CONTINUATION)
-_END_STREAM, _END_HEADERS = int(Flag.END_STREAM), int(Flag.END_HEADERS)
+_END_STREAM, _END_HEADERS = int(FrameFlag.END_STREAM), int(FrameFlag.END_HEADERS)
 _U32 = struct.Struct(">I")
 NO_TRAILERS = b"\x80"  # ends a response like trailers do; no valid block has these bytes
 
@@ -148,12 +148,12 @@ class Sending:
     def change_windows(self, size: int) -> None:
         """Changes the windows of new streams and of all open streams. Raises ConnectionFailed."""
         if size > WINDOW_MAX:
-            raise ConnectionFailed(ErrorCode.FLOW_CONTROL_ERROR, f"a window of {size} bytes")
+            raise ConnectionFailed(Http2Error.FLOW_CONTROL_ERROR, f"a window of {size} bytes")
         more, self.window_of_new = size - self.window_of_new, size
         for stream in self._streams.values():
             stream.send_window += more
             if stream.send_window > WINDOW_MAX:
-                raise ConnectionFailed(ErrorCode.FLOW_CONTROL_ERROR, "a window is too large")
+                raise ConnectionFailed(Http2Error.FLOW_CONTROL_ERROR, "a window is too large")
             self.queue_up(stream)
 
     def queue_up(self, stream: Stream) -> None:
@@ -212,8 +212,8 @@ class Sending:
         """Removes a stream whose response is complete."""
         del self._streams[stream.id]
         if stream.is_receiving:  # the server does not need the rest of the request
-            self.output.append(reset(stream.id, ErrorCode.NO_ERROR))
+            self.output.append(reset(stream.id, Http2Error.NO_ERROR))
 
 
-def reset(stream_id: int, code: ErrorCode) -> bytes:
+def reset(stream_id: int, code: Http2Error) -> bytes:
     return encode_frame(FrameType.RST_STREAM, 0, stream_id, _U32.pack(code))

@@ -72,7 +72,7 @@ class AuthService:
     async def user_change_password(self, request: Any, caller: Caller) -> Any:
         """Changes a password. A user without a password stays without one, as in etcd."""
         await self._link.check(caller, Need.ADMIN)
-        user = await self._authenticator.credentials(request.name)
+        user = await self._authenticator.known_users.ask(request.name)
         hashed = b""
         if user.password_hash:
             hashed = await self._authenticator.passwords.hash(request.password)

@@ -162,19 +162,12 @@ class QueuePosition:
         self.revision = found.create_revision
         # Write the entry even if its value stays the same. Another gateway may still be about to
         # delete the entry for an earlier call of the client, but only at its old mod_revision.
-        with suppress(LeaseLost):
-            await self.set_value(value)
-            return True
-        self.revision = 0
-        return False
-
-    async def set_value(self, value: bytes) -> None:
-        """Changes the value of the entry. Raises LeaseLost if the entry is gone."""
-        put = ops.put(self.key, value, lease=self.lease_id)
         done = await self.queue.steps.txn(create_revision(self.key) == self.revision, [put])
-        if not done.succeeded:
-            raise LeaseLost(self.lease_id, "its key was deleted")
-        self.mod_revision = done.revision
+        if done.succeeded:
+            self.mod_revision = done.revision
+        else:
+            self.revision = 0
+        return done.succeeded
 
     async def entry_before(self) -> KeyValue | None:
         """Returns the entry directly before this one, or None if this entry is the first. Raises

@@ -8,7 +8,7 @@ import pytest
 
 from metastore.client.tests.fake_cluster import FakeCluster
 from metastore.etcd import node_client as link_module
-from metastore.etcd.calls import ApiError, Caller, Identity
+from metastore.etcd.calls import ApiError, Caller, UserIdentity
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.tests.scripted_link import CALLER, PUT, READ, eventually, linked
 from metastore.transport.protocol import auth_ops, schema
@@ -19,18 +19,18 @@ from metastore.transport.protocol.schema import Code, Op
 class FakeAccess:
     """Gives all callers the same identity. Each refresh continues with the next identity."""
 
-    def __init__(self, *identities: Identity) -> None:
+    def __init__(self, *identities: UserIdentity) -> None:
         self.identities = list(identities)
         self.callers: list[Caller] = []
         self.refreshed: list[ReadLevel] = []
 
     async def identity_of(
         self, caller: Caller, level: ReadLevel = ReadLevel.LINEARIZABLE
-    ) -> Identity:
+    ) -> UserIdentity:
         self.callers.append(caller)
         return self.identities[0]
 
-    def known_or_none(self, _: Caller) -> Identity | None:
+    def known_or_none(self, _: Caller) -> UserIdentity | None:
         return self.identities[0] if self.identities else None
 
     async def refresh(self, level: ReadLevel = ReadLevel.LINEARIZABLE) -> None:
@@ -61,7 +61,7 @@ async def test_a_request_contains_its_user_and_is_repeated_after_a_change_of_use
     cluster: FakeCluster, link: NodeClient
 ) -> None:
     stale(cluster, 4)
-    access = FakeAccess(Identity("ann", 3), Identity("ann", 4))
+    access = FakeAccess(UserIdentity("ann", 3), UserIdentity("ann", 4))
     link.access = access
     assert (await link.ask(CALLER, READ))[0] == 0
     assert access.callers == [CALLER, CALLER]
@@ -73,7 +73,7 @@ async def test_small_operations_of_one_user_share_a_request(
     cluster: FakeCluster, link: NodeClient
 ) -> None:
     stale(cluster, 4)
-    link.access = FakeAccess(Identity("ann", 4))
+    link.access = FakeAccess(UserIdentity("ann", 4))
     outcomes: list[Any] = []
     for operation in (READ, READ):
         assert link.ask_shared(CALLER, operation, outcomes.append, bool)
@@ -88,7 +88,7 @@ async def test_shared_operations_are_repeated_after_a_change_of_users(
     cluster: FakeCluster, link: NodeClient
 ) -> None:
     stale(cluster, 4)
-    access = link.access = FakeAccess(*(Identity("ann", number) for number in (3, 4)))
+    access = link.access = FakeAccess(*(UserIdentity("ann", number) for number in (3, 4)))
     outcomes: list[Any] = []
     assert link.ask_shared(CALLER, READ, outcomes.append, bool)
     await eventually(lambda: len(outcomes) == 1)
@@ -101,12 +101,12 @@ async def test_an_operation_that_is_repeated_alone_has_its_own_caller(
 ) -> None:
     """Two callers can be the same user with different tokens, and one of the tokens can expire."""
     stale(cluster, 4)
-    access = link.access = FakeAccess(Identity("ann", 4))
+    access = link.access = FakeAccess(UserIdentity("ann", 4))
     outcomes: list[Any] = []
     assert link.ask_shared(CALLER, READ, outcomes.append, bool)
     await eventually(lambda: len(outcomes) == 1)
     other = Caller(token="another token")
-    access.identities = [Identity("ann", 4)]
+    access.identities = [UserIdentity("ann", 4)]
     cluster.answers[Op.RANGE] = [Code.NOT_FOUND, "no"]
     assert link.ask_shared(other, READ, outcomes.append, bool)
     await eventually(lambda: len(outcomes) == 2)
@@ -133,7 +133,7 @@ async def test_a_caller_who_must_be_looked_up_shares_no_request(link: NodeClient
 async def test_a_local_read_after_a_change_of_users_needs_no_leader() -> None:
     async with linked(2, node_id=2) as (cluster, link):
         stale(cluster, 4)
-        access = link.access = FakeAccess(Identity("ann", 3), Identity("ann", 4))
+        access = link.access = FakeAccess(UserIdentity("ann", 3), UserIdentity("ann", 4))
         await link.ask(CALLER, READ, level=ReadLevel.LOCAL)
         assert access.refreshed == [ReadLevel.LOCAL]
         assert [len(cluster[node_id].requests) for node_id in (1, 2)] == [0, 2]
@@ -142,7 +142,7 @@ async def test_a_local_read_after_a_change_of_users_needs_no_leader() -> None:
 async def test_a_local_read_that_the_own_node_refuses_twice_is_sent_to_the_leader() -> None:
     async with linked(2, node_id=2) as (cluster, link):
         stale(cluster, 4)
-        access = link.access = FakeAccess(*(Identity("ann", number) for number in (2, 3, 4)))
+        access = link.access = FakeAccess(*(UserIdentity("ann", number) for number in (2, 3, 4)))
         await link.ask(CALLER, READ, level=ReadLevel.LOCAL)
         assert access.refreshed == [ReadLevel.LOCAL, ReadLevel.LINEARIZABLE]
         assert [len(cluster[node_id].requests) for node_id in (1, 2)] == [1, 2]
@@ -152,7 +152,7 @@ async def test_permissions_for_local_reads_are_checked_by_the_own_node() -> None
     async with linked(2, node_id=2) as (cluster, link):
         cluster.answers[Op.AUTH] = [0, 1]
         stale(cluster, 4)
-        link.access = FakeAccess(Identity("ann", 4))
+        link.access = FakeAccess(UserIdentity("ann", 4))
         await link.check(CALLER, auth_ops.Need.READ, b"k", level=ReadLevel.LOCAL)
         await link.check(CALLER, auth_ops.Need.READ, b"k")
         asked = [[level for level, _ in cluster[node_id].requests] for node_id in (1, 2)]
@@ -173,7 +173,7 @@ async def test_a_permission_that_the_own_node_denies_is_checked_again_by_the_lea
         answers = iter((DENIED, leader_reply))
         cluster.answers[Op.AUTH] = lambda operation: next(answers)
         stale(cluster, 4)
-        link.access = FakeAccess(Identity("ann", 4))
+        link.access = FakeAccess(UserIdentity("ann", 4))
         check = link.check(CALLER, auth_ops.Need.READ, b"k", level=ReadLevel.LOCAL)
         (denial,) = await asyncio.gather(check, return_exceptions=True)
         assert getattr(denial, "message", "") == reported
@@ -184,7 +184,7 @@ async def test_a_request_fails_after_too_many_refusals_for_an_old_auth_revision(
     cluster: FakeCluster, link: NodeClient
 ) -> None:
     stale(cluster, 4)
-    link.access = FakeAccess(Identity("ann", 3))
+    link.access = FakeAccess(UserIdentity("ann", 3))
     with pytest.raises(ApiError) as caught:
         await link.ask(CALLER, READ)
     assert caught.value.message == auth_ops.AUTH_OLD_REVISION
@@ -195,6 +195,6 @@ async def test_requests_of_the_gateway_itself_contain_no_user(
     cluster: FakeCluster, link: NodeClient
 ) -> None:
     await link.check(CALLER, auth_ops.Need.ADMIN)
-    link.access = FakeAccess(Identity("ann", 3))
+    link.access = FakeAccess(UserIdentity("ann", 3))
     await link.ask_as_gateway(READ)
     assert [operations for _, operations in cluster[1].requests] == [(READ,)]

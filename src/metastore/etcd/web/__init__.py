@@ -6,5 +6,4 @@ incoming       reads the caller, the time limit and the messages of a request
 outgoing       sends a message, an error, or a stream of lines, also over a WebSocket
 json_messages  parses JSON, and converts it to messages and back
 health         the pages for version, health and metrics
-limits         all limits of this server
 """

@@ -57,7 +57,7 @@ def handler_of(method: Method, metrics: Metrics, running: RunningCalls) -> Page:
             Outgoing(request, metrics, is_stream=method.sends_stream) if socket is None else socket
         )
         call = None
-        counts.begin()
+        counts.started_count += 1
         try:
             caller = caller_of(request)
             timeout_s = timeout_s_of(request.headers)

@@ -60,7 +60,7 @@ class HealthPages:
         node. `?exclude=NOSPACE` ignores this alarm. The body is JSON with the content type of plain
         text, as in etcd."""
         reason = await self._why_unhealthy(request)
-        self._metrics.health(is_good=not reason)
+        self._metrics.health_counts[not reason] += 1
         text = json_bytes({"health": "false" if reason else "true", "reason": reason}).decode()
         if reason:
             return plain(text + "\n", 503)

@@ -20,7 +20,12 @@ from metastore.etcd.grpc.framing import too_large
 from metastore.etcd.grpc.heads import timeout_of
 from metastore.etcd.limits import BODY_BYTES_MAX, MESSAGE_BYTES_MAX
 from metastore.etcd.metrics import Metrics
-from metastore.etcd.web.json_messages import JsonStream, Malformed, first_value, text_of, to_message
+from metastore.etcd.web.json_messages import (
+    JsonInvalid,
+    JsonStream,
+    first_value,
+    to_message,
+)
 
 _NO_MORE = object()
 
@@ -57,7 +62,7 @@ class Incoming:
         """Returns the only message of the body. Raises BadRequest."""
         try:
             return self._decoded(await read_json(self._request, self._hold))
-        except Malformed as error:
+        except JsonInvalid as error:
             raise BadRequest(Status.INVALID_ARGUMENT, str(error)) from None
 
     async def messages(self) -> AsyncIterator[Any]:
@@ -67,7 +72,7 @@ class Incoming:
         try:
             first = await anext(values, _NO_MORE)
             first_messages = [] if first is _NO_MORE else [self._decoded(first)]
-        except (Malformed, RequestPayloadError) as error:
+        except (JsonInvalid, RequestPayloadError) as error:
             # etcd gives this error no code of its own.
             raise BadRequest(Status.UNKNOWN, str(error)) from None
         return self._all(first_messages, values)
@@ -78,7 +83,7 @@ class Incoming:
         try:
             async for value in values:
                 yield self._decoded(value)
-        except (Malformed, RequestPayloadError) as error:
+        except (JsonInvalid, RequestPayloadError) as error:
             # As in etcd, the call continues as if the client had sent its last message.
             _log.debug("a stream of requests ended early", extra={"reason": str(error)})
 
@@ -102,7 +107,7 @@ class Incoming:
         size = message.ByteSize()
         if size > MESSAGE_BYTES_MAX:
             raise _too_large(size)
-        self._metrics.received(size)
+        self._metrics.received_bytes += size
         return message
 
 
@@ -119,8 +124,8 @@ async def read_json(request: web.BaseRequest, hold: Callable[[int], None]) -> An
                 raise _too_large(size)
             hold(size)
             pieces.append(piece)
-        return first_value(text_of(b"".join(pieces)))
-    except (Malformed, RequestPayloadError) as error:
+        return first_value(b"".join(pieces).decode(errors="replace"))  # as Go decodes it
+    except (JsonInvalid, RequestPayloadError) as error:
         raise BadRequest(Status.INVALID_ARGUMENT, str(error)) from None
 
 

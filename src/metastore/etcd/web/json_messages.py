@@ -45,7 +45,7 @@ Write = Callable[[Any], Any]
 _KINDS = {bool: "bool", int: "number", str: "string", list: "array", dict: "object"}
 
 
-class Malformed(Exception):
+class JsonInvalid(Exception):
     """Raised for text that is not JSON, or not a valid message. The text of the error is for the
     client."""
 
@@ -63,15 +63,9 @@ def _refuse_constant(text: str) -> Any:
 _decoder = json.JSONDecoder(parse_float=Fraction, parse_constant=_refuse_constant)
 
 
-def text_of(data: bytes) -> str:
-    """Decodes a body. Bytes that are not UTF-8 become U+FFFD, as in Go. JSON allows this character
-    only inside a string."""
-    return data.decode(errors="replace")
-
-
 def first_value(text: str) -> Any:
     """Returns the first JSON value, or None if the text is empty. Ignores all text after the value.
-    Raises Malformed."""
+    Raises JsonInvalid."""
     start = _NOT_WHITE.search(text)
     if start is None:
         return None
@@ -81,9 +75,9 @@ def first_value(text: str) -> Any:
         is_unfinished = error.pos >= len(text.rstrip(_WHITE)) or error.msg.startswith(
             "Unterminated"
         )
-        raise Malformed(UNFINISHED if is_unfinished else str(error)) from None
+        raise JsonInvalid(UNFINISHED if is_unfinished else str(error)) from None
     except (ValueError, RecursionError) as error:
-        raise Malformed(str(error)) from None
+        raise JsonInvalid(str(error)) from None
 
 
 class JsonStream:
@@ -98,8 +92,8 @@ class JsonStream:
         self.size = 0  # characters in _pieces
 
     def add(self, text: str) -> Iterator[Any]:
-        """Yields the values that are complete now. Raises Malformed if the text cannot be part of a
-        value."""
+        """Yields the values that are complete now. Raises JsonInvalid if the text cannot be part of
+        a value."""
         position = 0
         while position < len(text):
             if not self._depth:
@@ -119,9 +113,9 @@ class JsonStream:
                 yield first_value(self._take())
 
     def finish(self) -> None:
-        """Ends the body. Raises Malformed if the last value is not complete."""
+        """Ends the body. Raises JsonInvalid if the last value is not complete."""
         if self._pieces:
-            raise Malformed(UNFINISHED)
+            raise JsonInvalid(UNFINISHED)
 
     def _end_of_value(self, text: str, position: int) -> int:
         """Returns the position after the value, or the end of the text if the value is not
@@ -157,8 +151,8 @@ class JsonStream:
         found = earlier + text[position : position + len(_NULL) - len(earlier)]
         if not _NULL.startswith(found):
             if found[0] in _STARTS:
-                raise Malformed("json: a message is an object")
-            raise Malformed(f"invalid character {found[0]!r} looking for beginning of value")
+                raise JsonInvalid("json: a message is an object")
+            raise JsonInvalid(f"invalid character {found[0]!r} looking for beginning of value")
         position += len(found) - len(earlier)
         self._take()
         if found == _NULL:
@@ -193,7 +187,7 @@ class _Output(NamedTuple):
 
 
 def to_message(message_class: Any, value: Any) -> Any:
-    """Converts a parsed value to a message. Raises Malformed."""
+    """Converts a parsed value to a message. Raises JsonInvalid."""
     message = message_class()
     _fill(message, value, 0)
     return message
@@ -216,7 +210,7 @@ def _fill(message: Any, value: Any, depth: int) -> None:
     if not isinstance(value, dict):
         raise _mismatch(value, "map[string]json.RawMessage")
     if depth > DEPTH_MAX:
-        raise Malformed("proto: messages are nested too deep")
+        raise JsonInvalid("proto: messages are nested too deep")
     # The fields are set in their order. So if several fields of a oneof are given, the last one
     # counts.
     for name, json_name, is_repeated, read in _inputs(message.DESCRIPTOR):
@@ -290,7 +284,7 @@ def _enum_reader(enum: Any) -> Read:
     def read(value: Any) -> Any:
         if type(value) is str:
             if value not in numbers:
-                raise Malformed(f'unknown value "\\"{value}\\"" for enum {enum.full_name}')
+                raise JsonInvalid(f'unknown value "\\"{value}\\"" for enum {enum.full_name}')
             return numbers[value]
         return read_number(value)
 
@@ -307,12 +301,12 @@ def _integer_reader(kind: str, lowest: int, highest: int) -> Read:
         if type(value) is str:  # a number, with or without quotes
             matched = _INTEGER.fullmatch(value)
             if matched is None:
-                raise Malformed(f"json: cannot unmarshal {value!r} into Go value of type {kind}")
+                raise JsonInvalid(f"json: cannot unmarshal {value!r} into Go value of type {kind}")
             value = int(matched[1]) if len(value) < 100 else highest + 1
         if type(value) is not int:
             raise _mismatch(value, kind)
         if not lowest <= value <= highest:
-            raise Malformed(f"json: cannot unmarshal number {value} into Go value of type {kind}")
+            raise JsonInvalid(f"json: cannot unmarshal number {value} into Go value of type {kind}")
         return value
 
     return read
@@ -323,7 +317,7 @@ def _bytes(value: Any) -> bytes:
         try:
             return base64.b64decode(value.replace("\r", "").replace("\n", ""), validate=True)
         except ValueError:  # binascii.Error is a ValueError
-            raise Malformed("illegal base64 data") from None
+            raise JsonInvalid("illegal base64 data") from None
     if isinstance(value, list):  # Go also accepts bytes as a list of numbers
         try:
             return bytes(value)
@@ -352,6 +346,6 @@ def _as_it_is(value: Any) -> Any:
     return value
 
 
-def _mismatch(value: Any, go_type: str) -> Malformed:
+def _mismatch(value: Any, go_type: str) -> JsonInvalid:
     kind = f"number {value}" if isinstance(value, Fraction) else _KINDS.get(type(value), "null")
-    return Malformed(f"json: cannot unmarshal {kind} into Go value of type {go_type}")
+    return JsonInvalid(f"json: cannot unmarshal {kind} into Go value of type {go_type}")

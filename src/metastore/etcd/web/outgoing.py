@@ -104,13 +104,13 @@ class Outgoing:
 
     def reply(self, message: Any) -> web.StreamResponse:
         """Returns the only message of a call as a response."""
-        self._metrics.sent(message.ByteSize())
+        self._metrics.sent_bytes += message.ByteSize()
         return answer(to_json(message))
 
     async def send(self, message: Any) -> None:
         """Sends one message of a stream immediately, because the client may wait for the first one
         before it continues. Waits while the client does not read."""
-        self._metrics.sent(message.ByteSize())
+        self._metrics.sent_bytes += message.ByteSize()
         await self._send_line(json_bytes({"result": to_json(message)}) + b"\n")
         await asyncio.sleep(0)  # a service with many messages at hand must not stop all others
 

@@ -194,7 +194,7 @@ class WatchStream:
         if self._resuming is watcher:
             self._resuming = None
         is_report = watcher.is_report_next
-        self._pieces += watcher.take(self._shared.encoder, self._shared.fragment_bytes_max)
+        self._pieces += watcher.take(self._shared.encoder)
         if is_report:
             self._reports.on_report(watcher)
         self._progress.on_moved(watcher, is_report)
@@ -327,7 +327,7 @@ class WatchStream:
         self._watchers.clear()
 
 
-class WatchService:
+class WatchStreamService:
     """Implements `etcdserverpb.Watch`, for one event loop."""
 
     def __init__(self, link: NodeClient, shared: WatchResources) -> None:

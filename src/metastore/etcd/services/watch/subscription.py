@@ -58,7 +58,6 @@ class WatchResources:
     encoder: EventEncoder = field(default_factory=EventEncoder)
     notice_s: float = PROGRESS_MS / 1000  # between two progress notifications
     opening_s_max: float = OPENING_S_MAX
-    fragment_bytes_max: int = FRAGMENT_BYTES_MAX
 
 
 @dataclass(frozen=True, slots=True)
@@ -189,7 +188,7 @@ class Subscription:
         self._sizes = deque([kept_bytes] if keeps_first else ())
         return watch
 
-    def take(self, encoder: EventEncoder, fragment_bytes_max: int) -> Sequence[Any]:
+    def take(self, encoder: EventEncoder) -> Sequence[Any]:
         """Takes the next batch, and returns its responses. There may be none. For a large batch,
         the only item is an asynchronous generator of the responses."""
         batch = self._next_batch_or_none()
@@ -202,8 +201,8 @@ class Subscription:
         if events:
             self.is_quiet, self.sent_revision = False, batch.revision
             if len(events) > ENCODED_AT_ONCE:
-                return [self._in_slices(revision, events, fragment_bytes_max)]
-            pieces = self._pieces(events, encoder, fragment_bytes_max)
+                return [self._in_slices(revision, events)]
+            pieces = self._pieces(events, encoder)
             return [self._response(revision, *piece) for piece in pieces]
         if self.is_notice_due and not batch.events:
             self.is_notice_due = False
@@ -235,19 +234,17 @@ class Subscription:
         return [(kv, previous) for kv, previous in events if kv[3] > created_revision]
 
     def _pieces(
-        self, events: Sequence[WatchEvent], encoder: EventEncoder, fragment_bytes_max: int
+        self, events: Sequence[WatchEvent], encoder: EventEncoder
     ) -> Sequence[tuple[bytes, bool]]:
         encoded = encoder.encode(events)
-        if self.spec.in_fragments and messages.is_too_large(encoded, fragment_bytes_max):
-            return list(messages.split(events, fragment_bytes_max))
+        if self.spec.in_fragments and messages.is_too_large(encoded, FRAGMENT_BYTES_MAX):
+            return list(messages.split(events, FRAGMENT_BYTES_MAX))
         return [(encoded, False)]
 
-    async def _in_slices(
-        self, revision: int, events: Sequence[WatchEvent], fragment_bytes_max: int
-    ) -> AsyncIterator[Any]:
+    async def _in_slices(self, revision: int, events: Sequence[WatchEvent]) -> AsyncIterator[Any]:
         in_fragments = self.spec.in_fragments
         whole = self._response(revision)
-        bytes_max = fragment_bytes_max if in_fragments else SLICE_BYTES
+        bytes_max = FRAGMENT_BYTES_MAX if in_fragments else SLICE_BYTES
         for encoded, is_fragment in messages.split(events, bytes_max):
             if in_fragments:
                 yield self._response(revision, encoded, is_fragment)

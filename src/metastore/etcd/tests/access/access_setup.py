@@ -8,7 +8,7 @@ import pytest
 
 from metastore.etcd.access.authenticator import Authenticator
 from metastore.etcd.access.passwords import Passwords
-from metastore.etcd.calls import ApiError, Caller, Identity, Status
+from metastore.etcd.calls import ApiError, Caller, Status, UserIdentity
 from metastore.etcd.failures import TIMED_OUT
 from metastore.transport.protocol.envelope import ReadLevel
 
@@ -69,7 +69,7 @@ class Setup:
     async def log_in(self, name: str, password: str) -> str:
         return (await self.authenticator.log_in(name, password)).token
 
-    async def identity(self, token: str = "", certificate: str = "") -> Identity:
+    async def identity(self, token: str = "", certificate: str = "") -> UserIdentity:
         return await self.authenticator.identity_of(Caller(token, certificate))
 
 

@@ -23,24 +23,14 @@ from metastore.etcd.tests.access.access_setup import Setup, logged_in, refused
 def keys_of(method: str, folder: Path) -> str:
     """Writes new keys to the folder. Returns a value of --auth-token that uses them."""
     if method.startswith("HS"):
-        (folder / "key").write_bytes(b"a shared secret of at least 32 bytes")
-        return f"jwt,priv-key={folder}/key,sign-method={method}"
+        return hmac_spec(folder)
     key: Any = (
         rsa.generate_private_key(65537, 2048)
         if method[:2] in ("RS", "PS")
         else ec.generate_private_key(ec.SECP256R1())
     )
-    private = key.private_bytes(
-        serialization.Encoding.PEM,
-        serialization.PrivateFormat.PKCS8,
-        serialization.NoEncryption(),
-    )
-    public = key.public_key().public_bytes(
-        serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
-    )
-    (folder / "key").write_bytes(private)
-    (folder / "pub").write_bytes(public)
-    return f"jwt,pub-key={folder}/pub,priv-key={folder}/key,sign-method={method}"
+    written(folder, "key", key)
+    return f"jwt,pub-key={folder}/key.pub,priv-key={folder}/key,sign-method={method}"
 
 
 @pytest.mark.parametrize("method", ["RS256", "PS256", "ES256", "HS256"])
@@ -61,7 +51,7 @@ async def test_a_gateway_with_only_the_public_key_accepts_tokens_but_issues_none
     tmp_path: Path,
 ) -> None:
     setup, token = await logged_in(keys_of("ES256", tmp_path))
-    other = setup.another(f"jwt,pub-key={tmp_path}/pub,sign-method=ES256")
+    other = setup.another(f"jwt,pub-key={tmp_path}/key.pub,sign-method=ES256")
     assert (await other.identity_of(Caller(token))).user == "ann"
     answer = await refused(other.log_in("ann", "right"))
     assert answer == (2, "auth: token signing attempted with verify-only key")
@@ -72,8 +62,6 @@ def test_a_jwt_with_another_signing_method_is_refused(tmp_path: Path) -> None:
     reported = {"username": "ann", "revision": 6, "exp": 9_999_999_999}
     unsigned = jwt.encode(reported, "", algorithm="none")
     assert tokens.read_or_none(unsigned, b"") is None
-    public = (tmp_path / "pub").read_bytes()
-    assert b"PUBLIC" in public
     forged = jwt.encode(reported, "not the key, but as long as one.", algorithm="HS256")
     assert tokens.read_or_none(forged, b"") is None
 

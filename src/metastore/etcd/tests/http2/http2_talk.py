@@ -8,10 +8,10 @@ import h2.config
 import h2.connection
 import h2.events
 
-from metastore.etcd.http2.connection import Event, Opened, Received, ServerConnection
+from metastore.etcd.http2.connection import DataReceived, Event, Opened, ServerConnection
 from metastore.etcd.http2.fields import write_fields
 from metastore.etcd.http2.frames import PREFACE, FrameType, encode_frame
-from metastore.etcd.http2.requests import Request, read_request
+from metastore.etcd.http2.requests import RequestHead, read_request
 
 FIELDS = [
     (":method", "POST"),
@@ -32,7 +32,7 @@ class Clock:
         return self.now
 
 
-def server(**options: Any) -> ServerConnection[Request]:
+def server(**options: Any) -> ServerConnection[RequestHead]:
     return ServerConnection(read_request, Clock(), **options)
 
 
@@ -43,7 +43,7 @@ class Talk:
         self.server = server(**options)
         self.client = h2.connection.H2Connection(h2.config.H2Configuration(header_encoding=None))
         self.client.initiate_connection()
-        self.events: list[Event[Request]] = []
+        self.events: list[Event[RequestHead]] = []
         self.seen: list[h2.events.Event] = []
         self.read_count = 0  # events already read
         self.carry()
@@ -77,7 +77,7 @@ class Talk:
 
     def received(self, stream_id: int) -> bytes:
         """Returns the data that the server has received on this stream."""
-        parts = [event for event in self.events if isinstance(event, Received)]
+        parts = [event for event in self.events if isinstance(event, DataReceived)]
         return b"".join(part.data for part in parts if part.stream_id == stream_id)
 
     def answered(self, stream_id: int) -> bytes:
@@ -96,7 +96,7 @@ def frames(data: bytes) -> list[tuple[int, int, int, bytes]]:
     return found
 
 
-def greeted(**options: Any) -> ServerConnection[Request]:
+def greeted(**options: Any) -> ServerConnection[RequestHead]:
     """Returns a server that has received its client's preface and settings."""
     found = server(**options)
     found.receive(PREFACE + encode_frame(FrameType.SETTINGS, 0, 0))
@@ -104,5 +104,5 @@ def greeted(**options: Any) -> ServerConnection[Request]:
     return found
 
 
-def opened(events: Sequence[Event[Request]]) -> list[int]:
+def opened(events: Sequence[Event[RequestHead]]) -> list[int]:
     return [event.stream_id for event in events if isinstance(event, Opened)]

@@ -8,12 +8,12 @@ from metastore.etcd.http2.connection import (
     CONTROL_FRAMES_PER_S,
     RESET_COST,
     Abandoned,
+    DataReceived,
     Failed,
     Flushed,
-    Received,
 )
 from metastore.etcd.http2.fields import write_fields
-from metastore.etcd.http2.frames import PREFACE, ErrorCode, FrameType, encode_frame
+from metastore.etcd.http2.frames import PREFACE, FrameType, Http2Error, encode_frame
 from metastore.etcd.tests.http2.http2_talk import (
     BLOCK,
     HEADERS,
@@ -38,107 +38,107 @@ def setting(name: int, value: int) -> bytes:
 
 
 ENDS_CONNECTION = {
-    "not HTTP/2": (b"GET / HTTP/1.1\r\n\r\n", ErrorCode.PROTOCOL_ERROR),
-    "a large frame": (b"\x01\x00\x00\x00\x00\x00\x00\x00\x01", ErrorCode.FRAME_SIZE_ERROR),
-    "data of no stream": (encode_frame(FrameType.DATA, 0, 0, b"x"), ErrorCode.PROTOCOL_ERROR),
-    "data of a new stream": (encode_frame(FrameType.DATA, 0, 5, b"x"), ErrorCode.PROTOCOL_ERROR),
+    "not HTTP/2": (b"GET / HTTP/1.1\r\n\r\n", Http2Error.PROTOCOL_ERROR),
+    "a large frame": (b"\x01\x00\x00\x00\x00\x00\x00\x00\x01", Http2Error.FRAME_SIZE_ERROR),
+    "data of no stream": (encode_frame(FrameType.DATA, 0, 0, b"x"), Http2Error.PROTOCOL_ERROR),
+    "data of a new stream": (encode_frame(FrameType.DATA, 0, 5, b"x"), Http2Error.PROTOCOL_ERROR),
     "more padding than frame": (
         OPEN + encode_frame(FrameType.DATA, PADDED, 1, b"\x09ab"),
-        ErrorCode.PROTOCOL_ERROR,
+        Http2Error.PROTOCOL_ERROR,
     ),
     "an even stream": (
         encode_frame(FrameType.HEADERS, END_HEADERS, 2, BLOCK),
-        ErrorCode.PROTOCOL_ERROR,
+        Http2Error.PROTOCOL_ERROR,
     ),
     "fields of no stream": (
         encode_frame(FrameType.HEADERS, END_HEADERS, 0, BLOCK),
-        ErrorCode.PROTOCOL_ERROR,
+        Http2Error.PROTOCOL_ERROR,
     ),
     "a stream that depends on itself": (
         encode_frame(FrameType.HEADERS, END_HEADERS | PRIORITY, 1, u32(1) + b"\0" + BLOCK),
-        ErrorCode.PROTOCOL_ERROR,
+        Http2Error.PROTOCOL_ERROR,
     ),
     "a priority of a stream that depends on itself": (
         encode_frame(FrameType.PRIORITY, 0, 1, u32(1) + b"\0"),
-        ErrorCode.PROTOCOL_ERROR,
+        Http2Error.PROTOCOL_ERROR,
     ),
     "a request on a closed stream": (
         OPEN + encode_frame(FrameType.RST_STREAM, 0, 1, u32(8)) + OPEN,
-        ErrorCode.PROTOCOL_ERROR,
+        Http2Error.PROTOCOL_ERROR,
     ),
     "a request on a lower stream": (
         encode_frame(FrameType.HEADERS, END_HEADERS, 5, BLOCK) + OPEN,
-        ErrorCode.PROTOCOL_ERROR,
+        Http2Error.PROTOCOL_ERROR,
     ),
     "fields that cannot be read": (
         encode_frame(FrameType.HEADERS, END_HEADERS, 1, b"\x80"),
-        ErrorCode.COMPRESSION_ERROR,
+        Http2Error.COMPRESSION_ERROR,
     ),
     "a frame between header fields": (
         encode_frame(FrameType.HEADERS, 0, 1, BLOCK)
         + encode_frame(FrameType.PING, 0, 0, b"8bytes!!"),
-        ErrorCode.PROTOCOL_ERROR,
+        Http2Error.PROTOCOL_ERROR,
     ),
     "fields that go on in another stream": (
         encode_frame(FrameType.HEADERS, 0, 1, BLOCK)
         + encode_frame(FrameType.CONTINUATION, END_HEADERS, 3, b""),
-        ErrorCode.PROTOCOL_ERROR,
+        Http2Error.PROTOCOL_ERROR,
     ),
     "CONTINUATION without HEADERS": (
         encode_frame(FrameType.CONTINUATION, END_HEADERS, 1, b""),
-        ErrorCode.PROTOCOL_ERROR,
+        Http2Error.PROTOCOL_ERROR,
     ),
     "PRIORITY without a stream": (
         encode_frame(FrameType.PRIORITY, 0, 0, bytes(5)),
-        ErrorCode.PROTOCOL_ERROR,
+        Http2Error.PROTOCOL_ERROR,
     ),
     "a reset of a new stream": (
         encode_frame(FrameType.RST_STREAM, 0, 1, u32(8)),
-        ErrorCode.PROTOCOL_ERROR,
+        Http2Error.PROTOCOL_ERROR,
     ),
     "a reset without a code": (
         OPEN + encode_frame(FrameType.RST_STREAM, 0, 1, b"\0"),
-        ErrorCode.FRAME_SIZE_ERROR,
+        Http2Error.FRAME_SIZE_ERROR,
     ),
     "SETTINGS on a stream": (
         encode_frame(FrameType.SETTINGS, 0, 1),
-        ErrorCode.PROTOCOL_ERROR,
+        Http2Error.PROTOCOL_ERROR,
     ),
     "truncated SETTINGS": (
         encode_frame(FrameType.SETTINGS, 0, 0, bytes(5)),
-        ErrorCode.FRAME_SIZE_ERROR,
+        Http2Error.FRAME_SIZE_ERROR,
     ),
     "settings acknowledged with a setting": (
         encode_frame(FrameType.SETTINGS, 1, 0, bytes(6)),
-        ErrorCode.FRAME_SIZE_ERROR,
+        Http2Error.FRAME_SIZE_ERROR,
     ),
-    "a push that is neither on nor off": (setting(2, 2), ErrorCode.PROTOCOL_ERROR),
-    "a window that is too large": (setting(4, 1 << 31), ErrorCode.FLOW_CONTROL_ERROR),
-    "frames that are too small": (setting(5, 100), ErrorCode.PROTOCOL_ERROR),
+    "a push that is neither on nor off": (setting(2, 2), Http2Error.PROTOCOL_ERROR),
+    "a window that is too large": (setting(4, 1 << 31), Http2Error.FLOW_CONTROL_ERROR),
+    "frames that are too small": (setting(5, 100), Http2Error.PROTOCOL_ERROR),
     "a promise": (
         encode_frame(FrameType.PUSH_PROMISE, 0, 1, u32(2)),
-        ErrorCode.PROTOCOL_ERROR,
+        Http2Error.PROTOCOL_ERROR,
     ),
     "PING on a stream": (
         encode_frame(FrameType.PING, 0, 1, bytes(8)),
-        ErrorCode.PROTOCOL_ERROR,
+        Http2Error.PROTOCOL_ERROR,
     ),
-    "a short ping": (encode_frame(FrameType.PING, 0, 0, b"x"), ErrorCode.FRAME_SIZE_ERROR),
+    "a short ping": (encode_frame(FrameType.PING, 0, 0, b"x"), Http2Error.FRAME_SIZE_ERROR),
     "a farewell of a stream": (
         encode_frame(FrameType.GOAWAY, 0, 1, bytes(8)),
-        ErrorCode.PROTOCOL_ERROR,
+        Http2Error.PROTOCOL_ERROR,
     ),
     "a window that stays": (
         encode_frame(FrameType.WINDOW_UPDATE, 0, 0, u32(0)),
-        ErrorCode.PROTOCOL_ERROR,
+        Http2Error.PROTOCOL_ERROR,
     ),
     "a window that overflows": (
         encode_frame(FrameType.WINDOW_UPDATE, 0, 0, u32((1 << 31) - 1)),
-        ErrorCode.FLOW_CONTROL_ERROR,
+        Http2Error.FLOW_CONTROL_ERROR,
     ),
     "a window of a new stream": (
         encode_frame(FrameType.WINDOW_UPDATE, 0, 7, u32(1)),
-        ErrorCode.PROTOCOL_ERROR,
+        Http2Error.PROTOCOL_ERROR,
     ),
 }
 
@@ -160,31 +160,31 @@ def test_a_connection_error_sends_goaway_with_the_error_code_and_reason(name: st
 ENDS_STREAM = {
     "no path": (
         encode_frame(FrameType.HEADERS, END_HEADERS, 1, write_fields([(b":method", b"GET")])),
-        ErrorCode.PROTOCOL_ERROR,
+        Http2Error.PROTOCOL_ERROR,
     ),
     "a field of HTTP/1.1": (
         encode_frame(
             FrameType.HEADERS, END_HEADERS, 1, BLOCK + write_fields([(b"connection", b"close")])
         ),
-        ErrorCode.PROTOCOL_ERROR,
+        Http2Error.PROTOCOL_ERROR,
     ),
     "a name in capitals": (
         encode_frame(FrameType.HEADERS, END_HEADERS, 1, BLOCK + write_fields([(b"X-A", b"")])),
-        ErrorCode.PROTOCOL_ERROR,
+        Http2Error.PROTOCOL_ERROR,
     ),
     "a line break in a value": (
         encode_frame(FrameType.HEADERS, END_HEADERS, 1, BLOCK + write_fields([(b"a", b"\n")])),
-        ErrorCode.PROTOCOL_ERROR,
+        Http2Error.PROTOCOL_ERROR,
     ),
     "a line break in a name": (
         encode_frame(FrameType.HEADERS, END_HEADERS, 1, BLOCK + write_fields([(b"a\r\nb", b"")])),
-        ErrorCode.PROTOCOL_ERROR,
+        Http2Error.PROTOCOL_ERROR,
     ),
     "trailers that cross the end of the stream": (
         OPEN
         + encode_frame(FrameType.RST_STREAM, 0, 1, u32(8))
         + encode_frame(FrameType.HEADERS, END_HEADERS | END_STREAM, 1, TRAILERS),
-        ErrorCode.STREAM_CLOSED,
+        Http2Error.STREAM_CLOSED,
     ),
     "a path behind other fields": (
         encode_frame(
@@ -193,29 +193,29 @@ ENDS_STREAM = {
             1,
             write_fields([(b":method", b"GET"), (b"a", b""), (b":path", b"/"), (b":scheme", b"")]),
         ),
-        ErrorCode.PROTOCOL_ERROR,
+        Http2Error.PROTOCOL_ERROR,
     ),
     "more than its window": (
         OPEN + encode_frame(FrameType.DATA, 0, 1, bytes(16_384)) * 4,
-        ErrorCode.FLOW_CONTROL_ERROR,
+        Http2Error.FLOW_CONTROL_ERROR,
     ),
     "data after its end": (
         ENDED + encode_frame(FrameType.DATA, 0, 1, b"x"),
-        ErrorCode.STREAM_CLOSED,
+        Http2Error.STREAM_CLOSED,
     ),
-    "fields in the middle": (OPEN + OPEN, ErrorCode.PROTOCOL_ERROR),
-    "fields after its end": (ENDED + ENDED, ErrorCode.STREAM_CLOSED),
+    "fields in the middle": (OPEN + OPEN, Http2Error.PROTOCOL_ERROR),
+    "fields after its end": (ENDED + ENDED, Http2Error.STREAM_CLOSED),
     "a window that stays": (
         OPEN + encode_frame(FrameType.WINDOW_UPDATE, 0, 1, u32(0)),
-        ErrorCode.PROTOCOL_ERROR,
+        Http2Error.PROTOCOL_ERROR,
     ),
     "a window that overflows": (
         OPEN + encode_frame(FrameType.WINDOW_UPDATE, 0, 1, u32((1 << 31) - 1)),
-        ErrorCode.FLOW_CONTROL_ERROR,
+        Http2Error.FLOW_CONTROL_ERROR,
     ),
     "a priority that is cut off": (
         OPEN + encode_frame(FrameType.PRIORITY, 0, 1, b"x"),
-        ErrorCode.FRAME_SIZE_ERROR,
+        Http2Error.FRAME_SIZE_ERROR,
     ),
 }
 
@@ -245,7 +245,7 @@ def test_a_ping_is_acknowledged_and_an_acknowledgement_is_ignored() -> None:
 def test_padding_is_removed_from_the_data() -> None:
     connection = greeted()
     events = connection.receive(OPEN + encode_frame(FrameType.DATA, PADDED, 1, b"\x02data\0\0"))
-    assert events[-1] == Received(1, b"data", False)
+    assert events[-1] == DataReceived(1, b"data", False)
 
 
 @pytest.mark.parametrize("size", range(1, 40, 7))
@@ -257,7 +257,7 @@ def test_frames_are_parsed_from_pieces_of_any_size(size: int) -> None:
     for place in range(0, len(data), size):
         events += connection.receive(data[place : place + size])
     assert opened(events) == [1]
-    assert events[-1] == Received(1, b"d" * 50, True)
+    assert events[-1] == DataReceived(1, b"d" * 50, True)
 
 
 @pytest.mark.parametrize("window", [1, 4, 1 << 20])
@@ -357,7 +357,7 @@ def test_streams_above_the_limit_are_refused_until_others_end() -> None:
     connection = greeted(streams_max=2)
     requests = [encode_frame(FrameType.HEADERS, END_HEADERS, i, BLOCK) for i in (1, 3, 5, 7)]
     assert opened(connection.receive(b"".join(requests[:3]))) == [1, 3]
-    refused = (FrameType.RST_STREAM, 0, 5, u32(ErrorCode.REFUSED_STREAM))
+    refused = (FrameType.RST_STREAM, 0, 5, u32(Http2Error.REFUSED_STREAM))
     assert refused in frames(connection.take_output())
     connection.send(1, headers=HEADERS, trailers=TRAILERS)
     assert opened(connection.receive(requests[3])) == [7]
@@ -369,7 +369,7 @@ def test_an_endless_header_block_ends_the_connection() -> None:
     part = encode_frame(FrameType.CONTINUATION, 0, 1, b"x" * 500)
     failures = [event for _ in range(5) for event in connection.receive(part)]
     assert [event.code for event in failures if isinstance(event, Failed)] == [
-        ErrorCode.ENHANCE_YOUR_CALM
+        Http2Error.ENHANCE_YOUR_CALM
     ]
 
 

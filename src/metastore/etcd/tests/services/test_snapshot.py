@@ -162,8 +162,9 @@ async def test_a_cancelled_snapshot_call_stops_fetching_the_backup(
 
 
 async def test_at_most_two_snapshots_are_created_at_a_time(
-    tmp_path: Path, asked: list[dict[str, Any]]
+    asked: list[dict[str, Any]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(snapshot, "COMMAND", ("-c", "import os, sys; os.rename(*sys.argv[1:])"))
     files = SnapshotFiles(OneNode())
     under_way = [files.messages() for _ in range(snapshot.AT_ONCE_MAX)]
     for messages in under_way:

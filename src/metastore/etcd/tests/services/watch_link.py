@@ -14,7 +14,7 @@ from metastore.client.connections.watch_state import EventBatch
 from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.failures import TIMED_OUT
 from metastore.etcd.protocol.messages import rpc
-from metastore.etcd.services.watch.service import WatchService, WatchStream
+from metastore.etcd.services.watch.service import WatchStream, WatchStreamService
 from metastore.etcd.services.watch.subscription import WatchResources
 from metastore.transport.protocol.envelope import ReadLevel
 
@@ -126,7 +126,7 @@ class Reader(AbstractAsyncContextManager):
     def __init__(self, link: WatchLink, resources: WatchResources) -> None:
         self.link, self.resources = link, resources
         self._requests: asyncio.Queue[Any] = asyncio.Queue()
-        self.responses = WatchService(link, resources).watch(self._sent(), Caller())
+        self.responses = WatchStreamService(link, resources).watch(self._sent(), Caller())
         self._next: asyncio.Task[Any] | None = None
 
     @property

@@ -50,8 +50,8 @@ async def test_a_body_above_the_size_limit_is_refused_with_and_without_a_content
 async def test_a_chunked_body_is_accepted_and_its_content_encoding_is_ignored(one: Served) -> None:
     client = await one.connect()
     client.begin(RANGE, Content_Encoding="gzip")
-    for letter in KEY:
-        client.piece(letter)
+    for byte in b'{"key":"YQ==","x":"\xff"}':  # invalid UTF-8 is accepted, too
+        client.piece(bytes([byte]))
     client.piece("")
     assert (await client.answer()).status == 200
     assert one.fakes.seen == [rpc.RangeRequest(key=b"a")]

@@ -11,10 +11,9 @@ from metastore.etcd.web import json_messages
 from metastore.etcd.web.json_messages import (
     DEPTH_MAX,
     UNFINISHED,
+    JsonInvalid,
     JsonStream,
-    Malformed,
     first_value,
-    text_of,
     to_json,
     to_message,
 )
@@ -95,20 +94,20 @@ def test_json_is_converted_to_the_same_message_as_in_etcd(
     ],
 )
 def test_json_that_etcd_refuses_is_refused(text: str, reason: str) -> None:
-    with pytest.raises(Malformed, match=reason):
+    with pytest.raises(JsonInvalid, match=reason):
         ranged(text)
 
 
 def test_an_unpaired_surrogate_in_a_string_becomes_a_replacement_character() -> None:
     named = to_message(rpc.AuthUserGetRequest, first_value('{"name":"\\ud800x\\ud83d\\ude00"}'))
     assert named.name == "\ufffdx\U0001f600"
-    with pytest.raises(Malformed, match="Go value of type string"):
+    with pytest.raises(JsonInvalid, match="Go value of type string"):
         to_message(rpc.AuthUserGetRequest, {"name": 5})
 
 
 def test_unsigned_fields_accept_large_numbers_and_refuse_negative_ones() -> None:
     assert to_message(rpc.MemberRemoveRequest, {"ID": "18446744073709551615"}).ID == (1 << 64) - 1
-    with pytest.raises(Malformed, match="uint64"):
+    with pytest.raises(JsonInvalid, match="uint64"):
         to_message(rpc.MemberRemoveRequest, {"ID": -1})
 
 
@@ -127,7 +126,7 @@ def test_a_repeated_field_requires_a_list_in_which_null_is_an_empty_message() ->
     filters = {"create_request": {"filters": ["NODELETE", 0]}}
     assert list(to_message(rpc.WatchRequest, filters).create_request.filters) == [1, 0]
     for text in ('{"success":{}}', '{"success":["x"]}', '{"compare":5}'):
-        with pytest.raises(Malformed, match="cannot unmarshal"):
+        with pytest.raises(JsonInvalid, match="cannot unmarshal"):
             txn(text)
 
 
@@ -140,7 +139,7 @@ def test_too_deeply_nested_messages_are_refused() -> None:
 
     nested(DEPTH_MAX // 2)
     for depth in (DEPTH_MAX // 2 + 1, 5000):
-        with pytest.raises(Malformed):
+        with pytest.raises(JsonInvalid):
             nested(depth)
 
 
@@ -201,7 +200,7 @@ VALUE = {"a": 'x{"}[\\', "b": [1, {"c": None}]}
 
 @pytest.mark.parametrize("text", ["{", '{"a"', '{"a":', '{"a":"b', '{"a":1 '])
 def test_an_incomplete_value_is_reported_as_unexpected_eof(text: str) -> None:
-    with pytest.raises(Malformed, match=UNFINISHED):
+    with pytest.raises(JsonInvalid, match=UNFINISHED):
         first_value(text)
 
 
@@ -209,22 +208,18 @@ def test_an_incomplete_value_is_reported_as_unexpected_eof(text: str) -> None:
     "text", ["trash", "{'a':1}", '{"a":NaN}', "{]", '{"a":Infinity}', "\ufeff{}"]
 )
 def test_invalid_json_is_refused(text: str) -> None:
-    with pytest.raises(Malformed):
+    with pytest.raises(JsonInvalid):
         first_value(text)
 
 
 def test_too_deeply_nested_brackets_are_refused() -> None:
-    with pytest.raises(Malformed):
+    with pytest.raises(JsonInvalid):
         first_value("[" * 100_000)
 
 
 def test_a_number_with_more_digits_than_python_takes_is_refused() -> None:
-    with pytest.raises(Malformed):
+    with pytest.raises(JsonInvalid):
         first_value("9" * 10_000)
-
-
-def test_invalid_utf_8_becomes_a_replacement_character() -> None:
-    assert first_value(text_of(b'{"a":"\xff"}')) == {"a": "\ufffd"}
 
 
 def values_of(stream: JsonStream, *pieces: str) -> list[Any]:
@@ -250,13 +245,13 @@ def test_a_value_is_given_as_soon_as_it_is_complete() -> None:
 
 @pytest.mark.parametrize("text", ["trash", "5", "[]", '"x"', "true", "nil", "}", "\ufeff{}"])
 def test_a_value_in_a_stream_that_is_not_an_object_is_refused(text: str) -> None:
-    with pytest.raises(Malformed):
+    with pytest.raises(JsonInvalid):
         values_of(JsonStream(), text)
 
 
 @pytest.mark.parametrize("text", ["{]", "{'a':1}", '{"a":NaN}'])
 def test_a_malformed_object_in_a_stream_is_refused(text: str) -> None:
-    with pytest.raises(Malformed):
+    with pytest.raises(JsonInvalid):
         values_of(JsonStream(), text)
 
 
@@ -264,7 +259,7 @@ def test_a_malformed_object_in_a_stream_is_refused(text: str) -> None:
 def test_a_body_that_ends_within_a_value_is_refused(text: str) -> None:
     stream = JsonStream()
     assert values_of(stream, text) == []
-    with pytest.raises(Malformed, match=UNFINISHED):
+    with pytest.raises(JsonInvalid, match=UNFINISHED):
         stream.finish()
 
 

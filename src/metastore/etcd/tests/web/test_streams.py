@@ -1,4 +1,4 @@
-"""Streams over HTTP: immediate responses, open request bodies, and invalid requests."""
+"""Streams over HTTP: immediate responses, open request bodies, limits, and their ends."""
 
 import asyncio
 
@@ -111,14 +111,6 @@ async def test_an_unfinished_message_is_refused_after_a_time_but_an_idle_stream_
     assert await idle.chunk() == {"result": {"watch_id": "2", **CREATED}}
 
 
-WATCH, KEEP_ALIVE, SNAPSHOT = "/v3/watch", "/v3/lease/keepalive", "/v3/maintenance/snapshot"
-CREATE = '{"create_request":{"key":"YQ=="}}'
-
-
-def lines(body: bytes) -> list[bytes]:
-    return body.splitlines()
-
-
 async def nothing_more(one: Served) -> None:
     while len(one.app._running._calls):
         await asyncio.sleep(0)
@@ -183,7 +175,7 @@ async def test_an_error_after_the_first_response_is_sent_as_the_last_line(one: S
     one.fakes.fault_after = 2
     answer = await one.ask(SNAPSHOT)
     assert answer.status == 200
-    assert lines(answer.body) == [
+    assert answer.body.splitlines() == [
         b'{"result":{"blob":"/w=="}}',
         b'{"result":{"remaining_bytes":"1","blob":"/w=="}}',
         b'{"error":{"grpc_code":14,"http_code":503,"message":"etcdserver: no leader",'
@@ -196,7 +188,7 @@ async def test_an_unexpected_exception_in_a_stream_is_sent_as_an_error_line_with
 ) -> None:
     one.fakes.fault = RuntimeError("a secret of the machine")
     one.fakes.fault_after = 1
-    last = lines((await one.ask(SNAPSHOT)).body)[-1]
+    last = (await one.ask(SNAPSHOT)).body.splitlines()[-1]
     assert b'"grpc_code":13' in last
     assert b"secret" not in last
 

@@ -251,7 +251,7 @@ async def test_a_large_response_is_fragmented_only_if_the_client_requested_it(
 ) -> None:
     monkeypatch.setattr(subscription, "ENCODED_AT_ONCE", at_once)
     monkeypatch.setattr(subscription, "SLICE_BYTES", 1_000)
-    reader.resources.fragment_bytes_max = 3000
+    monkeypatch.setattr(subscription, "FRAGMENT_BYTES_MAX", 3000)
     watch = await reader.created(fragment=fragment)
     events = [put(b"%d" % number, 11, VALUE) for number in range(10)]
     watch.send_events(11, *events)
