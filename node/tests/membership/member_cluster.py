@@ -43,7 +43,7 @@ class Recorder(Replies):
     """Passes the outcome of each request to `note`."""
 
     def __init__(self, core: RaftCore, note: Callable[[Waiter, Outcome], None]) -> None:
-        super().__init__(core)
+        self._core = core  # nothing is sent, so the rest of Replies is not needed
         self._note = note
 
     def answer(self, waiters: Sequence[Waiter], results: Sequence[bytes]) -> None:
