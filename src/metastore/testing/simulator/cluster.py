@@ -9,6 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from metastore.node.logs import Logger
 from metastore.node.raft.model import RaftRole
 from metastore.node.settings.checks import complete
 from metastore.node.settings.schema import Settings
@@ -49,7 +50,7 @@ class SimulatedCluster:
         processor: ProcessorConditions | None = None,
         options: dict[str, Any] | None = None,
         open_engine: OpenEngine = open_engine,
-        logger_of: Callable[[int], Any] = lambda node_id: None,
+        logger_of: Callable[[int], Logger | None] = lambda node_id: None,
     ) -> None:
         """`options` are settings of every node, by name."""
         self.simulation = simulation

@@ -5,10 +5,9 @@ loss of power, or on its own. The data that the disk kept is available at the ne
 """
 
 import random
-from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from functools import partial
+from functools import partial, partialmethod
 from typing import Any, Protocol
 
 from metastore.engines.durable_log import DurableLog
@@ -16,6 +15,7 @@ from metastore.engines.memory.store import MemoryStore
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.engines.rocksdb.store import RocksStore
 from metastore.engines.store import Store
+from metastore.node.logs import Logger
 from metastore.node.membership.enrollment import Enrolled, alone_or_none
 from metastore.node.raft.messages import StorageAppend
 from metastore.node.runtime.loop import NodeLoop
@@ -33,38 +33,19 @@ from metastore.testing.simulator.network import ProcessorConditions, machine_of
 from metastore.testing.simulator.simulation import SimulatedProcess, Simulation
 from metastore.transport.protocol.member_ops import Role
 
-LINES_KEPT = 200
 
+class QuietLogger(Logger):
+    """Passes the lines of a node to `write`, except debug lines. By default, it drops all."""
 
-class QuietLogger:
-    """Has the logging methods that a node uses. If `write` is given, it is called with every
-    line."""
-
-    def __init__(self, write: Callable[[str], None] | None = None) -> None:
-        self.lines: deque[str] = deque(maxlen=LINES_KEPT)
+    def __init__(self, write: Callable[[str], None] = lambda line: None) -> None:
         self._write = write
 
-    def debug(self, event: str, **fields: Any) -> None:
-        """Does nothing, because there are too many debug lines."""
+    def _add(self, is_wanted: bool, event: str, /, **fields: Any) -> None:
+        if is_wanted:
+            self._write(" ".join([event, *(f"{name}={value}" for name, value in fields.items())]))
 
-    def info(self, event: str, **fields: Any) -> None:
-        self._add(event, fields)
-
-    def warning(self, event: str, **fields: Any) -> None:
-        self._add(event, fields)
-
-    def error(self, event: str, **fields: Any) -> None:
-        self._add(event, fields)
-
-    def critical(self, event: str, **fields: Any) -> None:
-        self._add(event, fields)
-
-    def _add(self, event: str, fields: dict[str, Any]) -> None:
-        text = " ".join(f"{name}={value}" for name, value in fields.items())
-        line = f"{event} {text}".rstrip()
-        self.lines.append(line)
-        if self._write is not None:
-            self._write(line)
+    debug = partialmethod(_add, False)
+    info = warning = error = exception = partialmethod(_add, True)
 
 
 OpenEngine = Callable[["SimulatedNode", SimulatedProcess], tuple[Store, DurableLog]]
@@ -110,7 +91,7 @@ class SimulatedNode:
         watchers: Watchers,
         *,
         open_engine: OpenEngine = open_engine,
-        logger: Any = None,
+        logger: Logger | None = None,
     ) -> None:
         self.simulation = simulation
         self.node_id = settings.node_id
@@ -126,7 +107,7 @@ class SimulatedNode:
         self._processor = processor
         self._watchers = watchers
         self._open_engine = open_engine
-        self._logger: Any = logger if logger is not None else QuietLogger()
+        self._logger = logger if logger is not None else QuietLogger()
         self._rate = 1.0 + self.chance.uniform(-1.0, 1.0) * processor.drift_max
         self._offset_s = self.chance.uniform(0.0, 1000.0)
         self._turn_is_due = False
