@@ -184,7 +184,6 @@ class FaultyBinding:
         self.count = inner.count
         self.read = inner.read
         self.families = inner.families
-        self.size_bytes = inner.size_bytes
         self.open_checkpoint = inner.open_checkpoint
         self.close = inner.close
 
