@@ -26,6 +26,10 @@ from metastore.client.process_bound import ForkAware, abandon
 
 BLOCKED_S = 0.1  # by which a timer is late if the program has blocked the event loop
 
+Value = TypeVar("Value")
+Waiting: TypeAlias = "asyncio.Future[None]"
+Follower: TypeAlias = Callable[[Sequence[EventBatch], MetastoreError | None], None]
+
 
 class Turns:
     """The turns of the writes in one event loop, in the order of the calls.
@@ -93,11 +97,6 @@ class Turns:
                 turn.set_result(None)
                 return
         self._free_count += 1
-
-
-Value = TypeVar("Value")
-Waiting: TypeAlias = "asyncio.Future[None]"
-Follower: TypeAlias = Callable[[Sequence[EventBatch], MetastoreError | None], None]
 
 
 class Bridge(ForkAware):

@@ -35,6 +35,26 @@ from metastore.transport.protocol.member_ops import MEMBER_OPERATIONS
 # headers that name a user.
 _HARMLESS = frozenset((schema.Op.LEASE_KEEP_ALIVE, schema.Op.SESSION_OPEN, *auth_ops.USER_HEADERS))
 
+CONNECT_S_MAX = 2.0  # seconds for the node to answer the first HELLO
+# Seconds without a message while replies are due. Then the client sends a HELLO.
+SILENCE_S_MAX = 1.0
+SLOW_S = 0.5  # seconds without a message of the leader; then the client asks the other nodes
+DOUBT_S_MAX = 0.5  # seconds for the reply to this HELLO; a working node replies in its next turn
+FRAMES_MAX = 512  # the maximum number of frames in a multipart message
+# The maximum size of a multipart message in bytes, unless a single frame is larger.
+FRAMES_BYTES_MAX = 1 << 20
+RECEIVE_MESSAGES_MAX = 256  # the maximum number of messages received in one turn
+FAREWELL_MS_MAX = 200  # milliseconds for sending the last message after the connection was closed
+NOTICE_ID = 0  # replaces the request id of a frame that gets no reply
+FRAME_HEAD_BYTES = 64  # hold the version, the kind and the request id of any frame
+_REFUSALS: dict[str, type[InvalidRequest | RequestRefused]] = {
+    ErrorCode.INVALID: InvalidRequest,
+    ErrorCode.TOO_LARGE: AnswerTooLarge,
+    ErrorCode.PERMISSION_DENIED: PermissionDenied,
+    ErrorCode.WRONG_CLUSTER: WrongCluster,
+    ErrorCode.WRONG_VERSION: WrongVersion,
+}
+
 
 def _repeats_itself(operations: Sequence[schema.Operation]) -> bool:
     """Returns whether the leader gives the same reply if the request is repeated. Among the
@@ -169,19 +189,6 @@ def decode_call(call: PendingRequest) -> list[BatchResult]:
         )
     pairs = zip(call.operations, call.results, strict=True)
     return [decode_result(operation, result) for operation, result in pairs]
-
-
-CONNECT_S_MAX = 2.0  # seconds for the node to answer the first HELLO
-# Seconds without a message while replies are due. Then the client sends a HELLO.
-SILENCE_S_MAX = 1.0
-SLOW_S = 0.5  # seconds without a message of the leader; then the client asks the other nodes
-DOUBT_S_MAX = 0.5  # seconds for the reply to this HELLO; a working node replies in its next turn
-FRAMES_MAX = 512  # the maximum number of frames in a multipart message
-# The maximum size of a multipart message in bytes, unless a single frame is larger.
-FRAMES_BYTES_MAX = 1 << 20
-RECEIVE_MESSAGES_MAX = 256  # the maximum number of messages received in one turn
-FAREWELL_MS_MAX = 200  # milliseconds for sending the last message after the connection was closed
-NOTICE_ID = 0  # replaces the request id of a frame that gets no reply
 
 
 class Connection:
@@ -363,17 +370,6 @@ class Connection:
             return
         self.is_broken = self.is_closed = True
         self.channel.close(linger_ms)
-
-
-FRAME_HEAD_BYTES = 64  # hold the version, the kind and the request id of any frame
-
-_REFUSALS: dict[str, type[InvalidRequest | RequestRefused]] = {
-    ErrorCode.INVALID: InvalidRequest,
-    ErrorCode.TOO_LARGE: AnswerTooLarge,
-    ErrorCode.PERMISSION_DENIED: PermissionDenied,
-    ErrorCode.WRONG_CLUSTER: WrongCluster,
-    ErrorCode.WRONG_VERSION: WrongVersion,
-}
 
 
 def end_call(call: PendingRequest, error: MetastoreError, reason: str) -> None:

@@ -28,6 +28,13 @@ ELECTION_S = 1.0  # seconds in which a new leader is expected after the loss of 
 # Redirects followed in a row before a pause. Two nodes can redirect to each other for a while.
 REDIRECTS_MAX = 2
 
+QUESTION_S_MIN = 0.05  # seconds between two equal questions about the leader to one node
+REFRESH_S = 1.0  # seconds between two updates of the member list while there are no errors
+QUESTION_S_MAX = 3.0  # seconds after which the client repeats a question without a reply
+NEXT_ENDPOINT_S = 0.1  # seconds for an endpoint to answer before the client tries the next one
+DETOUR_S = 0.3  # seconds for the leader to answer before another node is asked to forward
+DIRECT_AGAIN_S = 5.0  # seconds between two attempts to reach the leader while another node forwards
+
 
 class Pause:
     """A pause that doubles with every failure. The first success resets the pause."""
@@ -293,14 +300,6 @@ class Discovery:
         for by_endpoint in (self._node_of, self._pauses, self._lost_at):
             for unlisted in by_endpoint.keys() - places:
                 del by_endpoint[unlisted]
-
-
-QUESTION_S_MIN = 0.05  # seconds between two equal questions about the leader to one node
-REFRESH_S = 1.0  # seconds between two updates of the member list while there are no errors
-QUESTION_S_MAX = 3.0  # seconds after which the client repeats a question without a reply
-NEXT_ENDPOINT_S = 0.1  # seconds for an endpoint to answer before the client tries the next one
-DETOUR_S = 0.3  # seconds for the leader to answer before another node is asked to forward
-DIRECT_AGAIN_S = 5.0  # seconds between two attempts to reach the leader while another node forwards
 
 
 class ConnectionPool:

@@ -75,6 +75,12 @@ _ARRAY_4, _UINT_64, _ARRAY_16 = 0x94, 0xCF, 0xDC
 _SMALL_ARRAY, _SMALL_ARRAY_MAX = 0x90, 15
 HEADER_BYTES_MAX = _HEADER.size + 2  # the surrounding array can need two more bytes
 
+NO_ANSWER = "no answer; is it running, and is the port of the node right?"
+SILENT = "it does not answer"
+NO_REPLY = "no reply in time; is a majority of the nodes running?"
+_TRY_LATER = frozenset((ErrorCode.NOT_LEADER, ErrorCode.UNAVAILABLE))
+INTERRUPTED = "a signal handler of the program interrupted the client"
+
 
 def add_header(request: bytes, count: int, session: int, sequence: int, below: int) -> bytes:
     """Returns the encoded request of `count` operations with a session header in front of them."""
@@ -218,14 +224,6 @@ def why_unknown(refusal: str) -> str:
     if refusal == schema.REPLY_TOO_LARGE:
         return "the write was applied; its answer was lost and was too large to be kept"
     return f"the reply was lost, and the cluster has no record of the write ({refusal})"
-
-
-NO_ANSWER = "no answer; is it running, and is the port of the node right?"
-SILENT = "it does not answer"
-NO_REPLY = "no reply in time; is a majority of the nodes running?"
-_TRY_LATER = frozenset((ErrorCode.NOT_LEADER, ErrorCode.UNAVAILABLE))
-
-INTERRUPTED = "a signal handler of the program interrupted the client"
 
 
 class Router:

@@ -34,6 +34,17 @@ from metastore.transport.sockets import (
     use_private_id,
 )
 
+ENDINGS = zmq.EVENT_DISCONNECTED | zmq.EVENT_CLOSED | HANDSHAKE_FAILURES
+UNREACHED_S = 1.0  # without a connection for this time, the next attempt uses another IP address
+NO_SOCKET = "no more ZeroMQ sockets in this process ({}); close clients, or share one"
+LOOKUP_POLL_S = 0.002  # between two checks of a host name that is being resolved
+# The first socket of a process also needs those of the context and its threads.
+PIPES_NEEDED = 16  # two descriptors each
+NO_ROOM = (
+    "this process has too few file descriptors left for a connection; close some, or raise the "
+    "limit (ulimit -n)"
+)
+
 
 class CooperativePoller(Poller):
     """A Poller during whose wait other greenlets can run, if the program has any.
@@ -55,12 +66,6 @@ def _is_patched() -> bool:
         (gevent and gevent.is_module_patched("select"))
         or (eventlet and eventlet.is_monkey_patched("select"))
     )
-
-
-ENDINGS = zmq.EVENT_DISCONNECTED | zmq.EVENT_CLOSED | HANDSHAKE_FAILURES
-UNREACHED_S = 1.0  # without a connection for this time, the next attempt uses another IP address
-NO_SOCKET = "no more ZeroMQ sockets in this process ({}); close clients, or share one"
-LOOKUP_POLL_S = 0.002  # between two checks of a host name that is being resolved
 
 
 class SocketChannel:
@@ -197,14 +202,6 @@ class SocketPoll:
             self._is_closed = True
             os.close(self._wake_reader)
             os.close(self._wake_writer)
-
-
-# The first socket of a process also needs those of the context and its threads.
-PIPES_NEEDED = 16  # two descriptors each
-NO_ROOM = (
-    "this process has too few file descriptors left for a connection; close some, or raise the "
-    "limit (ulimit -n)"
-)
 
 
 def has_room() -> bool:

@@ -22,6 +22,9 @@ from metastore.client.recipes.leader import BaseLeadership
 Stop = TypeVar("Stop")
 AnySignal = TypeVar("AnySignal")
 
+Failure: TypeAlias = BaseException | None
+T = TypeVar("T")
+
 
 class BaseTick(Generic[Stop]):
     """The part that the arguments of plain functions and of coroutine functions share."""
@@ -134,9 +137,6 @@ def _takes_tick(function: Callable[..., object]) -> bool:
     )
 
 
-Failure: TypeAlias = BaseException | None
-
-
 class JobCall:
     """One call of a function. `leadership` is the right of this process to run it."""
 
@@ -170,9 +170,6 @@ class JobCall:
         except BaseException as error:
             return None, error
         return result if inspect.isawaitable(result) else None, None
-
-
-T = TypeVar("T")
 
 
 async def run_in_this_loop(call: JobCall) -> Failure:

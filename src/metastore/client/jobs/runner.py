@@ -57,6 +57,13 @@ EVERY, ONCE = JOBS + b"every/", JOBS + b"once/"
 
 Outcome: TypeAlias = Literal["running", "ok", "failed", "interrupted"]
 
+# This logger has no handler, so Python prints its warnings if the program has not set up logging.
+LOG = logging.getLogger("metastore.jobs")
+RETRY_S = 0.2  # after a request without a result
+ERROR_CHARACTERS_MAX = 1000
+T = TypeVar("T")
+_CALLING: ContextVar[tuple[JobCall, ...]] = ContextVar("calling", default=())
+
 
 @dataclass(frozen=True, slots=True)
 class Run:
@@ -113,16 +120,6 @@ def _check_types(part: Record | Run) -> None:
             raise TypeError(name)
         if isinstance(value, Run):
             _check_types(value)
-
-
-# This logger has no handler, so Python prints its warnings if the program has not set up logging.
-LOG = logging.getLogger("metastore.jobs")
-RETRY_S = 0.2  # after a request without a result
-ERROR_CHARACTERS_MAX = 1000
-
-T = TypeVar("T")
-
-_CALLING: ContextVar[tuple[JobCall, ...]] = ContextVar("calling", default=())
 
 
 class Runner(BaseCampaign):

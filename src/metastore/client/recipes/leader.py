@@ -34,6 +34,8 @@ T = TypeVar("T")
 Lost = TypeVar("Lost")
 RETRY_S = 1.0  # until the next attempt to take part in the election
 
+_RUNNING: "set[asyncio.Task[None]]" = set()  # the event loop has only weak references to its tasks
+
 
 class BaseLeadership(Generic[Lost]):
     """The part that the leaderships of the threaded and the asyncio client share."""
@@ -242,9 +244,6 @@ class Leader(BaseLeader):
 
     def __exit__(self, *_: object) -> None:
         self.stop()
-
-
-_RUNNING: "set[asyncio.Task[None]]" = set()  # the event loop has only weak references to its tasks
 
 
 def start_task(coroutine: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":

@@ -52,6 +52,14 @@ from metastore.transport.protocol.schema import Operation
 RETRY_DELAY_S_MAX = 3600  # the delay stops growing here
 REASON_CHARACTERS_MAX = 1000
 
+ATTEMPTS_MAX = 10
+RETRY_DELAY_S = 2
+JOB_BYTES_MAX = 1536 * 1024  # so that the request that moves it to the dead jobs is not too large
+# All idle workers see a new job. One that has come too late for it waits a random time before its
+# next claim, so that a job does not cost one request for each idle worker.
+BACKOFFS_MS = (0, 20, 100, 500)
+NO_RESULT = "its worker has ended or lost its lease, without a result"
+
 
 def queue_prefix(name: bytes, kind: str) -> bytes:
     # With the "#", the prefix does not contain the keys of a queue such as `name/jobs`.
@@ -240,14 +248,6 @@ class AsyncJob(BaseJob):
         entry, self._entry = self._entry, None
         await self._end_block(entry, error)
 
-
-ATTEMPTS_MAX = 10
-RETRY_DELAY_S = 2
-JOB_BYTES_MAX = 1536 * 1024  # so that the request that moves it to the dead jobs is not too large
-# All idle workers see a new job. One that has come too late for it waits a random time before its
-# next claim, so that a job does not cost one request for each idle worker.
-BACKOFFS_MS = (0, 20, 100, 500)
-NO_RESULT = "its worker has ended or lost its lease, without a result"
 
 AnyJob = TypeVar("AnyJob", bound=BaseJob)
 

@@ -133,7 +133,7 @@ def test_calls_without_permission_fail_and_are_not_repeated(cluster: Any) -> Non
     assert len(cluster.leader.requests) == 3
 
 
-GOOD = (1, "voter", "member", "a", "b", "c", "d", 5, 0)
+GOOD = (1, "voter", "member", "a", "b", "c", "d", 5, 0, "", "", "")
 
 
 @pytest.mark.parametrize(

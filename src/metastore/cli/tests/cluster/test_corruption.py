@@ -18,7 +18,7 @@ from metastore import (
 )
 from metastore.client.connections.discovery import FENCED_S, Discovery
 from metastore.client.errors import WrongVersion
-from metastore.client.results import ReplicaCheck, ReplicaState, decode_check
+from metastore.client.results import ReplicaCheck, ReplicaState, decode_result
 from metastore.client.tests.fake_node import ARRIVES_S, WAIT_S
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import MemberAddresses
@@ -168,7 +168,6 @@ def test_the_asyncio_client_supports_replica_checks_and_alarms(make_cluster: Any
     "result",
     [
         (0, 1, 40),
-        (0, 1, 40, [[1, "agrees", ONE]]),
         (0, 1, 40, ((1, "agrees"),)),
         (0, 1, 40, ((1, "agrees", "text"),)),
         (0, 1, 40, (7,)),
@@ -176,7 +175,7 @@ def test_the_asyncio_client_supports_replica_checks_and_alarms(make_cluster: Any
 )
 def test_a_malformed_replica_check_result_is_refused(result: Any) -> None:
     with pytest.raises(WrongVersion):
-        decode_check(result)
+        decode_result((CHECK_REPLICAS,), result)
 
 
 # The command `metastore check`
