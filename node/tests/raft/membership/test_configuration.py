@@ -112,8 +112,8 @@ def test_only_the_first_vote_of_a_node_counts() -> None:
 
 
 def test_votes_are_counted_among_current_voters_only() -> None:
-    members = tracker(configuration((1, 2, 3), learners=(4,)))
-    for node in (1, 4, 5):
+    members = tracker(configuration((1, 2, 3), learners=(4, 5)))
+    for node in (1, 4, 5, 6):
         members.record_vote(node, True)
     assert members.tally() == (1, 0, VoteResult.PENDING)
     members.record_vote(3, True)
