@@ -11,7 +11,7 @@ from enum import IntEnum
 from metastore.base.etcd_options import TlsFilesInvalid
 from metastore.engines.contract import StorageDamaged, StorageFailed
 from metastore.node.raft.model import LeaderLacksEntries, LogLost, RaftFailed
-from metastore.node.settings.schema import NetworkMissing, SettingsInvalid
+from metastore.node.settings.schema import NetworkMissing, NodeSettingsInvalid
 from metastore.node.storage.identity import (
     DataDirectoryForeign,
     DataDirectoryLocked,
@@ -22,10 +22,15 @@ from metastore.node.storage.identity import (
     OtherBootstrap,
     RemovedFromCluster,
 )
-from metastore.transport.errors import BadAddress, BindFailed, InvariantViolated, SecretFileInvalid
+from metastore.transport.errors import (
+    BadAddress,
+    InvariantViolated,
+    ListenFailed,
+    SecretFileInvalid,
+)
 
 
-class ExitCode(IntEnum):
+class NodeExitCode(IntEnum):
     OK = 0  # the node stopped in an orderly way after a request
     CONFIGURATION = 2  # a setting is unknown, unusable or contradicts another
     STORAGE = 3  # a write or sync failed, damage was found, or a later release wrote the data
@@ -41,14 +46,17 @@ class ExitCode(IntEnum):
 _DISK_IS_FULL = (os.strerror(errno.ENOSPC), os.strerror(errno.EDQUOT))
 _NO_DESCRIPTORS = (os.strerror(errno.EMFILE), os.strerror(errno.ENFILE))
 
-# Grouped by what an operator must do; see ExitCode. An OSError that reaches this module comes from
-# the disk.
-_EXITS: tuple[tuple[ExitCode, tuple[type[BaseException], ...]], ...] = (
-    (ExitCode.NETWORK, (BindFailed, NetworkMissing)),  # before its base class SettingsInvalid
+# Grouped by what an operator must do; see NodeExitCode. An OSError that reaches this module comes
+# from the disk.
+_EXITS: tuple[tuple[NodeExitCode, tuple[type[BaseException], ...]], ...] = (
     (
-        ExitCode.CONFIGURATION,
+        NodeExitCode.NETWORK,
+        (ListenFailed, NetworkMissing),
+    ),  # before its base class NodeSettingsInvalid
+    (
+        NodeExitCode.CONFIGURATION,
         (
-            SettingsInvalid,
+            NodeSettingsInvalid,
             BadAddress,
             SecretFileInvalid,
             TlsFilesInvalid,
@@ -56,7 +64,7 @@ _EXITS: tuple[tuple[ExitCode, tuple[type[BaseException], ...]], ...] = (
         ),
     ),
     (
-        ExitCode.IDENTITY,
+        NodeExitCode.IDENTITY,
         (
             DataDirectoryForeign,
             DataDirectoryLocked,
@@ -66,28 +74,31 @@ _EXITS: tuple[tuple[ExitCode, tuple[type[BaseException], ...]], ...] = (
             LeaderLacksEntries,
         ),
     ),
-    (ExitCode.REMOVED, (RemovedFromCluster,)),
-    (ExitCode.INVARIANT, (RaftFailed, InvariantViolated)),
+    (NodeExitCode.REMOVED, (RemovedFromCluster,)),
+    (NodeExitCode.INVARIANT, (RaftFailed, InvariantViolated)),
     (
-        ExitCode.STORAGE,
+        NodeExitCode.STORAGE,
         (StorageDamaged, StorageFailed, DataDirectoryUnusable, DataDirectoryWiped, OSError),
     ),
 )
 
 
-def describe(error: BaseException) -> tuple[ExitCode, str]:
+def describe(error: BaseException) -> tuple[NodeExitCode, str]:
     """Returns the exit code of a failure and a description in one line."""
     text = " ".join(str(error).split()) or type(error).__name__
     if any(reason in text for reason in _NO_DESCRIPTORS):
-        return ExitCode.DESCRIPTORS, f"{text}; raise the limit of open files (ulimit -n)"
+        return NodeExitCode.DESCRIPTORS, f"{text}; raise the limit of open files (ulimit -n)"
     for code, kinds in _EXITS:
         if not isinstance(error, kinds):
             continue
         # Only the text of an error of RocksDB contains the reason.
-        if code is ExitCode.STORAGE and any(full in text for full in _DISK_IS_FULL):
-            return ExitCode.DISK_FULL, f"{text}; free space on this disk, then start the node again"
+        if code is NodeExitCode.STORAGE and any(full in text for full in _DISK_IS_FULL):
+            return (
+                NodeExitCode.DISK_FULL,
+                f"{text}; free space on this disk, then start the node again",
+            )
         # A port below 1024 also needs a permission, but has no owner.
-        if code is not ExitCode.NETWORK and os.strerror(errno.EACCES) in text:
+        if code is not NodeExitCode.NETWORK and os.strerror(errno.EACCES) in text:
             text += "; give the file to the user that runs the node (chown)"
         return code, text
-    return ExitCode.INTERNAL, f"{type(error).__name__}: {text}"
+    return NodeExitCode.INTERNAL, f"{type(error).__name__}: {text}"

@@ -18,7 +18,7 @@ from metastore.node.logs import Logger
 from metastore.node.member_record import MemberRecord
 from metastore.node.membership.enrollment import alone_or_none
 from metastore.node.settings.checks import with_node_id
-from metastore.node.settings.schema import PackageMissing, Settings, SettingsInvalid
+from metastore.node.settings.schema import NodeSettingsInvalid, PackageMissing, Settings
 from metastore.node.storage.identity import IDENTITY_FILE, DataDirectory, open_data_directory
 from metastore.transport.addresses import check_listening
 
@@ -73,16 +73,16 @@ def check_engine(settings: Settings) -> None:
         raise PackageMissing("engine", settings.engine, binding, "rocksdb")
 
 
-def _engine_missing(settings: Settings, reason: str) -> SettingsInvalid:
+def _engine_missing(settings: Settings, reason: str) -> NodeSettingsInvalid:
     expected = f"memory, or an engine whose library is installed ({reason}; {INSTALL_HINT})"
-    return SettingsInvalid("settings", "engine", settings.engine, expected)
+    return NodeSettingsInvalid("settings", "engine", settings.engine, expected)
 
 
 def open_engine(settings: Settings, directory: DataDirectory) -> tuple[Store, DurableLog]:
     """Returns the store and the Raft log.
 
-    Raises SettingsInvalid if the engine is not installed. Raises StorageDamaged or StorageFailed if
-    the data cannot be opened."""
+    Raises NodeSettingsInvalid if the engine is not installed. Raises StorageDamaged or
+    StorageFailed if the data cannot be opened."""
     if settings.engine == "rocksdb":
         return _open_rocksdb(settings, directory)
     from metastore.engines.memory.store import MemoryStore
@@ -180,7 +180,7 @@ def _metrics_tls_or_none(settings: Settings) -> "Tls | None":
 
 
 def make_metrics_server(settings: Settings, loop: "NodeLoop", logger: Logger) -> "MetricsServer":
-    """Returns the server for the metrics of the node, a context manager. Raises BindFailed."""
+    """Returns the server for the metrics of the node, a context manager. Raises ListenFailed."""
     # Most nodes serve no metrics, and asyncio takes some megabytes.
     from metastore.node.monitoring.metrics_server import MetricsServer
 

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any
 from metastore.base import log_lines, system
 from metastore.base.service_manager import WATCHDOG_SHARE, ServiceManager
 from metastore.node import logs, opening
-from metastore.node.exit_codes import ExitCode, describe
+from metastore.node.exit_codes import NodeExitCode, describe
 from metastore.node.runtime.node import Node
 from metastore.node.settings.schema import Settings
 from metastore.node.settings.sources import load, unknown_variables
@@ -114,11 +114,11 @@ def main(argv: Sequence[str] | None = None) -> int:
         return int(log_failure(error, settings))
 
 
-def log_failure(error: Exception, settings: Settings | None = None) -> ExitCode:
+def log_failure(error: Exception, settings: Settings | None = None) -> NodeExitCode:
     """Writes the last line of a node that has failed, and returns its exit code."""
     code, reason = describe(error)
     details = ""
-    if code in (ExitCode.INVARIANT, ExitCode.INTERNAL):
+    if code in (NodeExitCode.INVARIANT, NodeExitCode.INTERNAL):
         details = "".join(traceback.format_exception(error))
     line = f"metastore node stopped, exit code {int(code)} ({code.name.lower()}): {reason}"
     if settings is not None and settings.log_format == "json":
@@ -133,7 +133,7 @@ def run_node(
     settings: Settings,
     variables: MutableMapping[str, str],
     on_open: Callable[["NodeLoop"], None] = lambda loop: None,
-) -> ExitCode:
+) -> NodeExitCode:
     """Runs the node until SIGTERM or SIGINT. Calls `on_open` when the sockets listen, and again if
     the node is opened a second time. Raises the errors that exit_codes.py describes."""
     with suppress(OSError, ValueError):  # standard error may be unusable
@@ -162,7 +162,7 @@ def run_node(
                 on_open(loop)
                 loop.run(partial(_on_turn, service, opening.directory_check(directory)))
         logger.info("node stopped")
-    return ExitCode.OK
+    return NodeExitCode.OK
 
 
 def _on_turn(service: ServiceState, check_directory: Callable[[Node], None], node: Node) -> None:

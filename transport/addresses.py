@@ -19,7 +19,7 @@ from dataclasses import dataclass, replace
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
-from metastore.transport.errors import BadAddress, BindFailed
+from metastore.transport.errors import BadAddress, ListenFailed
 
 DEFAULT_PORT = 7001
 DEFAULT_ADDRESS = f"127.0.0.1:{DEFAULT_PORT}"
@@ -242,30 +242,30 @@ def _is_ipv6(host: str) -> bool:
 def resolve_bind_address(text: str) -> Address:
     """Returns the address to listen on, with an IP address as its host.
 
-    Uses the IPv4 address if a host name has addresses of both IP versions. Raises BindFailed if the
-    text is malformed or the host name does not resolve."""
+    Uses the IPv4 address if a host name has addresses of both IP versions. Raises ListenFailed if
+    the text is malformed or the host name does not resolve."""
     try:
         address = parse_bind_address(text)
     except BadAddress as error:
-        raise BindFailed(text, str(error)) from None
+        raise ListenFailed(text, str(error)) from None
     if not address.is_name:
         return address
     try:
         results = socket.getaddrinfo(address.host, None, type=socket.SOCK_STREAM)
     except OSError as error:
-        raise BindFailed(text, f"{address.host!r} does not resolve: {error}") from None
+        raise ListenFailed(text, f"{address.host!r} does not resolve: {error}") from None
     ipv4_results = [result for result in results if result[0] == socket.AF_INET]
     return Address(str((ipv4_results or results)[0][4][0]), address.port)
 
 
 def check_listening(text: str) -> None:
-    """Raises BindFailed if a socket cannot listen at the address now. Port 0 always succeeds.
+    """Raises ListenFailed if a socket cannot listen at the address now. Port 0 always succeeds.
     The address can also be the URL of a Unix socket."""
     if (path := socket_path_or_none(text)) is not None:
         try:
             check_socket_path(path)
         except OSError as error:
-            raise BindFailed(text, error.strerror or str(error)) from None
+            raise ListenFailed(text, error.strerror or str(error)) from None
     elif resolve_bind_address(text).port:
         listen(text).close()
 
@@ -293,7 +293,7 @@ def check_socket_path(path: str) -> None:
 
 
 def listen(text: str) -> socket.socket:
-    """Returns a TCP socket that listens at the address. Raises BindFailed."""
+    """Returns a TCP socket that listens at the address. Raises ListenFailed."""
     address = resolve_bind_address(text)
     is_every = address.host == "*"
     has_both = is_every and socket.has_dualstack_ipv6()
@@ -303,7 +303,7 @@ def listen(text: str) -> socket.socket:
         return socket.create_server(host_and_port, family=family, dualstack_ipv6=has_both)
     except OSError as error:
         # Use only the error number: the full text of the error would repeat the address.
-        raise BindFailed(text, os.strerror(error.errno) if error.errno else str(error)) from None
+        raise ListenFailed(text, os.strerror(error.errno) if error.errno else str(error)) from None
 
 
 class HttpUrl(NamedTuple):

@@ -83,7 +83,7 @@ class ClientSocket:
 
     Without `curve`, a connection whose id begins with `private_id` has the key OWN_GATEWAY.
 
-    Raises BindFailed if the socket cannot listen."""
+    Raises ListenFailed if the socket cannot listen."""
 
     def __init__(
         self,
@@ -193,7 +193,7 @@ class ClientSocket:
         return Delivery.SENT
 
     def change_key(self, keys: Keys) -> None:
-        """Listens with other keys, and closes all connections. Raises BindFailed."""
+        """Listens with other keys, and closes all connections. Raises ListenFailed."""
         change_server_key(self._router, keys)
         self.pollable.has_message()  # binding can consume the signal of a waiting message
 

@@ -3,7 +3,7 @@
 BadAddress   (also ValueError)  fix the setting
 SecretFileInvalid               fix the file; the node must not start
 UrlInvalid   (also ValueError)  fix the URL
-BindFailed                      free the port or fix the setting; the node must not start
+ListenFailed                      free the port or fix the setting; the node must not start
 Malformed                       count it, reply with an error if possible, and continue
 InvariantViolated               a bug in MetaStore: stop the process
 """
@@ -26,7 +26,7 @@ class UrlInvalid(ValueError):
     """A text is not a valid URL of a cluster. The message never contains the text."""
 
 
-class BindFailed(Exception):
+class ListenFailed(Exception):
     """A socket cannot listen on `address`. `reason` comes from the operating system."""
 
     def __init__(self, address: str, reason: str) -> None:

@@ -16,7 +16,7 @@ from metastore.transport import limits
 from metastore.transport.addresses import parse_connect_address, resolve_bind_address
 from metastore.transport.dialing import connect_socket
 from metastore.transport.encryption.curve_keys import CurveClient, CurveServer, Keys
-from metastore.transport.errors import BindFailed
+from metastore.transport.errors import ListenFailed
 
 Socket: TypeAlias = "zmq.Socket[bytes]"
 Context: TypeAlias = "zmq.Context[zmq.Socket[bytes]]"
@@ -154,7 +154,7 @@ def open_router(
     new connection replaces the open one and receives its messages. If False, libzmq ignores all
     messages from the new connection.
 
-    Raises BindFailed if the socket cannot listen on `bind`.
+    Raises ListenFailed if the socket cannot listen on `bind`.
     """
     address = resolve_bind_address(bind)
     _seed_connection_ids()
@@ -182,11 +182,11 @@ def open_router(
         return socket, socket.getsockopt_string(zmq.LAST_ENDPOINT).rstrip("\0")
     except zmq.ZMQError as error:
         close_router(socket)
-        raise BindFailed(bind, error.strerror or str(error)) from None
+        raise ListenFailed(bind, error.strerror or str(error)) from None
 
 
 def change_server_key(router: Socket, keys: Keys) -> None:
-    """Makes a listening socket use other keys, and closes all its connections. Raises BindFailed.
+    """Makes a listening socket use other keys, and closes all its connections. Raises ListenFailed.
 
     libzmq copies the keys when it binds. It closes the old port in the background, so the new bind
     can fail for a moment."""
@@ -199,7 +199,7 @@ def change_server_key(router: Socket, keys: Keys) -> None:
             router.bind(address)
         except zmq.ZMQError as error:
             if time.monotonic() > deadline:
-                raise BindFailed(address, error.strerror or str(error)) from None
+                raise ListenFailed(address, error.strerror or str(error)) from None
             time.sleep(_REBIND_PAUSE_S)
         else:
             return

@@ -53,7 +53,7 @@ class StatusServer:
     `is_known(public key)` is called for each request, because the key may have been removed since.
 
     The server's thread calls these functions, so they must not block. The constructor raises
-    BindFailed if the server cannot listen on `bind`.
+    ListenFailed if the server cannot listen on `bind`.
     """
 
     def __init__(

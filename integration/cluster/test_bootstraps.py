@@ -15,7 +15,7 @@ from metastore import Client
 from metastore.cli.folder import stop_node
 from metastore.cli.main import cli
 from metastore.embedded.files import read_last_start
-from metastore.node.exit_codes import ExitCode
+from metastore.node.exit_codes import NodeExitCode
 from metastore.node.storage.identity import IDENTITY_FILE, read_identity
 from metastore.testing.ports import free_ports
 
@@ -50,12 +50,12 @@ def test_a_node_that_was_started_alone_by_mistake_stops_and_joins_with_an_empty_
     cluster.start(1)
     cluster.leader([1])
     cluster.signal(1, signal.SIGTERM)
-    assert cluster.wait_gone(1) == ExitCode.OK
+    assert cluster.wait_gone(1) == NodeExitCode.OK
 
     cluster.initial_members = [1, 2, 3]
     cluster.start(2, 3)
     cluster.launch(1)
-    assert cluster.wait_gone(1) == ExitCode.IDENTITY
+    assert cluster.wait_gone(1) == NodeExitCode.IDENTITY
     assert "with an empty data_dir" in cluster.log(1).splitlines()[-1]
     shutil.rmtree(cluster.data_dir(1))
     cluster.start(1)

@@ -16,7 +16,7 @@ from node_changes import BROKEN
 from node_keys import Keyring
 from node_processes import SOCKETS, NodeProcesses, eventually
 
-from metastore.node.exit_codes import ExitCode
+from metastore.node.exit_codes import NodeExitCode
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.protocol.envelope import encode_request_frame
 from metastore.transport.protocol.schema import Op, encode_request
@@ -66,7 +66,7 @@ def test_an_error_in_any_part_of_a_node_ends_the_node_with_an_exit_code_and_the_
             node.kill()
         assert node.stderr is not None
         shown = node.stderr.read().decode()
-    assert node.returncode == ExitCode.INTERNAL, shown
+    assert node.returncode == NodeExitCode.INTERNAL, shown
     last = shown.splitlines()[-1]
     assert last.startswith("metastore node stopped, exit code 70 (internal): RuntimeError"), shown
     assert "is out of order" in last

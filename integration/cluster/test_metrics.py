@@ -14,7 +14,7 @@ from node_processes import NodeProcesses, eventually, last_line
 from prometheus_client.parser import text_string_to_metric_families
 
 from metastore.metrics.descriptions import OF_GATEWAYS, OF_NODES, OF_PROCESSES, table
-from metastore.node.exit_codes import ExitCode
+from metastore.node.exit_codes import NodeExitCode
 from metastore.testing.ports import free_ports
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -101,12 +101,12 @@ def test_a_node_that_cannot_serve_its_metrics_does_not_create_a_data_directory(
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         command = [*cluster.command(1), "--metrics", f"http://127.0.0.1:{port}"]
-        assert str(port) in last_line(command, ExitCode.NETWORK)
+        assert str(port) in last_line(command, NodeExitCode.NETWORK)
     no_key = tmp_path / "key.pem"
     no_key.write_text("no key")
     command = [*cluster.command(1), "--metrics", f"https://127.0.0.1:{port}"]
     command += ["--metrics-cert-file", str(no_key), "--metrics-key-file", str(no_key)]
-    assert str(no_key) in last_line(command, ExitCode.CONFIGURATION)
+    assert str(no_key) in last_line(command, NodeExitCode.CONFIGURATION)
     assert not cluster.data_dir(1).exists()
 
 

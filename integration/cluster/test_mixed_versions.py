@@ -13,7 +13,7 @@ from replicas import details, wait_applied, wait_for_same_hash
 from workloads.load import Written, start_writers
 
 from metastore import Client, InvalidRequest
-from metastore.node.exit_codes import ExitCode
+from metastore.node.exit_codes import NodeExitCode
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.versions import CLUSTER_VERSION_MAX
 
@@ -33,7 +33,7 @@ def install(cluster: NodeProcesses, release: Release, *node_ids: int) -> None:
 
 def restart_as(cluster: NodeProcesses, release: Release, node_id: int) -> None:
     cluster.signal(node_id, signal.SIGTERM)
-    assert cluster.wait_gone(node_id) == ExitCode.OK
+    assert cluster.wait_gone(node_id) == NodeExitCode.OK
     install(cluster, release, node_id)
     cluster.start(node_id)
 
@@ -68,7 +68,7 @@ def put_as_next_release(client: Client, key: bytes, value: bytes) -> int:
 
 
 def check_it_stops(cluster: NodeProcesses, node_id: int) -> None:
-    assert cluster.wait_gone(node_id) == ExitCode.STORAGE
+    assert cluster.wait_gone(node_id) == NodeExitCode.STORAGE
     last = cluster.log(node_id).splitlines()[-1]
     assert "was written by a later release" in last
     assert f"unknown operation {PUT_OF_NEXT_RELEASE}" in last

@@ -8,7 +8,7 @@ import pytest
 from hardware.lost_power import log_files
 from node_processes import BOTH_ENGINES, NodeProcesses, last_line
 
-from metastore.node.exit_codes import ExitCode
+from metastore.node.exit_codes import NodeExitCode
 from metastore.transport.addresses import address_for_client, parse_listen_address
 from metastore.transport.encryption.secret import create_secret_file
 
@@ -29,7 +29,7 @@ def test_a_node_with_a_damaged_log_does_not_start_and_logs_where_the_damage_is(
     at = data.index(b"key-3")
     data[at] ^= 0xFF
     segment.write_bytes(data)
-    line = last_line(cluster.command(1), ExitCode.STORAGE)
+    line = last_line(cluster.command(1), NodeExitCode.STORAGE)
     if cluster.engine == "rocksdb":
         # RocksDB itself detects the damage, and reports only the folder.
         assert f"{segment.parent}: Corruption" in line
@@ -52,13 +52,13 @@ def test_a_node_does_not_start_if_a_bind_address_belongs_to_another_machine(
     """Uses `insecure`, so that only the operating system can refuse the address."""
     binds = parse_listen_address("127.0.0.1:0")._replace(**{name: "tcp://192.0.2.1:7001"})
     command[command.index("--listen") + 1] = str(binds)
-    line = last_line([*command, "--insecure"], ExitCode.NETWORK)
+    line = last_line([*command, "--insecure"], NodeExitCode.NETWORK)
     assert "cannot listen on tcp://192.0.2.1:7001" in line
 
 
 def test_listening_on_all_interfaces_without_keys_is_refused(command: list[str]) -> None:
     command[command.index("--listen") + 1] = "0.0.0.0"
-    line = last_line(command, ExitCode.CONFIGURATION)
+    line = last_line(command, NodeExitCode.CONFIGURATION)
     assert "listen = " in line
     assert "secret_file" in line
 
@@ -70,7 +70,7 @@ def test_a_node_with_another_cluster_id_is_refused_by_the_contacted_members(
     cluster.start(1, 2)
     command = cluster.command(3)
     command[command.index("--cluster-id") + 1] = "another"
-    line = last_line(command, ExitCode.CONFIGURATION)
+    line = last_line(command, NodeExitCode.CONFIGURATION)
     assert "cluster" in line
     assert address_for_client(cluster.address(1, "client")) in line
     shutil.rmtree(cluster.data_dir(3))
@@ -85,5 +85,5 @@ def test_an_invalid_secret_file_is_refused_before_the_data_directory_is_created(
     (tmp_path / "secret").chmod(0o644)
     cluster = make_cluster(1)
     command = [*cluster.command(1), "--secret-file", str(tmp_path / "secret")]
-    assert f"chmod 600 {tmp_path}/secret" in last_line(command, ExitCode.CONFIGURATION)
+    assert f"chmod 600 {tmp_path}/secret" in last_line(command, NodeExitCode.CONFIGURATION)
     assert not cluster.data_dir(1).exists()

@@ -14,7 +14,7 @@ from typing import Any
 from gateways import is_healthy
 from node_processes import LOOPBACK, START_S, eventually
 
-from metastore.client.cluster.etcd_endpoints import DISTANCES, Place
+from metastore.client.cluster.etcd_endpoints import DISTANCES, PeerHostPort
 from metastore.testing.ports import PORT_HIGH, free_ports
 from metastore.transport.addresses import NodeAddress
 
@@ -86,7 +86,7 @@ class EtcdLike:
         return process.wait(20)
 
     def sockets(self, name: str) -> NodeAddress:
-        return Place(LOOPBACK, int(self.peers[name].rpartition(":")[2])).addresses
+        return PeerHostPort(LOOPBACK, int(self.peers[name].rpartition(":")[2])).addresses
 
     def __enter__(self) -> "EtcdLike":
         return self

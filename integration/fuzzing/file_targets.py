@@ -35,7 +35,7 @@ from metastore.engines.rocksdb.log import (
     RocksLog,
 )
 from metastore.engines.snapshots.snapshot_format import FORMAT_VERSION, verify
-from metastore.node.settings.schema import SettingsInvalid
+from metastore.node.settings.schema import NodeSettingsInvalid
 from metastore.node.settings.sources import load
 from metastore.node.storage.identity import DataDirectoryForeign, read_identity
 from metastore.transport.encryption.secret import Secret, file_content, read_secret_file
@@ -292,6 +292,8 @@ def targets() -> Sequence[Target]:
         ),
         Target("identity", each(_IDENTITY), _from_file(read_identity), (DataDirectoryForeign,)),
         Target("secret file", each(_SECRETS), _from_file(read_secret_file), (SecretFileInvalid,)),
-        Target("settings file", each(_SETTINGS), _from_file(_settings_file), (SettingsInvalid,)),
-        Target("settings flags", (_FLAGS,), _flags, (SettingsInvalid,)),
+        Target(
+            "settings file", each(_SETTINGS), _from_file(_settings_file), (NodeSettingsInvalid,)
+        ),
+        Target("settings flags", (_FLAGS,), _flags, (NodeSettingsInvalid,)),
     )

@@ -8,13 +8,18 @@ from pathlib import Path
 
 import pytest
 
-from metastore.node.exit_codes import ExitCode
+from metastore.node.exit_codes import NodeExitCode
 
 ROOT = Path(__file__).resolve().parents[2]
 UNITS = ROOT / "deploy" / "systemd"
 # The threshold of `systemd-analyze security`, in tenths. The remaining points are for the network.
 EXPOSURE_MAX = 20
-RESTARTS_HELP = {ExitCode.NETWORK, ExitCode.DISK_FULL, ExitCode.DESCRIPTORS, ExitCode.INTERNAL}
+RESTARTS_HELP = {
+    NodeExitCode.NETWORK,
+    NodeExitCode.DISK_FULL,
+    NodeExitCode.DESCRIPTORS,
+    NodeExitCode.INTERNAL,
+}
 
 needs_systemd = pytest.mark.skipif(
     shutil.which("systemd-analyze") is None, reason="systemd-analyze is missing"
@@ -44,5 +49,5 @@ def test_the_service_of_a_node_is_confined() -> None:
 def test_systemd_restarts_a_node_exactly_if_this_can_help() -> None:
     unit = (UNITS / "metastore.service").read_text()
     (prevented,) = re.findall("^RestartPreventExitStatus=(.*)$", unit, re.MULTILINE)
-    expected = {code for code in ExitCode if code is not ExitCode.OK} - RESTARTS_HELP
+    expected = {code for code in NodeExitCode if code is not NodeExitCode.OK} - RESTARTS_HELP
     assert {int(code) for code in prevented.split()} == expected

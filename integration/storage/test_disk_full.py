@@ -13,7 +13,7 @@ from node_processes import BOTH_ENGINES, NodeProcesses, eventually, last_line
 
 from metastore import Client
 from metastore.client.errors import MetastoreError
-from metastore.node.exit_codes import ExitCode
+from metastore.node.exit_codes import NodeExitCode
 
 DISK_BYTES = 32 << 20
 LEFT_BYTES = 200 << 10
@@ -74,7 +74,7 @@ def test_a_node_with_a_full_disk_stops_and_can_restart_when_space_is_free(
     cluster.leader()
     ballast = disk.fill(LEFT_BYTES)
     write_until_gone(cluster)
-    assert cluster.wait_gone(FULL) == ExitCode.DISK_FULL
+    assert cluster.wait_gone(FULL) == NodeExitCode.DISK_FULL
     assert_reports_a_full_disk(cluster.log(FULL))
     cluster.leader(cluster.others(FULL))
     with cluster.client() as client:
@@ -96,7 +96,7 @@ def test_a_node_with_a_full_disk_does_not_start_and_logs_the_reason(
         write(client, 1)
     cluster.kill(FULL)
     ballast = disk.fill(0)
-    assert "No space left on device" in last_line(cluster.command(FULL), ExitCode.DISK_FULL)
+    assert "No space left on device" in last_line(cluster.command(FULL), NodeExitCode.DISK_FULL)
     ballast.unlink()
     cluster.start(FULL)
     all_hold_the_same(cluster)
@@ -125,7 +125,7 @@ def test_a_node_can_restart_after_its_disk_was_full_at_a_chosen_operation(
     if in_snapshot:
         cluster.kill(FULL)
     else:
-        assert cluster.wait_gone(FULL) == ExitCode.DISK_FULL
+        assert cluster.wait_gone(FULL) == NodeExitCode.DISK_FULL
         assert_reports_a_full_disk(cluster.log(FULL))
     del cluster.faults[FULL]
     cluster.start(FULL)

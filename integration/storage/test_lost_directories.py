@@ -11,7 +11,7 @@ from lagging_followers import a_follower, write
 from node_processes import BOTH_ENGINES, NodeProcesses, eventually
 from replicas import details, findings_of
 
-from metastore.node.exit_codes import ExitCode
+from metastore.node.exit_codes import NodeExitCode
 
 pytestmark = BOTH_ENGINES
 
@@ -60,7 +60,7 @@ def test_a_node_that_lost_acknowledged_entries_stops_when_the_leader_relies_on_t
             # The leader has noticed the restart before its next heartbeat. So it has compared the
             # logs, sends the lost entries again, and reports the loss itself.
             return
-        assert cluster.wait_gone(follower) == ExitCode.IDENTITY
+        assert cluster.wait_gone(follower) == NodeExitCode.IDENTITY
         last = cluster.log(follower).strip().splitlines()[-1]
         # An older copy has the recorded directory id, so only the leader's log reveals the loss.
         assert "lost entries that it had acknowledged" in last

@@ -11,7 +11,7 @@ from node_processes import NodeProcesses, eventually, wait_registered
 from replicas import details, wait_applied
 
 from metastore import Client
-from metastore.node.exit_codes import ExitCode
+from metastore.node.exit_codes import NodeExitCode
 
 
 def recover(
@@ -59,7 +59,7 @@ def test_a_cluster_can_be_recovered_from_one_of_three_nodes_with_all_acknowledge
         assert contents(client) == wanted
         client.put("after", b"yes")
     cluster.start(3)  # its disk still exists, but the node was removed
-    assert cluster.wait_gone(3) == ExitCode.REMOVED
+    assert cluster.wait_gone(3) == NodeExitCode.REMOVED
     assert "Keep it" in cluster.log(3)
 
     for node_id in (4, 5):
@@ -86,7 +86,7 @@ def test_a_node_that_has_the_only_copy_of_a_write_says_so_when_it_is_refused(
     eventually("both have registered", lambda: all(is_ready(cluster, n) for n in (2, 3)))
     cluster.start(1)
     for node_id in (2, 3):
-        assert cluster.wait_gone(node_id) == ExitCode.REMOVED
+        assert cluster.wait_gone(node_id) == NodeExitCode.REMOVED
         last = cluster.log(node_id).splitlines()[-1]
         assert "holds committed entries that the cluster lacks" in last
         assert "empty" not in last

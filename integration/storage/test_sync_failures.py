@@ -12,7 +12,7 @@ from hardware.lost_power import faults_that_note_syncs, log_files, lose_power
 from node_processes import BOTH_ENGINES, NodeProcesses
 
 from metastore.client.errors import MetastoreError
-from metastore.node.exit_codes import ExitCode
+from metastore.node.exit_codes import NodeExitCode
 
 WRITES_MAX = 100_000
 
@@ -27,7 +27,7 @@ def write_until_stopped(alone: NodeProcesses, reason: str) -> list[str]:
             with suppress(MetastoreError):
                 client.put(f"k/{number}", "x" * 1000)
                 acknowledged.append(f"k/{number}")
-    assert alone.wait_gone(1) == ExitCode.STORAGE
+    assert alone.wait_gone(1) == NodeExitCode.STORAGE
     assert acknowledged
     last = alone.log(1).strip().splitlines()[-1]
     assert last.startswith("metastore node stopped, exit code 3 (storage)")

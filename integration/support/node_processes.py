@@ -23,7 +23,7 @@ from metastore.cli.local.status import agreed_leader
 from metastore.client.cluster.etcd_endpoints import DISTANCES
 from metastore.client.cluster.status_client import ask_statuses
 from metastore.client.connections.client_keys import ClientSecurity
-from metastore.node.exit_codes import ExitCode
+from metastore.node.exit_codes import NodeExitCode
 from metastore.testing.node_process import NodeFailed, NodeProcess
 from metastore.testing.ports import LOOPBACK, free_ports
 from metastore.testing.waiting import eventually as eventually_or_late
@@ -306,7 +306,7 @@ class NodeProcesses:
         eventually(f"node {node_id} leads", has_moved)
 
 
-def last_line(command: list[str], code: ExitCode) -> str:
+def last_line(command: list[str], code: NodeExitCode) -> str:
     ended = subprocess.run(command, capture_output=True, timeout=30, check=False)
     text = ended.stderr.decode()
     assert ended.returncode == code, text

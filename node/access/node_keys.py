@@ -73,7 +73,7 @@ class NodeSecurity:
         return self.file.problem and f"{self.file.problem}; the previous secret stays in force"
 
     def reload(self) -> None:
-        """Reads the file again, and uses its secrets. Raises BindFailed."""
+        """Reads the file again, and uses its secrets. Raises ListenFailed."""
         problem = self.problem
         self.file.reload()
         if self.problem not in ("", problem):
@@ -83,7 +83,7 @@ class NodeSecurity:
         self._use(secrets[1:] if secrets[1:] == self.secrets else secrets)
 
     def on_tick(self) -> None:
-        """Finishes the rotation if a peer has finished it. Raises BindFailed."""
+        """Finishes the rotation if a peer has finished it. Raises ListenFailed."""
         if len(self.secrets) > 1 and self.sockets and self.sockets.has_peer_with(self.secrets[1]):
             self._use(self.secrets[1:])
 

@@ -43,7 +43,7 @@ class MetricsServer:
     def __init__(
         self, urls: Sequence[str], tls: Tls | None, board: StatusBoard, logger: Logger
     ) -> None:
-        """`tls` is needed for https. Raises BindFailed."""
+        """`tls` is needed for https. Raises ListenFailed."""
         self._board = board
         self._logger = logger
         self._limits: list[asyncio.Timeout] = []  # one for each connection, the oldest first

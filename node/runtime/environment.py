@@ -150,7 +150,7 @@ class Environment(Protocol):
         prepare: Prepare,
         security: NodeSecurity | None,
     ) -> AllSockets:
-        """Binds all sockets. Raises BindFailed or BadAddress. Then everything is closed again,
+        """Binds all sockets. Raises ListenFailed or BadAddress. Then everything is closed again,
         including `inbox`."""
         ...
 

@@ -89,7 +89,7 @@ class Node:
     ) -> None:
         """With `initial_members`, a node without a log bootstraps a cluster of these members.
 
-        Raises BindFailed, NotYetJoined, StorageDamaged or StorageFailed. After an exception,
+        Raises ListenFailed, NotYetJoined, StorageDamaged or StorageFailed. After an exception,
         nothing that the constructor opened remains open."""
         self.settings = settings
         self.store = store

@@ -90,7 +90,7 @@ class Sockets:
 
     def set_secrets(self, secrets: Sequence[Secret], replaced: Secret | None) -> None:
         """Uses other secrets. If the one in force is `replaced`, all connections are closed,
-        because they belong to it. Raises BindFailed."""
+        because they belong to it. Raises ListenFailed."""
         self.peers.set_secrets(secrets)
         if replaced is not None:
             self.clients.ignored_key = replaced.client.keys.public
@@ -163,7 +163,7 @@ def bind_sockets(
 ) -> Sockets:
     """Binds all sockets. No other node is accepted yet, because there are no members.
 
-    Raises BindFailed or BadAddress. Then everything is closed again, including `context` and
+    Raises ListenFailed or BadAddress. Then everything is closed again, including `context` and
     `inbox`."""
     ids = (identity.cluster_id, identity.node_id, identity.directory_id, identity.incarnation)
     secrets = () if security is None else security.secrets

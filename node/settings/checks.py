@@ -13,10 +13,10 @@ from metastore.node.settings import this_machine
 from metastore.node.settings.schema import (
     HEARTBEATS_PER_ELECTION_MIN,
     NetworkMissing,
+    NodeSettingsInvalid,
     NotAMember,
     Origins,
     Settings,
-    SettingsInvalid,
     invalid,
 )
 from metastore.node.settings.values import ListedMember
@@ -39,7 +39,7 @@ TICK_MS = 100  # unless `tick_ms` or a shorter heartbeat is set
 
 def complete(settings: Settings, origins: Origins) -> Settings:
     """Fills in values that depend on other settings, and checks all settings. Raises
-    SettingsInvalid."""
+    NodeSettingsInvalid."""
     _check_times(settings, origins)
     tick_ms = settings.tick_ms or min(TICK_MS, settings.heartbeat_ms)
     settings = replace(settings, tick_ms=tick_ms)
@@ -126,8 +126,8 @@ def _with_role(settings: Settings, own_member: ListedMember | None, origins: Ori
 
 
 def _with_client_urls(settings: Settings, origins: Origins) -> Settings:
-    """Fills in the URLs that etcd clients receive in the member list. Raises SettingsInvalid for
-    URLs that the cluster would refuse."""
+    """Fills in the URLs that etcd clients receive in the member list. Raises NodeSettingsInvalid
+    for URLs that the cluster would refuse."""
     try:
         urls = settings.etcd_advertise
         if "etcd_advertise" not in origins:
@@ -204,7 +204,7 @@ def is_loopback(address: str) -> bool:
 
 def placed(settings: Settings, origins: Origins) -> Settings:
     """Fills in `node_id`, `address` and `listen`. `node_id` stays 0 if the cluster must choose it.
-    Raises SettingsInvalid."""
+    Raises NodeSettingsInvalid."""
     listed = _own_entry_or_none(settings, origins)
     node_id = settings.node_id if listed is None else listed.node_id
     if settings.address:
@@ -249,7 +249,7 @@ def _own_entry_or_none(settings: Settings, origins: Origins) -> ListedMember | N
     if found is not None or not members:
         return found
     if settings.join:
-        with suppress(SettingsInvalid):
+        with suppress(NodeSettingsInvalid):
             if not settings.node_id and not settings.address:
                 return _member_on_this_machine(members, origins)
         return None
@@ -275,7 +275,7 @@ def _member_on_this_machine(members: Sequence[ListedMember], origins: Origins) -
         return found[0]
     reason = f"{_of(found)} all match" if found else "no member has the name or an address of"
     expected = f"one member on this machine, but {reason} this machine; name it with --address"
-    error = SettingsInvalid if found else NotAMember
+    error = NodeSettingsInvalid if found else NotAMember
     raise error(origins.get("members", "default"), "members", _of(members), expected)
 
 

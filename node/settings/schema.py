@@ -46,7 +46,7 @@ WEEK_MS = 7 * 24 * 60 * 60 * 1000
 HEARTBEATS_PER_ELECTION_MIN = 5
 
 
-class SettingsInvalid(Exception):
+class NodeSettingsInvalid(Exception):
     """A setting cannot be used. The message contains the source, the key, the value and the
     expected value."""
 
@@ -58,7 +58,7 @@ class SettingsInvalid(Exception):
         self.expected = expected
 
 
-class NetworkMissing(SettingsInvalid):
+class NetworkMissing(NodeSettingsInvalid):
     """A setting does not fit the present addresses, routes or names of this machine. They may be
     missing only for now, as after a reboot, so a later start can succeed."""
 
@@ -67,7 +67,7 @@ class NotAMember(NetworkMissing):
     """No entry of `members` has a name or an address of this machine. `value` lists them."""
 
 
-class PackageMissing(SettingsInvalid):
+class PackageMissing(NodeSettingsInvalid):
     """A setting needs a Python package that is not installed. `extra` is the extra that installs
     the package."""
 
@@ -84,8 +84,8 @@ Origins: TypeAlias = dict[str, str]
 default."""
 
 
-def invalid(origins: Origins, key: str, value: object, expected: str) -> SettingsInvalid:
-    return SettingsInvalid(origins.get(key, "default"), key, value, expected)
+def invalid(origins: Origins, key: str, value: object, expected: str) -> NodeSettingsInvalid:
+    return NodeSettingsInvalid(origins.get(key, "default"), key, value, expected)
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -14,7 +14,7 @@ from types import UnionType
 from typing import Any, NoReturn, get_args
 
 from metastore.node.settings.checks import complete
-from metastore.node.settings.schema import Origins, Settings, SettingsInvalid, schema
+from metastore.node.settings.schema import NodeSettingsInvalid, Origins, Settings, schema
 from metastore.node.settings.values import DEFAULT_CLUSTER, Choice
 from metastore.transport.protocol.member_ops import TEXT_CHARACTERS_MAX
 
@@ -37,14 +37,14 @@ FILE_TYPES = {"int": "number", "str": "text", "bool": "true/false", "Path": "pat
 
 
 def load(argv: Sequence[str], environment: Mapping[str, str]) -> Settings:
-    """Returns the checked settings. Raises SettingsInvalid, or SystemExit(0) after `--help`."""
+    """Returns the checked settings. Raises NodeSettingsInvalid, or SystemExit(0) after `--help`."""
     flags = vars(parser().parse_args(list(argv)))
     return combine([*stored(flags.pop("config", None), environment), ("flag", flags)])
 
 
 def stored(config: str | None, environment: Mapping[str, str]) -> list[tuple[str, dict[str, Any]]]:
     """Returns the file and the environment as sources for `combine`. `config` is the value of
-    `--config`. Raises SettingsInvalid if the file cannot be read."""
+    `--config`. Raises NodeSettingsInvalid if the file cannot be read."""
     config = config or environment.get(CONFIG_VARIABLE)
     sources = [(f"file {config}", read_file(Path(config)))] if config else []
     known = {entry.name for entry in schema()}
@@ -54,7 +54,7 @@ def stored(config: str | None, environment: Mapping[str, str]) -> list[tuple[str
 
 def combine(sources: Sequence[tuple[str, Mapping[str, Any]]]) -> Settings:
     """Returns the checked settings. Each source is a name for error messages, and raw values as in
-    a TOML file. Later sources take precedence. Raises SettingsInvalid."""
+    a TOML file. Later sources take precedence. Raises NodeSettingsInvalid."""
     values, origins = parse_sources(sources)
     # The setting cluster_id keeps only the hash of a name.
     ids = [str(given["cluster_id"]) for _, given in sources if "cluster_id" in given]
@@ -62,7 +62,7 @@ def combine(sources: Sequence[tuple[str, Mapping[str, Any]]]) -> Settings:
         values["cluster_name"] = ids[-1][:TEXT_CHARACTERS_MAX]
     for entry in schema():
         if entry.default is MISSING and entry.name not in values:
-            raise SettingsInvalid("settings", entry.name, None, f"a value ({_help(entry)})")
+            raise NodeSettingsInvalid("settings", entry.name, None, f"a value ({_help(entry)})")
     return complete(Settings(**values), origins)
 
 
@@ -70,7 +70,7 @@ def parse_sources(
     sources: Sequence[tuple[str, Mapping[str, Any]]],
 ) -> tuple[dict[str, Any], Origins]:
     """Returns the values that the sources contain, and the source of each. Does not check whether
-    they fit together. Raises SettingsInvalid."""
+    they fit together. Raises NodeSettingsInvalid."""
     values: dict[str, Any] = {}
     origins: Origins = {}
     for source, raw_values in sources:
@@ -123,11 +123,11 @@ class _HelpFormatter(argparse.HelpFormatter):
 class _Parser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
         message = re.sub(r"\b[0-9a-fA-F]{64}\b", "<secret>", message)  # in place of its file
-        raise SettingsInvalid("flag", "command line", message, "flags as --help lists them")
+        raise NodeSettingsInvalid("flag", "command line", message, "flags as --help lists them")
 
 
 def read_file(path: Path) -> dict[str, Any]:
-    """Returns the raw values of a TOML file. Raises SettingsInvalid."""
+    """Returns the raw values of a TOML file. Raises NodeSettingsInvalid."""
     import tomllib  # slow to load, and many nodes have no file
 
     try:
@@ -135,11 +135,13 @@ def read_file(path: Path) -> dict[str, Any]:
             return tomllib.load(file)
     except OSError as error:
         reason = error.strerror or str(error)
-        raise SettingsInvalid(
+        raise NodeSettingsInvalid(
             "settings", "config", str(path), f"a readable file ({reason})"
         ) from None
     except (ValueError, RecursionError) as error:  # also for too deep nesting and too large numbers
-        raise SettingsInvalid("settings", "config", str(path), f"valid TOML ({error})") from None
+        raise NodeSettingsInvalid(
+            "settings", "config", str(path), f"valid TOML ({error})"
+        ) from None
 
 
 def unknown_variables(environment: Mapping[str, str]) -> Sequence[str]:
@@ -167,11 +169,11 @@ def _parse(source: str, key: str, raw: object) -> Any:
         names = [entry.name for entry in schema()]
         similar = get_close_matches(key, names, n=1)
         examples = f", such as {similar[0]}" if similar else f": {', '.join(names)}"
-        raise SettingsInvalid(source, key, raw, f"a known setting{examples}")
+        raise NodeSettingsInvalid(source, key, raw, f"a known setting{examples}")
     try:
         return entry.metadata["parse"](raw)
     except ValueError as error:
-        raise SettingsInvalid(source, key, raw, str(error)) from None
+        raise NodeSettingsInvalid(source, key, raw, str(error)) from None
 
 
 def _flag_name(entry: Field[Any]) -> str:

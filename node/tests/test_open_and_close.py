@@ -23,7 +23,7 @@ from metastore.node.settings.sources import load
 from metastore.node.storage.identity import open_data_directory
 from metastore.node.tests.bootstrap import listed_in
 from metastore.transport.encryption.secret import create_secret_file
-from metastore.transport.errors import BindFailed
+from metastore.transport.errors import ListenFailed
 
 SOCKETS = ("peer", "client", "status", "snapshot")
 TIMES = 3
@@ -103,7 +103,7 @@ def test_a_start_that_fails_at_a_used_port_leaks_no_descriptors_or_threads(
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"tcp://127.0.0.1:{taken.getsockname()[1]}"
         blocked = replace(settings, listen=str(settings.binds._replace(**{name: address})))
-        with pytest.raises(BindFailed), loop_of(blocked):
+        with pytest.raises(ListenFailed), loop_of(blocked):
             pytest.fail("the node started")
     assert open_descriptors() <= descriptors
     assert set(threading.enumerate()) <= threads

@@ -20,11 +20,11 @@ from metastore.base import log_lines
 from metastore.engines.contract import StorageDamaged, StorageFailed
 from metastore.engines.rocksdb.binding import EngineMissing
 from metastore.node import exit_codes, logs, opening, process
-from metastore.node.exit_codes import ExitCode
+from metastore.node.exit_codes import NodeExitCode
 from metastore.node.raft.model import LogLost, RaftFailed
-from metastore.node.settings.schema import SettingsInvalid, parse_cluster_id
+from metastore.node.settings.schema import NodeSettingsInvalid, parse_cluster_id
 from metastore.node.storage.identity import open_data_directory
-from metastore.transport.errors import BindFailed, InvariantViolated
+from metastore.transport.errors import InvariantViolated, ListenFailed
 
 ANY_PORTS = ["--address=127.0.0.1:0"]
 
@@ -52,9 +52,9 @@ class StubLoop:
     def end(self) -> None:
         """Does nothing, because nothing is open."""
 
-    def run(self, on_turn: Callable[[Any], None]) -> ExitCode:
+    def run(self, on_turn: Callable[[Any], None]) -> NodeExitCode:
         self._on_run()
-        return ExitCode.OK
+        return NodeExitCode.OK
 
 
 @pytest.fixture
@@ -93,22 +93,22 @@ def last_line(capsys: pytest.CaptureFixture[str]) -> str:
 
 
 FAILURES = [
-    (BindFailed("tcp://127.0.0.1:1", "Address already in use"), ExitCode.NETWORK),
-    (StorageFailed("sync of wal/log-1: no space left"), ExitCode.STORAGE),
-    (StorageDamaged("wal/log-1 at 17"), ExitCode.STORAGE),
-    (OSError(5, "Input/output error"), ExitCode.STORAGE),
-    (OSError(24, "Too many open files"), ExitCode.DESCRIPTORS),
+    (ListenFailed("tcp://127.0.0.1:1", "Address already in use"), NodeExitCode.NETWORK),
+    (StorageFailed("sync of wal/log-1: no space left"), NodeExitCode.STORAGE),
+    (StorageDamaged("wal/log-1 at 17"), NodeExitCode.STORAGE),
+    (OSError(5, "Input/output error"), NodeExitCode.STORAGE),
+    (OSError(24, "Too many open files"), NodeExitCode.DESCRIPTORS),
     (
         StorageFailed("IO error: 9.log: Too many open files"),
-        ExitCode.DESCRIPTORS,
+        NodeExitCode.DESCRIPTORS,
     ),
-    (OSError(28, "No space left on device"), ExitCode.DISK_FULL),
-    (StorageFailed("IO error: No space left on device: while appending"), ExitCode.DISK_FULL),
-    (RaftFailed("two leaders of one term"), ExitCode.INVARIANT),
-    (LogLost(), ExitCode.IDENTITY),
-    (InvariantViolated("a reply without a request"), ExitCode.INVARIANT),
-    (SettingsInvalid("flag", "sync", "x", "always"), ExitCode.CONFIGURATION),
-    (KeyError("surprise"), ExitCode.INTERNAL),
+    (OSError(28, "No space left on device"), NodeExitCode.DISK_FULL),
+    (StorageFailed("IO error: No space left on device: while appending"), NodeExitCode.DISK_FULL),
+    (RaftFailed("two leaders of one term"), NodeExitCode.INVARIANT),
+    (LogLost(), NodeExitCode.IDENTITY),
+    (InvariantViolated("a reply without a request"), NodeExitCode.INVARIANT),
+    (NodeSettingsInvalid("flag", "sync", "x", "always"), NodeExitCode.CONFIGURATION),
+    (KeyError("surprise"), NodeExitCode.INTERNAL),
 ]
 
 
@@ -118,7 +118,7 @@ def test_a_failure_sets_the_exit_code_of_its_class_and_prints_one_final_line(
     run_with: Any,
     capsys: pytest.CaptureFixture[str],
     error: Exception,
-    code: ExitCode,
+    code: NodeExitCode,
     where: str,
 ) -> None:
     assert run_with(StubLoop(**{where: failing(error)}))[0] == code
@@ -239,7 +239,7 @@ def test_an_engine_that_is_not_installed_is_refused_before_the_directory_is_crea
     monkeypatch.setattr(opening, "find_spec", lambda name: None)
     data_dir = tmp_path / "data"
     code = process.main(["--node-id", "1", "--data-dir", str(data_dir), "--engine", "rocksdb"])
-    assert code == ExitCode.CONFIGURATION
+    assert code == NodeExitCode.CONFIGURATION
     assert (
         "engine needs the package rocksdict: run pip install 'metastore" in capsys.readouterr().err
     )
@@ -342,7 +342,7 @@ def test_the_running_node_checks_its_data_directory_and_the_free_space() -> None
 def test_the_owner_of_a_file_is_named_as_the_cause_only_if_a_file_cannot_be_read() -> None:
     denied = PermissionError(errno.EACCES, os.strerror(errno.EACCES), "identity")
     assert "chown" in exit_codes.describe(denied)[1]
-    port = BindFailed("tcp://127.0.0.1:80", os.strerror(errno.EACCES))
+    port = ListenFailed("tcp://127.0.0.1:80", os.strerror(errno.EACCES))
     assert "chown" not in exit_codes.describe(port)[1]
 
 

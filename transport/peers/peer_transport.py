@@ -71,7 +71,7 @@ class PeerTransport:
 
     Starts without peers; `set_members` adds them. With `secrets`, all connections are encrypted
     (see `set_secrets`), and the ZAP handler must admit only nodes. The constructor raises
-    BindFailed if the transport cannot listen on `bind`. `clock` returns seconds.
+    ListenFailed if the transport cannot listen on `bind`. `clock` returns seconds.
     """
 
     def __init__(
@@ -276,7 +276,7 @@ class PeerTransport:
 
     def set_secrets(self, secrets: Sequence[Secret]) -> None:
         """Listens with the first secret, and dials with each. If the first one has changed, all
-        connections of the previous one are closed. Raises BindFailed."""
+        connections of the previous one are closed. Raises ListenFailed."""
         if secrets[0] != self._secrets[0]:
             self.pollable.was_used = True
             change_server_key(self._router, secrets[0].server)

@@ -94,7 +94,7 @@ class SnapshotReceiver:
     `accept` and `on_received` run on the receiver's thread and must not block. A newer accepted
     offer replaces the current transfer, but not while a file is being prepared.
 
-    Raises BindFailed if the socket cannot listen, and OSError if the directory cannot be used.
+    Raises ListenFailed if the socket cannot listen, and OSError if the directory cannot be used.
     """
 
     def __init__(

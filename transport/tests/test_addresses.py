@@ -16,7 +16,7 @@ from metastore.transport.addresses import (
     resolve_bind_address,
     split_urls,
 )
-from metastore.transport.errors import BadAddress, BindFailed
+from metastore.transport.errors import BadAddress, ListenFailed
 
 
 @pytest.mark.parametrize(
@@ -99,7 +99,7 @@ def test_a_host_name_in_a_bind_address_is_resolved() -> None:
 
 
 def test_a_name_that_does_not_resolve_cannot_be_listened_on() -> None:
-    with pytest.raises(BindFailed, match="does not resolve"):
+    with pytest.raises(ListenFailed, match="does not resolve"):
         resolve_bind_address("tcp://no-such-host.invalid:7001")
 
 

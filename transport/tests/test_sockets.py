@@ -7,7 +7,7 @@ import pytest
 import zmq
 
 from metastore.transport import limits
-from metastore.transport.errors import BadAddress, BindFailed
+from metastore.transport.errors import BadAddress, ListenFailed
 from metastore.transport.sockets import (
     close_monitor,
     open_dealer,
@@ -91,7 +91,7 @@ def test_a_taken_port_is_a_bind_failure_that_names_address_and_reason(
     context: zmq.Context[Any],
 ) -> None:  # H6
     _, address = open_router(context, ANY_PORT, **SIZES)
-    with pytest.raises(BindFailed, match="in use") as caught:
+    with pytest.raises(ListenFailed, match="in use") as caught:
         open_router(context, address, **SIZES)
     assert address in str(caught.value)
 
@@ -100,7 +100,7 @@ def test_a_taken_port_is_a_bind_failure_that_names_address_and_reason(
 def test_an_invalid_or_foreign_address_is_a_bind_failure(
     address: str, context: zmq.Context[Any]
 ) -> None:
-    with pytest.raises(BindFailed):
+    with pytest.raises(ListenFailed):
         open_router(context, address, **SIZES)
 
 

@@ -25,7 +25,7 @@ from metastore.node.monitoring.metrics_server import MetricsServer
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.settings.schema import Settings
 from metastore.node.tests.monitoring.test_status import DETAILS, LEADING, Clock, started
-from metastore.transport.errors import BindFailed
+from metastore.transport.errors import ListenFailed
 
 URL = "http://127.0.0.1:0"
 HEALTHY = {"health": "true", "reason": ""}
@@ -215,7 +215,7 @@ def test_a_port_in_use_is_an_error_and_frees_the_other_ports(
         free.bind(("127.0.0.1", 0))
         port = free.getsockname()[1]
     taken = f"http://127.0.0.1:{server.addresses[0].port}"
-    with pytest.raises(BindFailed, match=str(server.addresses[0].port)):
+    with pytest.raises(ListenFailed, match=str(server.addresses[0].port)):
         MetricsServer([f"http://127.0.0.1:{port}", taken], None, board, logs.get_logger())
     socket.create_server(("127.0.0.1", port)).close()
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from metastore.node.settings.schema import SettingsInvalid
+from metastore.node.settings.schema import NodeSettingsInvalid
 from metastore.node.settings.sources import load
 
 LOCAL = ["--data-dir=data", "--members=127.0.0.1:7021,127.0.0.1:7011/witness,9=127.0.0.1:7001"]
@@ -29,13 +29,13 @@ exec "$@"
 PROGRAM = """
 import socket, sys
 from metastore.node.exit_codes import describe
-from metastore.node.settings.sources import SettingsInvalid, load
+from metastore.node.settings.sources import NodeSettingsInvalid, load
 
 socket.sethostname(sys.argv[1])
 try:
     settings = load(["--data-dir=data", "--insecure", *sys.argv[2:]], {})
     print(settings.node_id, settings.address, settings.listen)
-except SettingsInvalid as error:
+except NodeSettingsInvalid as error:
     print(describe(error)[0].name, error)
 """
 
@@ -112,7 +112,7 @@ def test_a_node_that_starts_before_its_network_exits_with_a_code_that_allows_a_r
 
 
 def test_on_a_machine_with_several_members_the_address_or_the_id_selects_one() -> None:
-    with pytest.raises(SettingsInvalid, match="all match this machine; name it with --address"):
+    with pytest.raises(NodeSettingsInvalid, match="all match this machine; name it with --address"):
         load(LOCAL, {})
     by_address = load([*LOCAL, "--address=tcp://127.0.0.1:7011"], {})
     assert (by_address.node_id, by_address.role) == (2, "witness")
@@ -127,5 +127,5 @@ def test_on_a_machine_with_several_members_the_address_or_the_id_selects_one() -
     ],
 )
 def test_an_address_or_id_that_does_not_fit_is_refused(flags: list[str], expected: str) -> None:
-    with pytest.raises(SettingsInvalid, match=expected):
+    with pytest.raises(NodeSettingsInvalid, match=expected):
         load(flags, {})

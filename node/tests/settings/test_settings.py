@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from metastore.node.settings import sources
-from metastore.node.settings.schema import Settings, SettingsInvalid, parse_cluster_id, schema
+from metastore.node.settings.schema import NodeSettingsInvalid, Settings, parse_cluster_id, schema
 from metastore.node.settings.sources import load, parser, settings_page, unknown_variables
 from metastore.node.settings.values import ListedMember
 
@@ -26,8 +26,8 @@ def toml(folder: Path, text: str) -> list[str]:
     return ["--config", str(file)]
 
 
-def refusal(*more: str) -> SettingsInvalid:
-    with pytest.raises(SettingsInvalid) as caught:
+def refusal(*more: str) -> NodeSettingsInvalid:
+    with pytest.raises(NodeSettingsInvalid) as caught:
         flags(*more)
     return caught.value
 
@@ -146,21 +146,21 @@ def test_localhost_counts_as_loopback_and_port_0_can_be_used_repeatedly() -> Non
 
 def test_the_source_of_a_bad_value_is_named(tmp_path: Path) -> None:
     config = toml(tmp_path, "heartbeat_ms = 0\n")
-    with pytest.raises(SettingsInvalid, match=r"file .*node\.toml: heartbeat_ms = 0"):
+    with pytest.raises(NodeSettingsInvalid, match=r"file .*node\.toml: heartbeat_ms = 0"):
         load([*REQUIRED, *config], {})
-    with pytest.raises(SettingsInvalid, match="environment: sync = 'x'"):
+    with pytest.raises(NodeSettingsInvalid, match="environment: sync = 'x'"):
         load(REQUIRED, {"METASTORE_SYNC": "x"})
-    with pytest.raises(SettingsInvalid, match="flag: sync = 'x'"):
+    with pytest.raises(NodeSettingsInvalid, match="flag: sync = 'x'"):
         flags("--sync", "x")
 
 
 def test_an_unknown_key_is_refused_in_the_file_and_as_a_flag(tmp_path: Path) -> None:
     with pytest.raises(
-        SettingsInvalid,
+        NodeSettingsInvalid,
         match=r"file .*: hartbeat_ms = 5: expected a known setting, such as heartbeat_ms",
     ):
         load([*REQUIRED, *toml(tmp_path, "hartbeat_ms = 5\n")], {})
-    with pytest.raises(SettingsInvalid, match="hartbeat-ms"):
+    with pytest.raises(NodeSettingsInvalid, match="hartbeat-ms"):
         flags("--hartbeat-ms", "5")
 
 
@@ -178,7 +178,7 @@ def test_unknown_environment_variables_are_reported_and_do_not_prevent_the_start
 
 
 def test_the_error_for_a_url_in_a_setting_does_not_contain_the_token() -> None:
-    with pytest.raises(SettingsInvalid, match="metastore://<token>@a") as refused:
+    with pytest.raises(NodeSettingsInvalid, match="metastore://<token>@a") as refused:
         load(REQUIRED, {"METASTORE_JOIN": f"metastore://{'t' * 91}@a,b"})
     assert "ttt" not in repr(refused.value)
 
@@ -203,25 +203,25 @@ def test_every_documented_variable_sets_its_setting(monkeypatch: pytest.MonkeyPa
 
 @pytest.mark.parametrize("text", ["heartbeat_ms = true", "heartbeat_ms = 1.5", "members = [1]"])
 def test_a_value_of_the_wrong_type_in_the_file_is_refused(tmp_path: Path, text: str) -> None:
-    with pytest.raises(SettingsInvalid, match="file"):
+    with pytest.raises(NodeSettingsInvalid, match="file"):
         load([*REQUIRED, *toml(tmp_path, text)], {})
 
 
 def test_a_missing_or_broken_file_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(SettingsInvalid, match="a readable file"):
+    with pytest.raises(NodeSettingsInvalid, match="a readable file"):
         flags("--config", str(tmp_path / "absent"))
-    with pytest.raises(SettingsInvalid, match="valid TOML"):
+    with pytest.raises(NodeSettingsInvalid, match="valid TOML"):
         load(toml(tmp_path, "node_id ="), {})
     for text in ("node_id = " + "1" * 5000, "node_id = " + "[" * 5000):
-        with pytest.raises(SettingsInvalid, match="valid TOML"):
+        with pytest.raises(NodeSettingsInvalid, match="valid TOML"):
             load(toml(tmp_path, text), {})
     (tmp_path / "latin").write_bytes(b"# \xff\n")
-    with pytest.raises(SettingsInvalid, match="valid TOML"):
+    with pytest.raises(NodeSettingsInvalid, match="valid TOML"):
         flags("--config", str(tmp_path / "latin"))
 
 
 def test_a_required_setting_that_is_missing_is_named() -> None:
-    with pytest.raises(SettingsInvalid) as caught:
+    with pytest.raises(NodeSettingsInvalid) as caught:
         load([], {"METASTORE_NODE_ID": "1"})
     assert caught.value.key == "data_dir"
 

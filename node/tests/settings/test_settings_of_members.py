@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from metastore.node.settings.checks import with_node_id
-from metastore.node.settings.schema import Settings, SettingsInvalid
+from metastore.node.settings.schema import NodeSettingsInvalid, Settings
 from metastore.node.settings.sources import load
 from metastore.node.settings.values import ListedMember
 
@@ -27,8 +27,8 @@ def listed(*members: str) -> list[str]:
     return ["--members", ",".join(members)]
 
 
-def refusal(*more: str) -> SettingsInvalid:
-    with pytest.raises(SettingsInvalid) as caught:
+def refusal(*more: str) -> NodeSettingsInvalid:
+    with pytest.raises(NodeSettingsInvalid) as caught:
         flags(*more)
     return caught.value
 
@@ -172,7 +172,7 @@ def test_a_member_is_a_voter_by_default() -> None:
 def test_the_name_of_a_node_is_optional_and_an_invalid_name_is_refused() -> None:
     assert (flags().name, flags("--name", "alpha").name) == ("", "alpha")
     for bad in ("a\nb", "n" * 301):
-        with pytest.raises(SettingsInvalid, match=r"name = .*a printable text"):
+        with pytest.raises(NodeSettingsInvalid, match=r"name = .*a printable text"):
             flags("--name", bad)
 
 
@@ -203,6 +203,6 @@ def test_a_gateway_that_listens_on_all_interfaces_is_advertised_with_the_host_of
 def test_advertised_urls_that_the_cluster_would_refuse_prevent_the_start(
     url: str, expected: str
 ) -> None:
-    with pytest.raises(SettingsInvalid, match=expected) as caught:
+    with pytest.raises(NodeSettingsInvalid, match=expected) as caught:
         flags("--etcd-advertise", url)
     assert caught.value.key == "etcd_advertise"

@@ -64,7 +64,7 @@ def _find_node(
     ctx: click.Context, arguments: tuple[str, ...]
 ) -> tuple[str, ClientSecurity | None, int]:
     """Returns the status socket of the node, the keys for it, and its id if that is known."""
-    from metastore.node.settings.schema import SettingsInvalid
+    from metastore.node.settings.schema import NodeSettingsInvalid
     from metastore.node.settings.sources import load
 
     try:
@@ -74,5 +74,5 @@ def _find_node(
         settings = load(arguments, os.environ)
         address = str(parse_bind_address(settings.binds.status).seen_from_here)
         return address, read_security(settings.secret_file), settings.node_id
-    except (SettingsInvalid, InvalidRequest) as error:
+    except (NodeSettingsInvalid, InvalidRequest) as error:
         raise click.UsageError(str(error), ctx) from None

@@ -117,7 +117,7 @@ class Host:
 
     def _run_node(self) -> None:
         from metastore.node.process import run_node
-        from metastore.transport.errors import BindFailed
+        from metastore.transport.errors import ListenFailed
         from metastore.transport.free_ports import random_address
 
         # The same ports as before keep the URLs of tokens valid. Another folder may have them now.
@@ -129,7 +129,7 @@ class Host:
             try:
                 run_node(settings, {}, self._on_open)
                 return
-            except BindFailed:
+            except ListenFailed:
                 if not left or settings.address != address or self._control.is_started:
                     raise
             address = random_address()
@@ -196,7 +196,7 @@ def _load(given: dict[str, str], address: str) -> "Settings":
 
 def _create_files(settings: "Settings") -> None:
     from metastore.base.atomic_files import written_aside
-    from metastore.node.settings.schema import SettingsInvalid
+    from metastore.node.settings.schema import NodeSettingsInvalid
     from metastore.transport.encryption.secret import file_content, new_secret
 
     if not (ignored := Path(".gitignore")).exists():
@@ -204,7 +204,7 @@ def _create_files(settings: "Settings") -> None:
     if settings.secret_file == Path(files.SECRET) and not settings.secret_file.exists():
         if len(settings.members) > 1 or settings.join:
             expected = "the same file on all machines (`metastore secret create FILE` makes one)"
-            raise SettingsInvalid("setting", "secret_file", None, expected)
+            raise NodeSettingsInvalid("setting", "secret_file", None, expected)
         with written_aside(settings.secret_file) as file:
             file.write(file_content([new_secret()]))
 
@@ -216,13 +216,13 @@ def _seen_from_here(socket_address: str) -> str:
 
 
 def _failure_of(error: Exception, *, logs: bool) -> files.Message:
-    from metastore.node.exit_codes import ExitCode, describe
+    from metastore.node.exit_codes import NodeExitCode, describe
     from metastore.node.process import log_failure
 
     if logs:
         log_failure(error)
     code, text = describe(error)
-    names = {ExitCode.CONFIGURATION: "SettingsInvalid", ExitCode.NETWORK: "BindFailed"}
+    names = {NodeExitCode.CONFIGURATION: "SettingsInvalid", NodeExitCode.NETWORK: "BindFailed"}
     return {"error": names.get(code, "NodeStopped"), "text": text}
 
 

@@ -116,8 +116,7 @@ def _addresses_of_other_machines(folder: Path, settings: dict[str, str]) -> list
         folder / files.DATA
     ):
         return []
-    from metastore.node.settings.schema import NotAMember
-    from metastore.node.settings.schema import SettingsInvalid as NodeSettingsInvalid
+    from metastore.node.settings.schema import NodeSettingsInvalid, NotAMember
     from metastore.node.settings.sources import load
 
     variables = {PREFIX + name.upper(): value for name, value in settings.items()}

@@ -50,7 +50,7 @@ _OURS = {
 
 
 @dataclass(frozen=True)
-class Place:
+class NodePorts:
     """The addresses of one node on the loopback interface. Its ports are reserved."""
 
     node_id: int
@@ -83,9 +83,9 @@ def new_place(
     *,
     bootstraps: bool = True,
     settings: Mapping[str, object] | None = None,
-) -> Place:
+) -> NodePorts:
     """Reserves ports for a node. Raises NoFreePorts if there are not enough free ports."""
-    return Place(node_id, HeldPorts(len(SOCKETS) + 1), role, bootstraps, dict(settings or {}))
+    return NodePorts(node_id, HeldPorts(len(SOCKETS) + 1), role, bootstraps, dict(settings or {}))
 
 
 def address_of(port: int) -> str:
@@ -93,8 +93,8 @@ def address_of(port: int) -> str:
 
 
 def command_of(
-    place: Place,
-    places: Mapping[int, Place],
+    place: NodePorts,
+    places: Mapping[int, NodePorts],
     shown: Mapping[int, Mapping[str, int]],
     dials: Mapping[int, int],
 ) -> list[str]:
@@ -186,7 +186,7 @@ class Nodes:
         self._owner_pid = os.getpid()
         self._is_closed = False
         self._is_temporary = folder is None
-        self._places: dict[int, Place] = {}
+        self._places: dict[int, NodePorts] = {}
         self._processes: dict[int, NodeProcess] = {}
         self._wiring: Wiring | None = None
         self._clients: list[Client] = []
@@ -365,7 +365,7 @@ class Nodes:
         while self._clients:
             self._clients.pop().close()
 
-    def _take(self, place: Place) -> None:
+    def _take(self, place: NodePorts) -> None:
         self._places[place.node_id] = place
         self._processes[place.node_id] = NodeProcess(self.folder / f"node-{place.node_id}.log")
 

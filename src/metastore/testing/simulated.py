@@ -14,7 +14,7 @@ from metastore.client.client import TIMEOUT_S
 from metastore.client.cluster.node_status import StatusReply
 from metastore.testing.nodes import Engine
 from metastore.testing.simulator.clients.environment import simulated_client
-from metastore.testing.simulator.cluster import SimulatedCluster as Machines
+from metastore.testing.simulator.cluster import SimulatedNodes
 from metastore.testing.simulator.machine.node import SimulatedNode
 from metastore.testing.simulator.network import OUTSIDE, NetworkConditions
 from metastore.testing.simulator.simulation import Simulation
@@ -54,7 +54,7 @@ class SimulatedCluster:
             raise ValueError(f"delay_s = {delay_s}: expected (least, most) in seconds")
         self.simulation = Simulation(seed)
         self._network = NetworkConditions(*delay_s, loss=loss, duplication=duplication)
-        self._machines = Machines(
+        self._machines = SimulatedNodes(
             self.simulation,
             size=nodes,
             engine=engine,

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import zmq
 
-from metastore.transport.errors import BindFailed
+from metastore.transport.errors import ListenFailed
 from metastore.transport.peers.peer_connection import (
     ANSWER_TIMEOUT_S,
     ASK_EVERY_S,
@@ -331,7 +331,7 @@ def test_a_peer_is_reached_after_another_program_answered_at_its_only_address(
     stranger.close()
 
     def open_or_none() -> PeerTransport | None:
-        with contextlib.suppress(BindFailed):
+        with contextlib.suppress(ListenFailed):
             return node(2, {1: one.address}, bind=address)
         return None
 

@@ -9,7 +9,7 @@ import pytest
 import zmq
 
 from metastore.transport import limits
-from metastore.transport.errors import BadAddress, BindFailed
+from metastore.transport.errors import BadAddress, ListenFailed
 from metastore.transport.peers.peer_connection import NOT_CONNECTED, QUEUE_FULL
 from metastore.transport.peers.peer_handshake import Header, encode_header
 from metastore.transport.peers.peer_transport import (
@@ -33,7 +33,7 @@ def reopen(node: Opener, *args: Any, **options: Any) -> PeerTransport:
     """Opens a node as soon as its port is free. libzmq releases a port in the background."""
 
     def open_or_none() -> PeerTransport | None:
-        with contextlib.suppress(BindFailed):
+        with contextlib.suppress(ListenFailed):
             return node(*args, **options)
         return None
 
@@ -132,11 +132,11 @@ def test_messages_over_the_queue_limit_are_dropped_and_all_others_arrive(
     one, two = pair
     payload = bytes(64 << 10)
     tried = 2 * (limits.PEER_SEND_QUEUE_MAX + limits.PEER_RECEIVE_QUEUE_MAX)
-    believed = sum(one.send(2, payload) for _ in range(tried))
+    accepted = sum(one.send(2, payload) for _ in range(tried))
     dropped = one.counters()["dropped"]
-    assert dropped == {2: {QUEUE_FULL: tried - believed}}
-    arrived = collect(lambda: two.drain(1000), believed)
-    assert len(arrived) == believed == one.counters()["sent"][2]
+    assert dropped == {2: {QUEUE_FULL: tried - accepted}}
+    arrived = collect(lambda: two.drain(1000), accepted)
+    assert len(arrived) == accepted == one.counters()["sent"][2]
 
 
 # Restarts: H3

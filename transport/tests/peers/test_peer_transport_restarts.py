@@ -8,7 +8,7 @@ from typing import Any, cast
 
 import pytest
 
-from metastore.transport.errors import BindFailed
+from metastore.transport.errors import ListenFailed
 from metastore.transport.peers import peer_connection
 from metastore.transport.peers.peer_transport import PeerTransport
 from metastore.transport.poller import Poller
@@ -41,7 +41,7 @@ class Restarting:
         self.transport = cast(PeerTransport, eventually(self._open_or_none))
 
     def _open_or_none(self) -> PeerTransport | None:
-        with contextlib.suppress(BindFailed):  # libzmq releases a port in the background
+        with contextlib.suppress(ListenFailed):  # libzmq releases a port in the background
             return self._node(
                 2, {1: self._one.address}, incarnation=self.incarnation, bind=self.address
             )

@@ -12,7 +12,7 @@ import pytest
 import zmq
 
 from metastore.transport import limits
-from metastore.transport.errors import BindFailed, Malformed
+from metastore.transport.errors import ListenFailed, Malformed
 from metastore.transport.snapshots import snapshot_sender
 from metastore.transport.snapshots.snapshot_frames import (
     FrameKind,
@@ -75,7 +75,7 @@ def test_a_transfer_waits_for_a_receiver_that_is_not_there_yet(
     )
 
     def open_or_none() -> Any:
-        with contextlib.suppress(BindFailed):  # libzmq gives up a port in the background
+        with contextlib.suppress(ListenFailed):  # libzmq gives up a port in the background
             return open_receiver(absent.server.address)
         return None
 

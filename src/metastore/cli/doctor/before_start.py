@@ -23,18 +23,18 @@ from metastore.node.offline.directory import held
 from metastore.node.opening import check_engine
 from metastore.node.settings import this_machine
 from metastore.node.settings.checks import is_loopback
-from metastore.node.settings.schema import PackageMissing, Settings, SettingsInvalid
+from metastore.node.settings.schema import NodeSettingsInvalid, PackageMissing, Settings
 from metastore.node.settings.sources import load, unknown_variables
 from metastore.node.storage.identity import DataDirectoryLocked, DataDirectoryUnusable
 from metastore.transport.addresses import check_listening, parse_bind_address
-from metastore.transport.errors import BindFailed, SecretFileInvalid
+from metastore.transport.errors import ListenFailed, SecretFileInvalid
 
 
 def check_ports(settings: Settings) -> Iterator[Finding]:
     for address in settings.listening_addresses:
         try:
             check_listening(address)
-        except BindFailed as error:
+        except ListenFailed as error:
             is_in_use = os.strerror(errno.EADDRINUSE) in str(error)
             advice = "set listen to an address of this machine, with ports that this user may use"
             if is_in_use:
@@ -89,7 +89,7 @@ def check_start(arguments: Sequence[str], environment: Mapping[str, str]) -> Ite
     except PackageMissing as error:
         yield Finding(ERROR, "a package is not installed", str(error))
         return
-    except SettingsInvalid as error:
+    except NodeSettingsInvalid as error:
         yield Finding(ERROR, str(error), "correct the setting; see docs/operations/settings.md")
         return
     if ignored := unknown_variables(environment):

@@ -15,7 +15,7 @@ import click
 
 from metastore.base.etcd_options import parse_duration_s
 from metastore.cli.etcd.etcd_flags import EtcdFlags, read_flags
-from metastore.client.cluster.etcd_endpoints import Place as Place
+from metastore.client.cluster.etcd_endpoints import PeerHostPort as PeerHostPort
 from metastore.transport.addresses import Address
 
 DEFAULT_CLUSTER = "default=http://localhost:2380"
@@ -45,14 +45,14 @@ class MemberLayout:
 
     name: str
     token: str
-    members: Mapping[str, Place]
-    own: Place
-    listen: Place
+    members: Mapping[str, PeerHostPort]
+    own: PeerHostPort
+    listen: PeerHostPort
     is_new: bool
     peer_urls: str  # of this member in --initial-cluster, as they were written
 
     @property
-    def others(self) -> Sequence[Place]:
+    def others(self) -> Sequence[PeerHostPort]:
         return [place for name, place in self.members.items() if name != self.name]
 
     def node_id(self, name: str) -> int:
@@ -144,8 +144,8 @@ def _advertised_peer_urls(flags: EtcdFlags) -> str:
     return flags[flag] if Address(*places[0]).is_wildcard else listen
 
 
-def _parse_cluster(text: str, flags: EtcdFlags) -> dict[str, Place]:
-    members: dict[str, Place] = {}
+def _parse_cluster(text: str, flags: EtcdFlags) -> dict[str, PeerHostPort]:
+    members: dict[str, PeerHostPort] = {}
     for part in text.split(","):
         name, equals, url = part.partition("=")
         if not equals or not name:
@@ -159,11 +159,11 @@ def _parse_cluster(text: str, flags: EtcdFlags) -> dict[str, Place]:
     return members
 
 
-def _places(flag: str, urls: str) -> Sequence[Place]:
+def _places(flag: str, urls: str) -> Sequence[PeerHostPort]:
     return [_place(flag, url) for url in urls.split(",")]
 
 
-def _place(flag: str, url: str) -> Place:
+def _place(flag: str, url: str) -> PeerHostPort:
     try:
         parts = urlsplit(url)
         host, port = parts.hostname, parts.port
@@ -171,7 +171,7 @@ def _place(flag: str, url: str) -> Place:
         host, port = None, None
     if not host or port is None or parts.scheme not in ("http", "https"):
         raise click.UsageError(f"--{flag} {url!r}: expected http://HOST:PORT or https://HOST:PORT")
-    return Place(host, port)
+    return PeerHostPort(host, port)
 
 
 def node_arguments(
@@ -183,7 +183,7 @@ def node_arguments(
     arguments += ["--cluster-id", str(cluster_id), "--cluster-name", layout.token]
     arguments += [
         "--listen",
-        str(Place(_bindable(layout.listen.host), layout.listen.port).addresses),
+        str(PeerHostPort(_bindable(layout.listen.host), layout.listen.port).addresses),
     ]
     if layout.own.port:  # otherwise the node advertises the ports that the system assigns
         arguments += ["--address", str(layout.own.addresses), "--etcd-peer-urls", layout.peer_urls]

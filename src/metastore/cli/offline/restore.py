@@ -161,7 +161,7 @@ def restore(
 def _target(ctx: click.Context, flags: Mapping[str, Any]) -> _Target:
     """Combines the flags that were given with the settings. Raises click.UsageError."""
     from metastore.node.settings.checks import placed
-    from metastore.node.settings.schema import Settings, SettingsInvalid
+    from metastore.node.settings.schema import NodeSettingsInvalid, Settings
     from metastore.node.settings.sources import parse_sources, stored
 
     try:
@@ -179,7 +179,7 @@ def _target(ctx: click.Context, flags: Mapping[str, Any]) -> _Target:
         if node_id is None:
             values |= parse_sources([("flag", {"members": members})])[0] | {"data_dir": data_dir}
             node_id = placed(Settings(**values), origins).node_id
-    except SettingsInvalid as error:
+    except NodeSettingsInvalid as error:
         raise click.UsageError(str(error), ctx) from None
     if not node_id:
         ctx.fail("--node-id is needed for a node with the setting `join`")

@@ -20,7 +20,7 @@ from metastore.cli.exit_codes import ExitCode
 from metastore.cli.main import cli
 from metastore.cli.terminal.forwarding import ForwardingCommand
 from metastore.cli.terminal.printing import make_table, table_text
-from metastore.node.exit_codes import ExitCode as NodeExitCode
+from metastore.node.exit_codes import NodeExitCode
 
 ROOT = Path(__file__).resolve().parents[4]
 GUIDE = ROOT / "docs" / "operations"

@@ -18,7 +18,7 @@ _PORTS_END = 65_536
 _PORTS_BEGIN = 1024
 
 
-class Place(NamedTuple):
+class PeerHostPort(NamedTuple):
     """The host and the peer port at which other nodes reach a member."""
 
     host: str
@@ -43,4 +43,4 @@ def has_distances(sockets: Sequence[str]) -> bool:
     if not sockets[0]:  # a restored member that has not registered yet
         return False
     peer = parse_bind_address(sockets[0])
-    return tuple(sockets) == Place(peer.host, peer.port).addresses
+    return tuple(sockets) == PeerHostPort(peer.host, peer.port).addresses

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from metastore.base.etcd_options import LEARNERS_MAX
 from metastore.client import members
-from metastore.client.cluster.etcd_endpoints import Place, has_distances
+from metastore.client.cluster.etcd_endpoints import PeerHostPort, has_distances
 from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import rpc
@@ -192,7 +192,7 @@ class ClusterService:
             is_learner=request.isLearner,
             learners_max=self._learners_max,
         )
-        place = Place(urls[0].host, urls[0].port)
+        place = PeerHostPort(urls[0].host, urls[0].port)
         role = Role.LEARNER if request.isLearner else Role.VOTER
         node_id = random.SystemRandom().randint(NODE_ID_MIN, NODE_ID_MAX)
         change = (int(ChangeKind.ADD), node_id, role.value, *place.addresses, 0, _listed(request))
@@ -220,7 +220,7 @@ class ClusterService:
         check_places(others, urls)
         peer = str(urls[0].address)
         # The other sockets move, too, if the member has the port distances of `metastore etcd`.
-        place, moved = Place(urls[0].host, urls[0].port), ("", "", "")
+        place, moved = PeerHostPort(urls[0].host, urls[0].port), ("", "", "")
         if has_distances((updated.peer, updated.client, updated.status, updated.snapshot)):
             moved = place.addresses[1:]
         change = (int(ChangeKind.UPDATE), updated.node_id, peer, *moved, None, _listed(request))

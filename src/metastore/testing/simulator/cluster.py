@@ -37,7 +37,7 @@ def member_of(node_id: int, role: str = "voter") -> ListedMember:
     return ListedMember(node_id, peer, client, status, snapshot, role=role)
 
 
-class SimulatedCluster:
+class SimulatedNodes:
     """`nodes` contains the nodes by id. `start` starts all initial members."""
 
     def __init__(

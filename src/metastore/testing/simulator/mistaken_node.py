@@ -15,7 +15,7 @@ from metastore.client import ops
 from metastore.node.raft.model import RaftRole
 from metastore.node.settings.values import ListedMember
 from metastore.node.storage.identity import LostData, OtherBootstrap, RemovedFromCluster
-from metastore.testing.simulator.cluster import SimulatedCluster, member_of
+from metastore.testing.simulator.cluster import SimulatedNodes, member_of
 from metastore.testing.simulator.machine.environment import Networks
 from metastore.testing.simulator.machine.node import SimulatedNode
 from metastore.testing.simulator.network import ClientNetwork, Links, PeerNetwork, address_of
@@ -33,7 +33,7 @@ class MistakenNode:
     `meet` starts the node among the real members, and `end` removes it. The steps of the node raise
     Violation if the real members accept the node."""
 
-    def __init__(self, cluster: SimulatedCluster, node_id: int, chance: random.Random) -> None:
+    def __init__(self, cluster: SimulatedNodes, node_id: int, chance: random.Random) -> None:
         self._cluster = cluster
         self._chance = chance
         self._has_ended = False

@@ -12,7 +12,7 @@ import random
 from collections.abc import Callable, Collection, Sequence
 from typing import TypeAlias
 
-from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.cluster import SimulatedNodes
 from metastore.testing.simulator.machine.node import SimulatedNode
 from metastore.testing.simulator.mistaken_node import MistakenNode
 from metastore.testing.simulator.network import OUTSIDE
@@ -28,7 +28,7 @@ Mend: TypeAlias = Callable[[], None] | None
 class Harm:
     """One fault. `what` describes the fault, and stays "" until a node was hit."""
 
-    def __init__(self, cluster: SimulatedCluster, chance: random.Random) -> None:
+    def __init__(self, cluster: SimulatedNodes, chance: random.Random) -> None:
         self.cluster = cluster
         self.chance = chance
         self.what = ""
@@ -383,7 +383,7 @@ class Nemesis:
     def __init__(
         self,
         simulation: Simulation,
-        cluster: SimulatedCluster,
+        cluster: SimulatedNodes,
         options: Options,
         skip: Collection[int] = (),
         report: Callable[[str], None] = lambda line: None,

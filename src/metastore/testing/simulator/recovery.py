@@ -13,7 +13,7 @@ from metastore.engines.contract import StorageDamaged
 from metastore.node.raft.model import LogLost, RaftRole
 from metastore.node.storage.identity import LostData, RemovedFromCluster
 from metastore.testing.simulator.checkers import Violation
-from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.cluster import SimulatedNodes
 from metastore.testing.simulator.machine.node import SimulatedNode
 from metastore.testing.simulator.simulation import Simulation
 
@@ -25,7 +25,7 @@ LOOK_S = 0.5  # seconds between two checks for nodes that need help
 class Recovery:
     """Both `demand_` methods raise Violation when their time limit has passed."""
 
-    def __init__(self, simulation: Simulation, cluster: SimulatedCluster) -> None:
+    def __init__(self, simulation: Simulation, cluster: SimulatedNodes) -> None:
         self._simulation = simulation
         self._cluster = cluster
         self._chance = simulation.chance("recovery")

@@ -12,7 +12,7 @@ from metastore.engines.contract import StorageDamaged
 from metastore.node.raft.model import RaftRole
 from metastore.testing.simulator.checkers import Violation
 from metastore.testing.simulator.clients.load import Load, LoadOptions
-from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.cluster import SimulatedNodes
 from metastore.testing.simulator.machine.node import SimulatedNode
 from metastore.testing.simulator.nemesis import Nemesis
 from metastore.testing.simulator.options import BOOTSTRAPS, CHANGES, Options, draw
@@ -21,7 +21,7 @@ from metastore.testing.simulator.recovery import Recovery
 from metastore.testing.simulator.simulation import Simulation
 
 
-def check_replicas(cluster: SimulatedCluster) -> None:
+def check_replicas(cluster: SimulatedNodes) -> None:
     """Compares all keys and values of all running nodes that hold data."""
     first: tuple[int, list[tuple[bytes, bytes]]] | None = None
     for node in cluster.running():
@@ -83,12 +83,12 @@ class Run:
         *,
         options: Options | None = None,
         skip: Collection[int] = (),
-        trace: Callable[[SimulatedCluster, str], None] | None = None,
+        trace: Callable[[SimulatedNodes, str], None] | None = None,
     ) -> None:
         """`skip` contains the numbers of the faults to leave out."""
         self.options = options if options is not None else draw(seed)
         self.simulation = Simulation(seed)
-        self.cluster = SimulatedCluster(
+        self.cluster = SimulatedNodes(
             self.simulation,
             size=self.options.size,
             engine=self.options.engine,
@@ -229,7 +229,7 @@ class Trace:
         self._write = write
         self._last_state = ""
 
-    def __call__(self, cluster: SimulatedCluster, line: str) -> None:
+    def __call__(self, cluster: SimulatedNodes, line: str) -> None:
         now = f"{cluster.simulation.now:10.4f}"
         if line:
             self._write(f"{now}  ---- {line}")

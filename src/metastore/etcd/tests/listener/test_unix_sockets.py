@@ -14,7 +14,7 @@ from metastore.etcd.listener import Listener
 from metastore.etcd.tests.grpc.grpc_serving import served
 from metastore.etcd.tests.listener.fronting import ask_put, secure_channel
 from metastore.transport.addresses import check_listening
-from metastore.transport.errors import BindFailed
+from metastore.transport.errors import ListenFailed
 
 
 async def hello(_: web.BaseRequest) -> web.Response:
@@ -51,6 +51,6 @@ async def test_grpc_and_http_are_served_in_place_of_the_socket_of_a_killed_gatew
 @pytest.mark.parametrize("name", ["file", "missing/socket", "long" * 50])
 def test_a_path_that_cannot_become_a_socket_is_refused(tmp_path: Path, name: str) -> None:
     (tmp_path / "file").write_text("kept")
-    with pytest.raises(BindFailed):
+    with pytest.raises(ListenFailed):
         check_listening(f"unix://{tmp_path}/{name}")
     assert (tmp_path / "file").read_text() == "kept"

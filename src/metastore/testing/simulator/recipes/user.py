@@ -29,7 +29,7 @@ from metastore.client.recipes.registry import AsyncRegistration, AsyncRegistry
 from metastore.client.recipes.work_queue import AsyncQueue
 from metastore.client.results import TimeToLive, decode_only
 from metastore.testing.simulator.clients.agent import Agent
-from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.cluster import SimulatedNodes
 from metastore.testing.simulator.network import ClientChannel
 from metastore.testing.simulator.recipes.ledger import Attempt, Commands, Ledger
 from metastore.testing.simulator.recipes.steps import SimulatedLoop, SimulatedSteps
@@ -47,7 +47,7 @@ TROUBLE_SHARE = 0.07  # of the requests
 class Machine:
     """The machine of one process, which a cut can hit alone."""
 
-    def __init__(self, cluster: SimulatedCluster, number: int) -> None:
+    def __init__(self, cluster: SimulatedNodes, number: int) -> None:
         self._cluster = cluster
         self._number = number
 
@@ -66,7 +66,7 @@ class RecipeUser(Agent):
     """`rounds` counts the completed rounds of each task, also those of crashed processes."""
 
     def __init__(
-        self, cluster: SimulatedCluster, number: int, recipes: Sequence[str], ledger: Ledger
+        self, cluster: SimulatedNodes, number: int, recipes: Sequence[str], ledger: Ledger
     ) -> None:
         self._machine = Machine(cluster, FIRST_MACHINE + number)
         super().__init__(cluster.simulation, self._machine, cluster.endpoints, f"r{number}")
@@ -300,7 +300,7 @@ class Programs:
     """Does nothing without `recipes`, whose names are in options.py."""
 
     def __init__(
-        self, cluster: SimulatedCluster, recipes: Sequence[str], *, trusts_clocks: bool
+        self, cluster: SimulatedNodes, recipes: Sequence[str], *, trusts_clocks: bool
     ) -> None:
         ledger = Ledger(trusts_clocks=trusts_clocks)
         self._simulation = cluster.simulation

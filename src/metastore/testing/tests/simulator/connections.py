@@ -3,7 +3,7 @@
 from typing import Any
 
 from metastore.client import ops
-from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.cluster import SimulatedNodes
 from metastore.testing.simulator.machine.node import SimulatedNode
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ReadLevel, Results
@@ -14,7 +14,7 @@ KEY = "key"
 class Connection:
     """Writes and reads KEY, one request at a time. Requests are never repeated or redirected."""
 
-    def __init__(self, cluster: SimulatedCluster, node: SimulatedNode) -> None:
+    def __init__(self, cluster: SimulatedNodes, node: SimulatedNode) -> None:
         self._simulation = cluster.simulation
         endpoint = cluster.endpoints[node.node_id - 1]
         self._channel = cluster.networks.clients.connect("test", endpoint)

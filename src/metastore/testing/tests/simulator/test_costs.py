@@ -13,7 +13,7 @@ import pytest
 
 import metastore
 from metastore.testing.simulator.clients.environment import simulated_client
-from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.cluster import SimulatedNodes
 from metastore.testing.simulator.simulation import Simulation
 
 REQUESTS = 100
@@ -35,9 +35,9 @@ def simulation() -> Simulation:
 
 
 @pytest.fixture
-def cluster(simulation: Simulation) -> SimulatedCluster:
+def cluster(simulation: Simulation) -> SimulatedNodes:
     """Three nodes that have a leader. They do not check themselves, like real nodes."""
-    cluster = SimulatedCluster(simulation, size=3)
+    cluster = SimulatedNodes(simulation, size=3)
     cluster.start()
     cluster.settle()
     for name in ("on_turn", "on_appending", "on_durable"):
@@ -71,7 +71,7 @@ def count_calls(
 
 @pytest.mark.parametrize(("is_put", "calls_max"), [(True, PUT_CALLS_MAX), (False, GET_CALLS_MAX)])
 def test_a_request_makes_a_limited_number_of_python_calls(
-    simulation: Simulation, cluster: SimulatedCluster, is_put: bool, calls_max: int
+    simulation: Simulation, cluster: SimulatedNodes, is_put: bool, calls_max: int
 ) -> None:
     client = simulated_client(simulation, cluster.networks.clients, cluster.endpoints, "client")
     client.put("key", "value")
@@ -88,7 +88,7 @@ def test_a_request_makes_a_limited_number_of_python_calls(
 
 
 def test_an_idle_cluster_wakes_only_for_heartbeats(
-    simulation: Simulation, cluster: SimulatedCluster
+    simulation: Simulation, cluster: SimulatedNodes
 ) -> None:
     """Each turn of an idle node costs about as much as ten puts of a busy node."""
     simulation.run_for(IDLE_S)  # the followers adjust their ticks to the heartbeats
@@ -99,7 +99,7 @@ def test_an_idle_cluster_wakes_only_for_heartbeats(
 
 
 def test_a_put_enters_a_limited_number_of_modules(
-    simulation: Simulation, cluster: SimulatedCluster
+    simulation: Simulation, cluster: SimulatedNodes
 ) -> None:
     """A reader who follows a put must open each of them."""
     client = simulated_client(simulation, cluster.networks.clients, cluster.endpoints, "client")

@@ -4,7 +4,7 @@ from metastore.client import ops
 from metastore.node.raft.messages import RequestVoteReply, TimeoutNow
 from metastore.node.raft.model import RaftRole
 from metastore.node.storage.identity import RemovedFromCluster
-from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.cluster import SimulatedNodes
 from metastore.testing.simulator.nemesis import Harm, ask_leader
 from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.protocol.member_ops import ChangeKind, member_change
@@ -15,7 +15,7 @@ def test_a_learner_that_was_removed_while_isolated_detects_its_removal() -> None
     the cluster whether they were still members. Therefore this learner waited without end.
     """
     simulation = Simulation(1)
-    cluster = SimulatedCluster(simulation, size=3)
+    cluster = SimulatedNodes(simulation, size=3)
     cluster.start()
     cluster.settle()
     learner = cluster.join(4, "learner")
@@ -36,7 +36,7 @@ def test_a_witness_votes_for_a_node_that_lost_power_while_its_disk_was_slow() ->
     had synced it. After that node lost the entry, the witness no longer voted for it.
     """
     simulation = Simulation(1)
-    cluster = SimulatedCluster(simulation, size=1)
+    cluster = SimulatedNodes(simulation, size=1)
     cluster.start()
     cluster.settle()
     cluster.join(2, "witness")
@@ -55,7 +55,7 @@ def test_a_witness_votes_for_a_node_that_lost_power_while_its_disk_was_slow() ->
     assert simulation.run_until(lambda: cluster.leader_or_none() is node, 30.0)
 
 
-def _learners(cluster: SimulatedCluster) -> frozenset[int]:
+def _learners(cluster: SimulatedNodes) -> frozenset[int]:
     leader = cluster.leader_or_none()
     return (
         frozenset() if leader is None else frozenset(leader.real.core.raft.configuration.learners)
@@ -67,7 +67,7 @@ def test_a_leader_elected_late_may_lack_entries_that_a_later_term_committed() ->
     leader. No node follows such a late leader, and it commits nothing.
     """
     simulation = Simulation(1)
-    cluster = SimulatedCluster(simulation, size=3)
+    cluster = SimulatedNodes(simulation, size=3)
     cluster.start()
     cluster.settle()
     leader = cluster.leader_or_none()

@@ -6,27 +6,27 @@ import pytest
 
 from metastore import Client, OutcomeUnknown, mod_revision, ops
 from metastore.testing.simulator.clients.environment import simulated_client
-from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.cluster import SimulatedNodes
 from metastore.testing.simulator.simulation import Simulation
 
 SEEDS = range(1, 4)
 
 
-def made(seed: int, engine: str = "memory") -> SimulatedCluster:
+def made(seed: int, engine: str = "memory") -> SimulatedNodes:
     simulation = Simulation(seed)
-    cluster = SimulatedCluster(simulation, size=3, engine=engine)
+    cluster = SimulatedNodes(simulation, size=3, engine=engine)
     cluster.start()
     assert simulation.run_until(lambda: cluster.leader_or_none() is not None, 60)
     return cluster
 
 
-def client_of(cluster: SimulatedCluster, name: str = "tester") -> Client:
+def client_of(cluster: SimulatedNodes, name: str = "tester") -> Client:
     return simulated_client(
         cluster.simulation, cluster.networks.clients, cluster.endpoints, name, timeout_s=30
     )
 
 
-def kill_the_leader(cluster: SimulatedCluster) -> None:
+def kill_the_leader(cluster: SimulatedNodes) -> None:
     leader = cluster.leader_or_none()
     assert leader is not None
     leader.kill()

@@ -7,7 +7,7 @@ import pytest
 
 from metastore.client import ops
 from metastore.node.storage.identity import OtherBootstrap
-from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.cluster import SimulatedNodes
 from metastore.testing.simulator.mistaken_node import MistakenNode
 from metastore.testing.simulator.nemesis import Harm, ask_leader
 from metastore.testing.simulator.run import check_replicas
@@ -17,9 +17,9 @@ MISTAKEN = 1
 SEEDS = range(1, 9)
 
 
-def cluster_without_the_first(seed: int) -> SimulatedCluster:
+def cluster_without_the_first(seed: int) -> SimulatedNodes:
     """Returns a cluster of three with an entry, whose first node has lost its disk and is down."""
-    cluster = SimulatedCluster(Simulation(seed), size=3)
+    cluster = SimulatedNodes(Simulation(seed), size=3)
     cluster.start()
     cluster.settle()
     cluster.give_new_disk(MISTAKEN)
@@ -27,7 +27,7 @@ def cluster_without_the_first(seed: int) -> SimulatedCluster:
     return cluster
 
 
-def write(cluster: SimulatedCluster, key: str) -> None:
+def write(cluster: SimulatedNodes, key: str) -> None:
     """Writes a key, and waits until it is committed."""
     simulation, before = cluster.simulation, cluster.checkers.last_committed
     assert simulation.run_until(lambda: cluster.leader_or_none() is not None, 30.0)
@@ -48,7 +48,7 @@ def started_alone(mistaken: MistakenNode, run_until: Callable[..., bool]) -> Non
 @pytest.mark.parametrize("size", [2, 3, 5])
 def test_a_new_cluster_elects_its_first_member_without_a_timeout(size: int) -> None:
     options = {"election_timeout_ms": 60_000}
-    cluster = SimulatedCluster(Simulation(1), size=size, options=options)
+    cluster = SimulatedNodes(Simulation(1), size=size, options=options)
     cluster.start()
     cluster.settle(limit_s=10.0)
     assert {(n.real.core.leader_id, n.real.core.term) for n in cluster.running()} == {(1, 2)}

@@ -9,7 +9,7 @@ import pytest
 from metastore import Client
 from metastore.testing import simulated
 from metastore.testing.simulator.clients.environment import simulated_client
-from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.cluster import SimulatedNodes
 from metastore.testing.simulator.machine.node import SimulatedNode
 from metastore.testing.simulator.network import address_of
 from metastore.testing.simulator.simulation import Simulation
@@ -17,9 +17,9 @@ from metastore.testing.simulator.simulation import Simulation
 HEARTBEAT_S = 0.2
 
 
-def quiet_cluster(seed: int = 7) -> tuple[SimulatedCluster, SimulatedNode, SimulatedNode]:
+def quiet_cluster(seed: int = 7) -> tuple[SimulatedNodes, SimulatedNode, SimulatedNode]:
     """Returns a cluster without load, its leader and a follower."""
-    cluster = SimulatedCluster(Simulation(seed), size=3)
+    cluster = SimulatedNodes(Simulation(seed), size=3)
     cluster.start()
     cluster.settle()
     leader = cluster.leader_or_none()
@@ -27,13 +27,13 @@ def quiet_cluster(seed: int = 7) -> tuple[SimulatedCluster, SimulatedNode, Simul
     return cluster, leader, next(node for node in cluster.running() if node is not leader)
 
 
-def client_of(cluster: SimulatedCluster, node: SimulatedNode) -> Client:
+def client_of(cluster: SimulatedNodes, node: SimulatedNode) -> Client:
     endpoint = address_of(node.node_id, "client")
     network = cluster.networks.clients
     return simulated_client(cluster.simulation, network, [endpoint], endpoint, is_pinned=True)
 
 
-def seconds_of(cluster: SimulatedCluster, action: Callable[[], object]) -> float:
+def seconds_of(cluster: SimulatedNodes, action: Callable[[], object]) -> float:
     began_s = cluster.simulation.now
     action()
     return cluster.simulation.now - began_s
@@ -74,7 +74,7 @@ def test_a_read_on_a_follower_does_not_wait_for_a_heartbeat() -> None:
 @pytest.mark.parametrize("seed", range(3))
 def test_the_successor_of_a_stopped_leader_has_all_acknowledged_writes(seed: int) -> None:
     """The successor has no quorum with which it could commit the entries again."""
-    with simulated.SimulatedCluster(3, seed=seed) as cluster:
+    with simulated.SimulatedNodes(3, seed=seed) as cluster:
         leader = cluster.leader()
         down, survivor = (node_id for node_id in cluster.node_ids if node_id != leader)
         cluster.kill(down)

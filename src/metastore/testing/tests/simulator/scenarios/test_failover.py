@@ -7,7 +7,7 @@ import pytest
 
 from metastore import Client
 from metastore.testing.simulator.clients.environment import simulated_client
-from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.cluster import SimulatedNodes
 from metastore.testing.simulator.machine.node import SimulatedNode
 from metastore.testing.simulator.network import NetworkConditions
 from metastore.testing.simulator.simulation import Simulation
@@ -21,7 +21,7 @@ class Play:
     def __init__(self, seed: int) -> None:
         self.simulation = Simulation(seed)
         network = NetworkConditions(delay_s_min=0.0002, delay_s_max=0.001)
-        self.cluster = SimulatedCluster(self.simulation, network=network)
+        self.cluster = SimulatedNodes(self.simulation, network=network)
         self.cluster.start()
         self.cluster.settle()
         self.simulation.run_for(2.0 + self.simulation.chance("phase").random())

@@ -11,7 +11,7 @@ import pytest
 from metastore import Client, RequestRefused
 from metastore.health.verdict import Health, Verdict, judge
 from metastore.testing.simulator.clients.environment import simulated_client
-from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.cluster import SimulatedNodes
 from metastore.testing.simulator.machine.node import QuietLogger
 from metastore.testing.simulator.simulation import Simulation
 
@@ -25,7 +25,7 @@ class Observed:
     def __init__(self, **settings: Any) -> None:
         self.simulation = Simulation(7)
         self.lines: defaultdict[int, list[str]] = defaultdict(list)
-        self.cluster = SimulatedCluster(
+        self.cluster = SimulatedNodes(
             self.simulation,
             options={"log_level": "info", **settings},
             logger_of=self._logger_of,
@@ -166,7 +166,7 @@ def test_a_resumed_node_logs_its_pause_and_the_verdict_contains_the_pause_tempor
 
 def test_the_status_of_a_new_leader_never_reports_that_there_is_no_leader() -> None:
     simulation = Simulation(1)
-    cluster = SimulatedCluster(simulation, size=3)
+    cluster = SimulatedNodes(simulation, size=3)
     cluster.start()
     leaderless_s = []
 

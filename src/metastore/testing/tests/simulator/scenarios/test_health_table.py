@@ -12,61 +12,61 @@ from metastore import MetastoreError
 from metastore.health.verdict import Health, judge, why_not_alive, why_unhealthy
 from metastore.metrics.node_metrics import of_status
 from metastore.testing.simulator.clients.environment import simulated_client
-from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.cluster import SimulatedNodes
 from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.protocol import schema
 
 NOTICED_S = 20.0  # the idle time before the leader's own write, and the patience of the rules
 MISSING = {"error": {"code": "no_answer", "message": "no answer"}}
-Fault = Callable[[SimulatedCluster, Sequence[int]], None]
+Fault = Callable[[SimulatedNodes, Sequence[int]], None]
 
 
-def dead(cluster: SimulatedCluster, victims: Sequence[int]) -> None:
+def dead(cluster: SimulatedNodes, victims: Sequence[int]) -> None:
     for node_id in victims:
         cluster.nodes[node_id].kill()
 
 
-def paused(cluster: SimulatedCluster, victims: Sequence[int]) -> None:
+def paused(cluster: SimulatedNodes, victims: Sequence[int]) -> None:
     for node_id in victims:
         cluster.nodes[node_id].sleep()
 
 
-def hanging_disk(cluster: SimulatedCluster, victims: Sequence[int]) -> None:
+def hanging_disk(cluster: SimulatedNodes, victims: Sequence[int]) -> None:
     for node_id in victims:
         cluster.nodes[node_id].disk.slowness_s = 1e12
 
 
-def full_disk(cluster: SimulatedCluster, victims: Sequence[int]) -> None:
+def full_disk(cluster: SimulatedNodes, victims: Sequence[int]) -> None:
     for node_id in victims:
         cluster.nodes[node_id].disk.free_bytes = 0
 
 
-def one_way_link(cluster: SimulatedCluster, victims: Sequence[int]) -> None:
+def one_way_link(cluster: SimulatedNodes, victims: Sequence[int]) -> None:
     for node_id in victims:
         for other in cluster.nodes:
             cluster.links.cut(node_id, other)
 
 
-def closed_port(cluster: SimulatedCluster, victims: Sequence[int]) -> None:
+def closed_port(cluster: SimulatedNodes, victims: Sequence[int]) -> None:
     for node_id in victims:
         cluster.nodes[node_id].real.sockets.receiver.close()
 
 
-def fenced(cluster: SimulatedCluster, victims: Sequence[int]) -> None:
+def fenced(cluster: SimulatedNodes, victims: Sequence[int]) -> None:
     leader = cluster.leader_or_none()
     assert leader is not None
     fences = [(int(schema.Op.FENCE), n, cluster.nodes[n].directory_id, True) for n in victims]
     leader.real.core.propose(schema.encode_internal(leader.real.core.term, fences))
 
 
-def slow_link(cluster: SimulatedCluster, victims: Sequence[int]) -> None:
+def slow_link(cluster: SimulatedNodes, victims: Sequence[int]) -> None:
     cluster.network.delay_s_min = cluster.network.delay_s_max = 0.075
 
 
 FAULTS = (dead, paused, hanging_disk, full_disk, one_way_link, closed_port, fenced, slow_link)
 
 
-def can_write(cluster: SimulatedCluster) -> bool:
+def can_write(cluster: SimulatedNodes) -> bool:
     network = cluster.networks.clients
     with simulated_client(cluster.simulation, network, cluster.endpoints, "writer") as client:
         try:
@@ -84,7 +84,7 @@ def metric_value(status: dict[str, Any], name: str) -> float:
 @pytest.mark.parametrize("role", ["leader", "follower", "followers"])
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.__name__.replace("_", " "))
 def test_the_indicators_agree_with_a_write(fault: Fault, role: str) -> None:
-    cluster = SimulatedCluster(Simulation(3))
+    cluster = SimulatedNodes(Simulation(3))
     cluster.start()
     cluster.settle()
     leader = cluster.leader_or_none()
@@ -115,7 +115,7 @@ def test_the_indicators_agree_with_a_write(fault: Fault, role: str) -> None:
 
 
 def test_the_writes_of_an_idle_leader_change_no_revision_and_do_not_fill_the_log() -> None:
-    cluster = SimulatedCluster(Simulation(3), options={"snapshot_entries": 10})
+    cluster = SimulatedNodes(Simulation(3), options={"snapshot_entries": 10})
     cluster.start()
     cluster.settle()
     node = cluster.nodes[1].real
@@ -128,7 +128,7 @@ def test_the_writes_of_an_idle_leader_change_no_revision_and_do_not_fill_the_log
 
 
 def test_followers_that_cannot_reach_each_other_leave_no_reserve() -> None:
-    cluster = SimulatedCluster(Simulation(3))
+    cluster = SimulatedNodes(Simulation(3))
     cluster.start()
     cluster.settle()
     leader = cluster.leader_or_none()

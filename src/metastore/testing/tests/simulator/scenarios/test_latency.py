@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 import pytest
 
-from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.cluster import SimulatedNodes
 from metastore.testing.simulator.network import ClientChannel, address_of
 from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.protocol import schema
@@ -55,7 +55,7 @@ class Burst:
 @pytest.mark.parametrize("to_leader", [True, False])
 def test_no_request_waits_for_a_tick(to_leader: bool) -> None:
     simulation = Simulation(1)
-    cluster = SimulatedCluster(simulation, size=3)
+    cluster = SimulatedNodes(simulation, size=3)
     cluster.start()
     cluster.settle()
     leader = cluster.leader_or_none()

@@ -6,20 +6,20 @@ import pytest
 
 from metastore.health.verdict import judge_node
 from metastore.testing.simulator.clients.load import Load, LoadOptions
-from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.cluster import SimulatedNodes
 from metastore.testing.simulator.run import check_replicas
 from metastore.testing.simulator.simulation import Simulation
 
 SEEDS = [1, 2, 3, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(7, 101))]
 
 
-def new_cluster(seed: int, size: int = 0) -> tuple[SimulatedCluster, random.Random]:
-    cluster = SimulatedCluster(Simulation(seed), size=size or (3, 5)[seed % 2])
+def new_cluster(seed: int, size: int = 0) -> tuple[SimulatedNodes, random.Random]:
+    cluster = SimulatedNodes(Simulation(seed), size=size or (3, 5)[seed % 2])
     cluster.start()
     return cluster, cluster.simulation.chance("disks")
 
 
-def without_data(cluster: SimulatedCluster) -> set[int]:
+def without_data(cluster: SimulatedNodes) -> set[int]:
     """Returns the nodes whose present directory is not a voter in the member lists of all nodes."""
     nodes = cluster.nodes.values()
     if any(node.loop is None for node in nodes):
@@ -35,7 +35,7 @@ def without_data(cluster: SimulatedCluster) -> set[int]:
     }
 
 
-def wait_until_whole(cluster: SimulatedCluster) -> None:
+def wait_until_whole(cluster: SimulatedNodes) -> None:
     cluster.links.heal()
     is_whole = cluster.simulation.run_until(
         lambda: cluster.has_settled() and not without_data(cluster), 120.0
@@ -43,18 +43,18 @@ def wait_until_whole(cluster: SimulatedCluster) -> None:
     assert is_whole, without_data(cluster)
 
 
-def empty(cluster: SimulatedCluster, *node_ids: int) -> None:
+def empty(cluster: SimulatedNodes, *node_ids: int) -> None:
     for node_id in node_ids:
         cluster.give_new_disk(node_id).start()
 
 
-def partition_at_random(cluster: SimulatedCluster, chance: random.Random) -> None:
+def partition_at_random(cluster: SimulatedNodes, chance: random.Random) -> None:
     cluster.links.heal()
     side = chance.sample(list(cluster.nodes), chance.randrange(len(cluster.nodes) // 2 + 1))
     cluster.links.partition(side, [other for other in cluster.nodes if other not in side])
 
 
-def bootstraps(cluster: SimulatedCluster) -> set[object]:
+def bootstraps(cluster: SimulatedNodes) -> set[object]:
     return {node.real.address_book.bootstrap for node in cluster.running()} - {None}
 
 
@@ -114,7 +114,7 @@ def test_a_disk_that_is_lost_during_the_bootstrap_makes_no_second_cluster(seed: 
 
 
 def test_a_majority_of_the_listed_members_does_not_bootstrap() -> None:
-    cluster = SimulatedCluster(Simulation(1), size=3)
+    cluster = SimulatedNodes(Simulation(1), size=3)
     for node_id in (1, 2):
         cluster.nodes[node_id].start()
     cluster.simulation.run_for(30.0)

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from metastore.testing.simulator.cluster import SimulatedCluster, member_of
+from metastore.testing.simulator.cluster import SimulatedNodes, member_of
 from metastore.testing.simulator.simulation import Simulation
 
 MOVED_TO = 102  # another machine
@@ -15,7 +15,7 @@ def test_a_cluster_of_two_voters_elects_a_leader_after_one_voter_changed_its_add
     seed: int,
 ) -> None:
     simulation = Simulation(seed)
-    cluster = SimulatedCluster(simulation, size=2)
+    cluster = SimulatedNodes(simulation, size=2)
     cluster.start()
     cluster.settle()
     moved = cluster.nodes[1 + seed % 2]
@@ -28,7 +28,7 @@ def test_a_cluster_of_two_voters_elects_a_leader_after_one_voter_changed_its_add
 
 
 def test_stopped_nodes_that_exchange_their_addresses_find_each_other() -> None:
-    cluster = SimulatedCluster(Simulation(1), size=3)
+    cluster = SimulatedNodes(Simulation(1), size=3)
     cluster.start()
     cluster.settle()
     members = tuple(replace(member_of(n % 3 + 1), node_id=n) for n in cluster.nodes)
@@ -42,7 +42,7 @@ def test_stopped_nodes_that_exchange_their_addresses_find_each_other() -> None:
 
 def test_a_node_without_a_log_learns_the_new_address_of_a_leader_that_it_hears() -> None:
     simulation = Simulation(1)
-    cluster = SimulatedCluster(simulation, size=1)
+    cluster = SimulatedNodes(simulation, size=1)
     cluster.start()
     cluster.settle()
     leader, new = cluster.nodes[1], cluster.join(2, "learner")

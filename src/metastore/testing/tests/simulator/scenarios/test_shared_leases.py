@@ -13,7 +13,7 @@ from metastore.client.recipes.lock import AsyncLock
 from metastore.client.recipes.registry import AsyncRegistry
 from metastore.client.recipes.work_queue import AsyncQueue
 from metastore.testing.simulator.clients.agent import Agent
-from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.cluster import SimulatedNodes
 from metastore.testing.simulator.network import OUTSIDE
 from metastore.testing.simulator.recipes.steps import SimulatedLoop, SimulatedSteps
 from metastore.testing.simulator.simulation import Simulation
@@ -26,7 +26,7 @@ class Program:
     """One client of a cluster with one node."""
 
     def __init__(self) -> None:
-        self.cluster = cluster = SimulatedCluster(Simulation(1), size=1)
+        self.cluster = cluster = SimulatedNodes(Simulation(1), size=1)
         cluster.start()
         cluster.settle()
         self.agent = Agent(cluster.simulation, cluster.networks.clients, cluster.endpoints, "a")

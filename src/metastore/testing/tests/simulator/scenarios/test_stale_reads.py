@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from metastore.node.raft.model import RaftRole
-from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.cluster import SimulatedNodes
 from metastore.testing.simulator.machine.node import SimulatedNode
 from metastore.testing.simulator.network import machine_of
 from metastore.testing.simulator.simulation import Simulation
@@ -22,7 +22,7 @@ class Play:
 
     def __init__(self, seed: int) -> None:
         self.simulation = Simulation(seed)
-        self.cluster = SimulatedCluster(self.simulation, size=3)
+        self.cluster = SimulatedNodes(self.simulation, size=3)
         self.cluster.start()
         self.cluster.settle()
         self.simulation.run_for(10.0)

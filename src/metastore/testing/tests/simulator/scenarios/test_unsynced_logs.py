@@ -4,7 +4,7 @@ them again.
 
 import pytest
 
-from metastore.testing.simulator.cluster import SimulatedCluster
+from metastore.testing.simulator.cluster import SimulatedNodes
 from metastore.testing.simulator.simulation import Simulation
 from metastore.testing.tests.simulator.connections import Connection
 
@@ -14,7 +14,7 @@ from metastore.testing.tests.simulator.connections import Connection
 @pytest.mark.parametrize("seed", range(1, 6))
 def test_a_follower_that_lost_its_power_gets_the_missing_entries(sync: str, seed: int) -> None:
     simulation = Simulation(seed)
-    cluster = SimulatedCluster(simulation, size=3, options={"sync": sync})
+    cluster = SimulatedNodes(simulation, size=3, options={"sync": sync})
     cluster.start()
     cluster.settle()
     leader = cluster.leader_or_none()
@@ -43,7 +43,7 @@ def test_a_restarted_leader_gets_its_missing_entries_without_a_snapshot(seed: in
     store.
     """
     simulation = Simulation(seed)
-    cluster = SimulatedCluster(simulation, size=3)
+    cluster = SimulatedNodes(simulation, size=3)
     cluster.start()
     cluster.settle()
     former = cluster.leader_or_none()
