@@ -101,7 +101,7 @@ class Poller:
 
     @cached_property
     def _poll(self) -> "select.poll":
-        """Created at the first use, because eventlet removes `select.poll` (see greenlets.py in
+        """Created at the first use, because eventlet removes `select.poll` (see sockets.py in
         client/connections)."""
         poll = select.poll()
         for descriptor in self._by_descriptor:
