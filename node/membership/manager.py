@@ -105,6 +105,7 @@ class MembershipManager:
         self._term_led = 0
         self._led_since = 0  # tick
         self._farewell_ticks = 0
+        self._reserved_until: dict[int, int] = {}  # tick, by node id
         self._log = logger if logger is not None else logs.get_logger(node_id=core.id)
         self._logged_foreign_nodes: set[int] = set()
         # Returns why an applicant must wait while this node has no log (enrollment.py).
@@ -241,9 +242,18 @@ class MembershipManager:
         elif self._is_busy:
             self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, BUSY)
         else:
-            if planned := self._plan([applicant._replace(node_id=id_for(applicant, membership))]):
-                self._propose(planned, ())
+            self._maybe_reserve(applicant._replace(node_id=id_for(applicant, membership)))
             self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, ENROLLING)
+
+    def _maybe_reserve(self, applicant: Enrollment) -> None:
+        """Reserves a place, unless it was just reserved. A delayed request of an earlier directory
+        would otherwise take the place from the node that is about to join."""
+        if self._tick < self._reserved_until.get(applicant.node_id, 0):
+            return
+        if planned := self._plan([applicant]):
+            self._propose(planned, ())
+            until = self._tick + GONE_TIMEOUTS * self._timeout_ticks
+            self._reserved_until[applicant.node_id] = until
 
     def _note_joins(self, changes: Sequence[MemberChange]) -> None:
         for change in changes:

@@ -13,8 +13,10 @@ from metastore.node.membership.enrollment import (
     list_digest,
     place_or_none,
 )
+from metastore.node.membership.manager import GONE_TIMEOUTS
 from metastore.node.membership.planning import ChangeDenied, ChangePlan
 from metastore.node.raft.model import ChangeType, ConfigurationState
+from metastore.node.tests.membership.member_cluster import MemberCluster
 from metastore.node.tests.membership.member_plans import REMOVED_5, made, one, planned, refusal
 from metastore.node.tests.membership.member_records import (
     awaiting,
@@ -25,6 +27,7 @@ from metastore.node.tests.membership.member_records import (
     record,
     three,
 )
+from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS
 from metastore.transport.protocol.member_ops import (
     ChangeKind,
     Enrollment,
@@ -154,3 +157,17 @@ def test_an_announced_member_keeps_its_role() -> None:
     announced = awaiting(three(), record(4, "witness", directory_id=0))
     _, (reserved,) = made(announced, applicant(4, demands=4))
     assert (reserved.role, reserved.directory_id) == ("witness", EMPTY)
+
+
+def test_a_delayed_request_does_not_take_a_place_that_was_just_reserved() -> None:
+    cluster = MemberCluster(3)
+
+    def owner_after_request(directory_id: int) -> int:
+        cluster.begin(cluster.leader.id, applicant(4, directory_id=directory_id))
+        cluster.run(2)
+        return cluster.membership.get(4).directory_id
+
+    assert owner_after_request(EMPTY) == EMPTY
+    assert owner_after_request(EMPTY + 1) == EMPTY
+    cluster.run(GONE_TIMEOUTS * ELECTION_TIMEOUT_TICKS)  # the first node never joins
+    assert owner_after_request(EMPTY + 1) == EMPTY + 1
