@@ -1,5 +1,6 @@
 """Settings for all tests of this repository."""
 
+import gc
 import os
 import tempfile
 from importlib.util import find_spec
@@ -26,6 +27,10 @@ quick_dataclass.enforces_frozen = True
 system.allow_descriptors(1024)  # as on Linux; macOS starts with 256
 if len(tempfile.gettempdir()) > 20:  # as on macOS; tests put Unix sockets into tmp_path
     os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", "/tmp")
+
+
+def pytest_collection_finish() -> None:
+    gc.freeze()  # or every full collection scans the objects of thousands of tests
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

@@ -10,7 +10,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from environment import ROOT
@@ -53,28 +53,21 @@ def simulated(*options: str) -> Step:
     return Step("simulator", (sys.executable, "scripts/simulate", *options))
 
 
-def tests() -> Step:
+def tests(*arguments: str) -> Step:
     """Runs the tests that must pass before a change lands, without those marked as long."""
-    return _tests("-m", "not long")
+    return named_tests("-m", "not long", *arguments)
 
 
-def named_tests(arguments: Sequence[str]) -> Step:
-    """Runs the tests that the arguments select, long ones too."""
-    return _tests(*arguments)
+def all_tests(arguments: Sequence[str]) -> Sequence[Step]:
+    """Runs all tests. The long ones run without coverage, which slows down their simulations."""
+    return (
+        tests("--cov", "--cov-report=term:skip-covered", *arguments),
+        replace(named_tests("-m", "long", *arguments), name="long tests"),
+    )
 
 
-def quick_tests(arguments: Sequence[str]) -> Step:
-    return _tests("-m", "not long", *(arguments or QUICK))
-
-
-def all_tests(arguments: Sequence[str]) -> Step:
-    """Runs all tests and measures the coverage of the product."""
-    return _tests("--cov", "--cov-report=term:skip-covered", *arguments)
-
-
-def _tests(*arguments: str) -> Step:
-    """Prints the reason for each skipped test, so that a skipped test does not look like a passed
-    one.
+def named_tests(*arguments: str) -> Step:
+    """Runs the tests that the arguments select, and prints the reason for each skipped test.
 
     Several test files run in parallel, even on two processors, because tests wait half of their
     time. Compiled modules are always stored. The tests start some thousand processes, and compiling

@@ -3,7 +3,7 @@
 
     python3 scripts/run_tests.py            what must hold before a change lands; about 12 minutes
     python3 scripts/run_tests.py --quick    the core, the engines and one real cluster; 2 minutes
-    python3 scripts/run_tests.py --long     all tests with coverage, all sabotages, 2,000 seeds
+    python3 scripts/run_tests.py --long     all tests, coverage, all sabotages, 2,000 seeds
 
 The times are for two processors. Further arguments go to pytest, which then runs the tests that
 they select, long ones too. Needs only Python 3.11 with venv. The exit code is 0 when every step
@@ -27,16 +27,16 @@ def main() -> int:
     import checks
 
     if options.quick:
-        steps = (*checks.style(), checks.quick_tests(arguments))
+        steps = (*checks.style(), checks.tests(*(arguments or checks.QUICK)))
     elif options.long:
         steps = (
             *checks.static(),
             checks.simulated("--seeds", "1-2000"),
-            checks.all_tests(arguments),
+            *checks.all_tests(arguments),
         )
         steps += (checks.sabotages(),)
     elif arguments:
-        steps = (checks.named_tests(arguments),)
+        steps = (checks.named_tests(*arguments),)
     else:
         steps = (*checks.static(), checks.simulated("--seconds", "60"), checks.tests())
     try:

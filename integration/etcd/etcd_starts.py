@@ -99,7 +99,9 @@ class EtcdLike:
 def post(url: str, path: str, body: Any, token: str = "") -> dict[str, Any]:
     connection = http.client.HTTPConnection(url.removeprefix("http://"), timeout=10)
     try:
-        connection.request("POST", path, json.dumps(body), {"Authorization": token})
+        connection.request(
+            "POST", path, json.dumps(body), {"Authorization": token} if token else {}
+        )
         return dict(json.loads(connection.getresponse().read()))
     finally:
         connection.close()

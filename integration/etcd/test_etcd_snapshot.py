@@ -33,9 +33,8 @@ def fill(endpoint: str) -> None:
     for number in range(8):
         done(*to, "put", f"key/{number % 5}", f"value {number}")
     done(*to, "txn", text="\nput z 1\nput a 1\ndel key/3\n\n\n")
-    post(
-        endpoint, "/v3/lease/grant", {"ID": int(LEASE, 16), "TTL": TTL_S}
-    )  # etcdctl cannot set the id
+    # etcdctl cannot set the id of a lease.
+    post(endpoint, "/v3/lease/grant", {"ID": int(LEASE, 16), "TTL": TTL_S})
     done(*to, "put", "leased", "by a lease", f"--lease={LEASE}")
     done(*to, "put", "large", text="x" * 1_000_000)
     done(*to, "del", "a")
