@@ -59,8 +59,10 @@ class HasWatches(NamedTuple):
     """Clients watch keys on the follower, so it needs each new commit index at once."""
 
 
-class CheckRequest(NamedTuple):
-    """The sender has just started, and requests a comparison of the replicas."""
+class CaughtUp(NamedTuple):
+    """The sender has caught up after its start, and answers every CHECK from now on."""
+
+    wants_check: bool
 
 
 class DigestReport(NamedTuple):
@@ -102,7 +104,7 @@ class RequestsLost(NamedTuple):
 Notice: TypeAlias = (
     HasBacklog
     | HasWatches
-    | CheckRequest
+    | CaughtUp
     | DigestReport
     | ForwardedRequests
     | ForwardedReplies
@@ -112,7 +114,7 @@ RAFT = b"\x01"
 _NOTICES: dict[bytes, type[Notice]] = {
     b"\x02": HasBacklog,
     b"\x03": HasWatches,
-    b"\x04": CheckRequest,
+    b"\x04": CaughtUp,
     b"\x05": DigestReport,
     b"\x06": ForwardedRequests,
     b"\x07": ForwardedReplies,

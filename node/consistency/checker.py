@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection
 
 from metastore.engines.snapshots.digests import DIGEST_FORMAT, UNREADABLE, Digest
 from metastore.engines.store import Store
-from metastore.node.codec import CheckRequest, DigestReport, encode_notice
+from metastore.node.codec import CaughtUp, DigestReport, encode_notice
 from metastore.node.consistency.comparison import (
     ReplicaComparison,
     ReplicaDigest,
@@ -143,8 +143,7 @@ class ConsistencyChecker:
             return
         self._computes_digests = True
         self._store.report_digests(self._report)
-        if self._requests_at_start:
-            self._send_to_leader(CheckRequest())
+        self._send_to_leader(CaughtUp(wants_check=self._requests_at_start))
 
     def on_digest(self, digest: Digest) -> None:
         """Sends a digest of this node's own state to the leader."""
@@ -161,7 +160,7 @@ class ConsistencyChecker:
             self._own_digest_ticks = self._tick - self._proposed_tick
         self._send_to_leader(DigestReport(DIGEST_FORMAT, applied.index, applied.term, value))
 
-    def _send_to_leader(self, message: DigestReport | CheckRequest) -> None:
+    def _send_to_leader(self, message: DigestReport | CaughtUp) -> None:
         leader = self._core.leader_id
         if leader == self._core.id:
             self.on_notice(leader, message)
@@ -170,11 +169,15 @@ class ConsistencyChecker:
 
     # Comparing
 
-    def on_notice(self, sender: int, message: DigestReport | CheckRequest) -> None:
-        if isinstance(message, CheckRequest):
-            self._is_requested = True
-            return
+    def on_notice(self, sender: int, message: DigestReport | CaughtUp) -> None:
         comparison = self._comparison
+        if isinstance(message, CaughtUp):
+            self._is_requested |= message.wants_check
+            if self._waiters and comparison is not None and not comparison.has_all([sender]):
+                # The sender may have skipped this CHECK, so the clients get a new comparison.
+                self._next_waiters += self._waiters
+                self._waiters, self._is_settled = [], True
+            return
         answer = ReplicaDigest(message.format, message.value)
         if (
             comparison is None

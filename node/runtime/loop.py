@@ -415,7 +415,7 @@ class NodeLoop:
                 node.follower_reports.on_report(sender, BACKLOG)
             case codec.HasWatches():
                 node.follower_reports.on_report(sender, WATCHES)
-            case codec.CheckRequest() | codec.DigestReport():
+            case codec.CaughtUp(wants_check=True) | codec.DigestReport():
                 node.checker.on_notice(sender, notice)
             case codec.ForwardedRequests():
                 self._serve_clients(node.forwarded.accept(sender, notice))

@@ -7,7 +7,7 @@ from typing import Any
 
 from metastore.engines.contract import SnapshotMeta
 from metastore.engines.snapshots.digests import DIGEST_FORMAT, Digest
-from metastore.node.codec import CheckRequest, DigestReport, decode_notice
+from metastore.node.codec import CaughtUp, DigestReport, decode_notice
 from metastore.node.consistency.checker import ConsistencyChecker
 from metastore.node.raft.model import RaftRole
 from metastore.node.requests.request_handler import Fence
@@ -34,7 +34,7 @@ class Checked:
     def __init__(self, node: Runtime, settings: Settings, **changed: Any) -> None:
         self.node = node
         self.log = Log()
-        self.reported: list[tuple[int, DigestReport | CheckRequest]] = []  # messages to peers
+        self.reported: list[tuple[int, DigestReport | CaughtUp]] = []  # messages to peers
         self.digests: Queue[Digest] = Queue()
         self.stopping = False
         changed = {"corruption_check_ms": 100 * settings.tick_ms} | changed
@@ -100,7 +100,7 @@ class Checked:
         values = [value for node, _, value in own.rows() if node == self.node.core.id]
         return DigestReport(DIGEST_FORMAT, digest.applied.index, digest.applied.term, values[0])
 
-    def hears(self, sender: int, report: DigestReport | CheckRequest) -> None:
+    def hears(self, sender: int, report: DigestReport | CaughtUp) -> None:
         self.checking.on_notice(sender, report)
 
     @property

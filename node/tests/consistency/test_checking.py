@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from metastore.engines.snapshots.digests import UNREADABLE
-from metastore.node.codec import CheckRequest, DigestReport
+from metastore.node.codec import CaughtUp, DigestReport
 from metastore.node.consistency.checker import REQUESTED_PAUSE_MS, TIMEOUT_MS, WAITING_MAX
 from metastore.node.consistency.comparison import with_members
 from metastore.node.member_record import Membership
@@ -97,8 +97,8 @@ def test_the_requests_of_several_started_nodes_cause_only_one_replica_check(
     one = Checked(leader, settings, corruption_check_ms=0)
     before = one.node.core.last_index
     one.tick(REQUESTED_PAUSE_MS // settings.tick_ms - 1)
-    one.hears(3, CheckRequest())
-    one.hears(2, CheckRequest())
+    one.hears(3, CaughtUp(wants_check=True))
+    one.hears(2, CaughtUp(wants_check=True))
     assert one.node.core.last_index == before, "many starts are no more work than one"
     one.tick(2)
     assert one.node.core.last_index == before + 1
@@ -398,7 +398,7 @@ def test_a_follower_sends_its_digest_to_the_leader(follower: Checked) -> None:
 
 def test_a_follower_requests_one_check_after_it_has_caught_up(follower: Checked) -> None:
     follower.tick(5)
-    assert follower.reported == [(2, CheckRequest())]
+    assert follower.reported == [(2, CaughtUp(wants_check=True))]
 
 
 def test_a_follower_requests_no_check_by_default(
@@ -407,7 +407,7 @@ def test_a_follower_requests_no_check_by_default(
     one = Checked(make_runtime((1, 2, 3)), settings)
     one.node.step(Heartbeat(sender=2, to=1, term=5, commit_index=1, read_sequence=0))
     one.tick(5)
-    assert one.reported == []
+    assert one.reported == [(2, CaughtUp(wants_check=False))]
 
 
 def test_a_follower_computes_no_digest_for_checks_from_before_it_caught_up(
@@ -468,3 +468,19 @@ def test_a_follower_redirects_a_check_request_to_the_leader(follower: Checked) -
     (answer,) = follower.node.answers()
     assert isinstance(answer, envelope.Error)
     assert (answer.code, answer.leader_id) == (ErrorCode.NOT_LEADER, 2)
+
+
+def test_a_client_does_not_wait_for_a_node_that_has_skipped_the_check(one: Checked) -> None:
+    one.hear(2, 3)
+    one.checking.request((CLIENT, 1))
+    one.tick()
+    one.hears(2, one.agreeing(one.own()))
+    skipped = one.node.core.last_index
+    one.hears(3, CaughtUp(wants_check=False))
+    one.tick()
+    assert one.node.core.last_index == skipped + 1
+    report = one.agreeing(one.own())
+    for peer in (2, 3):
+        one.hears(peer, report)
+    one.tick()
+    assert one.rows() == [(1, "agrees"), (2, "agrees"), (3, "agrees")]
