@@ -389,16 +389,18 @@ def covers(granted: Sequence[Range], asked: Range) -> bool:
 
 @pytest.mark.long
 @settings(derandomize=True, deadline=None, max_examples=1500)
-@given(granted=st.lists(ranges, max_size=6), asked=ranges)
+@given(granted=st.lists(ranges, max_size=6), asked=ranges.filter(lambda span: span[0]))
 def test_permissions_cover_a_range_if_they_cover_every_key_in_the_range(
     granted: list[Range], asked: Range
 ) -> None:
     assert KeySet(granted).covers(*asked) is covers(granted, asked)
+    # No key is empty, so both of these ranges contain all keys.
+    assert KeySet(granted).covers(b"", b"\x00") is covers(granted, (b"\x00", b"\x00"))
 
 
 @pytest.mark.long
 @settings(derandomize=True, deadline=None, max_examples=500)
-@given(granted=st.lists(ranges, max_size=6), keys=st.sets(st.sampled_from(POINTS)))
+@given(granted=st.lists(ranges, max_size=6), keys=st.sets(st.sampled_from(POINTS[1:])))
 def test_covers_all_returns_true_if_each_single_key_is_covered(
     granted: list[Range], keys: set[bytes]
 ) -> None:
