@@ -88,6 +88,7 @@ def tree(tmp_path: Path) -> Path:
     (root / "src" / "metastore" / "node").symlink_to("../../node")
     # Without this file, Python would import the installed package.
     (root / "src" / "metastore" / "__init__.py").touch()
+    (root / "pytest.ini").write_text("[pytest]\naddopts = -p no:metastore\n")  # it has no kit
     (root / "node" / "doubling.py").write_text(CODE)
     (root / "node" / "tests" / "test_doubling.py").write_text(TESTS)
     return root
