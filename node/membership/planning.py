@@ -471,7 +471,7 @@ def _check_witnesses(
 
 def _lost_quorum(voters: Collection[int], missing: Collection[int]) -> str:
     count = len(voters) - len(missing)
-    answers = {0: "none answers", 1: "only 1 answers"}.get(count, f"only {count} answer")
+    answers = {0: "none answers", 1: "only one answers"}.get(count, f"only {count} nodes answer")
     return (
         f"{WOULD_LOSE_QUORUM}: of the voters {_id_list(voters)} {answers}; missing: "
         f"{_id_list(missing)}. Start them first, or repeat with --force"

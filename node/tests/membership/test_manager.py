@@ -170,7 +170,7 @@ def test_a_change_that_would_lose_the_quorum_is_refused_unless_forced() -> None:
     cluster.isolate(3)
     cluster.run(ELECTION_TIMEOUT_TICKS + 1)
     assert cluster.refusal(remove(2)) == (
-        "metastore: the change would lose the quorum: of the voters 1, 3 only 1 answers; "
+        "metastore: the change would lose the quorum: of the voters 1, 3 only one answers; "
         "missing: 3. Start them first, or repeat with --force"
     )
     assert voters(cluster) == (1, 2, 3)

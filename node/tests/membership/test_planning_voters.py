@@ -33,14 +33,14 @@ def refusal(membership: Membership, *changes: Change, alive: Collection[int] = (
 
 def test_a_quorum_refusal_lists_the_missing_voters() -> None:
     assert refusal(of(*["voter"] * 4), remove(3), alive=(3,)) == (
-        "metastore: the change would lose the quorum: of the voters 1, 2, 4 only 1 answers; "
+        "metastore: the change would lose the quorum: of the voters 1, 2, 4 only one answers; "
         "missing: 2, 4. Start them first, or repeat with --force"
     )
 
 
 def test_a_quorum_refusal_states_how_many_voters_answer() -> None:
     message = refusal(of(*["voter"] * 6), remove(3), alive=(2, 3))
-    assert "of the voters 1, 2, 4, 5, 6 only 2 answer; missing: 4, 5, 6." in message
+    assert "of the voters 1, 2, 4, 5, 6 only 2 nodes answer; missing: 4, 5, 6." in message
     message = refusal(of("voter", "voter", "voter"), remove(1), alive=())
     assert "of the voters 2, 3 none answers; missing: 2, 3." in message
 
@@ -55,7 +55,9 @@ def test_the_quorum_check_counts_the_voters_after_the_change(change: Change) -> 
 
 def test_a_promotion_that_would_lose_the_quorum_is_refused() -> None:
     membership = with_learner(of("voter", "voter", "voter"), record(4, "learner"))
-    assert "of the voters 1, 2, 3, 4 only 2 answer" in refusal(membership, promote(4), alive=(2,))
+    assert "of the voters 1, 2, 3, 4 only 2 nodes answer" in refusal(
+        membership, promote(4), alive=(2,)
+    )
     assert isinstance(planned(membership, promote(4), alive=(2, 4)), ChangePlan)
 
 
@@ -75,11 +77,11 @@ def test_a_joint_change_needs_a_quorum_of_the_old_and_of_the_new_voters() -> Non
     five = of(*["voter"] * 5)
     assert isinstance(planned(five, remove(4), remove(5), alive=(2, 3)), ChangePlan)
     # The new half alone would do: 1 and 2 of 1, 2, 3.
-    assert "of the voters 1, 2, 3, 4, 5 only 2 answer" in refusal(
+    assert "of the voters 1, 2, 3, 4, 5 only 2 nodes answer" in refusal(
         five, remove(4), remove(5), alive=(2,)
     )
     # The old half alone would do: 1, 4 and 5 of all.
-    assert "of the voters 1, 2, 3 only 1 answers" in refusal(
+    assert "of the voters 1, 2, 3 only one answers" in refusal(
         five, remove(4), remove(5), alive=(4, 5)
     )
 

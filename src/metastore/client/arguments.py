@@ -8,7 +8,7 @@ import enum
 import inspect
 import json
 import math
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, Literal, TypeAlias
 
 from metastore.client.errors import InvalidRequest
@@ -187,3 +187,13 @@ def key_range(key: str | bytes, range_end: str | bytes, *, prefix: bool) -> tupl
     if end:
         raise InvalidRequest("prefix and range_end exclude each other; give one of them")
     return prefix_range(start)
+
+
+def check_options(method: str, options: Iterable[str], declared: type) -> None:
+    """Raises TypeError, as Python does, for an option that the TypedDict `declared` lacks."""
+    for name in options:
+        if name not in declared.__annotations__:
+            raise TypeError(
+                f"{method}() got an unexpected keyword argument {name!r}; its options include "
+                + ", ".join(declared.__annotations__)
+            )

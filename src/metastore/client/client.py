@@ -23,6 +23,7 @@ from metastore.client.arguments import (
     check_default_timeout,
     check_number,
     check_operations,
+    check_options,
     check_timeout,
     key_range,
     to_level,
@@ -428,6 +429,7 @@ class Client(BaseClient):
         Returns when a node has accepted the watch. Raises Unavailable if no node accepts the watch
         within `timeout_s` seconds.
         """
+        check_options("watch", options, WatchOptions)
         stream = make_stream(key, range_end, self._namespace, **options)
         return open_watch(self._driver, stream, self._limit(timeout_s), self._namespace)
 
@@ -451,6 +453,7 @@ class Client(BaseClient):
         on_lost: called once, by another thread, if the lock is lost while it is held.
         """
         check_callback("on_lost", options.get("on_lost"))
+        check_options("lock", options, LockOptions)
         return Lock(self, name, blocking=blocking, **options)
 
     def election(
@@ -459,6 +462,7 @@ class Client(BaseClient):
         """Returns an election, in which the program can be a candidate or only read who leads.
         Every client can read the `value` of the leader. The other arguments are those of `lock`."""
         check_callback("on_lost", options.get("on_lost"))
+        check_options("election", options, LockOptions)
         return Election(self, name, value=value, **options)
 
     def semaphore(
@@ -472,6 +476,7 @@ class Client(BaseClient):
         """Returns a lock that up to `limit` clients hold at the same time. The options are those of
         `lock`."""
         check_callback("on_lost", options.get("on_lost"))
+        check_options("semaphore", options, LockOptions)
         return Semaphore(self, name, limit, blocking=blocking, **options)
 
     def lead(
@@ -572,6 +577,7 @@ class Client(BaseClient):
         retry_delay_s: the seconds between the first failure and the next attempt, 0 or at least 2.
             The delay doubles with each failure, up to an hour. Default: 2.
         """
+        check_options("queue", options, QueueOptions)
         return Queue(self, name, **options)
 
     def registry(self, name: str | bytes) -> Registry:

@@ -117,7 +117,7 @@ def restore(
     Like `serve`, the command takes the directory, the engine, the ids and the members from
     METASTORE_* variables and from the settings file, unless flags give them. With the flags of
     `etcdutl snapshot restore`, or without any ids and members, it creates a member for `metastore
-    etcd`.
+    etcd`, by default in the directory NAME.etcd.
 
     The keys, their revisions and the leases are restored, and leases get their full time to live.
     Sessions and history are not restored: all revisions up to the raised one count as compacted, so
@@ -150,7 +150,7 @@ def restore(
         warn(f"nothing was restored: {text_of(error)}")
         is_refused = isinstance(error, RestoreRefused) or is_damage(error)
         ctx.exit(ExitCode.FAILED if is_refused else ExitCode.UNAVAILABLE)
-    member = f"node {target.node_id} of cluster {target.cluster_id}"
+    member = f"node {target.node_id} of cluster '{target.cluster_id}'"
     contents = f"{result.key_count} keys, revision {result.revision}"
     click.echo(f"{target.data_dir}: {member}, {contents}; {_prepare_start(ctx, target)}")
     click.echo(_members_line([member.node_id for member in initial_members]))

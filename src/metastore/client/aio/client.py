@@ -21,6 +21,7 @@ from metastore.client.arguments import (
     Level,
     check_number,
     check_operations,
+    check_options,
     check_timeout,
     key_range,
     to_level,
@@ -248,6 +249,7 @@ class Client(BaseClient):
         calls are sent when a node has accepted the watch. If no event loop is running, the watch
         begins at its first use.
         """
+        check_options("watch", options, WatchOptions)
         stream = make_stream(key, range_end, self._namespace, **options)
         return Watch(self._bridge, stream, self._limit(timeout_s), self._namespace)
 
@@ -260,6 +262,7 @@ class Client(BaseClient):
     ) -> AsyncLock:
         """Returns a lock with this name, which is not acquired yet. The arguments are those of the
         threaded client, but the event loop calls `on_lost`, which can be a coroutine function."""
+        check_options("lock", options, LockOptions)
         return AsyncLock(self, name, blocking=blocking, **options)
 
     def election(
@@ -267,6 +270,7 @@ class Client(BaseClient):
     ) -> AsyncElection:
         """Returns an election with this name. The object can be a candidate, or only read who
         leads."""
+        check_options("election", options, LockOptions)
         return AsyncElection(self, name, value=value, **options)
 
     def semaphore(
@@ -278,6 +282,7 @@ class Client(BaseClient):
         **options: Unpack[LockOptions],
     ) -> AsyncSemaphore:
         """Returns a lock that up to `limit` clients hold at the same time."""
+        check_options("semaphore", options, LockOptions)
         return AsyncSemaphore(self, name, limit, blocking=blocking, **options)
 
     async def lead(
@@ -337,6 +342,7 @@ class Client(BaseClient):
 
     def queue(self, name: str | bytes, **options: Unpack[QueueOptions]) -> AsyncQueue:
         """Returns a queue of jobs. The options are those of the threaded client."""
+        check_options("queue", options, QueueOptions)
         return AsyncQueue(self, name, **options)
 
     def registry(self, name: str | bytes) -> AsyncRegistry:

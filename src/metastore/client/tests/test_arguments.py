@@ -202,5 +202,5 @@ def test_a_threaded_client_refuses_a_coroutine_function_as_a_callback(cluster: A
 @pytest.mark.parametrize("client_class", [Client, aio.Client])
 @pytest.mark.parametrize("method", ["put", "range", "watch", "lock", "election", "queue"])
 def test_a_misspelled_option_is_refused(client_class: Any, method: str) -> None:
-    with pytest.raises(TypeError, match="unexpected keyword argument 'tiemout_s'"):
+    with pytest.raises(TypeError, match=rf"^{method}\(\) got an unexpected .* 'tiemout_s'"):
         asyncio.run(getattr(client_class(), method)("a", tiemout_s=1))

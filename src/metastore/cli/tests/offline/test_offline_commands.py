@@ -31,7 +31,7 @@ def restore(backup: Path, path: Path, *more: object) -> Result:
 def test_a_restored_backup_can_be_verified_and_inspected(backup: Path, tmp_path: Path) -> None:
     made = restore(backup, tmp_path / "data", "--members", "1,2")
     assert made.exit_code == 0, made.output
-    assert "node 1 of cluster new, 2 keys, revision 1000003" in made.stdout
+    assert "node 1 of cluster 'new', 2 keys, revision 1000003" in made.stdout
     assert "start it with --cluster-id new --engine memory" in made.stdout
     sound = run("verify", tmp_path / "data", "--cluster-id", "new", "--node-id", 1)
     assert sound.exit_code == 0, sound.output
@@ -77,7 +77,7 @@ def test_restore_reads_the_settings_of_serve(
     )
     monkeypatch.setenv("METASTORE_ENGINE", "rocksdb")
     made = run("restore", backup, "--config", file, "--cluster-id", "new")
-    assert made.stdout.startswith(f"{data}: node 2 of cluster new"), made.output
+    assert made.stdout.startswith(f"{data}: node 2 of cluster 'new'"), made.output
     assert "the members are 1, 2" in made.stdout
     assert "engine rocksdb" in run("inspect", data).stdout
     monkeypatch.setenv("METASTORE_ENGINE", "sqlite")
