@@ -58,6 +58,7 @@ class SnapshotSender:
         self._curve = curve
         self._stopping = threading.Event()
         self._active: dict[int, threading.Thread] = {}
+        self._busy_peers: set[int] = set()
         self._idle: dict[int, PeerConnection] = {}
 
     def set_bootstrap(self, bootstrap: BootstrapId) -> None:
@@ -101,8 +102,7 @@ class SnapshotSender:
         the receiver has synced and prepared the whole file. Otherwise `reason` describes the
         failure.
         """
-        running = self._active.get(peer_id)
-        if running is not None and running.is_alive():
+        if peer_id in self._busy_peers:
             on_done(False, BUSY)
             return
         if self._stopping.is_set():
@@ -116,10 +116,12 @@ class SnapshotSender:
                 reason = STOPPED
             except Exception as error:  # the loop must be informed of every end of a transfer
                 reason = f"{type(error).__name__}: {error}"
+            self._busy_peers.discard(peer_id)  # first, because the next transfer may follow at once
             on_done(not reason, reason)
 
         thread = threading.Thread(target=run, name=f"snapshot-to-{peer_id}", daemon=True)
         self._active[peer_id] = thread
+        self._busy_peers.add(peer_id)
         thread.start()
 
     def _transfer(self, peer_id: int, address: str, meta: dict[str, Any], path: Path) -> str:
