@@ -13,12 +13,15 @@ from metastore.base import quick_dataclass, system
 
 # Removed from the environment, because some tests start a pytest of their own.
 EXPECTED_SKIPS = os.environ.pop("METASTORE_EXPECTED_SKIPS", "")
+HAS_ROCKSDB = find_spec("rocksdict") is not None
 collect_ignore = [
     "src/metastore/cli/new/project",  # test_new_project.py runs its tests in a copy
     "src/metastore/engines",  # this and the next two are links to folders at the top
     "src/metastore/node",
     "src/metastore/transport",
 ]
+if not HAS_ROCKSDB:
+    collect_ignore.append("engines/tests/rocksdb")
 # An example that takes long on a busy machine is no failure. The time limit of a test ends one that
 # hangs.
 settings.register_profile("metastore", deadline=None)
@@ -37,7 +40,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     # Not sys.platform, so that these tests are also skipped while the calls of Linux are hidden.
     if item.get_closest_marker("linux") and not hasattr(os, "eventfd"):
         pytest.skip("this test needs Linux")
-    if "rocks" in item.nodeid.lower() and not find_spec("rocksdict"):
+    if not HAS_ROCKSDB and ("rocks" in item.nodeid.lower() or item.get_closest_marker("rocksdb")):
         pytest.skip("rocksdict is not installed; it has no wheel for Python 3.15")
 
 

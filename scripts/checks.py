@@ -17,9 +17,9 @@ from environment import ROOT
 
 # Without the two random comparisons of the logs with a list, which take a quarter of the time.
 QUICK = (
-    "node/tests/raft",
-    "engines",
     "integration/cluster/test_elections.py",
+    "engines",
+    "node/tests/raft",
     "--ignore=engines/tests/memory/test_log_model.py",
 )
 
@@ -73,7 +73,8 @@ def named_tests(*arguments: str) -> Step:
     time. Compiled modules are always stored. The tests start some thousand processes, and compiling
     takes a third of a node's start time.
     """
-    command = _module("pytest", "-rsfE", "-n", "4", "--dist", "loadfile", *arguments)
+    parallel = ("-n", "6", "--dist", "loadfile", "--no-loadscope-reorder")
+    command = _module("pytest", "-rsfE", *parallel, *arguments)
     return Step("tests", command, {"PYTHONDONTWRITEBYTECODE": ""})
 
 

@@ -59,6 +59,7 @@ def test_32_processes_at_once_get_one_node(programs: Programs, rounds: int) -> N
     assert program.wait() == 0
 
 
+@pytest.mark.rocksdb
 def test_the_data_and_the_ports_outlive_the_node(programs: Programs) -> None:
     with programs.open(engine="rocksdb") as store:
         store.put("key", "value")

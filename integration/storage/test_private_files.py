@@ -25,6 +25,7 @@ def open_to_others(folder: Path) -> list[str]:
     return [f"{path.name} {mode:04o}" for path, mode in modes.items() if mode & 0o077]
 
 
+@pytest.mark.rocksdb
 def test_only_the_owner_can_access_the_files_of_nodes_and_commands(
     make_cluster: Callable[..., NodeProcesses], tmp_path: Path
 ) -> None:

@@ -36,6 +36,7 @@ def read_only(tmp_path: Path) -> list[str]:
     return around
 
 
+@pytest.mark.rocksdb
 def test_a_node_its_gateway_and_the_verify_command_write_only_to_the_data_directory(
     make_gateways: Callable[..., GatewayCluster], tmp_path: Path, read_only: list[str]
 ) -> None:

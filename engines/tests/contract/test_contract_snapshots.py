@@ -299,6 +299,7 @@ def put_entry(index: int, value: bytes = b"v") -> LogRecord:
 
 @pytest.mark.parametrize("open_store", ["memory"], indirect=True)
 @pytest.mark.parametrize("seed", range(2))
+@pytest.mark.rocksdb
 def test_every_engine_has_the_same_digest_of_the_same_log(open_store: OPEN, seed: int) -> None:
     digests = []
     for engine in ENGINES:

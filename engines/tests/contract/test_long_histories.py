@@ -39,12 +39,14 @@ def peak_bytes(work: Callable[[], object]) -> int:
 
 
 @pytest.mark.parametrize("read", [hash_of, digest_of])
+@pytest.mark.rocksdb
 def test_hashes_and_digests_are_computed_without_holding_all_versions_of_a_key(
     store: RocksStore, read: Callable[[RocksStore], object]
 ) -> None:
     assert peak_bytes(partial(read, store)) < HELD_BYTES_MAX
 
 
+@pytest.mark.rocksdb
 def test_a_snapshot_is_exported_and_installed_without_holding_all_versions_of_a_key(
     store: RocksStore, tmp_path: Path
 ) -> None:

@@ -133,6 +133,7 @@ def test_bytes_that_are_not_a_record_never_reach_a_reply() -> None:
         EncodedRecords().add([encode_results(RECORDS[0]), b"something else"])
 
 
+@pytest.mark.rocksdb
 def test_both_engines_send_the_same_bytes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ranges, "SLICE_KEYS", 7)
     stores = [

@@ -2,11 +2,13 @@
 
 from pathlib import Path
 
+import pytest
 from fault_runs.run import Order, run
 
 SEED = 3459  # a leader is killed, paused and isolated in the first seconds
 
 
+@pytest.mark.rocksdb
 def test_mixed_faults_cause_no_lost_stale_or_repeated_operations(tmp_path: Path) -> None:
     order = Order(folder=tmp_path / "run", seconds=6, engine="rocksdb", seed=SEED, pause_s_max=1.5)
     report = run(order, print)

@@ -166,6 +166,7 @@ def test_sessions_are_not_restored(backup: Path, tmp_path: Path, engine: str) ->
         assert reply[1] == schema.SESSION_NOT_FOUND
 
 
+@pytest.mark.rocksdb
 def test_every_member_gets_the_same_state_whatever_its_engine(backup: Path, tmp_path: Path) -> None:
     message = []
     for engine in ENGINES:

@@ -8,7 +8,8 @@ import pytest
 from metastore import AnswerTooLarge, Client, Compacted, Unavailable
 from metastore.client.connections import routing
 from metastore.client.tests.scripted_watches import client_of
-from metastore.transport.protocol import envelope, schema
+from metastore.transport import limits
+from metastore.transport.protocol import schema
 
 
 def test_known_nodes_and_their_statuses_are_available_without_a_leader(
@@ -51,7 +52,7 @@ def test_all_pages_of_a_scan_read_one_revision_and_request_no_count(cluster: Any
 def test_a_range_with_a_too_large_reply_fails_but_a_scan_reads_smaller_pages(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for module in (routing, envelope):
+    for module in (routing, limits):
         monkeypatch.setattr(module, "ANSWER_FRAME_BYTES_MAX", 1536 * 1024)
     values = [bytes([number]) * 400_000 for number in range(20)]
     with client_of(cluster.leader) as client:

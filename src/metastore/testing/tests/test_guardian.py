@@ -17,14 +17,15 @@ from metastore.testing.waiting import eventually
 
 SLEEPER = (sys.executable, "-c", "import signal; signal.pause()")
 PROGRAM = """
-import os, signal, subprocess, sys, threading
+import os, signal, subprocess, sys, threading, time
 from metastore.testing.guardian import GUARDIAN
 one = subprocess.Popen({sleeper!r}, start_new_session=True)
 GUARDIAN.take_group(one.pid)
 GUARDIAN.take_folder({folder!r})
 {more}
 print(one.pid, GUARDIAN.pid, flush=True)
-signal.pause()
+while True:  # signal.pause() would miss a SIGINT that arrives just before it
+    time.sleep(0.05)
 """
 
 

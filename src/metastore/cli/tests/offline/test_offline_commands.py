@@ -67,6 +67,7 @@ def test_restore_accepts_members_with_addresses_and_roles(backup: Path, tmp_path
     assert "node_id 4, role witness, state member, peer tcp://127.0.0.1:8001" in shown
 
 
+@pytest.mark.rocksdb
 def test_restore_reads_the_settings_of_serve(
     backup: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -74,7 +74,7 @@ def test_a_read_on_a_follower_does_not_wait_for_a_heartbeat() -> None:
 @pytest.mark.parametrize("seed", range(3))
 def test_the_successor_of_a_stopped_leader_has_all_acknowledged_writes(seed: int) -> None:
     """The successor has no quorum with which it could commit the entries again."""
-    with simulated.SimulatedNodes(3, seed=seed) as cluster:
+    with simulated.SimulatedCluster(3, seed=seed) as cluster:
         leader = cluster.leader()
         down, survivor = (node_id for node_id in cluster.node_ids if node_id != leader)
         cluster.kill(down)
