@@ -32,8 +32,13 @@ if len(tempfile.gettempdir()) > 20:  # as on macOS; tests put Unix sockets into 
     os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", "/tmp")
 
 
+def pytest_collectstart() -> None:
+    gc.disable()  # nearly all objects of this phase stay
+
+
 def pytest_collection_finish() -> None:
     gc.freeze()  # or every full collection scans the objects of thousands of tests
+    gc.enable()
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

@@ -22,6 +22,7 @@ QUICK = (
     "node/tests/raft",
     "--ignore=engines/tests/memory/test_log_model.py",
 )
+_KEEP_BYTECODE = {"PYTHONDONTWRITEBYTECODE": ""}
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +43,7 @@ def static() -> Sequence[Step]:
     """Returns all checks that only read the code."""
     return (
         *style(),
-        Step("imports", (str(Path(sys.executable).with_name("lint-imports")),)),
+        Step("imports", (str(Path(sys.executable).with_name("lint-imports")), "--no-logo")),
         Step("tidy", (sys.executable, "scripts/tidy.py")),
         Step("types", _module("mypy")),
     )
@@ -73,9 +74,17 @@ def named_tests(*arguments: str) -> Step:
     time. Compiled modules are always stored. The tests start some thousand processes, and compiling
     takes a third of a node's start time.
     """
-    parallel = ("-n", "6", "--dist", "loadfile", "--no-loadscope-reorder")
+    parallel = ("-n", "4", "--dist", "loadfile", "--no-loadscope-reorder")
     command = _module("pytest", "-rsfE", *parallel, *arguments)
-    return Step("tests", command, {"PYTHONDONTWRITEBYTECODE": ""})
+    return Step("tests", command, _KEEP_BYTECODE)
+
+
+def start_compiling_tests() -> "subprocess.Popen[bytes]":
+    """Fills the caches of pytest and Hypothesis while the static checks use only one processor.
+    On a fresh clone, each worker would otherwise compile all tests itself."""
+    command = _module("pytest", "--collect-only")
+    environment = {**os.environ, **_KEEP_BYTECODE}
+    return subprocess.Popen(command, cwd=ROOT, env=environment, stdout=subprocess.DEVNULL)
 
 
 def sabotages() -> Step:

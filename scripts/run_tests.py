@@ -11,6 +11,7 @@ passed.
 """
 
 import argparse
+from contextlib import nullcontext
 
 import environment
 
@@ -40,7 +41,8 @@ def main() -> int:
     else:
         steps = (*checks.static(), checks.simulated("--seconds", "60"), checks.tests())
     try:
-        return checks.run(steps)
+        with nullcontext() if options.quick or arguments else checks.start_compiling_tests():
+            return checks.run(steps)
     finally:
         checks.end_shared_cluster()
 
