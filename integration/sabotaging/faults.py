@@ -5,6 +5,7 @@ runs its test there. This module runs nothing.
 """
 
 import ast
+import symtable
 import tomllib
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -50,7 +51,7 @@ def read_catalog() -> list[Fault]:
     return [Fault(**table) for table in tables]
 
 
-@lru_cache(maxsize=64)
+@lru_cache(maxsize=16)
 def _parse(text: str) -> ast.Module:
     """Parses in one thread at a time. Parallel calls would corrupt the recursion depth that CPython
     3.11 counts.
@@ -89,10 +90,10 @@ def sabotaged(fault: Fault, text: str) -> str:
     lines[number : number + 1] = [indentation + fault.after] if fault.after else []
     changed = "\n".join(lines) + "\n"
     try:
-        is_same = ast.dump(_parse(changed)) == ast.dump(_parse(text))
+        symtable.symtable(changed, fault.file, "exec")  # the fastest check of the syntax
     except SyntaxError as error:
         raise Misfit(f"{fault.file}: with the fault it is no Python: {error}") from None
-    if is_same:
+    if fault.after == fault.before:
         raise Misfit(f"{fault.file}: the fault changes nothing")
     return changed
 
@@ -122,11 +123,9 @@ def problems(fault: Fault, root: Path) -> Iterator[str]:
         yield f"{fault.name}: {error}"
     path, _, test = fault.caught_by.partition("::")
     try:
-        tree = _parse((root / path).read_text("utf-8"))
+        text = (root / path).read_text("utf-8")
     except OSError as error:
         yield f"{fault.name}: {error}"
         return
-    try:
-        _extent(test.partition("[")[0].replace("::", "."), tree)
-    except Misfit:
+    if f"def {test.partition('[')[0]}(" not in text:
         yield f"{fault.name}: {path} has no test {test}"

@@ -164,7 +164,7 @@ def test_the_copied_source_file_is_restored_after_a_fault_was_tried(
         ({"inside": ""}, "2 lines are"),
         ({"inside": "triple"}, "0 things are called triple"),
         ({"after": "return 2 * (number"}, "no Python"),
-        ({"after": "return (2 * number)"}, "changes nothing"),
+        ({"after": "return 2 * number"}, "changes nothing"),
         ({"caught_by": "node/tests/test_doubling.py::test_three"}, "has no test test_three"),
         ({"caught_by": "node/tests/test_tripling.py::test_two"}, "No such file"),
         ({"file": "node/tripling.py"}, "No such file"),
