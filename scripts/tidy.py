@@ -23,8 +23,8 @@ COMMANDS = sorted(
 
 # Lines of all .py files. The product is what is shipped, without metastore.testing. If a feature
 # needs more lines, first look for what it replaces.
-PRODUCT_LINES_MAX = 80_000
-REPOSITORY_LINES_MAX = 219_000
+PRODUCT_LINES_MAX = 73_600
+REPOSITORY_LINES_MAX = 186_500
 FILE_LINES_MAX = 600
 # Files with another limit. `Client` is one class, and its docstrings are the reference for users.
 LONG_FILES = {"src/metastore/client/client.py": 760}
