@@ -38,6 +38,7 @@ def pytest_collectstart() -> None:
 
 def pytest_collection_finish() -> None:
     gc.freeze()  # or every full collection scans the objects of thousands of tests
+    gc.set_threshold(10_000)  # the default of 700 slows down the simulations
     gc.enable()
 
 

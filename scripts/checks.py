@@ -1,5 +1,4 @@
-"""The checks that run_tests.py, check and fix share. Each check is a named step, and the steps run
-one after another.
+"""The checks that run_tests.py, check and fix share. Each check is a named step.
 
 All steps run even if one fails. A summary at the end contains the result and duration of each step.
 """
@@ -10,6 +9,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -30,6 +30,7 @@ class Step:
     name: str
     command: Sequence[str]
     environment: Mapping[str, str] = field(default_factory=dict)
+    in_background: bool = False  # beside the next steps, in the time that they leave unused
 
 
 def style() -> Sequence[Step]:
@@ -51,7 +52,7 @@ def static() -> Sequence[Step]:
 
 def simulated(*options: str) -> Step:
     """Plays simulated clusters. `options` contains the arguments of scripts/simulate."""
-    return Step("simulator", (sys.executable, "scripts/simulate", *options))
+    return Step("simulator", (sys.executable, "scripts/simulate", *options), in_background=True)
 
 
 def tests(*arguments: str) -> Step:
@@ -79,12 +80,10 @@ def named_tests(*arguments: str) -> Step:
     return Step("tests", command, _KEEP_BYTECODE)
 
 
-def start_compiling_tests() -> "subprocess.Popen[bytes]":
+def compile_tests() -> Step:
     """Fills the caches of pytest and Hypothesis while the static checks use only one processor.
     On a fresh clone, each worker would otherwise compile all tests itself."""
-    command = _module("pytest", "--collect-only")
-    environment = {**os.environ, **_KEEP_BYTECODE}
-    return subprocess.Popen(command, cwd=ROOT, env=environment, stdout=subprocess.DEVNULL)
+    return Step("compile", _module("pytest", "--collect-only"), _KEEP_BYTECODE, in_background=True)
 
 
 def sabotages() -> Step:
@@ -110,19 +109,36 @@ def run(steps: Sequence[Step]) -> int:
     # the processes that they stop with SIGINT would keep running.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
-    summary: list[str] = []
-    code = 0
-    for step in steps:
-        print(f"== {step.name}: {' '.join(step.command[1:]).removeprefix('-m ')}", flush=True)
-        started = time.monotonic()
-        done = subprocess.run(
-            step.command, cwd=ROOT, env={**os.environ, **step.environment}, check=False
-        )
-        code = code or done.returncode
-        verdict = f"FAILED ({done.returncode})" if done.returncode else "ok"
-        summary.append(f"{step.name} {verdict} in {time.monotonic() - started:.0f} s")
-    print("== " + "; ".join(summary))
-    return code
+    results, running = [], []
+    with ThreadPoolExecutor() as pool:
+        for step in steps:
+            print(f"== {step.name}: {' '.join(step.command[1:]).removeprefix('-m ')}", flush=True)
+            if step.in_background:
+                running.append(pool.submit(_run_step, step))
+            else:
+                results.append(_run_step(step))
+    for future in running:
+        done, summary = future.result()
+        print(done.stdout if done.returncode else done.stdout.strip().rpartition("\n")[2])
+        results.append((done, summary))
+    print("== " + "; ".join(summary for _, summary in results))
+    return next((done.returncode for done, _ in results if done.returncode), 0)
+
+
+def _run_step(step: Step) -> tuple[subprocess.CompletedProcess[str], str]:
+    """Returns the ended process, and its part of the summary."""
+    started = time.monotonic()
+    done = subprocess.run(
+        ("nice", *step.command) if step.in_background else step.command,
+        cwd=ROOT,
+        env={**os.environ, **step.environment},
+        stdout=subprocess.PIPE if step.in_background else None,
+        stderr=subprocess.STDOUT,
+        text=True,
+        check=False,
+    )
+    verdict = f"FAILED ({done.returncode})" if done.returncode else "ok"
+    return done, f"{step.name} {verdict} in {time.monotonic() - started:.0f} s"
 
 
 def _module(name: str, *arguments: str) -> Sequence[str]:

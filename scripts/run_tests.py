@@ -11,7 +11,6 @@ passed.
 """
 
 import argparse
-from contextlib import nullcontext
 
 import environment
 
@@ -39,10 +38,14 @@ def main() -> int:
     elif arguments:
         steps = (checks.named_tests(*arguments),)
     else:
-        steps = (*checks.static(), checks.simulated("--seconds", "60"), checks.tests())
+        steps = (
+            checks.compile_tests(),
+            *checks.static(),
+            checks.simulated("--seeds", "1-180"),
+            checks.tests(),
+        )
     try:
-        with nullcontext() if options.quick or arguments else checks.start_compiling_tests():
-            return checks.run(steps)
+        return checks.run(steps)
     finally:
         checks.end_shared_cluster()
 
