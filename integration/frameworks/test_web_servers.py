@@ -27,7 +27,9 @@ from metastore.testing.waiting import eventually
 PAGES = Path(__file__).resolve().parents[2] / "docs" / "python" / "integrations"
 # No test waits for this time to live, so the node must see the end of a killed worker.
 FAST_JOB = "every(0.05, report, ttl_s=600)"
-UVICORN = "-m uvicorn shop:app --workers 2 --port 0 --timeout-worker-healthcheck 30"
+# If a worker dies just before a ping, uvicorn replaces it only after this time.
+PING_S = 30
+UVICORN = f"-m uvicorn shop:app --workers 2 --port 0 --timeout-worker-healthcheck {PING_S}"
 FLASK = "-m gunicorn shop:app --workers 2 --bind 127.0.0.1:0"
 DJANGO = "-m gunicorn shop.wsgi --workers 2 --bind 127.0.0.1:0"
 RUNSERVER = "manage.py runserver 127.0.0.1:0"
@@ -114,7 +116,7 @@ class Shop:
             is_running = self.reports()[-1].pid in ids
             return ids if len(ids) == count and not ids & gone and is_running else None
 
-        workers = eventually(f"{count} workers have the job", candidates, WAIT_S)
+        workers = eventually(f"{count} workers have the job", candidates, PING_S + WAIT_S)
         assert workers <= {child.pid for child in psutil.Process(self.server.pid).children()}
         return workers
 
