@@ -167,6 +167,9 @@ class SimulatedNodes:
         node = self.nodes.get(self.lost_disk)
         if node is None or node.loop is None or node.directory_id == self.lost_directory:
             return node is None
+        record = leader.real.address_book.membership.get(self.lost_disk)
+        if record is not None and record.directory_id == self.lost_directory:
+            return False  # the leader's match index is still that of the lost disk
         votes = self.lost_disk in leader.real.core.raft.configuration.voters
         match_index = leader.real.core.match_index_or_none(self.lost_disk)
         # Before the first commit, a node that has received nothing must not count as recovered.
