@@ -168,6 +168,7 @@ def test_etcd_clients_continue_at_another_member_when_their_member_is_killed(
 def asleep(pids: list[int]) -> Iterator[None]:
     for pid in pids:
         os.kill(pid, signal.SIGSTOP)
+        os.waitpid(pid, os.WUNTRACED)  # until then, its other threads can still answer
     try:
         yield
     finally:

@@ -115,9 +115,10 @@ def test_a_node_can_restart_after_its_disk_was_full_at_a_chosen_operation(
     cluster = make_cluster(3, ("--snapshot-entries", "100"))
     cluster.faults[FULL] = [f"enospc@{step}"]
     cluster.start()
-    with cluster.client() as client:
-        for number in range(150):
-            write(client, number)
+    if step != "write:1":  # that one can precede the bootstrap, which needs all members
+        with cluster.client() as client:
+            for number in range(150):
+                write(client, number)
     in_snapshot = step in ("checkpoint:1", "rename:1")
     text = "snapshot failed" if in_snapshot else "metastore node stopped"
     eventually("the fault shows", lambda: text in cluster.log(FULL))
@@ -130,4 +131,6 @@ def test_a_node_can_restart_after_its_disk_was_full_at_a_chosen_operation(
     del cluster.faults[FULL]
     cluster.start(FULL)
     cluster.leader()
+    with cluster.client() as client:
+        write(client, 0)
     all_hold_the_same(cluster)
