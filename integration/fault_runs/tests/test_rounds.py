@@ -1,4 +1,4 @@
-"""What the check of a round adds to the checkers of metastore.testing.histories."""
+"""The checks of a round that go beyond those of metastore.testing.histories."""
 
 from fault_runs.rounds import check_round
 

@@ -1,4 +1,4 @@
-"""What all other packages share: files, clocks, and the calls of the operating system.
+"""Code that all other packages share: files, clocks, and the calls of the operating system.
 
 system             the calls that differ between Linux and macOS
 clock              the clocks
