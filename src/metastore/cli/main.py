@@ -5,6 +5,7 @@ offline tools import the node.
 """
 
 import contextlib
+import gc
 import math
 import os
 import sys
@@ -193,6 +194,7 @@ def cli(
     timeout_s: float,
 ) -> None:
     """A replicated metadata store: run nodes, and read and write keys."""
+    gc.enable()  # the subcommand has been imported; see `main`
     ctx.obj = {
         "endpoints": endpoints,
         "cluster": cluster,
@@ -212,6 +214,7 @@ def main() -> None:
     """Runs the `metastore` console script."""
     open_missing_streams()
     make_new_files_private()
+    gc.disable()  # modules contain no garbage, so each collection would only delay the start
     try:
         cli(prog_name="metastore")
     except BrokenPipeError:  # the output was closed while a usage error was printed
@@ -219,6 +222,7 @@ def main() -> None:
     finally:
         _flush_or_abandon(sys.stdout)
         _flush_or_abandon(sys.stderr)
+        gc.freeze()  # or the interpreter examines all modules several times before it exits
 
 
 def _without_tokens(text: str) -> str:
