@@ -74,6 +74,7 @@ class ConsistencyChecker:
         self._proposed_tick = 0  # tick of the last CHECK that this node proposed
         self._comparison: ReplicaComparison | None = None  # the newest one; only on the leader
         self._is_settled = True  # whether this comparison needs no more answers
+        self._was_skipped = False  # whether a replica that has started may never answer it
         self._own_digest_ticks: int | None = None  # duration of this node's own digest
         self._is_requested = False
         self._waiters: list[Waiter] = []  # clients that wait for this comparison
@@ -173,10 +174,10 @@ class ConsistencyChecker:
         comparison = self._comparison
         if isinstance(message, CaughtUp):
             self._is_requested |= message.wants_check
-            if self._waiters and comparison is not None and not comparison.has_all([sender]):
-                # The sender may have skipped this CHECK, so the clients get a new comparison.
+            if comparison is not None and not comparison.has_all([sender]):
+                # The sender may have skipped this CHECK, so clients get a new comparison.
                 self._next_waiters += self._waiters
-                self._waiters, self._is_settled = [], True
+                self._waiters, self._was_skipped = [], True
             return
         answer = ReplicaDigest(message.format, message.value)
         if (
@@ -192,7 +193,7 @@ class ConsistencyChecker:
             # A new request does not wait for replicas that are down, unless their answers must
             # decide the current comparison.
             is_busy = comparison.is_split or not comparison.has_all(self._members.presence.alive())
-            return bool(self._next_waiters) and not is_busy
+            return bool(self._next_waiters) and (self._was_skipped or not is_busy)
         if self._next_waiters:
             return True
         elapsed_ticks = self._tick - max(self._last_digest_tick, self._proposed_tick)
@@ -208,7 +209,7 @@ class ConsistencyChecker:
         core = self._core
         replicas, voters = replicas_of(self._members.membership)
         self._comparison = ReplicaComparison(core.last_index, core.term, replicas, voters)
-        self._is_settled, self._is_requested = False, False
+        self._is_settled = self._was_skipped = self._is_requested = False
         self._proposed_tick, self._own_digest_ticks = self._tick, None
         self._fenced_once = set()
         self._waiters, self._next_waiters = self._next_waiters, []

@@ -6,7 +6,7 @@ names. No other thread uses the core or changes the store.
 
 import time
 from collections.abc import Callable, Sequence
-from typing import cast
+from typing import assert_never, cast
 
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.snapshots.digests import Digest
@@ -415,7 +415,7 @@ class NodeLoop:
                 node.follower_reports.on_report(sender, BACKLOG)
             case codec.HasWatches():
                 node.follower_reports.on_report(sender, WATCHES)
-            case codec.CaughtUp(wants_check=True) | codec.DigestReport():
+            case codec.CaughtUp() | codec.DigestReport():
                 node.checker.on_notice(sender, notice)
             case codec.ForwardedRequests():
                 self._serve_clients(node.forwarded.accept(sender, notice))
@@ -423,6 +423,8 @@ class NodeLoop:
                 node.forwarder.on_answers(notice)
             case codec.RequestsLost():
                 node.forwarder.on_lost(notice)
+            case _:
+                assert_never(notice)
 
     def _step(self, message: Message) -> None:
         reason = self.node.filter.why_not(message)

@@ -7,7 +7,7 @@ from typing import Any
 
 from metastore.engines.contract import SnapshotMeta
 from metastore.engines.snapshots.digests import DIGEST_FORMAT, Digest
-from metastore.node.codec import CaughtUp, DigestReport, decode_notice
+from metastore.node.codec import CaughtUp, DigestReport, decode_notice, encode_notice
 from metastore.node.consistency.checker import ConsistencyChecker
 from metastore.node.raft.model import RaftRole
 from metastore.node.requests.request_handler import Fence
@@ -38,7 +38,7 @@ class Checked:
         self.digests: Queue[Digest] = Queue()
         self.stopping = False
         changed = {"corruption_check_ms": 100 * settings.tick_ms} | changed
-        self.checking = ConsistencyChecker(
+        self.checking = node.checker = ConsistencyChecker(
             replace(settings, **changed),
             node.core,
             node.store,
@@ -101,7 +101,8 @@ class Checked:
         return DigestReport(DIGEST_FORMAT, digest.applied.index, digest.applied.term, values[0])
 
     def hears(self, sender: int, report: DigestReport | CaughtUp) -> None:
-        self.checking.on_notice(sender, report)
+        self.node.sockets.payloads.append((sender, encode_notice(report)))
+        self.node.loop.turn()
 
     @property
     def fenced(self) -> Sequence[tuple[int, int]]:

@@ -484,3 +484,21 @@ def test_a_client_does_not_wait_for_a_node_that_has_skipped_the_check(one: Check
         one.hears(peer, report)
     one.tick()
     assert one.rows() == [(1, "agrees"), (2, "agrees"), (3, "agrees")]
+
+
+def test_a_client_does_not_wait_for_a_periodic_check_that_a_node_has_skipped(one: Checked) -> None:
+    one.hears(2, one.begin())
+    one.hears(3, CaughtUp(wants_check=False))
+    skipped = one.node.core.last_index
+    one.checking.request((CLIENT, 1))
+    one.tick()
+    assert one.node.core.last_index == skipped + 1
+
+
+def test_a_node_that_skips_a_check_does_not_prevent_the_corrupt_alarm(
+    one: Checked, settings: Settings
+) -> None:
+    one.hears(2, divergent(one.begin()))
+    one.hears(3, CaughtUp(wants_check=False))
+    one.tick(timeout_ticks(settings) + 2)
+    assert one.node.store.alarms == (Alarm.CORRUPT,)

@@ -382,6 +382,8 @@ def unknown_of(call: PendingRequest, reason: str) -> OutcomeUnknown:
     """Returns the error for a call whose outcome is not known."""
     if call.operations[0][0] not in MEMBER_OPERATIONS:
         return unknown_write(reason)
+    if call.operations[0][0] == member_ops.CHECK_REPLICAS:
+        return OutcomeUnknown(f"{reason}; the check may still run, and it is safe to repeat it")
     return OutcomeUnknown(
         f"{reason}; the members or the leader may have changed, or may change later: check the "
         "member list first"
