@@ -26,6 +26,9 @@ if not HAS_ROCKSDB:
 # hangs.
 settings.register_profile("metastore", deadline=None)
 settings.load_profile("metastore")
+# Tests fork to start nodes while threads of clients run. With fork support, gRPC would take its own
+# locks at each fork.
+os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
 quick_dataclass.enforces_frozen = True
 system.allow_descriptors(1024)  # as on Linux; macOS starts with 256
 if len(tempfile.gettempdir()) > 20:  # as on macOS; tests put Unix sockets into tmp_path

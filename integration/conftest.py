@@ -1,6 +1,5 @@
 """Fixtures for tests with several processes."""
 
-import os
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
@@ -11,10 +10,6 @@ from node_processes import NodeProcesses
 from opened_folders import Programs
 from shared_cluster import SharedCluster, taken
 from xprocess import XProcess
-
-# Tests fork to start nodes while threads of clients run. With fork support, gRPC would take its own
-# locks at each fork.
-os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
 
 
 @pytest.fixture

@@ -38,12 +38,7 @@ def main() -> int:
     elif arguments:
         steps = (checks.named_tests(*arguments),)
     else:
-        steps = (
-            checks.compile_tests(),
-            *checks.static(),
-            checks.simulated("--seeds", "1-180"),
-            checks.tests(),
-        )
+        steps = checks.default()
     try:
         return checks.run(steps)
     finally:

@@ -4,6 +4,7 @@ Prints every violation, and exits with code 1 if there are any.
 """
 
 import ast
+import gc
 import io
 import re
 import tokenize
@@ -294,6 +295,7 @@ def read_tree() -> Iterator[Source]:
 
 
 def main() -> int:
+    gc.disable()  # syntax trees are large, and have no cycles
     found = []
     product = repository = 0
     for source in read_tree():

@@ -37,7 +37,7 @@ WRITER = """
 import itertools, select, sys, metastore
 client = metastore.Client()
 for count in itertools.count(1):
-    line = sys.stdin.readline() if select.select([sys.stdin], [], [], 0.02)[0] else ""
+    line = sys.stdin.readline() if select.select([sys.stdin], [], [], 0.1)[0] else ""
     if line.strip():
         client.close()
         client = metastore.Client(line)

@@ -13,6 +13,7 @@ import subprocess
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any
@@ -127,6 +128,7 @@ def _running(xprocess: XProcess, control_directory: Path) -> SharedCluster:
     return cluster
 
 
+@cache
 def _product_code() -> str:
     """Returns a hash that changes with every edit of the packages."""
     folders = ("src", "node", "engines", "transport")

@@ -87,6 +87,7 @@ def _begin_worker() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     os.nice(1)
     logging.getLogger("metastore.client").setLevel(logging.ERROR)  # faults cause many warnings
+    gc.freeze()  # or the collection after each seed examines all modules
     gc.disable()
 
 
