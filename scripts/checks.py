@@ -30,7 +30,7 @@ class Step:
     name: str
     command: Sequence[str]
     environment: Mapping[str, str] = field(default_factory=dict)
-    in_background: bool = False  # beside the next steps; its output follows theirs
+    in_background: bool = False  # beside the next steps, in the time that they leave unused
 
 
 def style() -> Sequence[Step]:
@@ -51,23 +51,8 @@ def static() -> Sequence[Step]:
 
 
 def simulated(*options: str) -> Step:
-    """Runs scripts/simulate with these options, in the time that the next steps leave unused."""
-    command = ("nice", sys.executable, "scripts/simulate", *options)
-    return Step("simulator", command, in_background=True)
-
-
-def default() -> Sequence[Step]:
-    """Returns what must pass before a change lands.
-
-    Nine of ten tests are small ones in the packages. They run in plain processes, because each
-    worker of xdist would collect all of them, and would send three reports for each one."""
-    plain = _module("pytest", "-rsfE", "-m", "not long")
-    groups = (("src",), ("engines", "transport", "node"))
-    packages = [
-        Step(f"tests of {', '.join(group)}", (*plain, *group), _KEEP_BYTECODE, in_background=True)
-        for group in groups
-    ]
-    return (*packages, *static(), simulated("--seeds", "1-180"), tests("scripts", "integration"))
+    """Plays simulated clusters. `options` contains the arguments of scripts/simulate."""
+    return Step("simulator", (sys.executable, "scripts/simulate", *options), in_background=True)
 
 
 def tests(*arguments: str) -> Step:
@@ -93,6 +78,12 @@ def named_tests(*arguments: str) -> Step:
     parallel = ("-n", "4", "--dist", "loadfile", "--no-loadscope-reorder")
     command = _module("pytest", "-rsfE", *parallel, *arguments)
     return Step("tests", command, _KEEP_BYTECODE)
+
+
+def compile_tests() -> Step:
+    """Fills the caches of pytest and Hypothesis while the static checks use only one processor.
+    On a fresh clone, each worker would otherwise compile all tests itself."""
+    return Step("compile", _module("pytest", "--collect-only"), _KEEP_BYTECODE, in_background=True)
 
 
 def sabotages() -> Step:
@@ -128,7 +119,7 @@ def run(steps: Sequence[Step]) -> int:
                 results.append(_run_step(step))
     for future in running:
         done, summary = future.result()
-        print(done.stdout, end="")
+        print(done.stdout if done.returncode else done.stdout.strip().rpartition("\n")[2])
         results.append((done, summary))
     print("== " + "; ".join(summary for _, summary in results))
     return next((done.returncode for done, _ in results if done.returncode), 0)
@@ -138,9 +129,8 @@ def _run_step(step: Step) -> tuple[subprocess.CompletedProcess[str], str]:
     """Returns the ended process, and its part of the summary."""
     started = time.monotonic()
     done = subprocess.run(
-        step.command,
+        ("nice", *step.command) if step.in_background else step.command,
         cwd=ROOT,
-        stdin=subprocess.DEVNULL if step.in_background else None,
         env={**os.environ, **step.environment},
         stdout=subprocess.PIPE if step.in_background else None,
         stderr=subprocess.STDOUT,

@@ -38,7 +38,12 @@ def main() -> int:
     elif arguments:
         steps = (checks.named_tests(*arguments),)
     else:
-        steps = checks.default()
+        steps = (
+            checks.compile_tests(),
+            *checks.static(),
+            checks.simulated("--seeds", "1-180"),
+            checks.tests(),
+        )
     try:
         return checks.run(steps)
     finally:
