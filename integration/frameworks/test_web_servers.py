@@ -26,7 +26,7 @@ from metastore.testing.waiting import eventually
 
 PAGES = Path(__file__).resolve().parents[2] / "docs" / "python" / "integrations"
 # No test waits for this time to live, so the node must see the end of a killed worker.
-FAST_JOB = "every(0.2, report, ttl_s=600)"
+FAST_JOB = "every(0.05, report, ttl_s=600)"
 # If a worker dies just before a ping, uvicorn replaces it only after this time.
 PING_S = 30
 UVICORN = f"-m uvicorn shop:app --workers 2 --port 0 --timeout-worker-healthcheck {PING_S}"
