@@ -10,6 +10,7 @@ import stat
 import subprocess
 import sys
 import tempfile
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from pathlib import Path
@@ -17,7 +18,7 @@ from pathlib import Path
 import psutil
 import pytest
 from node_processes import eventually
-from opened_folders import Programs, next_line, node_of
+from opened_folders import Programs, next_line, node_of, nodes_below
 
 import metastore
 from metastore.cli.folder import stop_node
@@ -341,3 +342,22 @@ def test_ctrl_c_ends_the_wait_for_a_job_at_the_exit(programs: Programs) -> None:
     assert "Ctrl-C ends the wait" in next_line(program)
     program.send_signal(signal.SIGINT)
     assert program.communicate(timeout=20) == ("", None)
+
+
+def test_a_client_that_is_closed_during_a_restart_starts_no_further_node(
+    programs: Programs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    earlier_threads = set(threading.enumerate())
+    store = programs.open()
+    threads = set(threading.enumerate())
+    monkeypatch.chdir(programs.folder)
+    os.unlink(files.CONTROL)
+    with socket.create_server(files.CONTROL, family=socket.AF_UNIX) as starting_node:
+        node_of(programs.folder).kill()
+        link, _ = starting_node.accept()
+    store.close()
+    link.close()
+    for thread in threads - earlier_threads:
+        if thread.name == "metastore-folder":
+            thread.join()
+    assert nodes_below(programs.folder) == []

@@ -39,7 +39,8 @@ def kill_nodes_below(path: Path) -> None:
     """Their users must have ended before."""
 
     def none_is_left() -> bool:
-        found = nodes_below(path)
+        # A node forks at its start, so one search can miss both the parent and the child.
+        found = nodes_below(path) or nodes_below(path)
         for process in found:
             try:
                 process.kill()

@@ -102,6 +102,8 @@ class Attachment(ForkAware):
         log = self.folder / files.LOG
         try:
             for _ in range(ATTEMPTS_MAX):
+                if self._is_closed:  # while the thread waited for a node that has ended again
+                    raise NodeStopped(f"the client of {self.folder} is closed")
                 with ExitStack() as undo:
                     link = _connect_or_none(self.folder, start)
                     if link is not None and self._greet(undo.enter_context(link), start):
@@ -163,7 +165,7 @@ class Attachment(ForkAware):
             try:
                 link = self._attach({}) if continues() else None
             except MetastoreError as error:
-                if self._problem != str(error):
+                if self._problem != str(error) and continues():
                     LOG.error("%s", error)
                 self._problem = str(error)
                 self._is_needed.wait(RESTART_S_MAX)
