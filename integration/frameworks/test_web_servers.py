@@ -26,7 +26,7 @@ from metastore.testing.waiting import eventually
 
 PAGES = Path(__file__).resolve().parents[2] / "docs" / "python" / "integrations"
 # No test waits for this time to live, so the node must see the end of a killed worker.
-FAST_JOB = "every(0.05, report, ttl_s=600)"
+FAST_JOB = "every(0.2, report, ttl_s=600)"
 # If a worker dies just before a ping, uvicorn replaces it only after this time.
 PING_S = 30
 UVICORN = f"-m uvicorn shop:app --workers 2 --port 0 --timeout-worker-healthcheck {PING_S}"
@@ -107,12 +107,15 @@ class Shop:
             for time, pid, verb in found
         ]
 
+    def candidates(self) -> set[int]:
+        job = job_of(self.store, "report")
+        return {one.pid for one in (job.leader, *job.waiters) if one}
+
     def wait_for_workers(self, count: int, gone: set[int]) -> set[int]:
         """Returns the ids of the candidates of the job, when one of them has run it."""
 
         def candidates() -> set[int] | None:
-            job = job_of(self.store, "report")
-            ids = {one.pid for one in (job.leader, *job.waiters) if one}
+            ids = self.candidates()
             is_running = self.reports()[-1].pid in ids
             return ids if len(ids) == count and not ids & gone and is_running else None
 
@@ -219,10 +222,11 @@ def test_a_development_server_runs_the_job_in_its_child_with_the_edited_code(
         shop.append("shop/apps.py", IN_READY)
         shop.append("shop/settings.py", 'INSTALLED_APPS += ["shop"]')
     reloader = shop.start(server)
+    # Before `app.run`, nothing shows that the process will become a reloader.
+    assert place == "app.run" or reloader not in shop.candidates()
     (first,) = shop.wait_for_workers(1, {reloader})
     shop.check_sales()
 
-    # Before `app.run`, nothing shows that the process will become a reloader.
     assert place == "app.run" or reloader not in {report.pid for report in shop.reports()}
     if place == "module":  # the reload itself is the same in all servers
         edit_and_check(shop, shop.root / "shop.py", {reloader, first})

@@ -260,10 +260,11 @@ def peers(node: Opener, raw: Callable[..., Any]) -> TwoPeers:
 
 def test_a_connection_whose_messages_the_peer_ignores_is_replaced(peers: TwoPeers) -> None:
     peers.wait_heard()
-    peers.connect_under(peers.connection_id)
+    peers.connect_under(ignored_id := peers.connection_id)
     for wait_s in (ASK_EVERY_S, ANSWER_TIMEOUT_S):
         peers.now += wait_s
         peers.one.tick()
+    assert peers.connection_id != ignored_id
     peers.wait_heard()
 
 
@@ -293,6 +294,7 @@ def test_a_late_connection_of_a_closed_socket_does_not_replace_the_current_one(
     peers.wait_heard()
     closed_id = peers.connection_id
     peers.link._move_to(peers.link._endpoint, peers.now)
+    assert peers.connection_id != closed_id  # the last wait alone could pass after a reconnect
     peers.wait_heard()
     peers.connect_under(closed_id)
     peers.wait_heard()
