@@ -5,9 +5,7 @@ Prints every violation, and exits with code 1 if there are any.
 
 import ast
 import gc
-import io
 import re
-import tokenize
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
@@ -100,6 +98,8 @@ LINUX_HELPERS = {
     "node/tests/data_directories.py": "make_unreadable is for tests marked `linux`",
     "scripts/benchmark/report.py": "reads /proc/cpuinfo only if it exists",
 }
+# The module tokenize would take a third of the time of this script.
+STRING_OR_COMMENT = re.compile(r"""#[^\n]*|("{3}|'{3}|"|')(?:[^\\]|\\.)*?\1""", re.DOTALL)
 
 
 @dataclass(frozen=True)
@@ -123,12 +123,11 @@ class Source:
         """The line number and text of each comment. Consecutive comment lines are joined."""
         found: list[tuple[int, str]] = []
         last_line = 0
-        if "#" not in self.text:
-            return found
-        for token in tokenize.generate_tokens(io.StringIO(self.text).readline):
-            if token.type == tokenize.COMMENT:
-                number, text = token.start[0], token.string.lstrip("# ")
-                if found and number == last_line + 1 and token.line.lstrip().startswith("#"):
+        for token in STRING_OR_COMMENT.finditer(self.text):
+            if token[0].startswith("#"):
+                before = self.text[: token.start()]
+                number, text = before.count("\n") + 1, token[0].lstrip("# ")
+                if found and number == last_line + 1 and before.rstrip(" ").endswith("\n"):
                     found[-1] = (found[-1][0], f"{found[-1][1]} {text}")
                 else:
                     found.append((number, text))
