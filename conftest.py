@@ -2,6 +2,7 @@
 
 import gc
 import os
+import signal
 import tempfile
 from importlib.util import find_spec
 from pathlib import Path
@@ -29,6 +30,10 @@ settings.load_profile("metastore")
 # Tests fork to start nodes while threads of clients run. With fork support, gRPC would take its own
 # locks at each fork.
 os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
+# A shell lets background processes ignore Ctrl-C (SIGINT). The tests would inherit this, and
+# the processes that they stop with SIGINT would keep running.
+if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
+    signal.signal(signal.SIGINT, signal.default_int_handler)
 quick_dataclass.enforces_frozen = True
 system.allow_descriptors(1024)  # as on Linux; macOS starts with 256
 if len(tempfile.gettempdir()) > 20:  # as on macOS; tests put Unix sockets into tmp_path

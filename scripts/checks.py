@@ -4,7 +4,6 @@ All steps run even if one fails. A summary at the end contains the result and du
 """
 
 import os
-import signal
 import subprocess
 import sys
 import time
@@ -105,10 +104,6 @@ def fixes() -> Sequence[Step]:
 
 def run(steps: Sequence[Step]) -> int:
     """Runs all steps. Returns the exit code of the first failed step, or 0 if all passed."""
-    # A shell lets background processes ignore Ctrl-C (SIGINT). The tests would inherit this, and
-    # the processes that they stop with SIGINT would keep running.
-    if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
-        signal.signal(signal.SIGINT, signal.default_int_handler)
     results, running = [], []
     with ThreadPoolExecutor() as pool:
         for step in steps:
