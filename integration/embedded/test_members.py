@@ -56,6 +56,7 @@ def test_open_returns_without_a_quorum_and_members_stay_until_they_are_stopped(
     assert programs.open("m0").get("key").text == "value"  # with the remembered settings
 
 
+@pytest.mark.filterwarnings("ignore:the secret")
 def test_a_store_grows_from_one_machine_to_three_while_an_old_worker_runs(
     programs: Programs, members: list[str], secret_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -90,12 +91,19 @@ def test_a_machine_that_is_no_member_starts_nothing(programs: Programs, secret_f
     assert not programs.folder.exists()
 
 
+@pytest.mark.filterwarnings("ignore:the secret")
 def test_a_machine_with_data_does_not_become_a_client_unnoticed(
     programs: Programs, secret_file: Path
 ) -> None:
     programs.open()
     with pytest.raises(metastore.NodeStopped, match="no member has the name or an address"):
         programs.open(members=["198.51.100.1", "198.51.100.2"], secret_file=secret_file)
+
+
+def test_open_warns_if_it_replaces_the_secret(programs: Programs, secret_file: Path) -> None:
+    programs.open()
+    with pytest.warns(UserWarning, match="tokens stop working.*data/secret"):
+        programs.open(secret_file=secret_file)
 
 
 def test_members_need_a_common_secret(programs: Programs, members: list[str]) -> None:

@@ -349,7 +349,6 @@ def test_a_client_that_is_closed_during_a_restart_starts_no_further_node(
 ) -> None:
     earlier_threads = set(threading.enumerate())
     store = programs.open()
-    threads = set(threading.enumerate())
     monkeypatch.chdir(programs.folder)
     os.unlink(files.CONTROL)
     with socket.create_server(files.CONTROL, family=socket.AF_UNIX) as starting_node:
@@ -357,7 +356,7 @@ def test_a_client_that_is_closed_during_a_restart_starts_no_further_node(
         link, _ = starting_node.accept()
     store.close()
     link.close()
-    for thread in threads - earlier_threads:
+    for thread in set(threading.enumerate()) - earlier_threads:
         if thread.name == "metastore-folder":
             thread.join()
     assert nodes_below(programs.folder) == []

@@ -3,9 +3,11 @@
 aio.py has the same function for asyncio.
 """
 
+import filecmp
 import os
 import re
 import stat
+import warnings
 import weakref
 from collections.abc import Sequence
 from contextlib import suppress
@@ -89,8 +91,19 @@ def reach(folder: str | os.PathLike[str], **arguments: object) -> tuple[Target, 
         secret_file = settings.get("secret_file") or (own if own.exists() else None)
         return find_target(addresses, secret_file), SocketEnvironment()
     prepare_folder(path)
+    if secret_file := settings.get("secret_file"):
+        _warn_of_another_secret(path, secret_file)
     environment = FolderEnvironment(Attachment(path, settings))
     return environment.target, environment
+
+
+def _warn_of_another_secret(folder: Path, given: str) -> None:
+    """This is no error, because a store may get a new secret when it grows to three machines."""
+    with suppress(OSError, ValueError):  # the node reports a file that it cannot use
+        last = files.read_last_start(folder).secret_file
+        if last and not filecmp.cmp(last, given, shallow=False):
+            text = f"the secret {given} is not that of {folder}, whose tokens stop working with it"
+            warnings.warn(f"{text}; to go back, give secret_file={last!r}", stacklevel=4)
 
 
 def _given_settings(arguments: dict[str, object]) -> dict[str, str]:
