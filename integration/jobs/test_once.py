@@ -85,10 +85,12 @@ def test_a_process_that_was_replaced_waits_for_its_successor(
 def test_once_waits_for_a_cluster_until_its_limit() -> None:
     runs = Runs()
     with SimulatedCluster(1) as cluster:
-        client = cluster.client()
+        client = cluster.client(timeout_s=5)
         cluster.kill(1)
-        with pytest.raises(TimedOut, match="not done within 2 s"):
-            client.once("migration", runs, timeout_s=2)
+        began_s = cluster.now
+        with pytest.raises(TimedOut, match="not done within 7 s"):
+            client.once("migration", runs, timeout_s=7)
+        assert cluster.now - began_s < 8
         cluster.at(20, lambda: cluster.start(1))
         assert client.once("migration", runs)
 

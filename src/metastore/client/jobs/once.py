@@ -49,9 +49,11 @@ class Once(Runner):
         return False
 
     async def _is_done(self) -> bool:
-        limit_s = max(REQUEST_S_MIN, self._deadline - self._steps.now())
-        limit_s = min(limit_s, self._keeper.timeout_s)
-        await self._persist(lambda: self._load(limit_s), self._check_deadline)
+        async def load() -> None:
+            left_s = max(REQUEST_S_MIN, self._deadline - self._steps.now())
+            await self._load(min(left_s, self._keeper.timeout_s))
+
+        await self._persist(load, self._check_deadline)
         return self._record.is_done
 
     async def _work(self, leadership: BaseLeadership[Any]) -> bool:
