@@ -15,7 +15,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from metastore import Client, ClientClosed, Leadership, aio, ops
+from metastore import Client, ClientClosed, InvalidRequest, Leadership, aio, ops
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 
@@ -209,8 +209,8 @@ def test_an_asyncio_leader_is_cancelled_before_the_next_one_leads(
                 await (leader.stop() if ending == "stop" else leaving.close())
             await client.lead("cron", succeed)
         assert events == [f"lost: True, leads: {ending != 'revoke'}", "next"]
-        with pytest.raises(TypeError) as kept:  # the traceback refers to the election
-            await client.lead("cron", lambda: None)  # type: ignore[arg-type, misc]
+        with pytest.raises(InvalidRequest) as kept:  # the traceback refers to the election
+            await client.lead("cron", lambda _: None)  # type: ignore[arg-type, misc]
         assert await client.election("cron").leader() is None, kept
 
     in_asyncio(node, main)

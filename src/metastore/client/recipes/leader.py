@@ -5,6 +5,7 @@ another one was elected. Send the `fencing_token` to the protected resource; see
 """
 
 import asyncio
+import inspect
 import math
 import threading
 from abc import ABC, abstractmethod
@@ -187,7 +188,10 @@ class ThreadedCampaign(BaseCampaign):
         return Leadership(entry, self._keeper.environment.make_signal())
 
     async def _work(self, leadership: Leadership) -> Any:
-        return self._function(leadership)
+        if inspect.iscoroutine(result := self._function(leadership)):
+            result.close()
+            raise InvalidRequest("work returned a coroutine, which needs the client metastore.aio")
+        return result
 
 
 class BaseLeader(ProcessBound):
@@ -274,7 +278,9 @@ class AsyncCampaign(BaseCampaign):
         return AsyncLeadership(entry, AsyncSignal())
 
     async def _work(self, leadership: AsyncLeadership) -> Any:
-        working = asyncio.ensure_future(self._function(leadership))
+        if not inspect.isawaitable(result := self._function(leadership)):
+            raise InvalidRequest("work has run as a plain function; define it with `async def`")
+        working = asyncio.ensure_future(result)
         losing = asyncio.ensure_future(leadership.lost.wait())
         cancellation = None
         try:

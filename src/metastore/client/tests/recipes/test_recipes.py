@@ -1,5 +1,6 @@
 """Counter, registry, barrier and leader in a simulated cluster, and their twins for asyncio."""
 
+import asyncio
 import dis
 import inspect
 from typing import Any
@@ -77,6 +78,8 @@ def test_only_the_leader_works_and_the_next_one_follows(simulated: SimulatedClus
     assert other.lead("scheduler", lambda leadership: leadership.fencing_token) > token
     with pytest.raises(ZeroDivisionError):
         client.lead("scheduler", lambda leadership: 1 // 0)
+    with pytest.raises(InvalidRequest, match="returned a coroutine"):
+        client.lead("scheduler", lambda leadership: asyncio.sleep(0))
     assert client.election("scheduler").leader() is None
 
 
