@@ -93,12 +93,14 @@ def test_a_killed_node_of_a_detached_cluster_can_be_restarted_and_the_cluster_st
     laid = recorded(directory)
     assert all(processes.is_running(node) for node in laid.nodes)
     os.kill(laid.node(3).pid, signal.SIGKILL)
+    os.kill(laid.node(1).pid, signal.SIGSTOP)
     started = run("launch_local_cluster.py", "--start", "3", *where)
+    os.kill(laid.node(1).pid, signal.SIGCONT)
     assert started.returncode == 0, started.stderr
     again = recorded(directory)
     assert again.node(3).pid != laid.node(3).pid
     assert [node.pid for node in again.nodes[:2]] == [node.pid for node in laid.nodes[:2]]
-    asked = run("zmq_status.py", "--json", *(node.address for node in again.nodes))
+    asked = run("zmq_status.py", "--json", *(node.address for node in again.nodes[1:]))
     assert asked.returncode == 0, asked.stdout
     answers = [json.loads(line) for line in asked.stdout.splitlines()]
     assert len({answer["leader_id"] for answer in answers}) == 1

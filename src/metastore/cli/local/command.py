@@ -106,7 +106,12 @@ class Launcher:
             ]
             sockets = [node.status for node in running]
             replies = status.ask_all(sockets, timeout_s=_ASK_SECONDS, security=security)
-            if len(running) > len(self.layout.nodes) // 2 and status.agreed_leader(replies):
+            counted = [  # a node that hangs is no failure of the start of another one
+                reply
+                for node, reply in zip(running, replies, strict=True)
+                if node.node_id in self.children or "error" not in reply
+            ]
+            if len(counted) > len(self.layout.nodes) // 2 and status.agreed_leader(counted):
                 return _table(running, replies)
             if time.monotonic() >= deadline:
                 text = f"the nodes agreed on no leader within {seconds:.0f} s"
