@@ -3,10 +3,12 @@
 from collections.abc import Callable
 
 import pytest
+from click.testing import CliRunner
 from node_processes import BOTH_ENGINES, NodeProcesses, eventually
 from replicas import at_node, details, wait_for_same_hash
 
 from metastore import Client, MetastoreError, RequestRefused, ops, version
+from metastore.cli.main import cli
 from metastore.transport.protocol.schema import Alarm, Code
 
 QUOTA_BYTES = 200_000
@@ -63,6 +65,8 @@ def test_a_full_store_refuses_writes_on_every_replica_until_data_is_deleted(
     with cluster.client() as client:
         count = fill(client)
         check_refusals(client)
+        locking = ["--endpoints", cluster.endpoint(leader), "lock", "clean-up", "--", "true"]
+        assert CliRunner().invoke(cli, locking).exit_code == 0
         wait_for_alarms(cluster, (int(Alarm.NOSPACE),))
         wait_for_same_hash(cluster, client.range("fill/", limit=1).revision)
 

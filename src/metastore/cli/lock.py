@@ -35,7 +35,6 @@ from metastore.cli.terminal.printing import (
 )
 from metastore.client.errors import LeaseLost
 from metastore.client.recipes.contender import TTL_S
-from metastore.client.recipes.lease import Lease
 from metastore.client.recipes.lock import Lock
 
 STOP_S_MAX = 5.0  # seconds between SIGTERM and SIGKILL for a command that has lost its lock
@@ -88,28 +87,27 @@ def lock(
     with ExitStack() as stack:
         stack.enter_context(interrupted_by_sigterm())
         client = stack.enter_context(open_client(ctx))
-        lease = stack.enter_context(client.lease(ttl_s))
-        held = client.lock(os.fsencode(name), lease=lease)
+        held = client.lock(os.fsencode(name), ttl_s=ttl_s)
         if not held.acquire(wait_s):
             fail(f"the lock {name!r} was not free in time", ExitCode.NOT_HELD)
         stack.push(held)
         if not command:
             try:
-                hold(lease, held_line(held.key, held.fencing_token, output))
+                hold(held, held_line(held.key, held.fencing_token, output))
             except LeaseLost as error:
                 fail(error, ExitCode.NOT_HELD)
             return
-        ctx.exit(_run(command, held, lease))
+        ctx.exit(_run(command, held, ttl_s))
 
 
-def _run(command: Sequence[str], held: Lock, lease: Lease) -> int:
+def _run(command: Sequence[str], held: Lock, ttl_s: int) -> int:
     """Returns the exit code of the command, or NOT_HELD if the command was stopped because the lock
     was lost or could not be renewed."""
     environment = os.environ | {
         "METASTORE_LOCK_KEY": os.fsdecode(held.key),
         "METASTORE_FENCING_TOKEN": str(held.fencing_token),
     }
-    stop_s = min(STOP_S_MAX, lease.ttl_s / STOPS_PER_TTL)
+    stop_s = min(STOP_S_MAX, ttl_s / STOPS_PER_TTL)
     with _passing_on_signals() as relay, guard(stop_s) as report:
         try:
             process = subprocess.Popen(
@@ -119,13 +117,13 @@ def _run(command: Sequence[str], held: Lock, lease: Lease) -> int:
             warn(f"cannot run {command[0]}: {error.strerror}")
             return COMMAND_NOT_FOUND
         relay.begin(process)
-        while (remaining_s := lease.remaining()) > stop_s:
+        while (remaining_s := held.remaining()) > stop_s:
             try:
                 code = process.wait(min(remaining_s - stop_s, LOOK_S_MAX))
             except subprocess.TimeoutExpired:
                 continue
             # A shell ends at a signal without passing it on, and its children would lose the lock.
-            stop_tree(relay.signalled_tree, min(stop_s, lease.remaining()))
+            stop_tree(relay.signalled_tree, min(stop_s, held.remaining()))
             return code if code >= 0 else SIGNAL_EXIT - code
         _stop(process, remaining_s)
         try:
@@ -211,8 +209,5 @@ def elect(
                     else:
                         write_line_now(pair_line(leader))
             return
-        with client.lease(ttl_s) as lease:
-            election = client.election(os.fsencode(name), lease=lease)
-            election.campaign(os.fsencode(value))
-            hold(lease, held_line(election.key, election.fencing_token, output))
-            election.resign()
+        with client.election(os.fsencode(name), value=os.fsencode(value), ttl_s=ttl_s) as election:
+            hold(election, held_line(election.key, election.fencing_token, output))

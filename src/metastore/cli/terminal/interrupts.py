@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 from metastore.cli.terminal.printing import write_line_now
-from metastore.client.recipes.lease import Lease
+from metastore.client.recipes.contender import Contender
 
 LOOK_S_MAX = 1.0  # seconds between two checks of a lease
 STANDARD_OUTPUT = 1
@@ -65,14 +65,14 @@ def while_read() -> Iterator[None]:
         os.close(end_reader)
 
 
-def hold(lease: Lease, line: bytes) -> None:
+def hold(held: Contender, line: bytes) -> None:
     """Prints the line, which shows other programs that the lock or leadership is held. Then waits
-    until the process is interrupted. Raises LeaseLost if the lease is lost."""
+    until the process is interrupted. Raises LeaseLost after a loss."""
     never = threading.Event()
     # The block includes the printing, because a reader of the line may interrupt this process at
     # once.
     with until_interrupted():
         write_line_now(line)
         while True:
-            lease.check()
-            never.wait(min(lease.remaining(), LOOK_S_MAX))
+            held.check()
+            never.wait(min(held.remaining(), LOOK_S_MAX))

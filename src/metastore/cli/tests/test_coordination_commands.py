@@ -18,7 +18,7 @@ from click.testing import Result
 
 from metastore.cli import lock
 from metastore.cli.terminal import interrupts
-from metastore.client.recipes.lease import Lease
+from metastore.client.recipes.lock import Lock
 from metastore.client.tests.fake_cluster import use_real_state
 from metastore.client.tests.scripted_watches import send_events, watches
 from metastore.transport.protocol import envelope, schema
@@ -179,23 +179,16 @@ def test_lock_exits_with_75_if_the_lock_is_not_free_in_time(run: Run, cluster: A
     assert list(cluster.data) == [b"jobs/99"]
 
 
-def test_the_command_is_stopped_when_the_lock_is_lost(
-    run: Run, cluster: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_command_is_stopped_when_the_lock_is_lost(run: Run, cluster: Any) -> None:
     use_real_state(cluster)
-    remaining = Lease.remaining
-
-    def lose_once_it_runs(belief: Lease) -> float:
-        if os.path.exists("runs"):
-            belief._state.lose("it expired or was revoked")
-        return remaining(belief)
-
-    monkeypatch.setattr(Lease, "remaining", lose_once_it_runs)
-    monkeypatch.setattr(lock, "LOOK_S_MAX", 0.01)
-    found = run("lock", "jobs", "--", "sh", "-c", "touch runs; exec sleep 60")
-    assert found.exit_code == 75
-    assert "the lock is lost; stopping the command" in found.stderr
-    assert "it expired or was revoked" in found.stderr
+    script = "echo runs; exec sleep 15"
+    with running(cluster, "lock", "jobs", "--ttl", "4", "--", "sh", "-c", script) as process:
+        assert line_of(process) == b"runs"
+        run("del", "jobs/", "--prefix")
+        errors = errors_of(process)
+    assert process.returncode == 75
+    assert b"the lock is lost; stopping the command" in errors
+    assert b"was deleted" in errors
 
 
 def test_the_command_is_stopped_before_another_client_can_get_the_lock(
@@ -203,10 +196,10 @@ def test_the_command_is_stopped_before_another_client_can_get_the_lock(
 ) -> None:
     use_real_state(cluster)
 
-    def be_short_once_it_runs(_: Lease) -> float:
+    def be_short_once_it_runs(_: Lock) -> float:
         return 0.5 if os.path.exists("runs") else 60.0
 
-    monkeypatch.setattr(Lease, "remaining", be_short_once_it_runs)
+    monkeypatch.setattr(Lock, "remaining", be_short_once_it_runs)
     monkeypatch.setattr(lock, "LOOK_S_MAX", 0.01)
     script = "trap 'touch asked-to-end' TERM; echo $$ > runs; while :; do sleep 0.01; done"
     found = run("lock", "jobs", "--", "sh", "-c", script)

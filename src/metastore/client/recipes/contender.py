@@ -96,6 +96,12 @@ class Contender(Holder):
         object has not become the holder."""
         self._held.check()
 
+    def remaining(self) -> float:
+        """Returns the seconds for which the holder can rely on its lease without another
+        keep-alive, or 0.0 after a loss. Raises ClientMisused unless this object is the holder."""
+        entry = self._held
+        return 0.0 if entry.is_lost else max(0.0, entry.lease.ends_at - entry.lease.now())
+
     def _wall_ms(self) -> int:
         return max(0, int(self._keeper.environment.wall_time() * 1000))
 
