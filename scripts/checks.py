@@ -70,11 +70,11 @@ def all_tests(arguments: Sequence[str]) -> Sequence[Step]:
 def named_tests(*arguments: str) -> Step:
     """Runs the tests that the arguments select, and prints the reason for each skipped test.
 
-    Several test files run in parallel, even on two processors, because tests wait half of their
-    time. Compiled modules are always stored. The tests start some thousand processes, and compiling
-    takes a third of a node's start time.
+    Three files run in parallel on two processors, because tests often wait. With more, processes
+    displace each other and need more processor time. Compiled modules are always stored: the tests
+    start some thousand processes, and compiling takes a third of a node's start time.
     """
-    parallel = ("-n", "4", "--dist", "loadfile", "--no-loadscope-reorder")
+    parallel = ("-n", "3", "--dist", "loadfile", "--no-loadscope-reorder")
     command = _module("pytest", "-rsfE", *parallel, *arguments)
     return Step("tests", command, _KEEP_BYTECODE)
 
