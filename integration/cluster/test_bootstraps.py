@@ -2,7 +2,6 @@
 
 import re
 import shutil
-import signal
 from collections.abc import Callable
 
 import pytest
@@ -15,7 +14,6 @@ from metastore import Client
 from metastore.cli.folder import stop_node
 from metastore.cli.main import cli
 from metastore.embedded.files import read_last_start
-from metastore.node.exit_codes import NodeExitCode
 from metastore.node.storage.identity import IDENTITY_FILE, read_identity
 from metastore.testing.ports import free_ports
 
@@ -37,31 +35,6 @@ def test_a_new_cluster_waits_for_its_last_member_and_says_so(make_cluster: MakeC
     assert "node 3 does not answer" in shown.output
     cluster.start(3)
     cluster.leader()
-
-
-def test_a_node_that_was_started_alone_by_mistake_stops_and_joins_with_an_empty_directory(
-    cluster: NodeProcesses,
-) -> None:
-    with cluster.client(timeout_s=20) as client:
-        client.put("acknowledged", "before")
-    cluster.kill(1, 2, 3)
-    shutil.rmtree(cluster.data_dir(1))
-    cluster.initial_members = [1]
-    cluster.start(1)
-    cluster.leader([1])
-    cluster.signal(1, signal.SIGTERM)
-    assert cluster.wait_gone(1) == NodeExitCode.OK
-
-    cluster.initial_members = [1, 2, 3]
-    cluster.start(2, 3)
-    cluster.launch(1)
-    assert cluster.wait_gone(1) == NodeExitCode.IDENTITY
-    assert "with an empty data_dir" in cluster.log(1).splitlines()[-1]
-    shutil.rmtree(cluster.data_dir(1))
-    cluster.start(1)
-    cluster.leader()
-    with cluster.client(timeout_s=20) as client:
-        assert client.get("acknowledged").value == b"before"
 
 
 def join(programs: Programs, name: str) -> Client:

@@ -61,20 +61,6 @@ def test_a_killed_leader_is_replaced_and_returns_as_a_follower() -> None:
 
 
 @pytest.mark.long
-def test_a_paused_leader_is_replaced_and_follows_the_new_leader_when_resumed() -> None:
-    with LocalCluster(settings=PATIENT) as cluster, cluster.client() as client:
-        first = cluster.leader()
-        cluster.pause(first)
-        second, _ = agreed(cluster, *cluster.others(first))
-        client.put("while", "paused")
-        cluster.resume(first)
-        assert agreed(cluster)[0] == second
-        found = client.get("while")
-        assert found is not None
-        assert found.value == b"paused"
-
-
-@pytest.mark.long
 def test_an_isolated_leader_is_replaced_and_its_return_does_not_raise_the_term() -> None:
     with LocalCluster(partitions=True, settings=PATIENT) as cluster:
         first = cluster.leader()

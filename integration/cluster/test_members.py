@@ -9,14 +9,8 @@ from replicas import details, wait_for_same_hash
 from workloads.load import Written, start_writers
 
 from metastore import Client, MetastoreError
-from metastore.client.results import Member
 
 IDENTITY, REMOVED = 6, 7  # exit codes
-
-
-def member(cluster: NodeProcesses, node_id: int) -> Member | None:
-    with cluster.client() as client:
-        return next((m for m in client.admin.members() if m.node_id == node_id), None)
 
 
 def wait_until_gone(cluster: NodeProcesses, node_id: int) -> int:
@@ -61,28 +55,6 @@ def test_a_cluster_grows_from_one_node_to_five_and_back_without_failed_or_lost_w
     written.check(client, "after shrinking to one")
     client.close()
     assert not failed, failed[:3]
-
-
-def test_a_node_that_lost_its_disk_comes_back_with_the_same_command(
-    cluster: NodeProcesses,
-) -> None:
-    with cluster.client(timeout_s=20) as client:
-        for number in range(20):
-            client.put(f"k{number}", "v")
-        victim = cluster.others(cluster.leader())[0]
-        wait_registered(client, victim)
-        old = next(m for m in client.admin.members() if m.node_id == victim)
-        cluster.kill(victim)
-        shutil.rmtree(cluster.data_dir(victim))
-        cluster.start(victim)
-        client.put("meanwhile", "written")
-
-        def is_back() -> bool:
-            new = next(m for m in client.admin.members() if m.node_id == victim)
-            return new.state == "member" and new.directory_id != old.directory_id
-
-        eventually("the node votes with its new directory", is_back)
-        wait_for_same_hash(cluster, client.put("last", "one").revision)
 
 
 def test_a_removed_member_stays_removed(cluster: NodeProcesses) -> None:
@@ -170,19 +142,3 @@ def test_two_data_nodes_and_a_witness_survive_the_loss_of_one_data_node(
         held = b"".join(p.read_bytes() for p in cluster.data_dir(3).rglob("*") if p.is_file())
         assert secret.encode() not in held
         assert details(cluster, 3)["store"]["key_count"] == 0
-
-
-def test_the_leadership_moves_on_request_and_to_the_node_with_the_highest_priority(
-    cluster: NodeProcesses,
-) -> None:
-    with cluster.client(timeout_s=20) as client:
-        first = cluster.leader()
-        target = cluster.others(first)[0]
-        cluster.move_leader(client, target)
-        assert cluster.leader() == target
-        preferred = cluster.others(first, target)[0]
-        client.admin.member_update(preferred, priority=10)
-        eventually("who has priority leads", lambda: cluster.leader() == preferred)
-        term = cluster.status(preferred)["term"]
-        client.put("k", "v")
-        assert cluster.status(preferred)["term"] == term

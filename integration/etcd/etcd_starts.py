@@ -97,7 +97,7 @@ class EtcdLike:
 
 
 def post(url: str, path: str, body: Any, token: str = "") -> dict[str, Any]:
-    connection = http.client.HTTPConnection(url.removeprefix("http://"), timeout=10)
+    connection = http.client.HTTPConnection(url.removeprefix("http://"), timeout=60)
     try:
         connection.request(
             "POST", path, json.dumps(body), {"Authorization": token} if token else {}

@@ -3,13 +3,11 @@
 The checksums of the changed data are valid, so a single node cannot detect the change.
 """
 
-import http.client
-import json
 import shutil
 from collections.abc import Callable
-from typing import Any
 
 import pytest
+from etcd_starts import post
 from gateways import GatewayCluster, is_healthy
 from hardware.altered_replicas import alter
 from node_processes import BOTH_ENGINES, NodeProcesses, eventually, wait_registered
@@ -124,15 +122,6 @@ def check_the_fence(cluster: NodeProcesses, victim: int) -> None:
             assert next(iter(watch)).item.value == b"seen"
     assert f"node {victim} is fenced" in findings_of(cluster, victim)
     assert "this replica is fenced" in cluster.log(victim)
-
-
-def post(url: str, path: str, body: dict[str, Any]) -> dict[str, Any]:
-    connection = http.client.HTTPConnection(url.removeprefix("http://"), timeout=20)
-    try:
-        connection.request("POST", path, json.dumps(body))
-        return dict(json.loads(connection.getresponse().read()))
-    finally:
-        connection.close()
 
 
 def replace(cluster: NodeProcesses, client: Client, victim: int) -> None:

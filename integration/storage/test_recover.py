@@ -4,9 +4,9 @@ gets new members. The lost nodes cannot return.
 
 import shutil
 import subprocess
-import sys
 from functools import partial
 
+from etcd_tools import run
 from node_processes import NodeProcesses, eventually, wait_registered
 from replicas import details, wait_applied
 
@@ -17,9 +17,8 @@ from metastore.node.exit_codes import NodeExitCode
 def recover(
     cluster: NodeProcesses, node_id: int, *options: str
 ) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "metastore.cli.main", "recover"]
-    command += [str(cluster.data_dir(node_id)), "--node-id", str(node_id), "--yes", *options]
-    return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    own = (cluster.data_dir(node_id), "--node-id", node_id)
+    return run("metastore", "recover", *own, "--yes", *options)
 
 
 def contents(client: Client) -> dict[bytes, bytes]:

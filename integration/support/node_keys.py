@@ -73,12 +73,3 @@ class Keyring:
             receive_max=10,
             curve=None if keys is None else CurveClient(keys, self.secret.server.public),
         )
-
-
-def refusals_logged(cluster: NodeProcesses, *words: str) -> dict[int, list[str]]:
-    """Returns, for each node, the log lines about refusals that contain all these words."""
-    found = {}
-    for node_id in cluster.node_ids:
-        lines = [line for line in cluster.log(node_id).splitlines() if "refused" in line]
-        found[node_id] = [line for line in lines if all(word in line for word in words)]
-    return found

@@ -4,7 +4,6 @@ key_scenarios.py describes the format of scenarios. words.py replaces the parts 
 that differ between clusters.
 """
 
-import http.client
 import json
 import os
 import re
@@ -14,9 +13,10 @@ import subprocess
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from command_line.words import Cluster, Member, Words, protobuf
+from etcd_starts import post
 from etcd_tools import BINARIES
 from node_processes import eventually
 
@@ -47,15 +47,6 @@ class Outcome(NamedTuple):
 
 def steps_of(text: str) -> list[str]:
     return [line.strip() for line in text.replace("\\\n", "").splitlines() if line.strip()]
-
-
-def post(address: str, path: str, fields: Mapping[str, Any]) -> dict[str, Any]:
-    connection = http.client.HTTPConnection(address, timeout=COMMAND_S)
-    try:
-        connection.request("POST", path, json.dumps(fields))
-        return dict(json.loads(connection.getresponse().read()))
-    finally:
-        connection.close()
 
 
 def made_by(printed: str) -> str:

@@ -14,8 +14,9 @@ import pytest
 from command_line.access_scenarios import ACCESS
 from command_line.cluster_scenarios import CLUSTER
 from command_line.key_scenarios import KEYS
-from command_line.runs import PROGRAMS, Outcome, Run, made_by, post, steps_of
+from command_line.runs import PROGRAMS, Outcome, Run, made_by, steps_of
 from command_line.systems import NamedNodes
+from etcd_starts import post
 from etcd_tools import done, run
 from gateways import EtcdCluster
 from node_processes import eventually

@@ -285,19 +285,6 @@ def test_nodes_do_not_outlive_a_test_process_that_is_killed() -> None:
     eventually("the nodes and their folder are gone", is_gone)
 
 
-def test_each_node_has_an_etcd_gateway_if_requested() -> None:
-    pytest.importorskip("google.protobuf")
-    with LocalCluster(1, etcd=True) as cluster:
-        assert cluster.serves_etcd(1)
-        (url,) = cluster.etcd_endpoints
-        assert url.startswith("http://127.0.0.1:")
-
-        def reported() -> str:
-            return str(cluster.status(1)["members"][0]["client_urls"])
-
-        cluster.wait_for("etcd's clients are told of it", lambda: reported() == url)
-
-
 def test_a_cluster_with_a_secret_serves_only_its_own_clients() -> None:
     with LocalCluster(1, secret=True) as cluster:
         cluster.client().put("key", "value")

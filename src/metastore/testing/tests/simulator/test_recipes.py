@@ -9,8 +9,8 @@ import pytest
 from metastore.client.machines.follower import Follower
 from metastore.client.recipes.lock_queue import QueueView
 from metastore.client.recipes.work_queue import BaseJob
-from metastore.testing.simulator.options import RECIPES, Options
-from metastore.testing.simulator.run import Run, Trace
+from metastore.testing.simulator.options import Options
+from metastore.testing.simulator.run import Run
 
 CALM = Options(fault_s=2.0, clients=0, watchers=0)
 
@@ -27,16 +27,6 @@ def test_every_waiter_proceeds_while_a_node_is_cut_off_from_its_peers() -> None:
 
 def test_cancelled_workers_leave_no_claim_under_their_shared_lease() -> None:
     assert not first_violation(replace(CALM, size=1, fault_s=10.0, recipes=("queue",)), 3)
-
-
-def test_the_same_seed_repeats_every_step_of_the_recipes() -> None:
-    options = replace(CALM, kinds=("kill", "isolated leader"), recipes=RECIPES)
-    traces: list[list[str]] = [[], []]
-    for lines in traces:
-        outcome = Run(1, options=options, trace=Trace(lines.append)).play()
-        assert not outcome.violation
-        lines.append(outcome.summary)
-    assert traces[0] == traces[1]
 
 
 async def _drop(job: BaseJob, entry: Any, *_: object) -> None:

@@ -5,15 +5,16 @@ from dataclasses import replace
 import pytest
 
 from metastore.node.storage.disk import DiskWriter
-from metastore.testing.simulator.options import RESET, Options, draw
+from metastore.testing.simulator.options import RECIPES, RESET, Options, draw
 from metastore.testing.simulator.run import Run, Trace
 from metastore.testing.simulator.seeds import Shrinking
 
 
 def traced(seed: int) -> list[str]:
     lines: list[str] = []
-    Run(seed, options=replace(draw(seed), fault_s=2.0), trace=Trace(lines.append)).play()
-    return lines
+    options = replace(draw(seed), size=3, fault_s=2.0, recipes=RECIPES)
+    outcome = Run(seed, options=options, trace=Trace(lines.append)).play()
+    return [*lines, outcome.summary]
 
 
 def test_the_same_seed_repeats_every_step_of_a_simulated_run() -> None:

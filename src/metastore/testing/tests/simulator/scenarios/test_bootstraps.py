@@ -6,6 +6,7 @@ from collections.abc import Callable
 import pytest
 
 from metastore.client import ops
+from metastore.node.exit_codes import NodeExitCode, describe
 from metastore.node.storage.identity import OtherBootstrap
 from metastore.testing.simulator.cluster import SimulatedNodes
 from metastore.testing.simulator.mistaken_node import MistakenNode
@@ -94,6 +95,8 @@ def test_a_node_that_bootstrapped_its_own_cluster_stops_when_the_other_members_s
         cluster.nodes[node_id].start()
     assert simulation.run_until(lambda: not node.is_running, 60.0)
     assert isinstance(node.ended_by, OtherBootstrap)
+    code, reason = describe(node.ended_by)
+    assert (code, "with an empty data_dir" in reason) == (NodeExitCode.IDENTITY, True)
     write(cluster, "real/after")
 
 
