@@ -52,8 +52,8 @@ class _Draft:
 def check_configuration(configuration: Configuration, progress: dict[int, Progress]) -> None:
     """Raises RaftFailed if the parts of the configuration contradict each other or `progress`."""
     voters = configuration.all_voters
-    for node_id in configuration.all_ids():
-        invariant(node_id in progress, f"member {node_id:x} is not tracked")
+    members = voters | configuration.learners | configuration.learners_next
+    invariant(members <= progress.keys(), "a member is not tracked")
     for node_id in configuration.learners_next:
         invariant(node_id in configuration.voters_outgoing, "a future learner is no outgoing voter")
         invariant(not progress[node_id].is_learner, "a future learner is tracked as one already")

@@ -12,19 +12,16 @@ from collections.abc import Callable
 class Event:
     """An action that runs at a simulated moment, unless `cancel` is called before."""
 
-    __slots__ = ("_action", "is_cancelled", "moment_s", "what")
+    __slots__ = ("action", "is_cancelled", "moment_s", "what")
 
     def __init__(self, moment_s: float, action: Callable[[], None], what: str) -> None:
         self.moment_s = moment_s
-        self._action = action
+        self.action = action
         self.what = what
         self.is_cancelled = False
 
     def cancel(self) -> None:
         self.is_cancelled = True
-
-    def run(self) -> None:
-        self._action()
 
 
 class Simulation:
@@ -47,7 +44,7 @@ class Simulation:
     def after(self, delay_s: float, action: Callable[[], None], what: str) -> Event:
         """Schedules `action` after `delay_s` simulated seconds. Events of the same moment run in
         the order in which they were scheduled."""
-        event = Event(self.now + max(0.0, delay_s), action, what)
+        event = Event(self.now + delay_s if delay_s > 0 else self.now, action, what)
         self._scheduled += 1
         heapq.heappush(self._queue, (event.moment_s, self._scheduled, event))
         return event
@@ -63,7 +60,7 @@ class Simulation:
             self.now = moment_s
             self.steps += 1
             self.last = event.what
-            event.run()
+            event.action()
             return True
         return False
 
@@ -73,7 +70,7 @@ class Simulation:
         end_s = self.now + limit_s
         while not is_done():
             if not self._queue or self._queue[0][0] > end_s:
-                self.now = max(self.now, min(end_s, self.now + limit_s))
+                self.now = max(self.now, end_s)
                 return is_done()
             self.step()
         return True
