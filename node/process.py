@@ -27,6 +27,9 @@ from metastore.node.runtime.node import Node
 from metastore.node.settings.schema import Settings
 from metastore.node.settings.sources import load, unknown_variables
 
+if TYPE_CHECKING:
+    from metastore.node.runtime.loop import NodeLoop
+
 WAITING_S = 10.0  # between two requests for more time while the node is not ready
 
 
@@ -95,10 +98,6 @@ class ServiceState:
 
 def _describe(leader_id: int) -> str:
     return f"Node {leader_id} leads." if leader_id else "No leader is known."
-
-
-if TYPE_CHECKING:
-    from metastore.node.runtime.loop import NodeLoop
 
 
 def main(argv: Sequence[str] | None = None) -> int:

@@ -36,7 +36,8 @@ def last_start(folder: Path) -> files.LastStart:
     try:
         return files.read_last_start(folder)
     except (OSError, ValueError) as error:
-        raise NodeStopped(f"cannot use the folder {folder}: {error}") from None
+        advice = "; run the command as its owner" if isinstance(error, PermissionError) else ""
+        raise NodeStopped(f"cannot use the folder {folder}: {error}{advice}") from None
 
 
 def remember(folder: Path, **settings: str) -> None:

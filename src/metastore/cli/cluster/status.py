@@ -38,6 +38,9 @@ from metastore.health.findings import ERROR, Finding
 from metastore.health.verdict import Health, Verdict, judge
 from metastore.transport.addresses import NodeAddress
 
+if TYPE_CHECKING:
+    from rich.table import Table
+
 EXIT_CODES = {
     Health.HEALTHY: ExitCode.OK,
     Health.DEGRADED: ExitCode.FAILED,
@@ -125,9 +128,6 @@ def _status_addresses(answers: Iterable[dict[str, Any]]) -> dict[int, str]:
     newest = max(answers, key=lambda answer: int(answer.get("applied", -1)), default={})
     return {int(member["node_id"]): str(member["status"]) for member in newest.get("members", ())}
 
-
-if TYPE_CHECKING:
-    from rich.table import Table
 
 INTERVAL_S = 2.0
 COLUMNS = ("node", "state", "term", "leader", "applied", "commit", "role", "address")

@@ -27,6 +27,9 @@ from metastore.client.results import (
 )
 from metastore.client.watch import Event
 
+if TYPE_CHECKING:
+    from rich.table import Table
+
 TABLE, JSON, YAML = "table", "json", "yaml"
 YAML_MISSING = "yaml needs the package PyYAML: run pip install PyYAML, or use -o json"
 
@@ -90,9 +93,6 @@ def _to_yaml(value: Any) -> str:
 def _json_text(value: object) -> str:
     return value.decode(errors="backslashreplace") if isinstance(value, bytes) else str(value)
 
-
-if TYPE_CHECKING:
-    from rich.table import Table
 
 PIPE_WIDTH = 160
 UNCUT_WIDTH = 1500  # too wide for a terminal, which then wraps the lines; addresses must not be cut

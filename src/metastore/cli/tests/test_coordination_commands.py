@@ -276,6 +276,14 @@ def test_lock_forwards_a_signal_that_arrives_during_the_start_of_its_command(
     assert cluster.data == {}
 
 
+def test_elect_ends_when_its_key_is_deleted(run: Run, cluster: Any) -> None:
+    use_real_state(cluster)
+    with running(cluster, "elect", "chief", "host-a", "--ttl", "4") as process:
+        run("del", line_of(process).decode().split()[0])
+        assert b"was deleted" in errors_of(process)
+    assert process.returncode == 1
+
+
 def test_elect_leads_until_ctrl_c_and_listeners_see_the_leader(cluster: Any) -> None:
     use_real_state(cluster)
     node = cluster.leader
