@@ -44,6 +44,12 @@ def pytest_collectstart() -> None:
     gc.disable()  # nearly all objects of this phase stay
 
 
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Tests that rarely wait come last. The seeds of run_tests.py use the pauses of the others."""
+    busy = {"documentation", "frameworks", "node", "sabotaging", "scripts", "simulator", "systems"}
+    items.sort(key=lambda item: not busy.isdisjoint(item.nodeid.partition("::")[0].split("/")))
+
+
 def pytest_collection_finish() -> None:
     gc.freeze()  # or every full collection scans the objects of thousands of tests
     gc.set_threshold(10_000)  # the default of 700 slows down the simulations

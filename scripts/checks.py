@@ -92,7 +92,8 @@ def sabotages() -> Step:
 
 def end_shared_cluster() -> None:
     """Ends the processes that tests keep running for the next run (pytest-xprocess)."""
-    subprocess.run(_module("pytest", "--xkill"), cwd=ROOT, capture_output=True, check=False)
+    command = _module("pytest", "--xkill", "--noconftest")
+    subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
 
 
 def fixes() -> Sequence[Step]:
@@ -124,7 +125,7 @@ def _run_step(step: Step) -> tuple[subprocess.CompletedProcess[str], str]:
     """Returns the ended process, and its part of the summary."""
     started = time.monotonic()
     done = subprocess.run(
-        ("nice", *step.command) if step.in_background else step.command,
+        ("nice", "-n", "19", *step.command) if step.in_background else step.command,
         cwd=ROOT,
         env={**os.environ, **step.environment},
         stdout=subprocess.PIPE if step.in_background else None,

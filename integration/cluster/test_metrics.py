@@ -49,8 +49,8 @@ def names(text: str) -> Set[str]:
 def test_nodes_and_gateways_serve_the_documented_metrics(
     make_gateways: Callable[..., GatewayCluster],
 ) -> None:
-    cluster = make_gateways(3)
-    found = [f"http://127.0.0.1:{port}" for port in free_ports(3)]
+    cluster = make_gateways(2)
+    found = [f"http://127.0.0.1:{port}" for port in free_ports(2)]
     for node_id, url in zip(cluster.node_ids, found, strict=True):
         cluster.node_options[node_id] = (*cluster.node_options[node_id], "--metrics", url)
     cluster.start_with_gateways()

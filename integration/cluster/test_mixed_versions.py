@@ -50,7 +50,7 @@ def roll(cluster: NodeProcesses, release: Release) -> None:
 def test_a_rolling_upgrade_and_downgrade_under_load_loses_no_write(cluster: NodeProcesses) -> None:
     written = Written()
     with cluster.client(timeout_s=20) as client:
-        writers = start_writers(client, "", count=1)
+        writers = start_writers(client, "", count=1, pause_s=0.01)
         roll(cluster, NEXT)
         roll(cluster, TODAY)
         written.stop(writers)

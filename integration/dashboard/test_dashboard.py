@@ -24,7 +24,7 @@ from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 
 ANSWER_S = 20
-FAST = {"sync": "never"}
+FAST = {"sync": "never", "heartbeat_ms": 100, "election_timeout_ms": 1000}
 
 
 def ask(url: str, path: str, body: Any = None, **headers: str) -> tuple[int, Any]:

@@ -31,7 +31,7 @@ Open = Callable[..., "api.Page"]
 def cluster() -> Iterator[LocalCluster]:
     # With a short timeout, a busy browser would cause elections.
     settings = {"sync": "never", "cluster_name": "shop", "election_timeout_ms": 1500}
-    with LocalCluster(3, etcd=True, settings=settings) as three:
+    with LocalCluster(3, etcd=True, settings=settings | {"heartbeat_ms": 200}) as three:
         yield three
 
 

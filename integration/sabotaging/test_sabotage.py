@@ -25,12 +25,12 @@ def test_every_fault_matches_the_source_code_and_an_existing_test() -> None:
 
 # The runner, with a small source tree
 
-CODE = """
+CODE = """import time
 def double(number):
     if number < 0:
         raise ValueError("negative")
     while False:
-        pass
+        time.sleep(1)
     return 2 * number
 
 
@@ -88,7 +88,7 @@ def tree(tmp_path: Path) -> Path:
     (root / "src" / "metastore" / "node").symlink_to("../../node")
     # Without this file, Python would import the installed package.
     (root / "src" / "metastore" / "__init__.py").touch()
-    (root / "pytest.ini").write_text("[pytest]\naddopts = -p no:metastore\n")  # it has no kit
+    (root / "pytest.ini").write_text("[pytest]\naddopts = --disable-plugin-autoload -p timeout\n")
     (root / "node" / "doubling.py").write_text(CODE)
     (root / "node" / "tests" / "test_doubling.py").write_text(TESTS)
     return root

@@ -47,7 +47,8 @@ def test_a_rotation_needs_no_order_and_no_spare_node_and_ends_the_old_secret(
     cluster.start()
     cluster.leader()
     with zmq.Context() as context, cluster.client(timeout_s=20) as admin:
-        written, writers = Written(), start_writers(admin, "load", count=1, timeout_s=20)
+        written = Written()
+        writers = start_writers(admin, "load", count=1, timeout_s=20, pause_s=0.01)
         stolen = [ring.dial(context, name, ring.secret.client.keys) for name in SOCKETS]
         try:
             begin_rotation(ring.file)

@@ -19,7 +19,8 @@ WAIT_S = 10
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[LocalCluster]:
-    with LocalCluster(3, secret=True, partitions=True) as cluster:
+    settings = {"heartbeat_ms": 100, "election_timeout_ms": 600}
+    with LocalCluster(3, secret=True, partitions=True, settings=settings) as cluster:
         yield cluster
 
 

@@ -4,7 +4,7 @@ import subprocess
 import sys
 import textwrap
 from collections.abc import Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
@@ -18,10 +18,12 @@ from metastore.embedded.files import HOST_MODULE
 def nodes_below(path: Path) -> list[psutil.Process]:
     """Returns the processes of the nodes whose folders are this path, or are inside it."""
     found = []
-    for process in psutil.process_iter(["cmdline"]):
-        words = process.info["cmdline"] or []
-        if words[3:4] == [HOST_MODULE] and Path(words[4]).is_relative_to(path):
-            found.append(process)
+    began = psutil.Process().create_time()  # psutil remembers these times, but no command lines
+    for process in psutil.process_iter():
+        with suppress(psutil.Error):
+            words = process.cmdline() if process.create_time() >= began else []
+            if words[3:4] == [HOST_MODULE] and Path(words[4]).is_relative_to(path):
+                found.append(process)
     return found
 
 
@@ -42,10 +44,8 @@ def kill_nodes_below(path: Path) -> None:
         # A node forks at its start, so one search can miss both the parent and the child.
         found = nodes_below(path) or nodes_below(path)
         for process in found:
-            try:
+            with suppress(psutil.NoSuchProcess):
                 process.kill()
-            except psutil.NoSuchProcess:
-                continue
         return not found
 
     eventually("the nodes have ended", none_is_left)

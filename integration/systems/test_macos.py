@@ -79,7 +79,8 @@ print(hasattr(os, "pipe2"))"""
 
 def test_the_modules_that_differ_pass_their_own_tests(mac: Mac) -> None:
     tests = [ROOT / path for path in UNIT_TESTS]
-    mac.run(sys.executable, "-m", "pytest", "-p", "no:cacheprovider", *tests)
+    plugins = ("--disable-plugin-autoload", "-p", "timeout", "-p", "no:cacheprovider")
+    mac.run(sys.executable, "-m", "pytest", *plugins, *tests)
 
 
 def test_both_clients_write_and_read(mac: Mac, node: dict[str, str]) -> None:

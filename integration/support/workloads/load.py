@@ -16,10 +16,11 @@ class Writer(threading.Thread):
     attempted number of each key.
     """
 
-    def __init__(self, client: Client, name: str, timeout_s: float) -> None:
+    def __init__(self, client: Client, name: str, timeout_s: float, pause_s: float) -> None:
         super().__init__(name=name, daemon=True)
         self.client = client
         self.timeout_s = timeout_s
+        self.pause_s = pause_s
         self.stopping = threading.Event()
         self.acknowledged: dict[str, int] = {}
         self.attempted: dict[str, int] = {}
@@ -40,6 +41,7 @@ class Writer(threading.Thread):
                 time.sleep(0.01)  # no leader yet: leave the processor to the election
             else:
                 self.acknowledged[key] = self.number
+                time.sleep(self.pause_s)
 
 
 class Written:
@@ -69,9 +71,9 @@ class Written:
 
 
 def start_writers(
-    client: Client, name: str, count: int = 4, timeout_s: float = 2.0
+    client: Client, name: str, count: int = 4, timeout_s: float = 2.0, pause_s: float = 0.0
 ) -> list[Writer]:
-    writers = [Writer(client, f"r{name}w{number}", timeout_s) for number in range(count)]
+    writers = [Writer(client, f"r{name}w{number}", timeout_s, pause_s) for number in range(count)]
     for writer in writers:
         writer.start()
     return writers

@@ -12,8 +12,7 @@ from metastore import Unavailable
 from metastore.testing import sharing
 from metastore.testing.sharing import Shape, SharedClusters
 
-# Not by its entry point, because the package may not be installed.
-PLUGIN = ("-p", "no:metastore", "-p", "metastore.testing.plugin", "-p", "no:cacheprovider")
+PLUGIN = ("--disable-plugin-autoload", "-p", "metastore", "-p", "no:cacheprovider")
 
 
 def run(folder: Path, text: str, *arguments: str) -> subprocess.CompletedProcess[str]:

@@ -6,7 +6,7 @@ import re
 import sys
 from collections.abc import Callable
 from contextlib import suppress
-from functools import lru_cache
+from functools import cache, lru_cache
 from typing import Any
 
 import pytest
@@ -131,12 +131,13 @@ def test_ctrl_c_at_any_point_leaves_nothing_held(
 ) -> None:
     """Python runs signal handlers at the start of a function. The tracebacks keep all objects."""
     errors: list[BaseException] = []
+    search = cache(re.compile("/recipes/|/leases/|/coroutine_runner").search)
     lease_of(client)
     for number in itertools.count():
         calls = itertools.count()
 
         def interrupt(frame: Any, *_: object, calls: Any = calls, number: int = number) -> None:
-            is_ours = re.search("/recipes/|/leases/|/coroutine_runner", frame.f_code.co_filename)
+            is_ours = search(frame.f_code.co_filename)
             if is_ours and not is_in_event(frame) and next(calls) == number:
                 raise KeyboardInterrupt(frame.f_code.co_name)
 
