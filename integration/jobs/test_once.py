@@ -18,7 +18,7 @@ def test_one_process_runs_the_function_and_the_others_wait(node: LocalCluster) -
         runs.wait_for(1)
         wait_for_waiters(client, 3)
         assert not any(call.done() for call in calls)
-        with pytest.raises(TimedOut, match="another process runs it"):
+        with pytest.raises(TimedOut, match="another call runs it"):
             client.once("migration", runs, timeout_s=0)
         runs.gate.set()
     assert sorted(call.result() for call in calls) == [False, False, False, True]

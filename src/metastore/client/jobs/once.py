@@ -95,7 +95,7 @@ class Once(Runner):
                 await self._store(self._record, entry, is_claim=False)
 
     def _busy_text(self) -> str:
-        return f"{self._name!r} was not done within {self._timeout_s:g} s; another process runs it"
+        return f"{self._name!r} was not done within {self._timeout_s:g} s; another call runs it"
 
     def _check_patience(self, entry: LeaseEntry, error: Exception) -> None:
         if entry.is_lost and self._steps.now() >= self._deadline:
