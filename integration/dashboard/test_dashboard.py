@@ -93,11 +93,11 @@ def test_other_requests_get_a_clear_error(
 
 def test_the_overview_describes_all_nodes(cluster: LocalCluster) -> None:
     leader = cluster.leader()
-    status, overview = ask(cluster.etcd_endpoints[0], "/dashboard/api/overview", {})
-    assert status == 200
+    request = (cluster.etcd_endpoints[0], "/dashboard/api/overview", {})
+    cluster.wait_for("the free space", lambda: ask(*request)[1]["nodes"]["2"]["disk_free_bytes"])
+    _, overview = ask(*request)
     assert {node["leader_id"] for node in overview["nodes"].values()} == {str(leader)}
     assert [member["node_id"] for member in overview["members"]] == ["1", "2"]
-    assert overview["nodes"]["2"]["disk_free_bytes"] > 0
     assert overview["read_ms"] > 0
     assert overview["gateways"] == sorted(cluster.etcd_endpoints)
     reserves = [found["nodes"] for found in overview["findings"] if found["rule"] == "no_reserve"]

@@ -168,7 +168,9 @@ def test_etcd_clients_continue_at_another_member_when_their_member_is_killed(
 def asleep(pids: list[int]) -> Iterator[None]:
     for pid in pids:
         os.kill(pid, signal.SIGSTOP)
-        os.waitpid(pid, os.WUNTRACED)  # until then, its other threads can still answer
+        # Linux stops each thread separately, and until then the thread can still answer.
+        for one in [t.id for t in psutil.Process(pid).threads()] if psutil.LINUX else [pid]:
+            eventually("it stands", lambda one=one: psutil.Process(one).status() == "stopped")
     try:
         yield
     finally:
