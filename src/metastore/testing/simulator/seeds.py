@@ -73,7 +73,7 @@ def play_all(
 ) -> Iterator[RunResult]:
     """Yields the outcomes as they become available. With several workers, their order is arbitrary.
     Closing the generator ends the workers."""
-    with multiprocessing.get_context("fork").Pool(workers, _begin_worker) as pool:
+    with multiprocessing.get_context("fork").Pool(max(1, workers), _begin_worker) as pool:
         yield from pool.imap_unordered(partial(_play_and_collect, play), seeds, chunksize=4)
 
 
