@@ -14,6 +14,7 @@ def traced(seed: int) -> list[str]:
     lines: list[str] = []
     options = replace(draw(seed), size=3, fault_s=2.0, recipes=RECIPES)
     outcome = Run(seed, options=options, trace=Trace(lines.append)).play()
+    assert not outcome.violation
     return [*lines, outcome.summary]
 
 
