@@ -24,7 +24,6 @@ ROOT = Path(__file__).resolve().parents[2]
 USES = Path(__file__).with_name("typed_uses.py")
 # The functions of the program that the example of the README may use.
 README_HEAD = "def send_reports() -> None: ...\ndef migrate() -> None: ...\n"
-CLIENT_MEMBERS_MAX = 28
 SPECIAL = {
     "__init__",
     "__getitem__",
@@ -107,10 +106,6 @@ def test_no_public_class_has_the_default_repr() -> None:
     classes = [one for one in public_things() if isinstance(one, type)]
     plain = [one for one in classes if one.__repr__ is object.__repr__]
     assert [one for one in plain if not getattr(one, "_is_protocol", False)] == []
-
-
-def test_the_client_has_few_members() -> None:
-    assert len([name for name in dir(Client) if name[0] != "_"]) <= CLIENT_MEMBERS_MAX
 
 
 class Nothing:

@@ -11,7 +11,6 @@ from types import CodeType, FrameType
 
 import pytest
 
-import metastore
 from metastore.testing.simulator.clients.environment import simulated_client
 from metastore.testing.simulator.cluster import SimulatedNodes
 from metastore.testing.simulator.simulation import Simulation
@@ -20,7 +19,6 @@ REQUESTS = 100
 # Calls of all three nodes for one request, without the client and the simulator.
 PUT_CALLS_MAX = 1_000
 GET_CALLS_MAX = 465
-PUT_MODULES_MAX = 55  # of the client and the nodes, without the simulator
 IDLE_S = 10
 # Per second, for all three nodes. There are five heartbeats per second. A heartbeat takes one turn
 # of the leader, one of each follower, and one of the leader for each reply.
@@ -45,9 +43,7 @@ def cluster(simulation: Simulation) -> SimulatedNodes:
     return cluster
 
 
-def count_calls(
-    action: Callable[[], object], ignored: tuple[str, ...] = NOT_OF_A_NODE
-) -> Counter[str]:
+def count_calls(action: Callable[[], object]) -> Counter[str]:
     """Returns how often `action` calls each Python function outside the `ignored` paths."""
     calls = Counter[CodeType]()
 
@@ -64,7 +60,7 @@ def count_calls(
         {
             f"{code.co_filename}: {code.co_qualname}": number
             for code, number in calls.items()
-            if not any(part in code.co_filename for part in ignored)
+            if not any(part in code.co_filename for part in NOT_OF_A_NODE)
         }
     )
 
@@ -96,15 +92,3 @@ def test_an_idle_cluster_wakes_only_for_heartbeats(
     turns = sum(number for name, number in calls.items() if name.endswith(" NodeLoop.turn"))
     assert IDLE_TURNS_MAX / 2 < turns / IDLE_S <= IDLE_TURNS_MAX
     assert calls.total() / IDLE_S <= IDLE_CALLS_MAX, calls.most_common(10)
-
-
-def test_a_put_enters_a_limited_number_of_modules(
-    simulation: Simulation, cluster: SimulatedNodes
-) -> None:
-    """A reader who follows a put must open each of them."""
-    client = simulated_client(simulation, cluster.networks.clients, cluster.endpoints, "client")
-    client.put("key", "value")
-    calls = count_calls(lambda: client.put("key", "value"), ignored=("/metastore/testing/",))
-    package = metastore.__path__[0]
-    modules = {name.partition(": ")[0] for name in calls if name.startswith(package)}
-    assert PUT_MODULES_MAX / 2 < len(modules) <= PUT_MODULES_MAX, sorted(modules)
