@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 import pytest
 from node_processes import BOTH_ENGINES, NodeProcesses, eventually, wait_for_state, wait_registered
-from replicas import details, wait_for_same_hash
+from replicas import wait_for_same_hash
 from workloads.load import Written, start_writers
 
 from metastore import Client, MetastoreError
@@ -118,27 +118,22 @@ def test_a_cluster_keeps_its_data_after_all_nodes_changed_their_addresses(
 
 
 @pytest.mark.long
-def test_two_data_nodes_and_a_witness_survive_the_loss_of_one_data_node(
+def test_a_voter_with_a_low_priority_keeps_the_quorum_and_gives_up_the_leadership(
     make_cluster: Callable[..., NodeProcesses],
 ) -> None:
     cluster = make_cluster(2)
     cluster.start()
     cluster.leader()
     with cluster.client(timeout_s=20) as client:
-        cluster.join(3, "--role", "witness")
+        cluster.join(3)
         wait_for_state(client, 3, "member")
-        secret = "what-no-witness-holds"
-        for number in range(50):
-            client.put(f"k{number}", secret)
-        for _ in range(2):
-            leader = cluster.leader()
-            assert leader != 3, "a witness leads"
-            cluster.kill(leader)
-            data_node = next(n for n in cluster.others(leader) if n != 3)
-            assert cluster.leader([data_node, 3]) == data_node
-            client.put("written", f"without {leader}")
-            cluster.start(leader)
-            cluster.leader()
-        held = b"".join(p.read_bytes() for p in cluster.data_dir(3).rglob("*") if p.is_file())
-        assert secret.encode() not in held
-        assert details(cluster, 3)["store"]["key_count"] == 0
+        for node_id in (1, 2):
+            client.admin.member_update(node_id, priority=10)
+        cluster.kill(2)
+        client.put("written", "without 2")
+        cluster.kill(1)
+        cluster.start(2)  # lacks the write, so only node 3 can win the election
+        eventually("node 2 leads", lambda: cluster.leader([2, 3]) == 2)
+        item = client.get("written")
+        assert item is not None
+        assert item.value == b"without 2"

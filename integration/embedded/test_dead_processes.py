@@ -33,9 +33,9 @@ def is_free(store: Client, limit_s: float = 0) -> bool:
 
 def wait_for_revocations(programs: Programs, store: Client) -> None:
     """Returns when the node has handled a later death, and so all events before it."""
-    witness = programs.start(HOLDER.format(before="", inside="").replace('"job"', '"later"'))
-    next_line(witness)
-    witness.kill()
+    later = programs.start(HOLDER.format(before="", inside="").replace('"job"', '"later"'))
+    next_line(later)
+    later.kill()
     assert store.lock("later").acquire(timeout_s=30)
 
 

@@ -77,7 +77,7 @@ _RESULTS = (
 )
 _CHANGES = (
     (ChangeKind.ADD, 4, Role.VOTER.value, *_PLACES, 0, "https://h:2380"),
-    (ChangeKind.JOIN, 4, Role.WITNESS.value, *_PLACES, 1 << 60, "four", "http://h:1", "", 1, None),
+    (ChangeKind.JOIN, 4, Role.LEARNER.value, *_PLACES, 1 << 60, "four", "http://h:1", "", 1, None),
     (ChangeKind.JOIN, 5, Role.VOTER.value, *_PLACES, 1 << 60, "", "", "", 2, (1 << 63, 0)),
     (ChangeKind.UPDATE, 4, *_PLACES, None, ""),
 )

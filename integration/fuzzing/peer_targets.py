@@ -47,7 +47,7 @@ SENDER, SELF = 2, 1
 CLUSTER = 77
 RECORDS = tuple(
     MemberRecord(number, role, *(f"tcp://h:{number}{place}" for place in range(4)), number, 0)
-    for number, role in ((1, "voter"), (2, "voter"), (3, "learner"), (4, "witness"))
+    for number, role in ((1, "voter"), (2, "voter"), (3, "learner"), (4, "voter"))
 )
 MEMBERSHIP = first_membership(RECORDS, 5)
 _ENTRIES = (

@@ -77,14 +77,13 @@ class HeldFrames:
     off continues to serve local reads. `identities` are the connections of the held frames."""
 
     def __init__(
-        self, core: RaftCore, store: Store, asker: bytes, has_data: Callable[[], bool]
+        self, core: RaftCore, store: Store, asker: bytes, is_fenced: Callable[[], bool]
     ) -> None:
-        """`asker` is unique to this start of this node, and to this user of read indexes.
-        `has_data` returns False on a witness and on a fenced replica."""
+        """`asker` is unique to this start of this node, and to this user of read indexes."""
         self._core = core
         self._store = store
         self._asker = asker
-        self._has_data = has_data
+        self._is_fenced = is_fenced
         self.identities: set[bytes] = set()
         self.has_work = False
         self._messages: list[ClientMessage] = []
@@ -101,7 +100,7 @@ class HeldFrames:
             size_bytes += len(frame.request)
         elif isinstance(frame, WatchRequest):
             size_bytes += len(frame.key) + len(frame.range_end)
-        can_confirm = self._core.hears_leader and self._has_data()
+        can_confirm = self._core.hears_leader and not self._is_fenced()
         if size_bytes > HELD_BYTES_MAX or not can_confirm:
             return False
         self._size_bytes = size_bytes

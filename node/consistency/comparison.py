@@ -1,7 +1,7 @@
 """Decides from the digests which replicas have the right data.
 
 This is the lowest module of node/consistency, without side effects. A digest is right if more than
-half of the voters with data have it. Learners are compared, but do not count for the majority.
+half of the voters have it. Learners are compared, but do not count for the majority.
 Digests of different formats cannot be compared. A replica that cannot read its own state is always
 wrong.
 """
@@ -16,7 +16,6 @@ import msgpack
 from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.snapshots.digests import DIGEST_BYTES, UNREADABLE, Digest
 from metastore.node.member_record import Membership, RecordDamaged
-from metastore.transport.protocol.member_ops import Role
 
 
 class Agreement(StrEnum):
@@ -41,7 +40,7 @@ class ReplicaDigest:
 
 class ReplicaComparison:
     """Compares the states as of one log entry, the CHECK at (`index`, `term`). `replicas` contains
-    the data directory of each member with data. `voters` contains the ids of the voters."""
+    the data directory of each member. `voters` contains the ids of the voters."""
 
     def __init__(
         self, index: int, term: int, replicas: Mapping[int, int], voters: Collection[int]
@@ -128,13 +127,12 @@ class ReplicaComparison:
 
 
 def replicas_of(membership: Membership) -> tuple[dict[int, int], frozenset[int]]:
-    """Returns the data directory of every member with data, and the ids of the voters among these
-    members."""
+    """Returns the data directory of every active member, and the ids of the voters among them."""
     active = membership.active_ids
     replicas = {
         member.node_id: member.directory_id
         for member in membership.members
-        if member.node_id in active and member.role != Role.WITNESS
+        if member.node_id in active
     }
     return replicas, membership.voter_ids & frozenset(replicas)
 

@@ -15,7 +15,7 @@ from metastore.node.settings.schema import Settings
 from metastore.node.settings.values import ListedMember
 from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol import versions
-from metastore.transport.protocol.member_ops import MemberInfo, MemberState, Role
+from metastore.transport.protocol.member_ops import MemberInfo, MemberState
 
 
 def to_record(member: ListedMember) -> MemberRecord:
@@ -80,9 +80,7 @@ class AddressBook:
     @membership.setter
     def membership(self, membership: Membership) -> None:
         self._membership = membership
-        self.own = membership.get(self._own_id)
-        self.is_witness = self.own is not None and self.own.role == Role.WITNESS
-        self.has_data = bool(membership.index) and not self.is_witness
+        self.has_data = bool(membership.index)
 
     @property
     def _members(self) -> Sequence[MemberRecord | MemberInfo]:
@@ -112,11 +110,6 @@ class AddressBook:
         had."""
         known_ids = {member.node_id for member in self.membership.members}
         return not known_ids.union(self.membership.removed) >= set(self._hints)
-
-    @property
-    def witness_ids(self) -> frozenset[int]:
-        members = self.membership.members
-        return frozenset(m.node_id for m in members if m.role == Role.WITNESS)
 
     def peer_addresses(self) -> dict[int, list[str]]:
         """Returns the peer addresses of each other member, the most likely one first."""
@@ -178,15 +171,14 @@ class AddressBook:
         return _distinct(*addresses)
 
     def shown_to_clients(self) -> list[tuple[int, str, str]]:
-        """Returns (node id, client address, status address) of each member. The client address of a
-        witness is "", because clients cannot use a witness. A restored member can lack addresses
-        until it has registered. The settings then provide them, as for a node without data."""
+        """Returns (node id, client address, status address) of each member. A restored member can
+        lack addresses until it has registered. The settings then provide them, as for a node
+        without data."""
         shown = []
         listed = list(self._hints.values()) if len(self._hints) > 1 else []
         for member in self._members or listed:
             source = member if member.peer else self._hints.get(member.node_id, member)
-            client = "" if member.role == Role.WITNESS else source.client
-            shown.append((member.node_id, client, source.status))
+            shown.append((member.node_id, source.client, source.status))
         return shown
 
 

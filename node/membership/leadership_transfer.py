@@ -13,7 +13,7 @@ from metastore.node.raft.node import RaftCore
 from metastore.node.replies import Replies, Waiter
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ErrorCode
-from metastore.transport.protocol.member_ops import NO_SUCH_MEMBER, Role
+from metastore.transport.protocol.member_ops import NO_SUCH_MEMBER
 from metastore.transport.protocol.schema import Code
 
 TRANSFER_TIMEOUTS = 2  # in election timeouts; the core cancels a transfer after one
@@ -111,8 +111,6 @@ def check_successor(node_id: int, membership: Membership, alive: Collection[int]
     member, node = membership.get(node_id), f"metastore: node {node_id}"
     if member is None:
         raise ChangeDenied(f"{NO_SUCH_MEMBER}: {node_id}; see `member list`", Code.NOT_FOUND)
-    if member.role == Role.WITNESS:
-        raise ChangeDenied(f"{node} is a witness: it holds no data and cannot lead; choose a voter")
     if node_id not in membership.configuration.voters:
         raise ChangeDenied(f"{node} does not vote and so cannot lead; promote it first")
     if node_id not in alive:

@@ -302,7 +302,7 @@ class MembershipManager:
         successor = self.successor_or_none(leaves)
         if successor is None:
             raise ChangeDenied(
-                f"metastore: node {self._node_id} leads and no other voter that holds data and "
+                f"metastore: node {self._node_id} leads and no other voter that "
                 "stays a member answers; start or promote one first",
                 is_temporary=True,
             )

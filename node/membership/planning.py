@@ -85,7 +85,6 @@ class Draft:
         # Members whose addresses are accepted, even if the member list contains the same address
         # for another member.
         self.verified: set[int] = set()
-        self.is_replacement = False  # the removed voter has no data any more, and comes back
         self._active = membership.active_ids
         self._raft_changes: list[Change] = []
 
@@ -219,7 +218,6 @@ def _enroll(draft: Draft, change: Enrollment) -> None:
                 "This node takes its place if it stays silent"
             )
         draft.do(ChangeType.REMOVE, node_id)
-        draft.is_replacement = True
     listed = draft.membership.get(node_id) or MemberRecord(node_id, change.role)
     moved = _moved(listed, addresses_in(change), listed.peer_urls)
     draft.put[node_id] = replace(moved, directory_id=change.directory_id)
@@ -434,7 +432,6 @@ def check_voters(draft: Draft, alive: Collection[int], *, is_forced: bool) -> No
             "metastore: no voter would be left in the cluster; add another node and wait until it "
             "votes, or stop the nodes to end the cluster"
         )
-    _check_witnesses(draft, voters, old_voters, is_forced=is_forced or draft.is_replacement)
     if is_forced:
         return
     # In a joint configuration, the old voters also need a quorum.
@@ -442,31 +439,6 @@ def check_voters(draft: Draft, alive: Collection[int], *, is_forced: bool) -> No
         missing = half.difference(alive)
         if len(half) - len(missing) < len(half) // 2 + 1:
             raise ChangeDenied(_lost_quorum(half, missing), is_temporary=True)
-
-
-def _check_witnesses(
-    draft: Draft, voters: frozenset[int], old_voters: frozenset[int], *, is_forced: bool
-) -> None:
-    members = draft.members_after().values()
-    witnesses = voters & {m.node_id for m in members if m.role == Role.WITNESS}
-    if witnesses == voters:
-        raise ChangeDenied(
-            f"metastore: only witnesses would vote ({_id_list(voters)}), and they hold no data; "
-            "add a voter first"
-        )
-    old_witnesses = {m.node_id for m in draft.membership.members if m.role == Role.WITNESS}
-    excess, old_excess = (
-        2 * len(witnesses) - len(voters),
-        2 * len(old_witnesses & old_voters) - len(old_voters),
-    )
-    # A cluster can be bootstrapped with too many witnesses. Changes that do not make this worse are
-    # allowed.
-    if excess > max(0, old_excess) and not is_forced:
-        raise ChangeDenied(
-            f"metastore: witnesses would be the majority ({_id_list(witnesses)} of the voters "
-            f"{_id_list(voters)}), and what they acknowledge may be on one node alone; add a voter "
-            "first, or repeat with --force"
-        )
 
 
 def _lost_quorum(voters: Collection[int], missing: Collection[int]) -> str:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection
 from metastore.node.member_record import MemberRecord, Membership
 from metastore.node.raft.model import NO_NODE
 from metastore.node.raft.node import RaftCore
-from metastore.transport.protocol.member_ops import MemberState, Role
+from metastore.transport.protocol.member_ops import MemberState
 
 CAUGHT_UP_ENTRIES = 1000  # distance to the commit index; a learner gets these entries quickly
 HANDOVER_ENTRIES = 100  # distance to the last entry; writes wait until the successor has all
@@ -46,8 +46,7 @@ class Promotion:
 
     def joining(self, membership: Membership) -> list[int]:
         """Returns the learners that will become voters. The caller may have to try several of them.
-        A learner may not have caught up. A witness may have to wait until there are enough other
-        voters."""
+        A learner may not have caught up."""
         return [
             member.node_id
             for member in membership.members
@@ -109,8 +108,7 @@ class Promotion:
     def _possible_leaders(
         self, membership: Membership, alive: Collection[int]
     ) -> list[MemberRecord]:
-        """Returns the other members that can lead: running voters that store data and will remain
-        voters."""
+        """Returns the other members that can lead: running voters that will remain voters."""
         unfit = self._unfit()
         return [
             member
@@ -118,6 +116,5 @@ class Promotion:
             if member.node_id in membership.configuration.voters
             and member.node_id in alive
             and member.node_id != self._core.id
-            and member.role != Role.WITNESS
             and member.node_id not in unfit
         ]

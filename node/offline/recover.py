@@ -160,11 +160,6 @@ def _membership(start: SnapshotMeta, entries: list[LogRecord]) -> Membership:
 def _check(node_id: int, before: Membership, latest: Membership, *, is_forced: bool) -> None:
     if node_id in before.removed:
         raise RecoveryRefused(f"node {node_id} was removed from the cluster and must not come back")
-    member = latest.get(node_id) or before.get(node_id)
-    if member is not None and member.role == Role.WITNESS:
-        raise RecoveryRefused(
-            f"node {node_id} is a witness and holds no data; use a node that does"
-        )
     if before.voter_ids == latest.voter_ids == {node_id}:
         raise RecoveryRefused(
             f"node {node_id} is the only voter already, so no quorum is lost: just start it"

@@ -97,19 +97,19 @@ def restore(
     Raises RestoreRefused, StorageDamaged if the backup is damaged or incomplete, StorageFailed,
     EngineMissing, OSError, and what new_data_directory raises. After an error the directory is as
     it was before."""
-    own = _own_member(identity.node_id, members)
+    _check_listed(identity.node_id, members)
     if not is_etcd_snapshot(backup):
         bump = BUMP_REVISION if bump_revision is None else bump_revision
         header = _new_header(check_backup(backup, progress), backup, members, bump)
         with new_data_directory(data_dir, identity):
-            return _fill(data_dir, identity, own, backup, header, progress)
+            return _fill(data_dir, identity, backup, header, progress)
     if not skip_hash_check:
         check_hash(backup, progress)
     with new_data_directory(data_dir, identity):
         adopted_file = data_dir / _ADOPTED
         adopted = adopt_snapshot(backup, adopted_file, progress)
         header = _new_header(adopted.header, backup, members, bump_revision or 0)
-        filled = _fill(data_dir, identity, own, adopted_file, header, progress)
+        filled = _fill(data_dir, identity, adopted_file, header, progress)
         adopted_file.unlink()
         return filled._replace(keys_without_lease=adopted.keys_without_lease)
 
@@ -117,26 +117,21 @@ def restore(
 def _fill(
     data_dir: Path,
     identity: Identity,
-    own: MemberRecord,
     backup: Path,
     header: SnapshotHeader,
     progress: Progress,
 ) -> Restored:
     restored = data_dir / _RESTORED
-    if own.role == Role.WITNESS:  # a witness holds no data
-        write_snapshot(restored, Files(), header, (), (), _restored_rows((), header))
-    else:
-        _write_restored(backup, restored, header, progress)
+    _write_restored(backup, restored, header, progress)
     with opened_engine(data_dir, identity) as (store, log):
         install_state(store, log, header.meta, restored)
         return Restored(header.meta, store.revision, store.compacted_revision, store.key_count)
 
 
-def _own_member(node_id: int, members: Sequence[MemberRecord]) -> MemberRecord:
-    """Returns the member with this id. Raises RestoreRefused if `members` does not contain it."""
-    for member in members:
-        if member.node_id == node_id:
-            return member
+def _check_listed(node_id: int, members: Sequence[MemberRecord]) -> None:
+    """Raises RestoreRefused if `members` does not contain this id."""
+    if any(member.node_id == node_id for member in members):
+        return
     listed = ", ".join(str(member.node_id) for member in members)
     raise RestoreRefused(f"node {node_id} is not one of the members ({listed})")
 

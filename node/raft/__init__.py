@@ -4,7 +4,7 @@
     model, messages, state    the data types and errors, the messages, and the state of one server
     elections, leadership     who may lead, and how a leader steps down or transfers
     succession                who campaigns first when the leader is lost
-    replication, heartbeats   how entries reach the followers; also progress.py and witnesses.py
+    replication, heartbeats   how entries reach the followers; also progress.py
     log, storage              the log, and the interface to its durable part
     proposals                 new entries, and when membership changes take effect
     configuration, changes    voters, learners and majorities, and how they change

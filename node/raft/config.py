@@ -42,9 +42,6 @@ class RaftConfig:
     max_uncommitted_bytes: int = 0  # 0: no limit
     max_inflight_count: int = 256
     max_inflight_bytes: int = 0  # 0: no limit
-    # True for a witness. A witness votes and acknowledges entries, but must not lead, because its
-    # state is incomplete.
-    never_campaigns: bool = False
     # False if a power loss can remove entries that this node has acknowledged. The leader does not
     # know this at first, so its heartbeats can then name a commit index that is too high.
     is_synced: bool = True

@@ -18,7 +18,6 @@ from metastore.node.raft.messages import (
 from metastore.node.raft.model import NO_NODE, EntryType, RaftRole
 from metastore.node.raft.replication import broadcast_append
 from metastore.node.raft.state import RaftState
-from metastore.node.raft.witnesses import is_backed
 
 AnyVoteRequest = RequestVote | RequestPreVote
 AnyVoteReply = RequestVoteReply | RequestPreVoteReply
@@ -174,8 +173,6 @@ def on_vote_reply(raft: RaftState, reply: AnyVoteReply) -> None:
     granted, rejected, result = raft.tracker.tally()
     raft.emit(EventKind.VOTES_COUNTED, granted=granted, type=reply.name, rejected=rejected)
     if result is VoteResult.WON:
-        if not is_backed(raft):
-            return  # wait for the vote of a node that stores data
         if raft.role is RaftRole.PRE_CANDIDATE:
             return _campaign(raft, pre_vote=False, forced=False)
         raft.become_leader()

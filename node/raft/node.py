@@ -221,13 +221,6 @@ class RaftCore:
         leader until another node is elected."""
         self.raft.may_lead = may_lead
 
-    def set_witnesses(self, node_ids: frozenset[int]) -> None:
-        """Sets which nodes are witnesses, which store log entries without their data.
-
-        A leader sends an entry to witnesses only after a node that stores the data has the entry on
-        disk."""
-        self.raft.witnesses = node_ids
-
     def set_commit_listeners(self, node_ids: frozenset[int]) -> None:
         """Sets which nodes get each new commit index at once.
 

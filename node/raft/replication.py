@@ -18,7 +18,6 @@ from metastore.node.raft.reads import acknowledge_read, release_parked
 from metastore.node.raft.snapshotting import maybe_send_snapshot
 from metastore.node.raft.state import RaftState
 from metastore.node.raft.storage import LogCompacted, LogUnavailable
-from metastore.node.raft.witnesses import index_for_witnesses
 
 # Leader
 
@@ -49,8 +48,6 @@ def maybe_send_append(raft: RaftState, to: int, *, even_empty: bool = True) -> b
         # it contains the commit index.
         if progress.state is not ProgressState.REPLICATE or not progress.inflights.is_full:
             entries = log.entries(progress.next_index, raft.config.max_append_bytes)
-            if to in raft.witnesses:
-                entries = entries[: max(0, index_for_witnesses(raft) - prev_log_index)]
     except (LogCompacted, LogUnavailable):
         return maybe_send_snapshot(raft, to, progress)
     if not entries and not even_empty:
@@ -69,13 +66,6 @@ def maybe_send_append(raft: RaftState, to: int, *, even_empty: bool = True) -> b
     progress.sent_entries(len(entries), payload_bytes(entries))
     progress.sent_commit = log.commit_index
     return True
-
-
-def _send_to_witnesses(raft: RaftState) -> None:
-    """Sends the witnesses all entries that they may now receive (see witnesses.py)."""
-    for node in raft.witnesses:
-        while node in raft.tracker.progress and maybe_send_append(raft, node, even_empty=False):
-            pass
 
 
 def advance_commit(raft: RaftState) -> bool:
@@ -128,8 +118,6 @@ def on_append_reply(raft: RaftState, reply: AppendEntriesReply) -> None:
     is_self = reply.sender == raft.id
     if not advance_commit(raft) and not is_self and _needs_commit_at_once(raft, reply.sender):
         send_commit_index(raft, reply.sender)
-    if raft.witnesses and reply.sender not in raft.witnesses:
-        _send_to_witnesses(raft)
     if is_self:
         return
     # The reply can free space for several messages in the window, so send as many as possible.

@@ -72,13 +72,8 @@ class RaftState:
         # (term, index): up to this index, this node's log equals that of the leader of this term.
         self.matching = (0, 0)
         self.may_lead = True  # set by the driver; if False, this node only votes
-        # Set by the driver: the nodes that store log entries without their data.
-        self.witnesses: frozenset[int] = frozenset()
         # Set by the driver: the nodes that get each new commit index at once. None: all nodes.
         self.commit_listeners: frozenset[int] | None = None
-        # A cache of witnesses.py: (term, index of the last configuration change), and the nodes
-        # that lose their vote by unapplied changes up to that index.
-        self.leaving: tuple[tuple[int, int], frozenset[int]] = ((0, 0), frozenset())
 
         self._declare_leader_state_and_time()
 
@@ -163,13 +158,11 @@ class RaftState:
         """Returns whether this node may start an election.
 
         The node must be a voter in its own configuration and must not be installing a snapshot.
-        Witnesses start no elections. The driver can also forbid elections (RaftCore.set_may_lead).
+        The driver can forbid elections (RaftCore.set_may_lead).
         """
         own = self.tracker.progress.get(self.id)
         is_voter = own is not None and not own.is_learner and not self.log.has_pending_snapshot
-        # The member list can contain this node as a witness although its settings do not.
-        is_witness = self.config.never_campaigns or self.id in self.witnesses
-        return is_voter and self.may_lead and not is_witness
+        return is_voter and self.may_lead
 
     @property
     def is_promised(self) -> bool:

@@ -8,7 +8,7 @@ other messages go to the peers while the disk thread is still writing.
 
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from typing import Protocol
 
@@ -40,7 +40,6 @@ from metastore.node.requests.request_handler import RequestHandler
 from metastore.node.storage.disk import Append, Compact, Disk, Durable
 from metastore.node.storage.recovery import Recovered
 from metastore.node.storage.snapshots import SnapshotManager
-from metastore.node.storage.witness import for_witness, without_data
 
 # A node that catches up or deletes many keys could spend many seconds on applying entries. The node
 # sends and acknowledges nothing during this time.
@@ -63,13 +62,8 @@ class Outbox:
 
     def __init__(self) -> None:
         self.by_peer: dict[int, list[Message]] = {}
-        self._witnesses: frozenset[int] = frozenset()
         # Whether a peer waits for a message. Only a commit index without entries can wait.
         self.is_awaited = False
-
-    def set_witnesses(self, node_ids: Iterable[int]) -> None:
-        """Sets the nodes that get entries without their data from now on."""
-        self._witnesses = frozenset(node_ids)
 
     def add(self, message: Message) -> None:
         self.by_peer.setdefault(message.to, []).append(message)
@@ -79,8 +73,6 @@ class Outbox:
     def flush(self, peers: PeerSender) -> list[int]:
         unreachable = []
         for node_id, messages in self.by_peer.items():
-            if node_id in self._witnesses:
-                messages = for_witness(messages)
             for group in [messages] if len(messages) == 1 else _payload_groups(messages):
                 if not peers.send(node_id, encode_messages(group)):
                     # The peer would reject all appends after a gap. The core sends the remaining
@@ -115,10 +107,6 @@ class EffectListener(Protocol):
 
     @property
     def requests(self) -> RequestHandler: ...
-    @property
-    def is_witness(self) -> bool:
-        """Whether this node is a witness, which stores no data (witness.py)."""
-        ...
 
     def on_configuration(self, entry: Entry) -> bytes:
         """Applies a configuration change if the change is possible. Returns the encoded member list
@@ -365,12 +353,10 @@ class Effects:
             if entry.type is not EntryType.NORMAL:
                 break
             group.append(entry)
-        # The sender includes the data until it has applied the entry with this node's role.
-        entries = without_data(group) if self._node.is_witness else group
-        all_applied = yield from self._store.apply_in_slices(entries, self.slice_keys)
-        self._applied_count += len(entries)
+        all_applied = yield from self._store.apply_in_slices(group, self.slice_keys)
+        self._applied_count += len(group)
         writes = self._node.requests.writes
-        for entry, applied in zip(entries, all_applied, strict=True):
+        for entry, applied in zip(group, all_applied, strict=True):
             self._snapshots.note_applied(len(entry.data))
             writes.on_applied(entry.index, entry.term, applied.replies)
 

@@ -457,7 +457,7 @@ class NodeLoop:
             elif isinstance(frame, Hello):
                 node.requests.hello(identity, frame)
             elif isinstance(frame, BackupRequest | Fetch):
-                node.on_backup_frame(identity, frame)
+                node.backups.on_frame(identity, frame)
             else:
                 node.watches.on_frame(identity, frame)
 

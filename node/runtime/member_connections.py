@@ -8,17 +8,14 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
 from metastore.node.member_record import Membership
 from metastore.node.membership.address_book import AddressBook
-from metastore.node.raft.node import RaftCore
-from metastore.node.runtime.effects import Outbox
 from metastore.node.runtime.environment import AllSockets
-from metastore.node.storage.snapshots import SnapshotManager
 from metastore.transport.protocol.member_ops import MemberInfo
 
 PAUSE_S = 2.0  # between two looks while all links work, so that an idle node stays cheap
 
 
 class MemberConnections:
-    """Passes the current members to the sockets, the core and the status.
+    """Passes the current members to the sockets and the status.
 
     The loop calls `follow` at the start and after each change of the replicated member list. The
     loop calls `on_leader_members` with the members that the leader sent when this node registered.
@@ -28,26 +25,17 @@ class MemberConnections:
         self,
         address_book: AddressBook,
         sockets: AllSockets,
-        outbox: Outbox,
-        snapshots: SnapshotManager,
-        core: RaftCore,
         publish_members: Callable[[Sequence[MemberInfo]], None],
     ) -> None:
         """`publish_members` publishes the members in the status."""
         self._address_book = address_book
         self._sockets = sockets
-        self._outbox = outbox
-        self._snapshots = snapshots
-        self._core = core
         self._publish_members = publish_members
 
     def follow(self, membership: Membership) -> None:
         """Passes a new member list to all parts. Raises BadAddress if an address in it is invalid.
         planning.py accepts no such address."""
         self._address_book.membership = membership
-        self._outbox.set_witnesses(self._address_book.witness_ids)
-        self._snapshots.set_witnesses(self._address_book.witness_ids)
-        self._core.set_witnesses(self._address_book.witness_ids)
         self._publish_members(membership.infos())
         self._set_members()
 
@@ -104,7 +92,6 @@ class Links:
             return
         addresses = self._address_book.snapshot_addresses()
         connected = self._sockets.sender.keep_connected(addresses)
-        self.unreached_snapshots = counted(self.unreached_snapshots, addresses, connected)
         connected = self._sockets.peers.counters()["connected"] if addresses else ()
         self.unreached_peers = counted(self.unreached_peers, addresses, connected)
         self._pause_s = 0.0 if self.unreached_peers or self.unreached_snapshots else PAUSE_S

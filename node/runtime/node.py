@@ -56,15 +56,12 @@ from metastore.node.storage.identity import Identity, NotYetJoined
 from metastore.node.storage.recovery import recover
 from metastore.node.storage.snapshots import SnapshotManager
 from metastore.node.ticks import Ticks
-from metastore.transport.protocol.envelope import ClientBackupFrame, ErrorCode
-from metastore.transport.protocol.member_ops import Role
 
 APPEND_BYTES_MAX = 1 << 20
 COMMITTED_BYTES_MAX = 256 << 10  # that the core returns at once
 UNCOMMITTED_BYTES_MAX = 256 << 20
 INFLIGHT_COUNT_MAX = 256
 INFLIGHT_BYTES_MAX = 4 << 20  # to one peer; a turn that sends more delays all clients
-WITNESS = "this node is a witness, which has no data; use another node"
 CHECK_MS = 500  # time between two checks of components whose limits are seconds or minutes
 PROGRESS_MS = 5_000  # time between two progress reports to a watch without events
 
@@ -156,8 +153,6 @@ class Node:
 
     def _make_core(self) -> RaftCore:
         settings, recovered = self.settings, self.recovered
-        own_member = recovered.membership.get(settings.node_id)
-        is_witness = (own_member.role if own_member is not None else settings.role) == Role.WITNESS
         return RaftCore(
             RaftConfig(
                 id=settings.node_id or NODE_ID_MAX,  # no peer is accepted until there is an id
@@ -174,7 +169,6 @@ class Node:
                 max_inflight_bytes=INFLIGHT_BYTES_MAX,
                 disable_proposal_forwarding=True,
                 step_down_on_removal=True,
-                never_campaigns=is_witness,
                 is_synced=settings.sync == "always",
                 tracer=core_tracer(self.log, settings.log_level),
             )
@@ -190,12 +184,7 @@ class Node:
             recovered.bootstrap,
         )
         self.connections = MemberConnections(
-            self.address_book,
-            self.sockets,
-            self.outbox,
-            self.snapshots,
-            self.core,
-            self.status_board.show_members,
+            self.address_book, self.sockets, self.status_board.show_members
         )
         self.follower_reports = FollowerReports(
             self.core,
@@ -272,7 +261,7 @@ class Node:
         )
         self.fence = Fence(core, store, identity.directory_id, self.replies, self.log)
         self.fence.update()
-        self._update_watches()
+        self.watches.refuse_all(self.fence.reason)
 
     def _make_request_handling(self, identity: Identity) -> None:
         settings, core, sockets = self.settings, self.core, self.sockets
@@ -315,7 +304,7 @@ class Node:
         self.admission = RequestAdmission(
             None if self.security is None else self.security.is_node,
             self.store,
-            HeldFrames(core, self.store, asker + b"held/", self._has_data),
+            HeldFrames(core, self.store, asker + b"held/", lambda: self.fence.is_fenced),
             self.replies,
             connections_max=settings.connections_max,
             tick_ms=self._ticks_per_check * settings.tick_ms,
@@ -372,17 +361,8 @@ class Node:
 
     # The applied state. effects.py calls these methods.
 
-    @property
-    def is_witness(self) -> bool:
-        return self.address_book.is_witness
-
-    def _has_data(self) -> bool:
-        return not (self.is_witness or self.fence.is_fenced)
-
     def on_configuration(self, entry: Entry) -> bytes:
-        record = self.members.on_entry(entry)
-        self._update_watches()
-        return record
+        return self.members.on_entry(entry)
 
     def on_applied(self) -> None:
         self.leases.take_changes()
@@ -390,7 +370,7 @@ class Node:
         if self.watches.table.count:
             self._publish()
         if self.fence.update():
-            self._update_watches()
+            self.watches.refuse_all(self.fence.reason)
 
     def on_paused(self) -> None:
         self.leases.stop()
@@ -402,10 +382,9 @@ class Node:
         self.environment.tidy_memory()
         self.leases.restart()
         self.leader_tasks.on_installed()
-        self._update_watches()
         self._publish()
         if self.fence.update():
-            self._update_watches()
+            self.watches.refuse_all(self.fence.reason)
 
     def _publish(self) -> None:
         """Sends the new events, but first ends the watches that have lost their permission."""
@@ -428,16 +407,6 @@ class Node:
     def send_snapshot(self, message: InstallSnapshot) -> None:
         address = self.address_book.snapshot_address_or_none(message.to)
         self.snapshots.send(message, address, self.sockets.sender)
-
-    def _update_watches(self) -> None:
-        """Ends all watches if this node has no data, or wrong data."""
-        self.watches.refuse_all(self.fence.reason or (WITNESS if self.is_witness else ""))
-
-    def on_backup_frame(self, identity: bytes, frame: ClientBackupFrame) -> None:
-        if self.is_witness:  # a client would repeat the request after UNAVAILABLE
-            self.replies.refuse([(identity, frame.request_id)], ErrorCode.NOT_LEADER, WITNESS)
-        else:
-            self.backups.on_frame(identity, frame)
 
     # The loop calls these methods.
 

@@ -141,7 +141,7 @@ class Settings(EtcdSettings):
         "The addresses of the first members, separated by commas: `a,b,c`. The list is the same on "
         "every node, and each node finds itself in it by the name and the addresses of its "
         "machine. The id of a member is its place in the list, unless it is written `ID=ADDRESS`. "
-        "`/learner` or `/witness` after an address gives the member that role. If the list is "
+        "`/learner` after an address gives the member that role. If the list is "
         "empty, the node bootstraps a cluster of its own. A node without data joins the cluster "
         "that it finds at these addresses. It bootstraps a new one only if all of them have no "
         "data. Afterwards, the cluster stores the member list.",
@@ -160,9 +160,9 @@ class Settings(EtcdSettings):
     )
     role: str = setting(
         Choice(*Role),
-        "The role at the first start: `voter`, `learner` (has all data, does not vote) or "
-        "`witness` (votes, has no data). Later, use `metastore member` to change the role.",
-        "Learners and witnesses do not protect data. With too few voters, the loss of one node "
+        "The role at the first start: `voter` or `learner` (has all data, does not vote). "
+        "Later, use `metastore member` to change the role.",
+        "Learners do not protect data. With too few voters, the loss of one node "
         "stops the cluster.",
         Role.VOTER.value,
     )

@@ -5,5 +5,4 @@ recovery           recovers the log and the applied index at a start
 rocksdb_log_check  detects a lost RocksDB log before the database is opened for writing
 disk               the disk thread, which makes entries durable
 snapshots          takes, sends and installs snapshots
-witness            removes the data from what a witness receives
 """

@@ -5,7 +5,7 @@ results to the core. The core's InstallSnapshot is never sent as a message. Inst
 InstallSnapshot are sent together with the file (docs/internals/wire-format.md).
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Protocol
@@ -19,9 +19,7 @@ from metastore.node.raft.messages import InstallSnapshot
 from metastore.node.raft.model import Snapshot
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.recovery import BOOTSTRAP_INDEX, LogMirror, to_meta, to_snapshot
-from metastore.node.storage.witness import write_empty_snapshot
 
-WITNESS_FOLDER = "for-witnesses"  # below the data directory; for snapshots without data
 TRAILING_BYTES_SHARE = 4  # entries kept before a snapshot use at most this part of bytes_max
 
 
@@ -101,9 +99,7 @@ class SnapshotManager:
         self._bytes_max = settings.snapshot_bytes
         self._trailing_entries = settings.snapshot_trailing_entries
         self._node_id = settings.node_id
-        self._witness_folder = settings.data_dir / WITNESS_FOLDER
         self._files = files
-        self._witnesses: frozenset[int] = frozenset()
         self._bytes_since = 0
         self._saving: SnapshotMeta | None = None
         self._is_awaited = False  # other work waits for the snapshot that is being saved
@@ -115,10 +111,6 @@ class SnapshotManager:
         self._is_prepared = False  # the loop has not handled the last received file yet
         self._received: dict[tuple[int, int], Path] = {}
         self.sending: dict[int, int] = {}  # {node id: index of the snapshot being sent}
-
-    def set_witnesses(self, node_ids: Iterable[int]) -> None:
-        """Sets the nodes that get snapshots without data from now on."""
-        self._witnesses = frozenset(node_ids)
 
     def note_applied(self, size_bytes: int) -> None:
         self._bytes_since += size_bytes
@@ -216,15 +208,12 @@ class SnapshotManager:
             "configuration": meta.configuration,
         }
 
-        is_for_witness = to in self._witnesses
         is_unwritten = False
 
         def find_path() -> Path:
             """Returns the file. Runs on the sender's thread, because the file may have to be
             written first."""
             nonlocal is_unwritten
-            if is_for_witness:
-                return write_empty_snapshot(self._witness_folder, meta, self._files)
             try:
                 return self._store.export_snapshot(meta)
             except FileNotFoundError:

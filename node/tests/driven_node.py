@@ -140,7 +140,7 @@ class ManualEnvironment:
 
 class Runtime(Node):
     """One node of `voters`, or one that joins if `voters` is None. `turn` does the work of the loop
-    between input and output. With `is_witness`, the node has the role of a witness.
+    between input and output.
     """
 
     def __init__(
@@ -150,15 +150,10 @@ class Runtime(Node):
         voters: Sequence[int] | None = (1,),
         *,
         entries_max: int = 1000,
-        is_witness: bool = False,
     ) -> None:
         self.happened: list[str] = []  # "applied", "installed" and "sent", in order
         self.snapshots_asked: list[InstallSnapshot] = []
-        witness_id = settings.node_id if is_witness else 0
-        members = tuple(
-            ListedMember(node_id, "", "", "", "", "witness" if node_id == witness_id else "voter")
-            for node_id in voters or ()
-        )
+        members = tuple(ListedMember(node_id, "", "", "", "", "voter") for node_id in voters or ())
         settings = replace(
             settings,
             members=members,

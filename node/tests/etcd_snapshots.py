@@ -7,14 +7,12 @@ from typing import Any
 
 import pytest
 
-from metastore.node.member_record import MemberRecord
 from metastore.node.offline.etcd import buckets
 from metastore.node.offline.etcd.bolt import BoltWriter
 from metastore.node.offline.etcd.messages import encode, encode_key_value, encode_lease
 from metastore.node.offline.restore import Restored, new_identity, restore
 from metastore.node.tests.bootstrap import initial_members
 from metastore.node.tests.data_directories import CLUSTER_ID, LEASE, NODE_ID, quiet
-from metastore.transport.protocol.member_ops import Role
 
 Items = list[tuple[bytes, bytes]]
 
@@ -83,13 +81,9 @@ KEYS = [
 LEASES = [lease(LEASE, 100)]
 
 
-def make(
-    snapshot: Path, path: Path, engine: str = "memory", role: Role = Role.VOTER, **options: Any
-) -> Restored:
+def make(snapshot: Path, path: Path, engine: str = "memory", **options: Any) -> Restored:
     if engine == "rocksdb":
         pytest.importorskip("rocksdict")
     members = initial_members([1, 2])
-    if role is not Role.VOTER:
-        members[0] = MemberRecord(1, role.value, "", "", "", "")
     identity = new_identity(CLUSTER_ID, NODE_ID, engine)
     return restore(snapshot, path, identity, members, quiet, **options)

@@ -53,7 +53,6 @@ class Role(StrEnum):
 
     VOTER = "voter"
     LEARNER = "learner"  # receives all entries and never votes
-    WITNESS = "witness"  # votes and stores no data
 
 
 class MemberState(StrEnum):

@@ -135,12 +135,12 @@ def record(node_id: int, role: str) -> MemberRecord:
 
 
 def membership() -> Membership:
-    roles = ("voter", "voter", "witness", "learner")
+    roles = ("voter", "voter", "voter", "learner")
     return first_membership([record(place, role) for place, role in enumerate(roles, 1)], 1)
 
 
-def test_a_witness_is_not_compared_and_a_learner_does_not_count_as_a_voter() -> None:
-    assert replicas_of(membership()) == ({1: 101, 2: 102, 4: 104}, {1, 2})
+def test_a_learner_is_compared_but_does_not_count_as_a_voter() -> None:
+    assert replicas_of(membership()) == ({1: 101, 2: 102, 3: 103, 4: 104}, {1, 2, 3})
 
 
 def test_a_member_outside_the_configuration_is_not_compared() -> None:
@@ -150,4 +150,4 @@ def test_a_member_outside_the_configuration_is_not_compared() -> None:
 
 def test_voters_of_both_halves_of_a_joint_configuration_count() -> None:
     joint = ConfigurationState(voters=(1, 3), voters_outgoing=(2, 3), learners=(4,))
-    assert replicas_of(replace(membership(), configuration=joint))[1] == {1, 2}
+    assert replicas_of(replace(membership(), configuration=joint))[1] == {1, 2, 3}

@@ -103,18 +103,6 @@ def test_a_newer_member_list_from_the_leader_overrides_an_old_record() -> None:
     assert address_book.directories()[3] == 0
 
 
-def test_the_client_address_of_a_witness_is_not_shown_to_clients() -> None:
-    address_book = AddressBook(
-        1, first_membership([record(1), record(2, "witness")], 1), [], dial={}
-    )
-    assert address_book.shown_to_clients() == [
-        (1, "tcp://here:11", "tcp://here:12"),
-        (2, "", "tcp://here:22"),
-    ]
-    assert address_book.witness_ids == {2}
-    assert not address_book.is_witness
-
-
 def test_the_list_of_client_addresses_leaves_out_the_node_itself() -> None:
     address_book = AddressBook(1, THREE, [record(1), record(2, place="moved")], dial={})
     assert address_book.client_addresses() == ["tcp://here:21", "tcp://here:31", "tcp://moved:21"]

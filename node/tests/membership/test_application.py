@@ -17,13 +17,13 @@ from metastore.transport.protocol.member_ops import decode_member_request
 
 PLACES = ("tcp://d:1", "tcp://d:2", "tcp://d:3", "tcp://d:4")
 REPORTED = ("four", "http://d:2379,https://d:2380", "https://d:1")
-OWN = MemberRecord(4, "witness", *PLACES, 99, 0, *REPORTED)
-INFO = (4, "witness", "member", *PLACES, 99, 0, *REPORTED)
+OWN = MemberRecord(4, "learner", *PLACES, 99, 0, *REPORTED)
+INFO = (4, "learner", "member", *PLACES, 99, 0, *REPORTED)
 
 
 def test_an_encoded_join_request_decodes_to_the_same_fields() -> None:
     (change,) = decode_member_request(Application(OWN).encode(None)).changes
-    assert change[1:] == (4, "witness", *PLACES, 99, *REPORTED, 1, None)
+    assert change[1:] == (4, "learner", *PLACES, 99, *REPORTED, 1, None)
 
 
 @pytest.mark.parametrize(

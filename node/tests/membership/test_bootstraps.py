@@ -36,7 +36,7 @@ def test_initial_members_with_the_same_member_list_compute_the_same_bootstrap_id
     [
         INITIAL_MEMBERS[:1],
         [*INITIAL_MEMBERS[:2], record(4)],
-        [*INITIAL_MEMBERS[:2], record(3, "witness")],
+        [*INITIAL_MEMBERS[:2], record(3, "learner")],
         [*INITIAL_MEMBERS[:2], replace(INITIAL_MEMBERS[2], peer="tcp://another-machine:1")],
     ],
 )

@@ -20,7 +20,6 @@ from metastore.node.tests.membership.member_cluster import MemberCluster
 from metastore.node.tests.membership.member_plans import REMOVED_5, made, one, planned, refusal
 from metastore.node.tests.membership.member_records import (
     awaiting,
-    bootstrapped,
     directory,
     join,
     places,
@@ -147,16 +146,10 @@ def test_no_node_is_replaced_if_the_others_have_no_quorum_without_it() -> None:
     )
 
 
-def test_a_voter_is_replaced_although_witnesses_are_the_majority_meanwhile() -> None:
-    members = bootstrapped(record(1), record(2, "witness"), record(3), record(4, "witness"))
-    found = planned(members, applicant(3, demands=3), alive={2, 4}, gone={3})
-    assert isinstance(found, ChangePlan)
-
-
 def test_an_announced_member_keeps_its_role() -> None:
-    announced = awaiting(three(), record(4, "witness", directory_id=0))
+    announced = awaiting(three(), record(4, "learner", directory_id=0))
     _, (reserved,) = made(announced, applicant(4, demands=4))
-    assert (reserved.role, reserved.directory_id) == ("witness", EMPTY)
+    assert (reserved.role, reserved.directory_id) == ("learner", EMPTY)
 
 
 def test_a_delayed_request_does_not_take_a_place_that_was_just_reserved() -> None:

@@ -155,12 +155,12 @@ def test_a_leader_transfers_its_leadership_before_the_next_leader_removes_it() -
 
 
 def test_a_leader_without_a_possible_successor_is_not_removed() -> None:
-    cluster = MemberCluster([record(1), record(2), record(3, "witness")])
+    cluster = MemberCluster([record(1), record(2), record(3)])
     cluster.isolate(2)
     cluster.run(ELECTION_TIMEOUT_TICKS + 1)
-    message = cluster.refusal(remove(1), is_forced=True)
+    message = cluster.refusal(remove(1), remove(3), is_forced=True)
     assert message == (
-        "metastore: node 1 leads and no other voter that holds data and stays a member answers; "
+        "metastore: node 1 leads and no other voter that stays a member answers; "
         "start or promote one first"
     )
 

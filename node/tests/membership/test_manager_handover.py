@@ -39,11 +39,6 @@ def test_a_transfer_without_a_target_prefers_the_highest_priority_then_the_longe
     [
         (9, Code.NOT_FOUND, "metastore: there is no such member: 9; see `member list`"),
         (
-            3,
-            Code.FAILED_PRECONDITION,
-            "metastore: node 3 is a witness: it holds no data and cannot lead; choose a voter",
-        ),
-        (
             4,
             Code.FAILED_PRECONDITION,
             "metastore: node 4 does not vote and so cannot lead; promote it first",
@@ -58,7 +53,7 @@ def test_a_transfer_without_a_target_prefers_the_highest_priority_then_the_longe
 def test_a_transfer_to_a_node_that_cannot_lead_is_refused_with_the_reason(
     node_id: int, code: int, message: str
 ) -> None:
-    initial_members = [record(1), record(2), record(3, "witness"), record(4, "learner"), record(5)]
+    initial_members = [record(1), record(2), record(3), record(4, "learner"), record(5)]
     cluster = MemberCluster(initial_members)
     cluster.isolate(5)
     cluster.run(ELECTION_TIMEOUT_TICKS + 1)
@@ -66,10 +61,10 @@ def test_a_transfer_to_a_node_that_cannot_lead_is_refused_with_the_reason(
 
 
 def test_a_transfer_without_a_possible_successor_is_refused() -> None:
-    cluster = MemberCluster([record(1), record(2, "witness")])
+    cluster = MemberCluster([record(1), record(2, "learner")])
     code, fields = cluster.move()
     assert (code, cluster.leader.id) == (Code.FAILED_PRECONDITION, 1)
-    assert "node 1 leads and no other voter that holds data and stays a member answers" in fields[0]
+    assert "node 1 leads and no other voter that stays a member answers" in fields[0]
 
 
 def test_a_failed_transfer_is_reported_after_an_election_timeout() -> None:

@@ -18,7 +18,6 @@ class Recorded:
     def __init__(self) -> None:
         self.dialled: Mapping[int, Sequence[str]] = {}
         self.let_in: list[tuple[Mapping[int, int], Collection[int]]] = []
-        self.witnesses: list[frozenset[int]] = []
         self.shown: list[Sequence[MemberInfo]] = []
         self.bootstraps: list[BootstrapId | None] = []
 
@@ -43,9 +42,6 @@ class Recorded:
             (self.dialled,) = addresses
         self.let_in.append((directories, removed))
 
-    def set_witnesses(self, node_ids: frozenset[int]) -> None:
-        self.witnesses.append(node_ids)
-
     def show(self, members: Sequence[MemberInfo]) -> None:
         self.shown.append(members)
 
@@ -58,10 +54,10 @@ def record(node_id: int, role: str = "voter", directory_id: int = 0) -> MemberRe
 
 def following(own_id: int, recorded: Any) -> MemberConnections:
     address_book = AddressBook(own_id, first_membership([], 0), (), {})
-    return MemberConnections(address_book, recorded, recorded, recorded, recorded, recorded.show)
+    return MemberConnections(address_book, recorded, recorded.show)
 
 
-MEMBERS = first_membership([record(1), record(2, directory_id=77), record(3, "witness")], 1)
+MEMBERS = first_membership([record(1), record(2, directory_id=77), record(3)], 1)
 
 
 def test_a_new_member_list_is_passed_to_all_sockets_and_to_the_status() -> None:
@@ -71,7 +67,6 @@ def test_a_new_member_list_is_passed_to_all_sockets_and_to_the_status() -> None:
     # The sockets for peers and for snapshots must accept and refuse the same nodes.
     assert reported.let_in == [({2: 77, 3: 0}, frozenset())] * 2
     assert reported.bootstraps == [MEMBERS.bootstrap] * 3  # peers, and both directions of snapshots
-    assert reported.witnesses == [{3}] * 3  # outbox, snapshots and core
     assert reported.shown == [MEMBERS.infos()]
 
 
@@ -83,7 +78,6 @@ def test_a_removed_member_is_neither_dialled_nor_accepted() -> None:
     follower.follow(without.changed(without.configuration, removed=[3], index=9))
     assert set(reported.dialled) == {2}
     assert reported.let_in[-2:] == [({2: 77}, {3})] * 2
-    assert reported.witnesses[-1] == frozenset()
 
 
 def test_a_joining_node_uses_the_members_from_the_leader_until_its_own_list_is_newer() -> None:

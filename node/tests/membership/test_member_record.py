@@ -29,8 +29,8 @@ JOINT = ConfigurationState(voters=(1,), voters_outgoing=(1, 2, 3), auto_leave=Tr
 
 
 def test_all_initial_members_but_learners_vote_and_the_order_of_the_list_does_not_matter() -> None:
-    made = bootstrapped(record(3, "witness"), record(2, "learner"), record(1))
-    assert made == bootstrapped(record(1), record(2, "learner"), record(3, "witness"))
+    made = bootstrapped(record(3), record(2, "learner"), record(1))
+    assert made == bootstrapped(record(1), record(2, "learner"), record(3))
     assert made.configuration == ConfigurationState(voters=(1, 3), learners=(2,))
 
 
@@ -153,11 +153,10 @@ def test_a_replaced_member_is_expected_back_with_the_directory_that_took_its_pla
     ("role", "state"),
     [
         ("voter", MemberState.JOINING),
-        ("witness", MemberState.JOINING),
         ("learner", MemberState.MEMBER),
     ],
 )
-def test_a_learner_with_the_role_of_a_voter_or_witness_counts_as_joining(
+def test_a_learner_with_the_role_of_a_voter_counts_as_joining(
     role: str, state: MemberState
 ) -> None:
     member = record(4, role)

@@ -30,7 +30,6 @@ from metastore.node.tests.membership.member_records import (
     remove,
     three,
     update,
-    with_learner,
 )
 from metastore.transport.protocol.member_ops import PRIORITY_MAX, Change
 from metastore.transport.protocol.schema import Code
@@ -39,8 +38,8 @@ from metastore.transport.protocol.schema import Code
 
 
 def test_adding_a_node_records_it_without_changing_the_raft_configuration() -> None:
-    found = made(three(), add(4, "witness", priority=3))
-    expected = record(4, "witness", priority=3, directory_id=0)
+    found = made(three(), add(4, "learner", priority=3))
+    expected = record(4, "learner", priority=3, directory_id=0)
     assert found == (one(ChangeType.UPDATE, 4), [expected])
 
 
@@ -67,17 +66,17 @@ def test_a_removed_node_cannot_be_added_again() -> None:
 
 
 def test_a_new_node_joins_as_a_learner_and_its_requested_role_is_recorded() -> None:
-    assert made(three(), join(4, "witness")) == (
+    assert made(three(), join(4, "learner")) == (
         one(ChangeType.ADD_LEARNER, 4),
-        [record(4, "witness")],
+        [record(4, "learner")],
     )
 
 
 def test_an_expected_node_joins_with_the_role_and_priority_that_the_operator_gave_it() -> None:
-    awaited = record(4, "witness", directory_id=0, priority=2)
+    awaited = record(4, "learner", directory_id=0, priority=2)
     found = made(awaiting(three(), awaited), join(4, "voter", host="there"))
     peer, client, status, snapshot = places(4, "there")
-    joined = MemberRecord(4, "witness", peer, client, status, snapshot, directory(4), 2)
+    joined = MemberRecord(4, "learner", peer, client, status, snapshot, directory(4), 2)
     assert found == (one(ChangeType.ADD_LEARNER, 4), [joined])
 
 
@@ -153,11 +152,6 @@ def test_a_join_without_a_data_directory_id_is_refused() -> None:
 
 def test_promoting_a_caught_up_learner_makes_it_a_voter_in_raft_and_in_the_record() -> None:
     assert made(LEARNER_4, promote(4)) == (one(ChangeType.ADD_VOTER, 4), [record(4)])
-
-
-def test_promoting_a_witness_makes_it_vote_and_keeps_its_role() -> None:
-    membership = with_learner(three(), record(4, "witness"))
-    assert made(membership, promote(4)) == (one(ChangeType.ADD_VOTER, 4), [])
 
 
 def test_promoting_a_voter_changes_nothing() -> None:

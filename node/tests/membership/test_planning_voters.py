@@ -102,32 +102,3 @@ def test_removing_all_voters_at_once_is_refused_even_if_forced() -> None:
         planned(of("voter", "voter"), remove(1), remove(2), alive=(2,), is_forced=True),
         ChangeDenied,
     )
-
-
-def test_a_change_that_leaves_only_witnesses_as_voters_is_refused_even_if_forced() -> None:
-    found = planned(of("voter", "witness"), remove(1), alive=(2,), is_forced=True)
-    assert isinstance(found, ChangeDenied)
-    assert found.message == (
-        "metastore: only witnesses would vote (2), and they hold no data; add a voter first"
-    )
-
-
-def test_witnesses_do_not_become_the_majority_unless_forced() -> None:
-    membership = with_learner(of("voter", "witness"), record(3, "witness"))
-    assert refusal(membership, promote(3)) == (
-        "metastore: witnesses would be the majority (2, 3 of the voters 1, 2, 3), and what they "
-        "acknowledge may be on one node alone; add a voter first, or repeat with --force"
-    )
-    assert isinstance(planned(membership, promote(3), alive=(2, 3), is_forced=True), ChangePlan)
-
-
-def test_half_of_the_voters_may_be_witnesses() -> None:
-    assert isinstance(planned(of("voter", "voter", "witness"), remove(2), alive=(3,)), ChangePlan)
-
-
-def test_a_cluster_with_a_witness_majority_accepts_another_voter_but_no_more_witnesses() -> None:
-    bootstrapped_so = of("voter", "witness", "witness", "witness")
-    better = with_learner(bootstrapped_so, record(5))
-    assert isinstance(planned(better, promote(5), alive=(2, 3, 4, 5)), ChangePlan)
-    worse = with_learner(bootstrapped_so, record(5, "witness"))
-    assert "would be the majority" in refusal(worse, promote(5), alive=(2, 3, 4, 5))

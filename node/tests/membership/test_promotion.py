@@ -104,14 +104,14 @@ def test_a_learner_without_the_latest_membership_entry_does_not_count_as_caught_
 
 
 def test_a_second_learner_does_not_wait_for_one_that_cannot_be_promoted() -> None:
-    # If node 2 were promoted first, witnesses would be the majority. The promotion of node 3 makes
-    # the promotion of node 2 possible.
-    cluster = MemberCluster([record(1), record(4, "witness")])
-    for node_id, role in ((2, "witness"), (3, "voter")):
-        cluster.start(node_id)
-        cluster.do(join(node_id, role))
+    cluster = MemberCluster([record(1), record(4)])
+    cluster.start(2)
+    cluster.isolate(2)
+    cluster.do(join(2))
+    cluster.start(3)
+    cluster.do(join(3))
     cluster.run(ELECTION_TIMEOUT_TICKS)
-    assert cluster.membership.configuration.voters == (1, 2, 3, 4)
+    assert cluster.membership.configuration.voters == (1, 3, 4)
 
 
 # Leadership
@@ -172,11 +172,11 @@ def test_the_leadership_does_not_move_to_a_node_of_equal_priority(priority: int)
     assert (cluster.leader.id, transfers(cluster)) == (1, [])
 
 
-def test_the_leadership_never_moves_to_a_witness_a_learner_or_a_silent_node() -> None:
-    initial_members = [record(1), record(2), record(3, "witness"), record(4, "learner"), record(5)]
+def test_the_leadership_never_moves_to_a_learner_or_a_silent_node() -> None:
+    initial_members = [record(1), record(2), record(4, "learner"), record(5)]
     cluster = MemberCluster(initial_members)
     cluster.isolate(5)
-    cluster.do(update(3, priority=9), update(4, priority=9), update(5, priority=9))
+    cluster.do(update(4, priority=9), update(5, priority=9))
     cluster.run(3 * ELECTION_TIMEOUT_TICKS)
     assert (cluster.leader.id, transfers(cluster)) == (1, [])
 

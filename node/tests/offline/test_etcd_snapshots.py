@@ -40,7 +40,6 @@ from metastore.node.tests.data_directories import (
 )
 from metastore.node.tests.etcd_snapshots import KEYS, LEASES, make
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.member_ops import Role
 
 ENGINES = pytest.mark.parametrize("engine", ["memory", "rocksdb"])
 
@@ -270,12 +269,6 @@ def test_only_the_last_change_of_a_key_in_one_revision_is_restored(tmp_path: Pat
     make(etcd.write(tmp_path / "etcd", keys), tmp_path / "new")
     with opened(tmp_path / "new") as store:
         assert [event[:2] for event, _ in store.history(3, 3)] == [(b"o", b"1"), (b"k", b"2")]
-
-
-def test_a_witness_gets_no_data(tmp_path: Path) -> None:
-    snapshot = etcd.write(tmp_path / "etcd", KEYS, lease=LEASES)
-    made = make(snapshot, tmp_path / "new", role=Role.WITNESS)
-    assert (made.revision, made.key_count) == (7, 0)
 
 
 def refused(snapshot: Path, tmp_path: Path, **options: Any) -> str:

@@ -87,9 +87,9 @@ def test_inspect_shows_the_state_after_the_last_committed_entry(
 def test_inspect_shows_the_members_after_the_last_committed_entry(tmp_path: Path) -> None:
     path = make_directory(tmp_path / "data", "memory")
     place = ("tcp://a:1", "tcp://a:2", "tcp://a:3", "tcp://a:4")
-    witness = MemberRecord(4, Role.WITNESS.value, *place, directory_id=0xABC, priority=7)
+    voter = MemberRecord(4, Role.VOTER.value, *place, directory_id=0xABC, priority=7)
     first = ConfigurationChange(
-        (Change(ChangeType.ADD_LEARNER, 4),), context=encode_edits([witness], [9])
+        (Change(ChangeType.ADD_LEARNER, 4),), context=encode_edits([voter], [9])
     )
     impossible = ConfigurationChange((Change(ChangeType.REMOVE, 1),))  # the last voter
     late = ConfigurationChange((Change(ChangeType.ADD_VOTER, 4),))
@@ -104,14 +104,14 @@ def test_inspect_shows_the_members_after_the_last_committed_entry(tmp_path: Path
     found = pieces(path)
     assert [(one["node_id"], one["role"], one["state"]) for one in found["member"]] == [
         (1, "voter", "member"),
-        (4, "witness", "joining"),
+        (4, "voter", "joining"),
     ]
     assert found["member"][1]["directory_id"] == "abc"
     assert (found["member"][1]["snapshot"], found["member"][1]["priority"]) == ("tcp://a:4", 7)
     assert found["removed"] == [{"node_ids": [9]}]
     [[message]] = found["entry"][-3]["requests"]
     assert message == (
-        "members: add learner 4; 4 is a witness at tcp://a:1, tcp://a:2, tcp://a:3, tcp://a:4 "
+        "members: add learner 4; 4 is a voter at tcp://a:1, tcp://a:2, tcp://a:3, tcp://a:4 "
         "(directory abc, priority 7); 9 is removed permanently"
     )
 

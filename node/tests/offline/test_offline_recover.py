@@ -246,12 +246,6 @@ def test_recover_refuses_a_learner_unless_forced(tmp_path: Path) -> None:
         assert found.membership.members[0].role == Role.VOTER
 
 
-def test_recover_refuses_a_witness_even_if_forced(tmp_path: Path) -> None:
-    witness = replace(ALL_OF_THEM[0], role=Role.WITNESS.value)
-    path = make(tmp_path / "data", "memory", [witness, *ALL_OF_THEM[1:]])
-    assert "holds no data" in refused(path, is_forced=True)
-
-
 def test_recover_refuses_a_removed_member_even_if_forced(tmp_path: Path) -> None:
     path = make(tmp_path / "data", "memory")
     change = ConfigurationChange((Change(ChangeType.REMOVE, 1),), context=encode_edits(removed=[1]))

@@ -11,13 +11,11 @@ from metastore.engines.files import Files
 from metastore.engines.snapshots.snapshot_format import SnapshotReader, write_snapshot
 from metastore.node.member_record import MemberRecord, Membership, first_membership
 from metastore.node.offline.restore import (
-    BUMP_REVISION,
     RestoreRefused,
     new_identity,
     opened_engine,
     restore,
 )
-from metastore.node.offline.verify import Integrity, verify_directory
 from metastore.node.raft.model import ConfigurationState
 from metastore.node.storage.identity import open_data_directory
 from metastore.node.storage.recovery import recover
@@ -29,7 +27,7 @@ NEW_CLUSTER = 99
 HOST = "tcp://127.0.0.1:"
 MEMBERS = (
     MemberRecord(1, Role.VOTER.value, HOST + "1", HOST + "2", HOST + "3", HOST + "4"),
-    MemberRecord(2, Role.WITNESS.value, "", "", "", ""),
+    MemberRecord(2, Role.VOTER.value, "", "", "", ""),
     MemberRecord(3, Role.LEARNER.value, "", "", "", ""),
 )
 
@@ -113,16 +111,6 @@ def test_a_member_that_was_leaving_at_the_time_of_the_backup_is_removed_by_the_r
     used = with_members(backup, tmp_path / "used", replace(bootstrapped_by(1, 2, 9), leaving=(9,)))
     restore(used, tmp_path / "new", new_identity(NEW_CLUSTER, 1, "memory"), MEMBERS[:2], quiet)
     assert restored(tmp_path / "new").removed == (9,)
-
-
-def test_a_witness_of_the_new_cluster_gets_no_data(backup: Path, tmp_path: Path) -> None:
-    path, identity = tmp_path / "new", new_identity(NEW_CLUSTER, 2, "memory")
-    made = restore(backup, path, identity, MEMBERS, quiet)
-    assert made.key_count == 0
-    assert made.revision > BUMP_REVISION, "as on all other members"
-    files = [file for file in path.rglob("*") if file.is_file()]
-    assert not any(b"leased" in file.read_bytes() for file in files)
-    assert not [f for f in verify_directory(path, quiet) if f.verdict is not Integrity.SOUND]
 
 
 def test_restore_refuses_a_node_that_is_not_in_the_member_list(

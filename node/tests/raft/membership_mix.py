@@ -80,14 +80,12 @@ class Mix:
         return True
 
     def check_acknowledged(self) -> None:
-        """Checks that every member with data has all acknowledged entries."""
+        """Checks that every member has all acknowledged entries."""
         leader = self.network.leader
         check(leader is not None, "nobody leads")
         if leader is None:
             return
         for node_id in leader.core.raft.tracker.ids:
-            if node_id in self.network.witnesses:
-                continue
             lost = self.acknowledged.keys() - set(self.network[node_id].values)
             check(not lost, f"node {node_id} has not what was acknowledged: {sorted(lost)}")
 
@@ -137,8 +135,6 @@ class Mix:
     def _one_change(self, server: Server) -> str:
         configuration = server.core.raft.configuration
         node_id = self.random.randint(1, IDS_MAX)
-        if node_id in self.network.witnesses:
-            return ""
         if node_id not in self.network.servers:
             self.network.add(node_id)
         if node_id in configuration.all_voters:
@@ -203,7 +199,7 @@ class Mix:
     def transfer(self) -> None:
         server = self._some_leader()
         if server is not None:
-            voters = sorted(server.core.raft.configuration.voters - self.network.witnesses)
+            voters = sorted(server.core.raft.configuration.voters)
             server.core.transfer_leadership(self.random.choice(voters or [NO_NODE]))
 
     def _running(self) -> list[Server]:

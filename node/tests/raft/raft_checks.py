@@ -48,12 +48,9 @@ def _is_quorum(configuration: Configuration, nodes: Iterable[int]) -> bool:
 
 
 class Checks:
-    """A Watcher that checks all members. The data of witnesses is not compared, because they have
-    none.
-    """
+    """A Watcher that checks all members."""
 
-    def __init__(self, witnesses: Iterable[int] = ()) -> None:
-        self._witnesses = frozenset(witnesses)
+    def __init__(self) -> None:
         self.leaders: dict[int, int] = {}  # by term
         self.committed: dict[int, tuple[Entry, int]] = {}  # with the term of its first commit
         self._entries: dict[tuple[int, int], tuple[EntryType, bytes, int]] = {}
@@ -66,16 +63,9 @@ class Checks:
         """Checks log matching: an index and a term identify one entry and the entries before it."""
         for entry in entries:
             previous = server.core.raft.log.term_or_zero(entry.index - 1)
-            found = (entry.type, self._seen_by(server, entry), previous)
+            found = (entry.type, entry.data, previous)
             known = self._entries.setdefault((entry.index, entry.term), found)
-            matches = known == found or (server.id in self._witnesses and known[2] == previous)
-            check(matches, f"two entries {entry.index} of term {entry.term}")
-
-    def _seen_by(self, server: Server, entry: Entry) -> bytes:
-        if server.id not in self._witnesses or entry.type is not EntryType.NORMAL:
-            return entry.data
-        known = self._entries.get((entry.index, entry.term))
-        return entry.data if known is None else known[1]
+            check(known == found, f"two entries {entry.index} of term {entry.term}")
 
     def applied(self, server: Server, entry: Entry) -> None:
         """Checks that the same entries lead to the same configuration."""
@@ -127,9 +117,8 @@ class Checks:
         for entry in entries:
             known, _ = self.committed.setdefault(entry.index, (entry, term))
             is_same = (known.term, known.type) == (entry.term, entry.type)
-            is_data = entry.type is EntryType.NORMAL and server.id in self._witnesses
             check(
-                is_same and (is_data or known.data == entry.data),
+                is_same and known.data == entry.data,
                 f"entry {entry.index} was committed as {known} and on node {server.id} as {entry}",
             )
 

@@ -16,14 +16,12 @@ import itertools
 import random
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from typing import Any
 
 from metastore.node.raft.messages import InstallSnapshot, Message
 from metastore.node.raft.model import (
     ConfigurationChange,
     ConfigurationState,
-    EntryType,
     HardState,
     ProposalDropped,
     RaftError,
@@ -49,7 +47,6 @@ class Network:
         self.servers = {server.id: server for server in servers}
         self.random = random.Random(seed)
         self.checks = Checks()
-        self.witnesses: frozenset[int] = frozenset()
         self.now = 0
         self.delivered: list[Message] = []
         self.copies = 1  # how often each message is delivered, one copy directly after another
@@ -96,7 +93,6 @@ class Network:
         voters: Sequence[int] = (1, 2, 3),
         *,
         learners: Sequence[int] = (),
-        witnesses: Sequence[int] = (),
         server: Callable[..., Server] = Server,
         **settings: Any,
     ) -> "Network":
@@ -106,7 +102,6 @@ class Network:
         all checks of raft_checks.py run. `server` can be a faulty driver.
         """
         network = cls(seed=seed)
-        network.checks, network.witnesses = Checks(witnesses), frozenset(witnesses)
         network._is_bootstrapped, network._make_server = True, server
         network._settings = PROTECTIONS | settings
         configuration = ConfigurationState(voters=tuple(voters), learners=tuple(learners))
@@ -122,7 +117,7 @@ class Network:
 
     def add(self, node_id: int, **contents: Any) -> Server:
         """Adds a server with a new data directory, which is empty without `contents`."""
-        settings = {"never_campaigns": node_id in self.witnesses, **self._settings, **contents}
+        settings = self._settings | contents
         server = self.servers[node_id] = self._make_server(node_id, voters=(), **settings)
         server.watcher = self.checks
         return server
@@ -234,8 +229,6 @@ class Network:
     def work(self, server: Server) -> None:
         """Lets one server do its work, and sends its messages."""
         for message in server.read():
-            if message.to in self.witnesses:
-                message = _without_data(message)
             self._send(message)
             if self.random.random() < self.doubling:
                 self._send(message)
@@ -387,14 +380,3 @@ class Network:
             f"{server.members}"
             for server in self.servers.values()
         )
-
-
-def _without_data(message: Message) -> Message:
-    """Returns the message as a witness receives it, with entries that have no data."""
-    entries = getattr(message, "entries", ())
-    if not entries:
-        return message
-    stripped = tuple(
-        replace(entry, data=b"") if entry.type is EntryType.NORMAL else entry for entry in entries
-    )
-    return replace(message, entries=stripped)  # type: ignore[call-arg]

@@ -9,12 +9,10 @@ from typing import Any
 
 import pytest
 
-from metastore.node.runtime.node import Node
 from metastore.node.runtime.system_environment import SystemEnvironment
 from metastore.node.tests.sole_node import DIRECTORY, Bench
-from metastore.transport.protocol import envelope, schema
+from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import (
-    BackupRequest,
     Canceled,
     Events,
     Watched,
@@ -94,24 +92,6 @@ def test_a_fenced_node_cancels_its_watches_and_refuses_new_ones_until_the_fence_
     bench.propose((int(schema.Op.FENCE), 1, DIRECTORY, False))
     bench.send(WatchRequest(3, b"k", b"", 0, 0, 10))
     assert isinstance(bench.environment.replies[-1], Watched)
-
-
-def test_a_witness_refuses_watches_and_backups_because_it_has_no_data(
-    bench: Bench, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    bench.send(WatchRequest(1, b"k", b"", 0, 0, 10))
-    monkeypatch.setattr(Node, "is_witness", True)
-    bench.node.on_installed(bench.node.members.membership.encode())
-    bench.send(WatchRequest(2, b"k", b"", 0, 0, 10))
-    bench.send(BackupRequest(3))
-    bench.loop.turn()
-    refused = [
-        one for one in bench.environment.replies if isinstance(one, Canceled | envelope.Error)
-    ]
-    assert [frame.request_id for frame in refused] == [1, 2, 3]
-    assert isinstance(refused[-1], envelope.Error)
-    assert refused[-1].code == envelope.ErrorCode.NOT_LEADER
-    assert all("is a witness" in str(frame) for frame in refused)
 
 
 def test_the_garbage_collector_leaves_out_the_state_of_an_installed_snapshot(bench: Bench) -> None:

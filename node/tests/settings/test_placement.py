@@ -14,7 +14,7 @@ import pytest
 from metastore.node.settings.schema import NodeSettingsInvalid
 from metastore.node.settings.sources import load
 
-LOCAL = ["--data-dir=data", "--members=127.0.0.1:7021,127.0.0.1:7011/witness,9=127.0.0.1:7001"]
+LOCAL = ["--data-dir=data", "--members=127.0.0.1:7021,127.0.0.1:7011/learner,9=127.0.0.1:7001"]
 NETWORK = """set -e
 mount --bind "$1" /etc/hosts
 ip link set lo up
@@ -115,7 +115,7 @@ def test_on_a_machine_with_several_members_the_address_or_the_id_selects_one() -
     with pytest.raises(NodeSettingsInvalid, match="all match this machine; name it with --address"):
         load(LOCAL, {})
     by_address = load([*LOCAL, "--address=tcp://127.0.0.1:7011"], {})
-    assert (by_address.node_id, by_address.role) == (2, "witness")
+    assert (by_address.node_id, by_address.role) == (2, "learner")
     assert load([*LOCAL, "--node-id=9"], {}).listen == "127.0.0.1:7001"
 
 

@@ -75,10 +75,10 @@ def test_a_node_that_does_not_join_bootstraps_a_cluster_of_the_listed_members() 
 
 
 def test_the_member_list_contains_the_role_of_each_member() -> None:
-    settings = flags(*listed(MEMBERS[0] + "/learner", MEMBERS[1], MEMBERS[2] + "/witness"))
-    assert [member.role for member in settings.members] == ["learner", "voter", "witness"]
+    settings = flags(*listed(MEMBERS[0] + "/learner", MEMBERS[1], MEMBERS[2] + "/learner"))
+    assert [member.role for member in settings.members] == ["learner", "voter", "learner"]
     assert settings.role == "learner"
-    assert str(settings.members[2]) == MEMBERS[2] + "/witness"
+    assert str(settings.members[2]) == MEMBERS[2] + "/learner"
     assert str(settings.members[1]) == MEMBERS[1]
 
 
@@ -88,11 +88,10 @@ def test_the_member_list_contains_the_role_of_each_member() -> None:
         (["--join", "tcp://*:7002"], "join", "not a wildcard"),
         (["--join", "tcp://host:0"], "join", "not a wildcard"),
         (["--join", "http://host:7001"], "join", "HOST or HOST:PORT"),
-        (["--role", "leader"], "role", "one of voter, learner, witness"),
+        (["--role", "leader"], "role", "one of voter, learner"),
         (["--role", "learner"], "role", "at least one voter in a new cluster, or join"),
-        (["--role", "witness"], "role", "at least one voter in a new cluster, or join"),
-        (listed(MEMBERS[0] + "/learner", MEMBERS[1] + "/witness"), "members", "at least one voter"),
-        (listed(MEMBERS[0] + "/boss"), "members", "one of voter, learner, witness"),
+        (listed(MEMBERS[0] + "/learner", MEMBERS[1] + "/learner"), "members", "at least one voter"),
+        (listed(MEMBERS[0] + "/boss"), "members", "one of voter, learner"),
         (listed(MEMBERS[0] + "/voter/voter"), "members", "[ID=]ADDRESS[/ROLE]"),
         ([*listed(*MEMBERS), "--role", "learner"], "role", "voter, as in members"),
         (["--dial", "2"], "dial", "ID=ADDRESS"),

@@ -90,8 +90,8 @@ class AsyncAdmin(ProcessBound):
     async def known_nodes(self, *, timeout_s: float | None = None) -> tuple[MemberAddresses, ...]:
         """Returns the nodes of the cluster, sorted by node id, as last reported by a node.
 
-        This call needs no Raft leader, and the list can be outdated. `client` is "" for a node that
-        serves no clients (a witness). Raises Unavailable if no node answers in time.
+        This call needs no Raft leader, and the list can be outdated. `client` is "" for a restored
+        member that has not started yet. Raises Unavailable if no node answers in time.
         """
         discovery = self._steps.discovery
         if not await self._steps.greet_nodes(
@@ -132,7 +132,7 @@ class AsyncAdmin(ProcessBound):
         votes.
 
         address: the address of the node, HOST or HOST:PORT.
-        role: "voter", "learner" or "witness".
+        role: "voter" or "learner".
         priority: the Raft leadership moves to the voter with the highest priority. Default: 0.
         """
         change = members.add(node_id, address, role=role, priority=priority)

@@ -66,7 +66,6 @@ class Unavailable(OperationalError):
 class NotRaftLeader(Unavailable):
     """The client is pinned to a node that is not the Raft leader.
 
-    Only a witness refuses requests with this error. Other nodes forward requests to the leader.
     `leader_id` and `leader_address` name the leader if the node has reported it.
     """
 

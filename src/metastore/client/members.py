@@ -25,13 +25,13 @@ from metastore.transport.protocol.member_ops import (
 
 NODE_ID_MAX = (1 << 64) - 1
 
-MemberRole: TypeAlias = Literal["voter", "learner", "witness"]
+MemberRole: TypeAlias = Literal["voter", "learner"]
 Change: TypeAlias = tuple[object, ...]
 
 
 def add(node_id: int, address: str, *, role: MemberRole = "voter", priority: int = 0) -> Change:
     """Returns a change that adds a new node at this address. The node becomes a member when it
-    joins. `role` is "voter", "learner" or "witness"."""
+    joins. `role` is "voter" or "learner"."""
     if role not in tuple(Role):
         raise InvalidRequest(f"role must be one of {', '.join(Role)}, not {role!r}")
     fields = (_id(node_id), str(role), *_address(address), _priority(priority))

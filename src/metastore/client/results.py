@@ -276,7 +276,7 @@ class Refused:
 class Member:
     """One node of the cluster. `address` names it in endpoints and settings.
 
-    role: "voter", "learner" (receives all data, does not vote) or "witness" (votes, has no data).
+    role: "voter" or "learner" (receives all data, does not vote).
     state: "member", "joining" (a learner that will vote when it has caught up), "awaited" (has not
         joined yet) or "leaving" (votes until the current change is complete).
     peer, client, status, snapshot: its four sockets, in the format of ZeroMQ ("tcp://host:port").

@@ -112,10 +112,10 @@ def _conditions(situations: Mapping[int, Situation]) -> Iterator[Condition]:
     other nodes are silent to a node that is cut off."""
     term, leader_id = max((one.term, one.leader_id) for one in situations.values())
     yield ("leader", str(leader_id), term) if leader_id else ("leaderless", "", 0)
-    witnesses = [one for one in situations.values() if one.leader_id == leader_id]
-    witnesses = [situations[leader_id]] if leader_id in situations else witnesses
-    if all(witness.is_stalled for witness in witnesses):
+    views = [one for one in situations.values() if one.leader_id == leader_id]
+    views = [situations[leader_id]] if leader_id in situations else views
+    if all(view.is_stalled for view in views):
         yield ("stalled", "", 0)
-    for witness in witnesses:
-        yield from (("silent", str(node_id), 0) for node_id in witness.silent)
-        yield from (("alarm", Alarm(alarm).name, 0) for alarm in witness.alarms)
+    for view in views:
+        yield from (("silent", str(node_id), 0) for node_id in view.silent)
+        yield from (("alarm", Alarm(alarm).name, 0) for alarm in view.alarms)

@@ -217,10 +217,9 @@ def no_reserve(cluster: Statuses) -> Findings:
     failed += (n for n, symptoms in cluster.symptoms.items() if symptoms.lost_index)
     working = voters.difference(failed)
     broken = set(map(frozenset, cluster.broken_links("unreached_peers")))
-    witnesses = [n for n, member in cluster.members.items() if member.get("role") == "witness"]
 
     def can_elect(nodes: set[int]) -> bool:
-        candidates = nodes.difference(witnesses, cluster.leader.get("fenced", ()))
+        candidates = nodes.difference(cluster.leader.get("fenced", ()))
         votes = ({n for n in nodes if frozenset((n, one)) not in broken} for one in candidates)
         return any(all(2 * len(half & ids) > len(half) for half in halves if half) for ids in votes)
 

@@ -46,7 +46,7 @@ class Symptoms(NamedTuple):
 
 
 def has_leader(status: Status) -> bool:
-    """Returns whether the node receives messages of a leader. A learner or a witness keeps its
+    """Returns whether the node receives messages of a leader. A learner keeps its
     `leader_id` while it is disconnected, because it starts no election."""
     return bool(status.get("leader_id")) and not status.get("leaderless_s")
 

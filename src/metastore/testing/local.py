@@ -345,8 +345,8 @@ class LocalCluster(Nodes):
     def add_node(
         self, role: MemberRole = "voter", *, settings: Mapping[str, object] | None = None
     ) -> int:
-        """Adds a node and returns its id when the node is a member. `role` is "voter", "learner" or
-        "witness". `settings` are additional settings of this node. Raises NodeFailed or
+        """Adds a node and returns its id when the node is a member. `role` is "voter" or
+        "learner". `settings` are additional settings of this node. Raises NodeFailed or
         TimeoutError if the node does not join. Raises ValueError if links can be cut, because the
         other nodes have no links to the new one."""
         if self._wiring is not None:

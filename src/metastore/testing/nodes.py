@@ -28,7 +28,7 @@ from metastore.transport.encryption.secret import create_secret_file
 SOCKETS = ("peer", "client", "status", "snapshot")
 Engine: TypeAlias = Literal["memory", "rocksdb"]
 ENGINES = get_args(Engine)
-ROLES = ("voter", "learner", "witness")
+ROLES = ("voter", "learner")
 # The timeouts are short, so that a leader is elected and replaced quickly. The timeouts are long
 # enough for a busy test machine.
 SETTINGS: Mapping[str, object] = {"heartbeat_ms": 30, "election_timeout_ms": 300}

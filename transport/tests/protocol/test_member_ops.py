@@ -26,7 +26,7 @@ from metastore.transport.protocol.validation import MalformedRequest
 
 PLACES = ("tcp://h4:1", "tcp://h4:2", "tcp://h4:3", "tcp://h4:4")
 ONE_OF_EACH: dict[ChangeKind, Change] = {
-    ChangeKind.ADD: (1, 4, "witness", *PLACES, 10, "https://h4:2380"),
+    ChangeKind.ADD: (1, 4, "learner", *PLACES, 10, "https://h4:2380"),
     ChangeKind.JOIN: (2, 4, "voter", *PLACES, (1 << 64) - 1, "four", "http://h:1", "", 1, (5, 0)),
     ChangeKind.PROMOTE: (3, 4),
     ChangeKind.REMOVE: (4, 4),

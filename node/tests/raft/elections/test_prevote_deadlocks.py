@@ -107,12 +107,12 @@ EARLY_TERM: Position = (1, (1,))
 LATE_TERM: Position = (3, (1,))
 
 
-RESTARTED = [NOW, NOW | {"never_campaigns": True}]
+RESTARTED = [NOW, NOW | {"election_timeout_ticks": 2 * TICKS_MAX}]
 
 
-def test_a_node_is_elected_with_the_vote_of_a_witness_in_an_earlier_term() -> None:
-    """Case (ii). The restarted node is a witness. Any other node would start a pre-vote itself and
-    so receive the later term.
+def test_a_node_is_elected_with_the_vote_of_a_node_in_an_earlier_term() -> None:
+    """Case (ii). The restarted node has a long timeout. Any other node would start a pre-vote
+    itself and so receive the later term.
     """
     ticks_to_elect((LATE_TERM, EARLY_TERM), RESTARTED)
 

@@ -15,7 +15,7 @@ from metastore.node.raft.messages import (
     Message,
     RequestVote,
 )
-from metastore.node.raft.model import Change, ChangeType, ConfigurationChange, Entry, RaftRole
+from metastore.node.raft.model import Entry, RaftRole
 from metastore.node.tests.raft.raft_server import Server, accept, grant
 
 
@@ -155,40 +155,3 @@ def test_entries_can_be_applied_more_slowly_than_they_are_written() -> None:
     assert sum(len(batch.entries) for batch in server.applies) == 1  # no more until it is applied
     server.settle()
     assert server.core.last_applied == 21
-
-
-def entries_to(node: int, messages: list[Message]) -> list[int]:
-    return [entry.index for one in appends_to(node, messages) for entry in one.entries]
-
-
-def test_a_witness_receives_entries_only_after_a_voter_with_data_has_stored_them() -> None:
-    """Otherwise the witness could have an entry that no other node can restore after a power
-    failure. The witness would then vote for no node (seed 10071 of the simulator).
-    """
-    server = leader()
-    server.core.set_witnesses(frozenset({3}))
-    server.core.propose(b"a")
-    sent = server.read()
-    server.core.propose(b"b")
-    sent += server.read()
-    assert (entries_to(2, sent), entries_to(3, sent)) == ([2, 3], [])
-    server.write(1)
-    assert entries_to(3, server.read()) == [2]
-    # The leader's disk is slow. A copy on another voter's disk is sufficient.
-    server.step(*(accept(append) for append in appends_to(2, sent)))
-    assert entries_to(3, server.read()) == [3]
-
-
-def test_a_leader_being_removed_sends_entries_to_a_witness_after_another_voter_has_them() -> None:
-    """Otherwise only the witness would have the entries that the leader committed last with its
-    help (seed 1626).
-    """
-    server = leader()
-    server.core.set_witnesses(frozenset({3}))
-    server.core.propose_change(ConfigurationChange((Change(ChangeType.REMOVE, 1),)))
-    server.core.propose(b"after it")
-    sent = server.read()
-    server.write()
-    assert entries_to(3, server.read()) == []  # although they are on the leader's disk
-    server.step(*(accept(append) for append in appends_to(2, sent)))
-    assert entries_to(3, server.read()) == [2, 3]

@@ -123,7 +123,6 @@ def hash_(ctx: click.Context, revision: int, output: str) -> None:
     Exits with 1 if two nodes differ, and with 3 if a node does not answer.
     """
     with open_client(ctx) as client:
-        # A witness has no data, and no client socket.
         nodes = [node for node in client.admin.known_nodes() if node.client]
         revision = revision or client.admin.hash().hash_revision
     rows = [_hash_of(ctx, n.node_id, address_for_client(n.client), revision) for n in nodes]

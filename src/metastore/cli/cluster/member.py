@@ -57,9 +57,7 @@ def _serve_line(member: Member, members: Sequence[Member], cluster_id: int, has_
     endpoints = [
         other.address
         for other in members
-        if other.node_id != member.node_id
-        and other.role != Role.WITNESS
-        and other.state != MemberState.AWAITED
+        if other.node_id != member.node_id and other.state != MemberState.AWAITED
     ]
     arguments = ["metastore", "serve", "--node-id", str(member.node_id)]
     arguments += ["--cluster-id", str(cluster_id), "--data-dir", "DATA_DIR"]
@@ -127,7 +125,7 @@ def list_(ctx: click.Context, level: Level, output: str) -> None:
     type=click.Choice([role.value for role in Role]),
     default=Role.VOTER.value,
     show_default=True,
-    help="voter; learner (has all data, does not vote); witness (votes, has no data).",
+    help="A learner has all data, but does not vote.",
 )
 @click.option(
     "--priority",

@@ -135,7 +135,7 @@ def test_status_lists_every_node_and_reports_nodes_that_do_not_answer(
 ) -> None:
     cluster = make_cluster(2, leader_id=2)
     endpoints = ("--endpoints", cluster[2].address, "--timeout", "0.4")
-    cluster.infos = [cluster.members()[0]._replace(role="witness"), cluster.members()[1]]
+    cluster.infos = [cluster.members()[0]._replace(role="learner"), cluster.members()[1]]
     cluster[1].stop()
     shown = run(*endpoints, "status")
     assert shown.exit_code == 1
@@ -143,7 +143,7 @@ def test_status_lists_every_node_and_reports_nodes_that_do_not_answer(
     assert rows[1][:2] == ["1", "no_answer"]
     first, second = (str(NodeAddress(*member[3:7])) for member in cluster.infos)
     assert rows[2] == ["2", "leader", "7", "2", "12", "12", "voter", second]
-    assert rows[1][-2:] == ["witness", first]
+    assert rows[1][-2:] == ["learner", first]
     verdict = "needs attention: node 1 does not answer"
     assert shown.stdout.splitlines()[-1] == verdict
     reported = json.loads(run(*endpoints, "status", "-o", "json").stdout)

@@ -68,7 +68,7 @@ class Discovery:
         self.cluster_id = 0  # 0: no node has reported it yet
         self.leader_id = 0  # 0: no leader was reported
         self.known_revision = 0  # the highest revision in any reply so far
-        self.members: dict[int, MemberAddresses] = {}  # a witness has no client address
+        self.members: dict[int, MemberAddresses] = {}
         self._members_source_id = 0  # the node that reported `members`
         self.reason = "no node has been reached yet"  # why there is no leader to send requests to
         self.pause = Pause()  # for all requests that need the leader
@@ -284,13 +284,10 @@ class Discovery:
         return member.client or None
 
     def holds_data(self, endpoint: str, now: float) -> bool:
-        """Returns whether the node at this endpoint can serve reads and watches. A witness and a
-        fenced replica cannot. For a pinned client the result is True, so that the program receives
-        the error of the node."""
-        if now < self._fenced.get(endpoint, now) and not self.is_pinned:
-            return False
-        member = self.members.get(self._node_of.get(endpoint, 0))
-        return self.is_pinned or member is None or bool(member.client)
+        """Returns whether the node at this endpoint can serve reads and watches. A fenced replica
+        cannot. For a pinned client the result is True, so that the program receives the error of
+        the node."""
+        return self.is_pinned or now >= self._fenced.get(endpoint, now)
 
     def _forget_unlisted(self, endpoint: str) -> None:
         """Removes all endpoints that are neither in the new member list of the leader nor given by

@@ -43,7 +43,6 @@ class FakeCluster:
         self.answers: dict[int, Any] = {}  # operation code -> result, if not implemented here
         self.applied: list[Any] = []  # every operation that changed something, in order
         self.infos: list[MemberInfo] | None = None  # if None, each node is a voter
-        self.witness_ids: set[int] = set()  # greetings contain no client address for them
         self.lock = threading.Lock()
         self.nodes: list[FakeNode] = []
         for node_id in range(1, nodes_count + 1):
@@ -69,10 +68,7 @@ class FakeCluster:
 
     def shown(self) -> list[tuple[int, str, str]]:
         """Returns the members as they appear in greetings."""
-        return [
-            (n.node_id, "" if n.node_id in self.witness_ids else n.client_address, n.status_address)
-            for n in self.nodes
-        ]
+        return [(n.node_id, n.client_address, n.status_address) for n in self.nodes]
 
     def members(self) -> list[MemberInfo]:
         """Returns the members as they appear in the member list."""

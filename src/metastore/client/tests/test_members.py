@@ -40,7 +40,7 @@ def test_the_member_list_comes_from_the_leader_and_marks_the_leader(make_cluster
     leading = MemberInfo(
         2, "voter", "member", "p", "c", "s", "n", 77, 5, "b", "http://b:1,https://b:2"
     )
-    awaited = MemberInfo(1, "witness", "awaited", "q", "d", "t", "o", 0, 0)
+    awaited = MemberInfo(1, "learner", "awaited", "q", "d", "t", "o", 0, 0)
     cluster.infos = [leading, awaited]
     with client_of(cluster[1]) as client:
         assert client.admin.members() == (
@@ -55,7 +55,7 @@ def test_the_member_list_comes_from_the_leader_and_marks_the_leader(make_cluster
 
 def test_every_member_change_is_encoded_as_the_protocol_requires(cluster: Any) -> None:
     with client_of(cluster.leader) as client:
-        after = client.admin.member_add(4, "h4:1", role="witness", priority=3)
+        after = client.admin.member_add(4, "h4:1", role="learner", priority=3)
         client.admin.member_promote(4)
         client.admin.member_remove(4, 5, force=True)
         client.admin.member_update(4, priority=0)
@@ -65,7 +65,7 @@ def test_every_member_change_is_encoded_as_the_protocol_requires(cluster: Any) -
     assert [
         ([list(change) for change in some], forced) for some, forced in changes_of(cluster)
     ] == [
-        ([[ChangeKind.ADD, 4, "witness", *SOCKETS, 3, ""]], False),
+        ([[ChangeKind.ADD, 4, "learner", *SOCKETS, 3, ""]], False),
         ([[ChangeKind.PROMOTE, 4]], False),
         ([[ChangeKind.REMOVE, 4], [ChangeKind.REMOVE, 5]], True),
         ([[ChangeKind.UPDATE, 4, "", "", "", "", 0, ""]], False),
@@ -168,7 +168,7 @@ def test_a_malformed_reply_to_move_leader_is_refused(cluster: Any) -> None:
     [
         (lambda: m.remove(0), r"node_id must be a whole number, at least 1, not 0"),
         (lambda: m.promote(1 << 64), "node_id must be a whole number, at most"),
-        (lambda: m.add(4, "h4:1", role="king"), "one of voter, learner, witness, not 'king'"),
+        (lambda: m.add(4, "h4:1", role="king"), "one of voter, learner, not 'king'"),
         (lambda: m.add(4, "h4:1", priority=1001), "at most 1000, not 1001"),
         (lambda: m.add(4, "http://h4:1"), "must look like HOST or HOST:PORT"),
         (lambda: m.add(4, "*:1"), "not a wildcard"),

@@ -90,7 +90,7 @@ function roleOf(node, model) {
   if (node.isMissing) return "No answer";
   if (node.member.state !== "member")
     return { joining: "Joins", awaited: "Awaited" }[node.member.state] ?? "Leaves";
-  if (node.member.role !== "voter") return node.member.role === "witness" ? "Witness" : "Learner";
+  if (node.member.role === "learner") return "Learner";
   return node.follows ? "Follower" : "No leader";
 }
 

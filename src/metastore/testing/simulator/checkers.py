@@ -156,9 +156,7 @@ class StandingCheckers:
         for entry in log.slice(low, core.commit_index + 1):
             found = (entry.term, entry.data)
             known = self.committed.setdefault(entry.index, found)
-            # A witness receives entries without their data.
-            is_same = known == found or (known[0] == entry.term and not (known[1] and entry.data))
-            if not is_same:
+            if known != found:
                 raise Violation(
                     f"node {node.node_id} commits entry {entry.index} of term {entry.term}; "
                     f"committed there was one of term {known[0]}"
@@ -170,7 +168,7 @@ class StandingCheckers:
     def _check_state(self, node: SimulatedNode) -> None:
         """Checks that replicas with the same applied index have the same state (I5)."""
         store = node.real.store
-        if not node.holds_data or store.is_busy:  # a busy store has applied a part of a group
+        if store.is_busy:  # a busy store has applied a part of a group
             return
         state = (
             store.revision,
@@ -201,18 +199,14 @@ class StandingCheckers:
         for entry in entries:
             found = (previous_term, entry.data)
             known = self._entries.setdefault((entry.index, entry.term), found)
-            if known != found and not self._is_stripped(known, found):
+            # The term before an entry is 0 if the previous entry was compacted.
+            follows_other_term = known[0] and previous_term and known[0] != previous_term
+            if known[1] != entry.data or follows_other_term:
                 raise Violation(
                     f"node {node.node_id} appends entry {entry.index} of term {entry.term} after "
                     f"term {previous_term}; elsewhere it is another, or comes after term {known[0]}"
                 )
             previous_term = entry.term
-
-    def _is_stripped(self, known: tuple[int, bytes], found: tuple[int, bytes]) -> bool:
-        """Returns whether the difference is allowed. A witness stores entries without data. The
-        term before an entry is 0 if the previous entry was compacted."""
-        same_data = known[1] == found[1] or not (known[1] and found[1])
-        return same_data and (known[0] == found[0] or not (known[0] and found[0]))
 
     def on_durable(self, node: SimulatedNode, messages: Sequence[StorageAppend]) -> None:
         durable = self._durable.setdefault(node.node_id, _Durable())

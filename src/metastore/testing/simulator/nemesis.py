@@ -367,7 +367,6 @@ HARMS: dict[str, Callable[[Harm], Mend]] = {
     "transfer": _transfer,
     "new member": _joins(Role.VOTER),
     "learner": _joins(Role.LEARNER),
-    "witness": _joins(Role.WITNESS),
     "removed member": _removed_member,
     "emptied disk": _emptied_disk,
     "other bootstrap": _other_bootstrap,

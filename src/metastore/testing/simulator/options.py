@@ -16,7 +16,7 @@ KILLS = ("kill", "power", "power at an operation", "kill all", "power of all", "
 CUTS = ("partition", "one-way cut", "isolated leader", "bridge", "lonely node")
 SLEEPS = ("sleep", "sleeping leader", "clock jump")
 DISKS = ("slow disk", "failing sync", "full disk", "bit rot")
-CHANGES = ("transfer", "new member", "removed member", "emptied disk", "learner", "witness")
+CHANGES = ("transfer", "new member", "removed member", "emptied disk", "learner")
 # Drawn separately, so that the other faults of a seed stay the same.
 BOOTSTRAPS = ("other bootstrap",)
 # Drawn from their own random numbers, so that runs of other seeds stay the same.

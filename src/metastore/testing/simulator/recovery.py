@@ -76,8 +76,7 @@ class Recovery:
             return  # the voters are about to change, so the rest might not be a majority
         configuration = leader.real.core.raft.configuration
         voters = sorted(configuration.voters)
-        # A witness can have an entry that only the minority can supply.
-        if configuration.voters_outgoing or not all(node.holds_data for node in cluster.running()):
+        if configuration.voters_outgoing:
             return
         chance.shuffle(voters)
         if chance.random() < 0.5:

@@ -22,11 +22,9 @@ from metastore.testing.simulator.simulation import Simulation
 
 
 def check_replicas(cluster: SimulatedNodes) -> None:
-    """Compares all keys and values of all running nodes that hold data."""
+    """Compares all keys and values of all running nodes."""
     first: tuple[int, list[tuple[bytes, bytes]]] | None = None
     for node in cluster.running():
-        if not node.holds_data:
-            continue
         try:
             held = list(node.real.store.scan())
         except StorageDamaged:

@@ -250,7 +250,7 @@ def grow_and_shrink() -> None:
         assert cluster.has_role(3, "learner")
         cluster.remove_node(2)
         assert cluster.node_ids == [1, 3]
-        assert cluster.add_node("witness") == 4
+        assert cluster.add_node() == 4
         raise ZeroDivisionError
 
 

@@ -31,17 +31,17 @@ def changes_of(cluster: Any) -> list[Any]:
 
 
 def test_member_list_shows_every_member_and_the_next_steps(cluster: Any, run: Run) -> None:
-    cluster.infos = [info(1), info(2, "witness"), info(3, state="joining"), info(5, "learner")]
-    cluster.infos += [info(4, "witness", "awaited"), info(6, state="leaving")]
+    cluster.infos = [info(1), info(2), info(3, state="joining"), info(5, "learner")]
+    cluster.infos += [info(4, "learner", "awaited"), info(6, state="leaving")]
     cluster.infos += [info(7, state="awaited")]
     shown = run("member", "list")
     rows = [line.split() for line in shown.stdout.splitlines()]
     assert rows[0][:5] == ["node", "role", "state", "leads", "priority"]
     assert rows[1] == ["1", "voter", "member", "leader", "0", "h1:1", "-"]
     assert [row[:4] for row in rows[2:]] == [
-        ["2", "witness", "member", "-"],
+        ["2", "voter", "member", "-"],
         ["3", "voter", "joining", "-"],
-        ["4", "witness", "awaited", "-"],
+        ["4", "learner", "awaited", "-"],
         ["5", "learner", "member", "-"],
         ["6", "voter", "leaving", "-"],
         ["7", "voter", "awaited", "-"],
@@ -53,8 +53,8 @@ def test_member_list_shows_every_member_and_the_next_steps(cluster: Any, run: Ru
         "metastore: node 6 votes until the current membership change is complete",
         "metastore: node 7 has not joined yet",
     ]
-    # The addresses to join do not include witnesses and absent nodes.
-    assert "--join h1:1,h3:1,h5:1,h6:1 --role witness" in notes[1]
+    # The addresses to join do not include absent nodes.
+    assert "--join h1:1,h2:1,h3:1,h5:1,h6:1 --role learner" in notes[1]
 
 
 def test_the_suggested_start_command_includes_key_options_if_the_cluster_uses_keys(
@@ -98,17 +98,17 @@ def test_member_list_with_a_local_read_works_without_a_leader(make_cluster: Any,
 
 
 def test_member_add_prints_the_command_that_starts_the_node(cluster: Any, run: Run) -> None:
-    cluster.infos = [info(1), info(4, "witness", "awaited")]
-    added = run("member", "add", "4", "h4:1", "--role", "witness", "--priority", "2")
+    cluster.infos = [info(1), info(4, "learner", "awaited")]
+    added = run("member", "add", "4", "h4:1", "--role", "learner", "--priority", "2")
     assert added.exit_code == 0, added.output
     first, line = added.stdout.splitlines()
-    assert first == "node 4 was added as a witness; start it with an empty data_dir:"
+    assert first == "node 4 was added as a learner; start it with an empty data_dir:"
     assert shlex.split(line) == [
         *("metastore", "serve", "--node-id", "4", "--cluster-id", "77", "--data-dir", "DATA_DIR"),
-        *("--join", "h1:1", "--role", "witness", "--address", "h4:1"),
+        *("--join", "h1:1", "--role", "learner", "--address", "h4:1"),
     ]
     places = info(4)[3:7]
-    assert changes_of(cluster) == [(((1, 4, "witness", *places, 2, ""),), False)]
+    assert changes_of(cluster) == [(((1, 4, "learner", *places, 2, ""),), False)]
     cluster.infos = [info(1), info(4)]
     again = run("member", "add", "4", "h4:1")
     assert again.stdout == "node 4 is already a voter\n"

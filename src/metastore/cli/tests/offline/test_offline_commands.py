@@ -60,11 +60,11 @@ def test_inspect_prints_one_json_object_per_line(backup: Path, tmp_path: Path) -
 
 
 def test_restore_accepts_members_with_addresses_and_roles(backup: Path, tmp_path: Path) -> None:
-    made = restore(backup, tmp_path / "data", "--members", "a,4=127.0.0.1:8001/witness")
+    made = restore(backup, tmp_path / "data", "--members", "a,4=127.0.0.1:8001/learner")
     assert made.exit_code == 0, made.output
     shown = run("inspect", tmp_path / "data").stdout
-    assert "voters [1, 4]" in shown
-    assert "node_id 4, role witness, state member, peer tcp://127.0.0.1:8001" in shown
+    assert "learners [4]" in shown
+    assert "node_id 4, role learner, state member, peer tcp://127.0.0.1:8001" in shown
 
 
 @pytest.mark.rocksdb

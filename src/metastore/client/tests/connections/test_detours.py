@@ -1,4 +1,4 @@
-"""A client gets around a leader that it cannot reach, moved members, and witnesses."""
+"""A client gets around a leader that it cannot reach, and moved members."""
 
 import threading
 from collections.abc import Callable
@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from metastore import Client, NotRaftLeader
+from metastore import Client
 from metastore.client.connections import discovery
 from metastore.client.tests.fake_node import FakeNode
 from metastore.testing.waiting import eventually
@@ -107,33 +107,3 @@ def test_a_client_follows_a_cluster_whose_nodes_change_their_addresses_in_turn(
         assert item.value == b"1"
         cluster.leader_id = 1
         client.put("a", "2")
-
-
-def test_reads_and_watches_avoid_a_witness_among_the_given_endpoints(make_cluster: Any) -> None:
-    cluster = make_cluster(2, leader_id=2)
-    witness, holder = cluster.nodes
-    cluster.witness_ids.add(1)
-    witness.default_act = "not_leader"
-    with Client([witness.address, holder.address]) as client:
-        client.put("a", "1")
-        for _ in range(3):
-            item = client.get("a", level="local")
-            assert item is not None
-            assert item.value == b"1"
-        witness.requests.clear()
-        client.get("a", level="local")
-        client.watch("a").close()
-        assert witness.requests == []
-        assert witness.watch_frames == []
-
-
-def test_a_client_pinned_to_a_witness_receives_the_address_of_the_leader(make_cluster: Any) -> None:
-    cluster = make_cluster(2, leader_id=2)
-    cluster.witness_ids.add(1)
-    cluster[1].default_act = "not_leader"
-    with (
-        Client(cluster[1].address, is_pinned=True) as client,
-        pytest.raises(NotRaftLeader) as caught,
-    ):
-        client.get("a", level="local")
-    assert (caught.value.leader_id, caught.value.leader_address) == (2, cluster[2].address)

@@ -74,21 +74,6 @@ def member(node_id: int, place: str) -> MemberAddresses:
     return MemberAddresses(node_id, place, "")
 
 
-def test_a_witness_is_not_used_for_data_even_if_the_user_gave_its_endpoint() -> None:
-    discovery = Discovery(["tcp://witness:7002", "tcp://n1:7002"], is_pinned=False)
-    members = [member(1, "tcp://n1:7002"), member(2, "tcp://n2:7002"), member(3, ""), member(4, "")]
-    discovery.on_welcome("tcp://witness:7002", 5, 3, 4, members)
-    assert discovery.endpoints() == ("tcp://witness:7002", "tcp://n1:7002", "tcp://n2:7002")
-    assert discovery.leader_endpoint_or_none() is None
-    assert not discovery.holds_data("tcp://witness:7002", 0.0)
-    discovery.on_welcome("tcp://n1:7002", 5, 1, 1, members)
-    assert not discovery.holds_data("tcp://witness:7002", 0.0)  # given by the user, so remembered
-    assert discovery.holds_data("tcp://n2:7002", 0.0)  # no reply yet, so worth an attempt
-    pinned = Discovery(["tcp://witness:7002"], is_pinned=True)
-    pinned.on_welcome("tcp://witness:7002", 5, 3, 1, members)
-    assert pinned.holds_data("tcp://witness:7002", 0.0)  # the node must report this itself
-
-
 def test_the_outdated_member_list_of_a_follower_does_not_restore_a_removed_member() -> None:
     discovery = picture(leader_id=1)
     now = [member(1, "tcp://n1:7002"), member(3, "tcp://moved:7002")]

@@ -141,8 +141,8 @@ def test_a_member_that_has_not_joined_is_listed_without_name_and_client_urls() -
     assert shown == rpc.Member(ID=4, peerURLs=["http://h4:1"], isLearner=True)
 
 
-def test_joining_voters_and_witnesses_are_not_listed_as_learners() -> None:
-    link = MembersLink([info(1, state="joining"), info(2, "witness")])
+def test_joining_voters_are_not_listed_as_learners() -> None:
+    link = MembersLink([info(1, state="joining"), info(2)])
     assert [member.isLearner for member in answer(link, "list").members] == [False, False]
 
 

@@ -31,7 +31,6 @@ from metastore.testing.simulator.machine.environment import (
 )
 from metastore.testing.simulator.network import ProcessorConditions, machine_of
 from metastore.testing.simulator.simulation import SimulatedProcess, Simulation
-from metastore.transport.protocol.member_ops import Role
 
 
 class QuietLogger(Logger):
@@ -143,13 +142,6 @@ class SimulatedNode:
     @property
     def directory_id(self) -> int:
         return self._identity.directory_id
-
-    @property
-    def holds_data(self) -> bool:
-        """False for a witness, even if the member record of the node does not contain this role
-        yet."""
-        is_witness = self.real.is_witness
-        return not is_witness and self.settings.role != Role.WITNESS
 
     @property
     def is_running(self) -> bool:

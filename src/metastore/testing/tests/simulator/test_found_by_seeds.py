@@ -31,30 +31,6 @@ def test_a_learner_that_was_removed_while_isolated_detects_its_removal() -> None
     assert isinstance(learner.ended_by, RemovedFromCluster)
 
 
-def test_a_witness_votes_for_a_node_that_lost_power_while_its_disk_was_slow() -> None:
-    """Found by seeds 10071 and 10324. The witness received an entry before the only node with data
-    had synced it. After that node lost the entry, the witness no longer voted for it.
-    """
-    simulation = Simulation(1)
-    cluster = SimulatedNodes(simulation, size=1)
-    cluster.start()
-    cluster.settle()
-    cluster.join(2, "witness")
-    node = cluster.nodes[1]
-    voters = node.real.core.raft.tracker
-    assert simulation.run_until(lambda: 2 in voters.configuration.all_voters, 30.0)
-    harm = Harm(cluster, simulation.chance("test"))
-    # After the first entry, the node restarts with both nodes as voters.
-    for slowness_s in (0.0, 1000.0):
-        node.disk.slowness_s = slowness_s
-        ask_leader(harm, ops.put("key", "value"))
-        simulation.run_for(1.0)
-    node.lose_power()
-    node.disk.slowness_s = 0.0
-    node.start()
-    assert simulation.run_until(lambda: cluster.leader_or_none() is node, 30.0)
-
-
 def _learners(cluster: SimulatedNodes) -> frozenset[int]:
     leader = cluster.leader_or_none()
     return (
