@@ -83,7 +83,9 @@ def main() -> int:
 
     try:
         options.sockets = [parse_node_address(text).status for text in options.addresses]
-        security = find_target(None, options.secret_file).security
+        # With both addresses and a secret, METASTORE_URL does not count.
+        endpoints = options.addresses if options.secret_file else None
+        security = find_target(endpoints, options.secret_file).security
     except (BadAddress, InvalidRequest) as error:
         print(f"error: {error}", file=sys.stderr)
         return 2

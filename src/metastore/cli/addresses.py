@@ -67,7 +67,7 @@ def find_security(ctx: click.Context) -> ClientSecurity | None:
     invalid keys."""
     try:
         token = _token_or_none(ctx)
-        return read_security(_find_secret_file(ctx)) or (token and ClientSecurity(token))
+        return ClientSecurity(token) if token else read_security(_find_secret_file(ctx))
     except InvalidRequest as error:
         raise click.UsageError(str(error), ctx) from None
 
@@ -87,6 +87,10 @@ def _token_or_none(ctx: click.Context) -> Token | None:
 
 
 def _url_or_none(ctx: click.Context) -> Url | None:
+    """Returns METASTORE_URL, unless the options name both the nodes and their secret."""
+    source_of = ctx.find_root().get_parameter_source
+    if source_of("endpoints") is source_of("secret_file") is ParameterSource.COMMANDLINE:
+        return None
     try:
         return None if _names_a_place(ctx) else url_of_environment_or_none()
     except InvalidRequest as error:

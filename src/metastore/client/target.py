@@ -59,7 +59,8 @@ def _parsed(url: str, source: str) -> Url:
 
 
 def _target_of(url: Url, secret_file: FilePath | None) -> Target:
-    security = read_security(secret_file) or (url.token and ClientSecurity(url.token))
+    # A secret that is also given must not turn a restricted program into the administrator.
+    security = ClientSecurity(url.token) if url.token else read_security(secret_file)
     return Target(parse_endpoints(url.addresses), security)
 
 

@@ -69,13 +69,15 @@ def test_commands_take_the_secret_from_the_option_the_variable_or_the_cluster_fi
     assert (refused.exit_code, f"no node answers; {OTHER_KEY}" in refused.stdout) == (3, True)
 
 
-def test_the_url_replaces_the_other_variables_but_not_the_options(
+def test_the_token_of_the_url_counts_unless_options_name_the_nodes_and_the_secret(
     run: Run, cluster: FakeCluster, url: str
 ) -> None:
     others = {"METASTORE_ENDPOINTS": "tcp://127.0.0.1:1", "METASTORE_SECRET_FILE": "secret"}
     assert "leader" in run("status", METASTORE_URL=url, **others).stdout
+    assert "leader" in run("--secret-file", "secret", "status", METASTORE_URL=url).stdout
     assert set(cluster.asked_keys) == {OURS.public}
-    assert run("--secret-file", "secret", "put", "a", "1", METASTORE_URL=url).exit_code == 0
+    options = ("--endpoints", cluster.leader.address, "--secret-file", "secret")
+    assert run(*options, "put", "a", "1", METASTORE_URL=url).exit_code == 0
     assert cluster.asked_keys[-1] == read_secret_file("secret")[0].client.keys.public
 
 

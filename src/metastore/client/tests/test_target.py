@@ -7,6 +7,7 @@ import subprocess
 import sys
 import threading
 import time
+from pathlib import Path
 from typing import Any
 
 import click
@@ -22,8 +23,12 @@ from metastore.client.errors import Unavailable
 from metastore.client.target import (
     ENDPOINTS_VARIABLE,
     SECRET_FILE_VARIABLE,
+    URL_VARIABLE,
     find_target,
 )
+from metastore.transport.encryption.curve_keys import new_keys
+from metastore.transport.encryption.secret import create_secret_file
+from metastore.transport.encryption.tokens import Token, format_url
 
 
 @pytest.mark.parametrize("client_class", [Client, aio.Client])
@@ -44,6 +49,21 @@ def test_the_secret_variable_applies_only_if_the_endpoints_come_from_the_environ
     assert find_target("tcp://a:1", None).security is None
     with pytest.raises(InvalidRequest, match="nowhere"):
         find_target(None, None)
+
+
+def test_the_token_of_a_url_wins_over_a_secret_file(
+    make_cluster: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path, keys = tmp_path / "secret", new_keys()
+    server = create_secret_file(path).server
+    cluster = make_cluster(node_keys=[server])
+    url = format_url(Token(keys, (server.public,)), [cluster.leader.address])
+    monkeypatch.setenv(URL_VARIABLE, url)
+    monkeypatch.setenv(SECRET_FILE_VARIABLE, str(path))
+    for endpoints, secret_file in ((url, path), (url, None), (None, path), (None, None)):
+        with Client(endpoints, secret_file=secret_file) as client:
+            client.get("a")
+    assert set(cluster.asked_keys) == {keys.public}
 
 
 def test_the_client_and_the_command_use_the_same_environment_variables() -> None:
