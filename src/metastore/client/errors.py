@@ -66,6 +66,7 @@ class Unavailable(OperationalError):
 class NotRaftLeader(Unavailable):
     """The client is pinned to a node that is not the Raft leader.
 
+    Followers usually forward or serve a request. A new member refuses reads until it has data.
     `leader_id` and `leader_address` name the leader if the node has reported it.
     """
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from metastore import Client
+from metastore import Client, NotRaftLeader
 from metastore.client.connections import discovery
 from metastore.client.tests.fake_node import FakeNode
 from metastore.testing.waiting import eventually
@@ -45,6 +45,17 @@ def test_a_pinned_client_writes_through_a_follower(make_cluster: Any) -> None:
         client.put("a", "1")
     assert cluster[1].forwarded
     assert cluster[2].hellos_count == 0
+
+
+def test_a_client_pinned_to_a_node_without_data_learns_the_leader(make_cluster: Any) -> None:
+    cluster = make_cluster(2, leader_id=2)
+    cluster[1].default_act = "not_leader"
+    with (
+        Client(cluster[1].address, is_pinned=True) as client,
+        pytest.raises(NotRaftLeader) as caught,
+    ):
+        client.get("a", level="local")
+    assert (caught.value.leader_id, caught.value.leader_address) == (2, cluster[2].address)
 
 
 def test_a_write_to_the_leader_does_not_overtake_a_forwarded_one(
