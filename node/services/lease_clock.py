@@ -38,11 +38,13 @@ class _LeaseTimes:
 
     `queued_s` is the time under which the queue contains the lease. This time is never after the
     deadline, and it is infinity if the lease is not in the queue. `replicated_s` is the remaining
-    time that every replica stored at the last change of the lease."""
+    time that every replica stored at the last change of the lease. `renewed_at` is the index of
+    the grant or renewal from which the deadline follows."""
 
     deadline_s: float
     queued_s: float
     replicated_s: int
+    renewed_at: int
 
 
 class LeaseClock:
@@ -59,7 +61,6 @@ class LeaseClock:
         self._leases: dict[int, _LeaseTimes] = {}
         self._queue: list[tuple[float, int]] = []  # a heap of (time, lease); some are outdated
         self._expired: dict[int, None] = {}  # in the order of their expiry
-        self._proposed: dict[int, int] = {}  # {lease: remaining seconds in the last checkpoints}
         self._to_examine: list[int] = []
         self._examined_s = clock()
 
@@ -94,15 +95,15 @@ class LeaseClock:
         for lease, ttl_s in [(change.lease, change.ttl_s) for change in changes]:
             self._expired.pop(lease, None)
             previous = self._leases.pop(lease, None)
-            proposed_s = self._proposed.pop(lease, None)
             if ttl_s <= 0:
                 continue
             deadline = now + ttl_s
-            if previous is not None and ttl_s == proposed_s:
-                # This change is the checkpoint that this node proposed. The time in a checkpoint is
+            renewed_at = self._store.lease_renewed_at(lease)
+            if previous and ttl_s < previous.replicated_s and renewed_at == previous.renewed_at:
+                # A checkpoint, with no renewal before it in the same group of entries. Its time is
                 # rounded up and arrives late, so it must not extend the lease.
                 deadline = min(deadline, previous.deadline_s)
-            self._leases[lease] = _LeaseTimes(deadline, deadline, ttl_s)
+            self._leases[lease] = _LeaseTimes(deadline, deadline, ttl_s, renewed_at)
             if previous is not None and previous.queued_s <= deadline:
                 self._leases[lease].queued_s = previous.queued_s  # `expired` corrects the time
             else:
@@ -162,7 +163,6 @@ class LeaseClock:
             remaining_s = math.ceil(running.deadline_s - now)
             if 0 < remaining_s < running.replicated_s * CHECKPOINT_SHARE:
                 found.append((lease, remaining_s))
-        self._proposed = dict(found)
         return found
 
     def _shrink_queue(self) -> None:

@@ -10,10 +10,14 @@ from metastore.node.services.lease_clock import LeaseClock
 
 
 class Store:
-    """A store with only the method that the clock calls."""
+    """A store with only the methods that the clock calls."""
 
     def __init__(self) -> None:
         self.changes: list[LeaseChange] = []
+        self.renewed_at = 1
+
+    def lease_renewed_at(self, _lease: int) -> int:
+        return self.renewed_at
 
     def take_lease_changes(self) -> Sequence[LeaseChange]:
         changes, self.changes = self.changes, []
@@ -192,6 +196,18 @@ def test_the_checkpoints_of_the_node_itself_do_not_extend_a_lease(bench: Bench) 
     assert bench.expired() == []
     bench.now_s += 0.2
     assert bench.expired() == [7]
+
+
+def test_a_renewal_counts_if_it_is_applied_together_with_a_later_checkpoint(bench: Bench) -> None:
+    """The checkpoint of this node was lost. The next leader records the same number of seconds."""
+    bench.apply((7, 100))
+    bench.now_s += 20
+    assert bench.checkpoints() == [(7, 80)]
+    bench.now_s += 70
+    bench.store.renewed_at += 1
+    bench.apply((7, 80))
+    bench.now_s += 79
+    assert bench.expired() == []
 
 
 def test_another_nodes_checkpoint_shortens_a_lease(bench: Bench) -> None:
