@@ -345,7 +345,7 @@ _SHAPES: dict[type[m.Message], _Shape] = {
     m.AppendEntries: _Shape(1, (*_PREV_LOG, _ENTRIES), _check_append),
     m.AppendEntriesReply: _Shape(2, (*_integers("index", "hint_index", "hint_term"), _REJECTED)),
     m.Heartbeat: _Shape(3, (*_integers("commit_index", "read_sequence"), _PROMISE, _SUCCESSORS)),
-    m.HeartbeatReply: _Shape(4, _integers("read_sequence")),
+    m.HeartbeatReply: _Shape(4, _integers("read_sequence", "promise_ms")),
     m.RequestVote: _Shape(5, (*_LAST_LOG, _FORCED)),
     m.RequestVoteReply: _Shape(6, (_REJECTED,)),
     m.RequestPreVote: _Shape(7, (*_LAST_LOG, _FORCED)),

@@ -36,6 +36,8 @@ class RaftConfig:
     heartbeat_ticks: int
     storage: LogReader
     random: RandomSource
+    tick_ms: int = 1  # only to compare promises, because nodes can have ticks of different lengths
+    promised_ticks: int = 0  # for which a promise from before a restart may still be valid
     applied: int = 0  # last index that the state machine has already applied
     max_append_bytes: int = NO_LIMIT  # limit for one AppendEntries; one entry is always allowed
     max_committed_bytes_per_ready: int = 0  # 0: same as max_append_bytes
@@ -56,6 +58,12 @@ class RaftConfig:
     disable_proposal_forwarding: bool = False  # True
     disable_change_validation: bool = False  # False
     step_down_on_removal: bool = False  # True
+
+    @property
+    def lease_ticks(self) -> int:
+        """The part of an election timeout on which a lease may rely. One tick is left for rounding,
+        because the current tick can be about to end. One is for clocks of different speeds."""
+        return self.election_timeout_ticks - 2
 
     @property
     def turn_ticks(self) -> int:

@@ -50,8 +50,11 @@ def on_heartbeat(raft: RaftState, heartbeat: Heartbeat) -> None:
     """Updates the follower's commit index and replies to the leader.
 
     The caller has already recorded the sender as the leader."""
+    promise_ms = 0
     if heartbeat.asks_for_promise:
-        raft.promised_until = raft.ticks + raft.config.election_timeout_ticks
+        until = raft.ticks + raft.config.election_timeout_ticks
+        raft.promised_until = max(raft.promised_until, until)
+        promise_ms = max(1, raft.config.lease_ticks * raft.config.tick_ms)
     raft.successors = heartbeat.successors
     commit_index = heartbeat.commit_index
     if not raft.config.is_synced:
@@ -64,5 +67,6 @@ def on_heartbeat(raft: RaftState, heartbeat: Heartbeat) -> None:
             to=heartbeat.sender,
             term=raft.term,
             read_sequence=heartbeat.read_sequence,
+            promise_ms=promise_ms,
         )
     )

@@ -115,7 +115,7 @@ class Heartbeat(Message):
     also confirms all earlier numbers.
 
     With `asks_for_promise`, the reply renews the leader's lease, and the follower elects no other
-    leader for an election timeout. `successors` is the order of succession.py."""
+    leader for its own election timeout. `successors` is the order of succession.py."""
 
     name: ClassVar[str] = "MsgHeartbeat"
     commit_index: int = 0
@@ -126,8 +126,12 @@ class Heartbeat(Message):
 
 @quick_dataclass(frozen=True, slots=True, kw_only=True)
 class HeartbeatReply(Message):
+    """`promise_ms` is the time in which the follower certainly elects no other leader. It is 0 if
+    the heartbeat did not ask for a promise."""
+
     name: ClassVar[str] = "MsgHeartbeatResp"
     read_sequence: int = 0
+    promise_ms: int = 0
 
 
 @quick_dataclass(frozen=True, slots=True, kw_only=True)

@@ -28,12 +28,21 @@ class ReadQueue:
     `sequence` numbers both the reads and the rounds of heartbeats. Heartbeats contain the newest
     number, and followers return it. A returned number also confirms all lower numbers."""
 
-    __slots__ = ("_rounds", "acknowledged", "lease_tick", "parked", "pending", "sequence")
+    __slots__ = (
+        "_rounds",
+        "acknowledged",
+        "lease_tick",
+        "parked",
+        "pending",
+        "promise_ms",
+        "sequence",
+    )
 
     def __init__(self, lease_tick: int) -> None:
         # The lease is measured from this tick. At this tick or later, a quorum promised to elect no
-        # other leader for an election timeout.
+        # other leader for at least `promise_ms`.
         self.lease_tick = lease_tick
+        self.promise_ms = NO_LIMIT  # the shortest promise of any follower in this term
         self._rounds: deque[tuple[int, int]] = deque(maxlen=ROUNDS_MAX)  # (sequence, tick)
         self.sequence = 0
         self.pending: deque[PendingRead] = deque()

@@ -72,10 +72,9 @@ def _holds_lease(raft: RaftState) -> bool:
     # A node that received TimeoutNow can win an election during the lease.
     if not raft.config.check_quorum or raft.timeout_now_sent:
         return False
-    # The lease is three ticks shorter than the election timeout. Two ticks are for rounding: the
-    # leader's tick can have just begun, and a follower's tick can be about to end. One tick is for
-    # clocks that run at different speeds.
-    return raft.ticks - raft.reads.lease_tick <= raft.config.election_timeout_ticks - 3
+    # The followers can have other settings than this node, for example during a rolling change.
+    lease_ticks = min(raft.config.lease_ticks, raft.reads.promise_ms // raft.config.tick_ms)
+    return raft.ticks - raft.reads.lease_tick < lease_ticks
 
 
 def on_read_index_as_follower(raft: RaftState, request: ReadIndex) -> None:
@@ -98,6 +97,8 @@ def acknowledge_read(raft: RaftState, reply: HeartbeatReply) -> None:
 
     The reply proves that the follower still accepted this leader after all reads up to this
     sequence had arrived."""
+    if reply.promise_ms:
+        raft.reads.promise_ms = min(raft.reads.promise_ms, reply.promise_ms)
     if raft.reads.is_waiting and raft.reads.acknowledge(reply.sender, reply.read_sequence):
         release_confirmed(raft)
 

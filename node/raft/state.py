@@ -101,7 +101,8 @@ class RaftState:
         # Linearizable reads, and the leader's lease for them
         self.reads = ReadQueue(-NO_LIMIT)
         self.lease_wanted_until = 0  # a tick; the leader renews its lease only while it is used
-        self.promised_until = 0  # a tick; a leader's lease relies on this node not voting earlier
+        # A tick. A leader's lease relies on this node neither voting nor campaigning earlier.
+        self.promised_until = self.config.promised_ticks
 
         # Quick failover (succession.py)
         self.successors: tuple[int, ...] = ()  # as announced by the leader of this term

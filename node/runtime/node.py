@@ -40,7 +40,6 @@ from metastore.node.runtime.leader_search import LeaderSearch, make_registrar
 from metastore.node.runtime.member_connections import Links, MemberConnections
 from metastore.node.runtime.voting_rules import (
     Failover,
-    FormerLease,
     LoneVoter,
     LostTail,
     MessageFilter,
@@ -53,6 +52,7 @@ from metastore.node.services.watch_service import WatchService
 from metastore.node.settings.schema import Settings
 from metastore.node.settings.values import NODE_ID_MAX
 from metastore.node.storage.identity import Identity, NotYetJoined
+from metastore.node.storage.promise_file import PromiseFile
 from metastore.node.storage.recovery import recover
 from metastore.node.storage.snapshots import SnapshotManager
 from metastore.node.ticks import Ticks
@@ -96,6 +96,8 @@ class Node:
         self.log = logger
 
         self._recover(identity, initial_members)
+        is_restart = identity.incarnation > 1
+        self._promise = PromiseFile(environment.files, settings, is_restart=is_restart)
         self.inbox = environment.make_inbox()
         self.status_board = StatusBoard(settings, identity, environment.clock)
         store.set_raft_node(self.status_board)
@@ -158,6 +160,8 @@ class Node:
                 id=settings.node_id or NODE_ID_MAX,  # no peer is accepted until there is an id
                 election_timeout_ticks=settings.election_timeout_ticks,
                 heartbeat_ticks=settings.heartbeat_ticks,
+                tick_ms=settings.tick_ms,
+                promised_ticks=self._promise.former_ticks,
                 storage=recovered.mirror,
                 random=self.environment.chance,
                 applied=recovered.last_applied,
@@ -326,10 +330,8 @@ class Node:
         self.lone_voter = LoneVoter(
             core, bool(settings.join) or self.address_book.has_unknown_hints
         )
-        is_restart = identity.incarnation > 1
-        former_lease = FormerLease(self.ticks, settings.election_timeout_ticks, is_restart)
-        self.filter = MessageFilter(core, former_lease, self.lost_tail, self.log)
-        self.failover = Failover(core, former_lease, self.environment.boottime_clock)
+        self.filter = MessageFilter(core, self.lost_tail, self.log)
+        self.failover = Failover(core, self.environment.boottime_clock)
 
     def _make_monitoring(self, identity: Identity) -> None:
         """Creates the components that monitor this node and register it with the cluster."""
@@ -441,6 +443,7 @@ class Node:
             self.probe.on_check(passed_s, is_stopping=is_stopping)
             self.links.on_check(passed_s)
             self.health.on_tick()
+            self._promise.on_tick(self.ticks.count)
             self.backups.tick()
             self.admission.tick()
             if self.security is not None:

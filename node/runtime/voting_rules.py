@@ -1,8 +1,8 @@
 """The rules about elections and messages that a node adds to those of the Raft core.
 
-FormerLease, LostTail and LoneVoter are three reasons not to vote or campaign yet, although Raft
-allows it. MessageFilter checks the first two for each message from a peer. `Node.may_campaign`
-checks the last two before each tick. Failover starts an election early.
+LostTail and LoneVoter are two reasons not to vote or campaign yet, although Raft allows it.
+MessageFilter checks the first one for each message from a peer. `Node.may_campaign` checks both
+before each tick. Failover starts an election early.
 """
 
 from collections.abc import Callable, Collection
@@ -18,40 +18,12 @@ from metastore.node.raft.messages import (
 from metastore.node.raft.model import NO_NODE
 from metastore.node.raft.node import RaftCore
 from metastore.node.storage.identity import IdentityRefused
-from metastore.node.ticks import Ticks
 
 ELECTIONS = (RequestVote, RequestPreVote, TimeoutNow)
 TERM_LEAP_MAX = 1 << 32  # a cluster never has so many elections while a node is absent
 # The last messages of the leader use another connection, and can arrive after the end of this one.
 LAST_MESSAGES_S = 0.05
 FLAPPING_TIMEOUTS = 10  # election timeouts after an end, in which another end proves nothing
-
-
-class FormerLease:
-    """Refuses vote requests after a restart, until any leader lease granted before has expired.
-
-    A leader can serve reads by its lease, because every node that replied to it ignores candidates
-    for one election timeout (§6.4.1 of the dissertation). A restarted node has no record of a
-    leader. Without this delay, its vote could elect another leader too early."""
-
-    def __init__(self, ticks: Ticks, election_timeout_ticks: int, is_restart: bool) -> None:
-        self._ticks = ticks
-        self._ends_at = election_timeout_ticks if is_restart else 0
-
-    @property
-    def is_running(self) -> bool:
-        return self._ticks.count < self._ends_at
-
-    def refuses(self, message: Message) -> bool:
-        """Returns whether this node must ignore the message.
-
-        A forced request is accepted, as in the core, because the leader itself transfers its
-        leadership."""
-        return (
-            self.is_running
-            and isinstance(message, RequestVote | RequestPreVote)
-            and not message.forced
-        )
 
 
 class LostTail:
@@ -136,11 +108,8 @@ class MessageFilter:
 
     `malformed` counts the messages of each peer that no node of this version sends."""
 
-    def __init__(
-        self, core: RaftCore, former_lease: FormerLease, lost_tail: LostTail, logger: Logger
-    ) -> None:
+    def __init__(self, core: RaftCore, lost_tail: LostTail, logger: Logger) -> None:
         self._core = core
-        self._former_lease = former_lease
         self._lost_tail = lost_tail
         self._log = logger
         self.malformed: dict[int, int] = {}
@@ -162,8 +131,6 @@ class MessageFilter:
                 # A candidate with an old member list counts this vote for the node that had this
                 # id before, and that may have acknowledged entries which the candidate lacks.
                 return "a node without a log does not vote"
-            if self._former_lease.refuses(message):
-                return "a leader may still hold a lease from before the restart of this node"
             if self._lost_tail.refuses(message):
                 return "committed entries are missing in the log"
         return ""
@@ -183,11 +150,8 @@ class Failover:
     also close one. So the core only holds a pre-vote, which the other followers ignore while they
     receive heartbeats (decision 0027). `clock` returns seconds."""
 
-    def __init__(
-        self, core: RaftCore, former_lease: FormerLease, clock: Callable[[], float]
-    ) -> None:
+    def __init__(self, core: RaftCore, clock: Callable[[], float]) -> None:
         self._core = core
-        self._former_lease = former_lease
         self._clock = clock
         self._flapping_until: dict[int, int] = {}  # a tick, by the id of a leader
         self.lost_id = NO_NODE  # the leader that this node gave up last
@@ -202,7 +166,7 @@ class Failover:
         is_flapping = raft.ticks < self._flapping_until.get(leader_id, 0)
         flapping_ticks = FLAPPING_TIMEOUTS * raft.config.election_timeout_ticks
         self._flapping_until[leader_id] = raft.ticks + flapping_ticks
-        if is_flapping or self._former_lease.is_running:
+        if is_flapping:
             return
         if self._core.lose_leader():
             self.lost_id, self._lost_s = leader_id, self._clock()

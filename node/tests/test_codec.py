@@ -123,7 +123,7 @@ REFUSED = {
     "an unknown tag": row(99, 1, 3),
     "a tag that is true": row(True, 1, 3, 5, 2, 4, []),
     "a field too few": row(4, 1, 3),
-    "a field too many": row(4, 1, 3, 5, 6),
+    "a field too many": row(4, 1, 3, 5, 6, 0),
     "receiver 0": row(4, 0, 3, 5),
     "a receiver that is a storage thread": row(4, (1 << 64) - 1, 3, 5),
     "a negative number": row(4, 1, 3, -5),

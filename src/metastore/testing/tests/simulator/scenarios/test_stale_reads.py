@@ -3,6 +3,7 @@ seconds before.
 """
 
 from collections.abc import Callable
+from dataclasses import replace
 
 import pytest
 
@@ -20,9 +21,9 @@ SEEDS = range(1, 6)
 class Play:
     """Three nodes whose leader has acknowledged "old". `others` are the followers."""
 
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, **settings: int) -> None:
         self.simulation = Simulation(seed)
-        self.cluster = SimulatedNodes(self.simulation, size=3)
+        self.cluster = SimulatedNodes(self.simulation, size=3, options=settings)
         self.cluster.start()
         self.cluster.settle()
         self.simulation.run_for(10.0)
@@ -187,3 +188,41 @@ def _leave_the_promise_to_a_restarted_node(play: Play) -> None:
     promiser.start()
     play.cluster.links.heal()
     play.simulation.run_for(0.25)
+
+
+def _restart(play: Play, node: SimulatedNode, timeout_ms: int, tick_ms: int) -> None:
+    node.kill()
+    node.settings = replace(node.settings, election_timeout_ms=timeout_ms, tick_ms=tick_ms)
+    node.start()
+    play.simulation.run_for(0.6)
+
+
+@pytest.mark.parametrize("tick_ms", [20, 100, 200])
+def test_a_lease_ends_with_the_promises_of_followers_with_a_shorter_timeout(tick_ms: int) -> None:
+    """With ticks of 20 ms, the followers count as many ticks as the leader does."""
+    play = Play(1, election_timeout_ms=5000)
+    play.cluster.checkers.trusts_clocks = True
+    for node in play.others:
+        _restart(play, node, 1000, tick_ms)
+    play.simulation.run_for(5.0)
+    assert play.leader.real.core.lease_index_or_none() is not None
+    play.cluster.links.partition([play.leader.node_id], [node.node_id for node in play.others])
+    play.write_new_without(play.leader)
+    play.reader.ask(ReadLevel.LEASE)
+    assert play.reader.value_read(0.05) != b"old"
+
+
+@pytest.mark.parametrize("restarts", [1, 2])
+def test_a_node_keeps_its_promise_after_restarts_with_a_shorter_timeout(restarts: int) -> None:
+    play = Play(1, election_timeout_ms=8000)
+    play.cluster.checkers.trusts_clocks = True
+    play.cluster.links.partition([play.leader.node_id], [node.node_id for node in play.others])
+    for node in play.others * restarts:
+        _restart(play, node, 1000, 50)
+    play.simulation.run_for(3.0)
+    assert {node.real.core.role for node in play.others} == {RaftRole.FOLLOWER}
+    play.write_new_without(play.leader)
+    play.simulation.run_for(1.0)
+    for node in play.others:  # the long promise has ended, and delays no further election
+        _restart(play, node, 1000, 50)
+    play.wait(lambda: any(map(_leads, play.others)), 4.0)
