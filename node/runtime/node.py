@@ -96,8 +96,6 @@ class Node:
         self.log = logger
 
         self._recover(identity, initial_members)
-        is_restart = identity.incarnation > 1
-        self._promise = PromiseFile(environment.files, settings, is_restart=is_restart)
         self.inbox = environment.make_inbox()
         self.status_board = StatusBoard(settings, identity, environment.clock)
         store.set_raft_node(self.status_board)
@@ -152,6 +150,8 @@ class Node:
             raise NotYetJoined(self.settings.data_dir)
         for warning in self.recovered.warnings:
             self.log.warning("recovered", what=warning)
+        is_restart = identity.incarnation > 1
+        self._promise = PromiseFile(self.environment.files, self.settings, is_restart=is_restart)
 
     def _make_core(self) -> RaftCore:
         settings, recovered = self.settings, self.recovered
