@@ -10,6 +10,9 @@ from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.records import KeyValue
 from metastore.transport.protocol.raft_status import RaftStatus as RaftStatus
 
+# In place of a reply: the request was not carried out, because the earlier requests of its entry
+# have read too much. The client can send it again.
+SKIPPED = b""
 STANDALONE = "standalone"
 
 
@@ -101,7 +104,7 @@ class EntryUnreadable(StorageDamaged):
 class Applied:
     """The replies to the requests of one applied entry, in the order of the requests.
 
-    Each reply is encoded by schema.encode_results."""
+    Each reply is encoded by schema.encode_results, or is SKIPPED."""
 
     index: int
     replies: Sequence[bytes]

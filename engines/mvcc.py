@@ -5,15 +5,16 @@ no random numbers and no hash order. The space quota is not checked here; state.
 while the alarm NOSPACE is set.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from metastore.engines import transactions
 from metastore.engines.contract import Event, KeySpan, StorageDamaged
 from metastore.engines.leases import Leases
 from metastore.engines.meta_rows import Scalars
 from metastore.engines.reading.range_counts import OldCounts
-from metastore.engines.reading.ranges import SLICE_KEYS, read_range, select
+from metastore.engines.reading.ranges import PAGE_BYTES, SLICE_KEYS, pages, read_range
 from metastore.engines.reading.response_budget import ResponseBudget
+from metastore.engines.reading.write_costs import WriteBudget, charge
 from metastore.engines.records import (
     CREATE,
     KEY,
@@ -45,6 +46,9 @@ COMPACT_AT_ONCE_CHANGES = 1_000
 DELETED_AT_ONCE = 500  # keys in one slice; takes about 2 ms in memory, and 10 ms with RocksDB
 BYTES_PER_KEY = 4096  # deleting values of this size counts as one more key of the slice
 EVENTS_MAX = 1_000  # a delete adds no events beyond this number; see `unreported`
+# Small operations can replace or delete large values, which the events and the unwritten changes of
+# an engine then hold in memory. After so many bytes, both are released.
+REPLACED_BYTES_MAX = 16 << 20
 
 _RANGE, _EXTENDED_PUT = int(Op.RANGE), int(Op.EXTENDED_PUT)
 _OF_A_LOCK = (int(Flag.RESERVE), 0)  # the flags and the TTL of an extended put
@@ -60,7 +64,7 @@ class KeySpace:
     space contains a part of a revision, which no client may see.
 
     Every new version is appended to `events`, unless `events` is None. The events of a large delete
-    are left out, and `unreported` then includes their keys."""
+    are left out, and so are events with many replaced bytes. `unreported` includes their keys."""
 
     def __init__(self, records: Records, leases: Leases, scalars: Scalars) -> None:
         self.records = records
@@ -74,6 +78,9 @@ class KeySpace:
         self.compaction_pauses = 0  # the number of readers that still need the old versions
         # The limit of the read-only request that is being served; None while entries are applied.
         self.budget: ResponseBudget | None = None
+        # The limit of the request that is being applied; None while reads are served.
+        self.write_budget: WriteBudget | None = None
+        self.replaceable_bytes = REPLACED_BYTES_MAX  # if negative, the caller must call `release`
         self.cursors: Cursors = {}
         self._physically_compacted = 0
         self._is_compaction_urgent = False
@@ -89,7 +96,14 @@ class KeySpace:
             refusal = put_refusal(operation) or self._put_problem(operation)
             if refusal is not None:
                 return refusal
+            if flags & (_PREV_KV | _IGNORE_VALUE):
+                self.charge((operation,))
         return self.put_at(operation, self.revision + 1)
+
+    def charge(self, operations: Sequence[Operation]) -> None:
+        """Must be called before the operations are carried out. Raises BudgetExceeded."""
+        if self.write_budget is not None:
+            charge(self.write_budget, self.records, operations)
 
     def put_at(self, operation: Operation, revision: int) -> Result:
         """Carries out a put that was already found to be valid, at `revision`.
@@ -113,6 +127,7 @@ class KeySpace:
                 self._move(key, old_lease, lease)
             record = (key, value, created, revision, version + 1, lease)
             self.live_bytes += len(value) - len(old_value)
+            self.replaceable_bytes -= len(old_value)
         self._put(record, previous)
         self.put_count += 1
         self.revision = revision
@@ -143,10 +158,26 @@ class KeySpace:
 
         Operations share a slice, so many small deletes are interrupted like a large one."""
         self._slice_keys = self._left_in_slice = keys_max
+        self.replaceable_bytes = REPLACED_BYTES_MAX
+
+    def release(self) -> Sliced[None]:
+        """Drops the events, and ends the slice so that the engine writes its changes."""
+        if self.events:
+            keys = [record[KEY] for record, _ in self.events]
+            self._leave_unreported(min(keys), max(keys))
+            self.events.clear()
+        yield
+        self.begin_slice(self._slice_keys)
+
+    def _leave_unreported(self, first: bytes, last: bytes) -> None:
+        lowest, highest = self.unreported or (first, last)
+        self.unreported = (min(first, lowest), max(last, highest))
 
     def delete_range(self, operation: Operation) -> Sliced[Result]:
         if not operation[1]:
             return NO_KEY
+        if operation[3] & _PREV_KV:
+            self.charge((operation,))
         return (yield from self.delete_range_at(operation, self.revision + 1))
 
     def delete_range_at(self, operation: Operation, revision: int) -> Sliced[Result]:
@@ -155,26 +186,28 @@ class KeySpace:
         If the range contains no key, the revision of the store does not change."""
         _, key, range_end, flags = operation
         self.delete_count += 1
-        limit = min(SLICE_KEYS, self._slice_keys)
         count = 0
         previous: list[KeyValue] = []
-        while deleted := select(self.records, key, range_end, 0, limit):
+        for deleted in pages(self.records, key, range_end, 0, self._slice_keys):
             yield from self._delete(deleted, revision)
             count += len(deleted)
             if flags & _PREV_KV:
                 previous += deleted
-            if len(deleted) < limit or not range_end:
-                break
-            key = deleted[-1][KEY] + b"\0"  # the smallest key after the last one
         return (0, self.revision, count, previous if flags & _PREV_KV else ())
 
     def delete_leased(self, lease: int) -> Sliced[None]:
         """Deletes all keys of the lease, in key order and at one revision."""
         revision, limit = self.revision + 1, min(SLICE_KEYS, self._slice_keys)
         while keys := self._leases.keys_of(lease)[:limit]:
-            deleted = [record for record in map(self._get, keys) if record is not None]
-            if len(deleted) < len(keys) or any(record[LEASE] != lease for record in deleted):
-                raise StorageDamaged(f"the lease {lease} lists a key that is not attached to it")
+            deleted, size = [], 0
+            for record in map(self._get, keys):
+                if record is None or record[LEASE] != lease:
+                    raise StorageDamaged(
+                        f"the lease {lease} lists a key that is not attached to it"
+                    )
+                deleted.append(record)
+                if (size := size + record_bytes(record)) > PAGE_BYTES:
+                    break
             self.delete_count += len(deleted)  # etcd deletes them one by one
             yield from self._delete(deleted, revision)
 
@@ -196,10 +229,12 @@ class KeySpace:
         if self.events is not None and len(self.events) + len(deleted) <= EVENTS_MAX:
             self.events.extend(zip(tombstones, deleted, strict=True))
         elif self.events is not None:
-            first, last = self.unreported or (deleted[0][KEY], b"")
-            self.unreported = (min(first, deleted[0][KEY]), max(last, deleted[-1][KEY]))
+            self._leave_unreported(deleted[0][KEY], deleted[-1][KEY])
         self._left_in_slice -= len(deleted) + deleted_bytes // BYTES_PER_KEY
-        if self._left_in_slice <= 0:
+        self.replaceable_bytes -= deleted_bytes
+        if self.replaceable_bytes < 0:
+            yield from self.release()
+        elif self._left_in_slice <= 0:
             yield
             self._left_in_slice = self._slice_keys
 
@@ -227,15 +262,22 @@ class KeySpace:
             self.records, operation, self.revision, known, budget, may_encode=may_encode
         )
 
+    def charged_range(self, operation: Operation) -> Result:
+        """Carries out a range outside of a transaction, within `write_budget`."""
+        key, _, _, revision = operation[1:5]
+        if key and (revision <= 0 or self.compacted_revision <= revision <= self.revision):
+            self.charge((operation,))
+        return self.range(operation)
+
     def txn(self, operation: Operation) -> Sliced[Result]:
         return transactions.execute(self, self._leases, operation)
 
-    def atomic(self, operation: Operation) -> Result:
+    def atomic(self, operation: Operation) -> Sliced[Result]:
         """Carries out one of schema.ATOMIC_OPERATIONS."""
         if operation[0] == _EXTENDED_PUT and operation[4:] == _OF_A_LOCK:  # the most frequent one
             result = self.put(operation[:5])
             return result if result[0] else (*result, operation[1])
-        return transactions.execute_atomic(self, self._leases, operation)
+        return (yield from transactions.execute_atomic(self, self._leases, operation))
 
     def compact(self, operation: Operation) -> Result:
         """Makes all revisions before the given one unreadable.

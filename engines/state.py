@@ -18,11 +18,19 @@ from metastore.engines.alarms import Alarms, allowed
 from metastore.engines.auth.authorizer import Authorizer
 from metastore.engines.auth.operations import AuthOperations
 from metastore.engines.auth.tables import ADMINISTRATOR, AUTH_ROW, AuthTables
-from metastore.engines.contract import EntryUnreadable, LogEntry, StorageDamaged
+from metastore.engines.contract import SKIPPED, EntryUnreadable, LogEntry, StorageDamaged
 from metastore.engines.leases import LEASE_ROW, LEASED_ROW, LeaseOperations, Leases
 from metastore.engines.meta_rows import SCALARS_ROW, MetaRow, Scalars, decode_scalars
 from metastore.engines.mvcc import KeySpace
 from metastore.engines.reading.ranges import encode_read_results
+from metastore.engines.reading.response_budget import BudgetExceeded
+from metastore.engines.reading.write_costs import (
+    ENTRY_COST_MAX,
+    READS_TOO_MUCH,
+    WriteBudget,
+    may_read,
+    reads_lists,
+)
 from metastore.engines.records import Records, Sliced, at_once
 from metastore.engines.sessions import REPLY_ROW, SESSION_ROW, SessionTable
 from metastore.transport.protocol.auth_ops import AS_TOKEN, USER_HEADERS
@@ -40,13 +48,14 @@ from metastore.transport.protocol.schema import (
     is_read_only,
 )
 
-# A function returns a Result. If its operation can delete keys, it returns Sliced[Result].
+# A function returns a Result. If its operation may need several slices, it returns Sliced[Result].
 _Table: TypeAlias = dict[int, Callable[[Operation], Any]]
 
 HASH_ELSEWHERE = "metastore: a hash must be the only operation of its request"
 NOT_A_READ = "only reads are answered without the log"
 
 _OK = int(Code.OK)
+_READS_TOO_MUCH = (int(Code.INVALID_ARGUMENT), f"metastore: {READS_TOO_MUCH}")
 _SESSION = int(Op.SESSION)
 _TIME_TO_LIVE, _LEASES, _AUTH = int(Op.LEASE_TIME_TO_LIVE), int(Op.LEASES), int(Op.AUTH)
 
@@ -78,11 +87,17 @@ class State:
         # returns the same position twice.
         self._index = 0
         self._place = 0
+        self.entry_cost = 0.0  # of the last entry so far; see write_costs.py
         self.is_checked = False  # set when an applied entry requests a digest; Store clears it
+        self._listing: _Table = {
+            # Without the lease clock, because clocks differ between replicas.
+            _TIME_TO_LIVE: self._lease_operations.time_to_live,
+            _LEASES: self._lease_operations.list_all,
+            _AUTH: self._auth_operations.execute,
+        }
         self._all_operations = self._operations()
         self._read_table: _Table = {
             **self._all_operations,
-            **dict.fromkeys((_LEASES, _AUTH), self._lists_within_budget),
             _TIME_TO_LIVE: self._time_to_live,
             int(Op.RANGE): partial(self.keys.range, may_encode=True),
             int(Op.TXN): lambda operation: at_once(self.keys.txn(operation)),
@@ -126,9 +141,16 @@ class State:
                 if type(work) is GeneratorType:
                     yield from work
         replies = []
+        self.entry_cost = 0.0
+        budget = self.keys.write_budget = WriteBudget()
+        unused_bytes = budget.bytes_left
         for operations in requests:
-            reply = yield from self._answer(operations)
+            reply = yield from self._answer(operations, budget)
             replies.append(reply)
+            if budget.bytes_left != unused_bytes:
+                self.entry_cost += budget.cost
+                budget = self.keys.write_budget = WriteBudget()
+        self.keys.write_budget = None
         if self.leases.emptied:
             self.leases.remove_emptied(len(entry.data))
         return replies
@@ -150,20 +172,25 @@ class State:
     def read_lists(self, operation: Operation) -> Result:
         """Returns the result of a LEASES, a LEASE_TIME_TO_LIVE or an AUTH that only reads, as when
         the operation is applied."""
-        result: Result = self._all_operations[operation[0]](operation)
+        result: Result = self._listing[operation[0]](operation)
         return result
 
     def _lists_within_budget(self, operation: Operation) -> Result:
+        if not reads_lists(operation):  # a change of users or roles
+            return self._auth_operations.execute(operation)
+        if self.keys.write_budget is not None:
+            self.keys.write_budget.check()
         return self._within_budget(self.read_lists(operation))
 
     def _within_budget(self, result: Result) -> Result:
-        if self.keys.budget is not None:
-            self.keys.budget.take_lists(result)
+        if budget := self.keys.budget or self.keys.write_budget:
+            budget.take_lists(result)
         return result
 
-    def _answer(self, operations: Sequence[Operation]) -> Sliced[bytes]:
+    def _answer(self, operations: Sequence[Operation], budget: WriteBudget) -> Sliced[bytes]:
         """Carries out one request and returns its reply. A request with a SESSION header is carried
         out only once."""
+        is_entry_full = self.entry_cost >= ENTRY_COST_MAX
         table, self.leases.next_owner = self._table, ADMINISTRATOR
         if operations[0][0] == AS_TOKEN:  # before the session, whose replies are its owner's
             table, operations = self._as_user(table, operations)
@@ -172,14 +199,23 @@ class State:
             _, session, sequence, answered_below = operations[0]
             kept = self.sessions.begin(session, sequence, answered_below, self._next_place())
             if kept is not None:
-                return kept
+                budget.take_bytes(kept)  # the node copies it for each repetition
+                return SKIPPED if is_entry_full else kept
             operations = operations[1:]
+        # Other requests continue. A renewal must, because it can have been confirmed in advance.
+        if is_entry_full and any(map(may_read, operations)):
+            return SKIPPED
         if operations[0][0] in USER_HEADERS:
             table, operations = self._as_user(table, operations)
         results = []
         for operation in operations:
-            result = table[operation[0]](operation)
-            results.append((yield from result) if type(result) is GeneratorType else result)
+            try:
+                result = table[operation[0]](operation)
+                results.append((yield from result) if type(result) is GeneratorType else result)
+            except BudgetExceeded:
+                results.append(_READS_TOO_MUCH)
+            if self.keys.replaceable_bytes < 0:
+                yield from self.keys.release()
         reply = encode_results(results)
         if is_numbered:
             self.sessions.keep(session, sequence, reply)
@@ -207,8 +243,8 @@ class State:
         return {
             int(Op.PUT): keys.put,
             int(Op.DELETE_RANGE): keys.delete_range,
-            int(Op.RANGE): keys.range,
-            int(Op.FILTERED_RANGE): keys.range,
+            int(Op.RANGE): keys.charged_range,
+            int(Op.FILTERED_RANGE): keys.charged_range,
             int(Op.TXN): keys.txn,
             **dict.fromkeys(ATOMIC_OPERATIONS, keys.atomic),
             int(Op.COMPACT): keys.compact,
@@ -216,16 +252,13 @@ class State:
             int(Op.SHARED_LEASE_GRANT): self._grant,
             int(Op.LEASE_REVOKE): leases.revoke,
             int(Op.LEASE_KEEP_ALIVE): self._keep_alive,
-            # Without the lease clock, because clocks differ between replicas.
-            int(Op.LEASE_TIME_TO_LIVE): leases.time_to_live,
-            int(Op.LEASES): leases.list_all,
+            **dict.fromkeys(self._listing, self._lists_within_budget),
             int(Op.HASH): _refuse_hash,
             int(Op.ALARMS): self._list_alarms,
             int(Op.ALARM_CHANGE): self._change_alarm,
             int(Op.UNFENCE): self._unfence,
             int(Op.SESSION_OPEN): self._open_session,
             int(Op.SESSION_CLOSE): self._close_session,
-            int(Op.AUTH): self._auth_operations.execute,
         }
 
     def _internal_operations(self) -> _Table:

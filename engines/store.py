@@ -26,6 +26,7 @@ from metastore.engines.meta_rows import MetaRow
 from metastore.engines.mvcc import DELETED_AT_ONCE, KeySpace
 from metastore.engines.reading.ranges import select_within
 from metastore.engines.reading.response_budget import BudgetExceeded, ResponseBudget
+from metastore.engines.reading.write_costs import WriteBudget, may_read, reads_lists
 from metastore.engines.records import KeyValue, Sliced, at_once
 from metastore.engines.snapshots.background import Work
 from metastore.engines.snapshots.digests import Digest, FrozenState, digest_of, hash_reply
@@ -38,18 +39,13 @@ from metastore.transport.protocol.schema import (
     Operation,
     Result,
     SortOrder,
-    is_read_only,
     prefix_end,
 )
 
-READ_BYTES_MAX = 16 << 20
-READ_KEYS_MAX = 100_000  # as many as in the reply of a read
-
 _PUT, _DELETE_RANGE = int(Op.PUT), int(Op.DELETE_RANGE)
 _EXTENDED_PUT, _CLAIM = int(Op.EXTENDED_PUT), int(Op.CLAIM)
-_RANGE, _FILTERED, _TXN = int(Op.RANGE), int(Op.FILTERED_RANGE), int(Op.TXN)
-_LISTING = frozenset(map(int, (Op.LEASES, Op.LEASE_TIME_TO_LIVE, Op.AUTH)))
-_PREV_KV, _COUNT_ONLY, _NO_COUNT = int(Flag.PREV_KV), int(Flag.COUNT_ONLY), int(Flag.NO_COUNT)
+_FILTERED, _TXN = int(Op.FILTERED_RANGE), int(Op.TXN)
+_COUNT_ONLY, _NO_COUNT = int(Flag.COUNT_ONLY), int(Flag.NO_COUNT)
 
 WRITER, HASHER, DIGESTER = "snapshot-writer", "hasher", "digester"  # names of background work
 
@@ -153,12 +149,17 @@ class Store(ABC):
         empty `data` has no requests; a new leader appends such an entry. An operation that cannot
         be carried out gets an error as its result. Raises EntryUnreadable if an entry cannot be
         decoded, because malformed requests are refused before they reach the log."""
-        return at_once(self.apply_in_slices(entries, DELETED_AT_ONCE))
+        applied = [*at_once(self.apply_in_slices(entries, DELETED_AT_ONCE))]
+        while rest := entries[len(applied) :]:
+            applied += at_once(self.apply_in_slices(rest, DELETED_AT_ONCE))
+        return applied
 
     def apply_in_slices(
         self, entries: Sequence[LogEntry], slice_keys: int
     ) -> Sliced[Sequence[Applied]]:
-        """Does the same as `apply`, but pauses whenever about `slice_keys` keys were deleted."""
+        """Does the same as `apply`, but pauses whenever about `slice_keys` keys were deleted, or
+        many bytes were replaced. Leaves out the remaining entries when the first ones have read
+        much, so that the caller can release their replies."""
         for previous, entry in enumerate(entries, self.applied.index):
             self._check_next(entry.index, previous)
         keys = self._state.keys
@@ -173,13 +174,22 @@ class Store(ABC):
 
     def _apply(self, entries: Sequence[LogEntry], applied: list[Applied]) -> Sliced[None]:
         """Applies the entries, and adds their replies to `applied`."""
-        for entry in entries:
+        for entry in self._affordable(entries):
             replies = yield from self._state.apply_in_slices(entry)
             self.applied = SnapshotMeta(entry.index, entry.term, self.applied.configuration)
             applied.append(Applied(entry.index, replies))
             if self._takes_check():
                 self._start_digest()
         self._state.keys.compact_if_urgent()
+
+    def _affordable(self, entries: Sequence[LogEntry]) -> Iterator[LogEntry]:
+        """Yields entries for the caller to apply, until they have read as much as a request may."""
+        cost = 0.0
+        for entry in entries:
+            yield entry
+            cost += self._state.entry_cost
+            if cost >= 1.0:
+                return
 
     def read(
         self, request: bytes | Sequence[Operation], budget: ResponseBudget | None = None
@@ -271,15 +281,15 @@ class Store(ABC):
     def cost_of(self, operations: Sequence[Operation]) -> float:
         """Returns how much a write would read from the current state, as a share of READ_BYTES_MAX
         or READ_KEYS_MAX. The result is infinite if the write exceeds a limit."""
-        reading = [operation for operation in operations if _may_read(operation)]
+        reading = [operation for operation in operations if may_read(operation)]
         if not reading:
             return 0.0
-        budget = ResponseBudget(READ_BYTES_MAX, READ_KEYS_MAX)
+        budget = WriteBudget()
         try:
             _read(self._state, reading, budget)
         except BudgetExceeded:
             return math.inf
-        return 1.0 - min(budget.bytes_left / READ_BYTES_MAX, budget.keys_left / READ_KEYS_MAX)
+        return budget.cost
 
     def history(self, first: int, last: int, skipped: int = 0) -> Iterator[Event]:
         """Yields the events with first <= revision <= last, without the first `skipped` events of
@@ -452,23 +462,9 @@ class Store(ABC):
         self.applied = applied
 
 
-# The cost of a write. Every replica makes the reply of a write in one step, so the leader refuses a
-# write that reads too much. The limits are no rule of the replicated state: each replica applies
-# every entry of the log.
-
-
-def _may_read(operation: Operation) -> bool:
-    code = operation[0]
-    if code in (_PUT, _EXTENDED_PUT):
-        return bool(operation[4] & _PREV_KV)
-    if code == _DELETE_RANGE:
-        return bool(operation[3] & _PREV_KV)
-    return code in (_TXN, _RANGE, _FILTERED, _CLAIM) or _reads_lists(operation)
-
-
-def _reads_lists(operation: Operation) -> bool:
-    """Returns whether the result can contain leases, keys of a lease, users or roles."""
-    return operation[0] in _LISTING and is_read_only((operation,))
+# The estimated cost of a write. With it, the leader refuses most writes that read too much as a
+# whole, and decides how many writes share an entry. Earlier operations can make the estimate wrong,
+# so every replica counts again (write_costs.py).
 
 
 def _read(state: State, operations: Sequence[Operation], budget: ResponseBudget) -> None:
@@ -476,7 +472,7 @@ def _read(state: State, operations: Sequence[Operation], budget: ResponseBudget)
     keys, records = state.keys, state.keys.records
     for operation in operations:
         code = operation[0]
-        if not _may_read(operation):
+        if not may_read(operation):
             continue
         if code == _TXN:
             for _, _, compared, range_end, _ in operation[1]:
@@ -494,7 +490,7 @@ def _read(state: State, operations: Sequence[Operation], budget: ResponseBudget)
                 budget.take_one(record)
         elif code == _DELETE_RANGE:
             select_within(budget, records, operation[1], operation[2], 0, 0, False)
-        elif _reads_lists(operation):
+        elif reads_lists(operation):
             budget.take_lists(state.read_lists(operation))
         else:
             _read_range(keys, operation, budget)

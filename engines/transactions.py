@@ -5,7 +5,8 @@ Used by mvcc.py. A transaction is executed in three steps, as in etcd:
 1. Check that the operation is well formed, independently of the state.
 2. Select the branches, and resolve their atomic operations into puts. Both
    use the state before the transaction, also in nested transactions.
-3. Check that every operation on the selected branches can be applied.
+3. Check that every operation on the selected branches can be applied, and that they do not read
+   too much.
 
 After these steps, no write can fail.
 
@@ -14,14 +15,15 @@ client would have to repeat a transaction until no other client comes between it
 """
 
 import re
-from collections.abc import Callable, Iterator, Sequence
-from itertools import islice
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain
 from operator import eq, gt, lt, ne
 from typing import Any, NamedTuple, Protocol, TypeAlias
 
 from metastore.engines.leases import Leases
-from metastore.engines.reading.ranges import select, select_within
+from metastore.engines.reading.ranges import pages, select_within
 from metastore.engines.reading.response_budget import ResponseBudget
+from metastore.engines.reading.write_costs import WriteBudget
 from metastore.engines.records import (
     CREATE,
     KEY,
@@ -32,7 +34,6 @@ from metastore.engines.records import (
     KeyValue,
     Records,
     Sliced,
-    at_once,
     is_tombstone,
     tombstone,
 )
@@ -67,6 +68,7 @@ KEYS_PER_REVISION = 10_000  # of a sequence, so that its numbers grow with the r
 CURSOR_SKIPS_MIN = 8  # a search that skips fewer keys is cheaper than a cursor
 CURSOR_CHANGES_MAX = 1_000
 CURSORS_MAX = 1_000
+CURSOR_BYTES_MAX = 4_096
 
 _NUMBER = re.compile(rb"-?[0-9]{1,19}")
 _ADD, _CLAIM = int(Op.ADD), int(Op.CLAIM)
@@ -122,18 +124,24 @@ class Resolver:
     """Resolves the operations of one transaction. `revision` is the one before the transaction."""
 
     def __init__(
-        self, records: Records, cursors: Cursors, revision: int, compacted_revision: int
+        self,
+        records: Records,
+        cursors: Cursors,
+        revision: int,
+        compacted_revision: int,
+        budget: WriteBudget | None,
     ) -> None:
+        self._budget = budget
         self.is_used = False
         self._records = records
         self._cursors = cursors
         self._revision = revision
         self._compacted_revision = compacted_revision
         self._number = (revision + 1) * KEYS_PER_REVISION
-        self._searches: dict[tuple[bytes, bytes], Iterator[KeyValue]] = {}
+        self._claimed: dict[tuple[bytes, bytes], bytes] = {}  # the last key, by the two prefixes
 
     def resolve(self, operation: Operation) -> Resolved:
-        """Raises OperationRefused."""
+        """Raises OperationRefused or BudgetExceeded."""
         self.is_used = True
         if operation[0] == _ADD:
             return self._add(operation[1], operation[2])
@@ -145,6 +153,8 @@ class Resolver:
             key = self._next_key(key)
         previous = self._records.get(key) if flags & (_PREV_KV | _IF_ABSENT) else None
         shown = previous if flags & _PREV_KV else None
+        if shown is not None and self._budget is not None:
+            self._budget.take_one(shown)
         if flags & _IF_ABSENT and previous is not None:
             return Resolved((), (shown, None))
         return Resolved((put(key, value, lease=lease),), (shown, key), ttl_s)
@@ -168,34 +178,38 @@ class Resolver:
 
     def _claim(self, operation: Operation) -> Resolved:
         _, prefix, claims, counts, lease = operation
-        search = self._searches.setdefault((prefix, claims), self._free_keys(prefix, claims))
-        record = next(search, None)
+        if self._budget is not None:
+            self._budget.check()
+        record = self._free_or_none(prefix, claims)
         if record is None:
             return Resolved((), (None, 0))
+        if self._budget is not None:
+            self._budget.take_one(record)
+        self._claimed[prefix, claims] = record[KEY]
         name = record[KEY][len(prefix) :]
         counted = self._add(counts + name, 1) if counts else Resolved((), (0,))
         claim = put(claims + name, b"", lease=lease)
         return Resolved((claim, *counted.puts), (record, *counted.fields))
 
-    def _free_keys(self, prefix: bytes, claims: bytes) -> Iterator[KeyValue]:
-        """Yields the keys with the prefix that have no claim, in key order."""
-        key, skipped = self._take_cursor(prefix, claims)
-        end, limit, is_first = prefix_end(prefix), 1, True
+    def _free_or_none(self, prefix: bytes, claims: bytes) -> KeyValue | None:
+        """Returns the first key with the prefix that has no claim, not even of this transaction."""
+        last = self._claimed.get((prefix, claims))
+        key, skipped = self._take_cursor(prefix, claims) if last is None else (last + b"\0", 0)
+        end, limit = prefix_end(prefix), 1
         while page := self._records.select(key, None if end == b"\0" else end, limit):
             for record in page:
-                if self._records.get(claims + record[KEY][len(prefix) :]) is not None:
-                    skipped += 1
-                    continue
-                if is_first:
-                    self._keep_cursor(prefix, claims, record[KEY], skipped)
-                is_first = False
-                yield record
+                if self._records.get(claims + record[KEY][len(prefix) :]) is None:
+                    if last is None:
+                        self._keep_cursor(prefix, claims, record[KEY], skipped)
+                    return record
+                skipped += 1
             key, limit = page[-1][KEY] + b"\0", min(2 * limit, 64)
-        if is_first:
+        if last is None:
             self._keep_cursor(prefix, claims, key, skipped)
+        return None
 
     def _keep_cursor(self, prefix: bytes, claims: bytes, key: bytes, skipped: int) -> None:
-        if skipped >= CURSOR_SKIPS_MIN:
+        if skipped >= CURSOR_SKIPS_MIN and len(key) + len(claims) <= CURSOR_BYTES_MAX:
             if len(self._cursors) >= CURSORS_MAX:
                 self._cursors.clear()
             self._cursors[prefix, claims] = Cursor(self._revision, key, skipped)
@@ -209,10 +223,9 @@ class Resolver:
         key, skipped = cursor.key, cursor.skipped
         changes_max = min(skipped, CURSOR_CHANGES_MAX)  # more would cost more than a new search
         changes = self._records.changes(cursor.revision + 1, self._revision)
-        recent = list(islice(changes, changes_max + 1))
-        if len(recent) > changes_max:
-            return prefix, 0
-        for change in recent:
+        for number, change in enumerate(changes):
+            if number >= changes_max:
+                return prefix, 0
             changed = change[KEY]
             if not is_tombstone(change):
                 if changed.startswith(prefix):
@@ -233,10 +246,14 @@ class TxnKeys(Protocol):
 
     records: Records
     budget: ResponseBudget | None
+    write_budget: WriteBudget | None
+    replaceable_bytes: int
     revision: int
     compacted_revision: int
     cursors: Cursors
 
+    def charge(self, operations: Sequence[Operation]) -> None: ...
+    def release(self) -> Sliced[None]: ...
     def range(self, operation: Operation) -> Result: ...
     def put_at(self, operation: Operation, revision: int) -> Result: ...
     def delete_range_at(self, operation: Operation, revision: int) -> Sliced[Result]: ...
@@ -252,19 +269,21 @@ class _Branch(NamedTuple):
 def execute(keys: TxnKeys, leases: Leases, operation: Operation) -> Sliced[Result]:
     """Executes a TXN operation and returns its result. Returns an error result, and writes nothing,
     if any check fails. Raises BudgetExceeded if the transaction reads or compares more than
-    `keys.budget` allows."""
+    `keys.budget` or `keys.write_budget` allows. Nothing is written in this case either."""
     return txn_refusal(operation) or (yield from _execute(keys, leases, operation))
 
 
-def execute_atomic(keys: TxnKeys, leases: Leases, operation: Operation) -> Result:
+def execute_atomic(keys: TxnKeys, leases: Leases, operation: Operation) -> Sliced[Result]:
     """Executes one of schema.ATOMIC_OPERATIONS, as a transaction of this one operation."""
     alone = (_TXN, (), (operation,), ())
-    result = atomic_refusal(operation) or at_once(_execute(keys, leases, alone))
+    result = atomic_refusal(operation) or (yield from _execute(keys, leases, alone))
     return result if result[0] else result[3][0]
 
 
 def _execute(keys: TxnKeys, leases: Leases, operation: Operation) -> Sliced[Result]:
-    resolver = Resolver(keys.records, keys.cursors, keys.revision, keys.compacted_revision)
+    resolver = Resolver(
+        keys.records, keys.cursors, keys.revision, keys.compacted_revision, keys.write_budget
+    )
     try:
         plan = _plan(keys, resolver, operation)
         operations = list(_flat(plan, leases))
@@ -277,6 +296,7 @@ def _execute(keys: TxnKeys, leases: Leases, operation: Operation) -> Sliced[Resu
     refusal = refusal or _range_problem(keys, operations)
     if refusal is not None:
         return refusal
+    keys.charge(operations)
     results = yield from _run(keys, leases, plan, keys.revision + 1)
     return (0, keys.revision, plan.succeeded, results)
 
@@ -296,17 +316,24 @@ def _plan(keys: TxnKeys, resolver: Resolver, operation: Operation) -> _Branch:
 def _compare(keys: TxnKeys, compare: Sequence[Any]) -> bool:
     """Returns whether a comparison holds. A comparison of a range must hold for every key in it."""
     result, target, key, range_end, operand = compare
+    budget = keys.write_budget if range_end else None
+    if budget is not None:
+        budget.check()
+    found: Iterable[KeyValue]
     if keys.budget is None:
-        found = select(keys.records, key, range_end)
+        found = chain.from_iterable(pages(keys.records, key, range_end))
     else:
         strips = target != CompareTarget.VALUE
         found = select_within(keys.budget, keys.records, key, range_end, 0, 0, strips)
-    if not found:
-        if target == CompareTarget.VALUE:
-            return False  # a missing key has no value, so no comparison of values holds
-        found = [tombstone(key, 0)]
-    holds, field = _HOLDS[result], _FIELD[target]
-    return all(holds(record[field], operand) for record in found)
+    holds, field, is_missing = _HOLDS[result], _FIELD[target], True
+    for record in found:
+        is_missing = False
+        if budget is not None:
+            budget.take_one(tombstone(record[KEY], 0))  # the value does not stay in memory
+        if not holds(record[field], operand):
+            return False
+    # A missing key has no value, so no comparison of values holds. Its numbers are 0.
+    return not is_missing or (target != CompareTarget.VALUE and holds(0, operand))
 
 
 def _flat(plan: _Branch, leases: Leases) -> Iterator[Operation]:
@@ -363,4 +390,6 @@ def _run(keys: TxnKeys, leases: Leases, plan: _Branch, revision: int) -> Sliced[
             results.append((yield from keys.delete_range_at(step, revision)))
         else:
             results.append(keys.range(step))
+        if keys.replaceable_bytes < 0:
+            yield from keys.release()
     return results

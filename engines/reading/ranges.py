@@ -4,7 +4,7 @@ Used by mvcc.py and transactions.py. This module never writes. The caller must c
 revision first.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from operator import itemgetter
 from typing import Any
 
@@ -13,7 +13,16 @@ import msgpack
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.reading.range_counts import OldCounts
 from metastore.engines.reading.response_budget import Kept, ReadUnfinished, ResponseBudget
-from metastore.engines.records import CREATE, KEY, MOD, VALUE, VERSION, KeyValue, Records
+from metastore.engines.records import (
+    CREATE,
+    KEY,
+    MOD,
+    VALUE,
+    VERSION,
+    KeyValue,
+    Records,
+    record_bytes,
+)
 from metastore.transport.protocol.schema import Flag, Op, Operation, Result, SortOrder, SortTarget
 
 _RECORD_START = {0x96}  # the first byte of a msgpack array with six elements
@@ -25,6 +34,8 @@ NO_END = b"\x00"  # as range_end, this selects all keys from `key` on
 # The number of records that are read at once if a ResponseBudget limits the read. The number is
 # small because a single value can be as large as a request.
 SLICE_KEYS = 100
+FIRST_PAGE_KEYS = 10  # of `pages`, which reads more at once only after a page below PAGE_BYTES
+PAGE_BYTES = 1 << 20
 # The key count of an old revision is the newest count without the keys that were added since. Few
 # changes or few keys are counted in one call, and everything else in slices.
 FEW_CHANGES = 1_000
@@ -88,6 +99,21 @@ def select(
     return records.select(key, end, limit)
 
 
+def pages(
+    records: Records, key: bytes, range_end: bytes, revision: int = 0, keys_max: int = SLICE_KEYS
+) -> Iterator[list[KeyValue]]:
+    """Yields the records of `select` in pages of at most `keys_max`, so that a large range is never
+    in memory as a whole. The caller may delete the keys of a page."""
+    limit = min(keys_max, FIRST_PAGE_KEYS)
+    while page := select(records, key, range_end, revision, limit):
+        yield page
+        if len(page) < limit or not range_end:
+            return
+        key = page[-1][KEY] + b"\0"  # the smallest key after the last one
+        is_small = sum(map(record_bytes, page)) < PAGE_BYTES
+        limit = min(keys_max, SLICE_KEYS if is_small else FIRST_PAGE_KEYS)
+
+
 def count(
     records: Records,
     key: bytes,
@@ -132,9 +158,7 @@ def _count_old(
             return records.count(key, end, at_once=at_once) - added
         # If the client reads page after page, only the keys of the previous page are read again.
         unknown = (key, end) if nearest is None else (nearest[0], key)
-        page = records.select_at(*unknown, revision, 0, FEW_KEYS)
-        if page.rest is None:
-            found = len(page.records)
+        if (found := _count_few_or_none(records, *unknown, revision)) is not None:
             return found if nearest is None else nearest[1] - found
     first, before = known.unfinished.get(place, ((revision + 1, 0), 0))
     added, rest = records.added_keys(key, end, first, at_once)
@@ -146,6 +170,20 @@ def _count_old(
         known.interrupt(*place, (newest + 1, 0), before + added)
     known.unfinished.pop(place, None)
     return total
+
+
+def _count_few_or_none(
+    records: Records, key: bytes, end: bytes | None, revision: int
+) -> int | None:
+    """Counts the keys at `revision`. Returns None if more than FEW_KEYS must be visited."""
+    found, visits_left = 0, FEW_KEYS
+    while visits_left > 0:
+        page = records.select_at(key, end, revision, SLICE_KEYS, visits_left)
+        found += len(page.records)
+        if page.rest is None:
+            return found
+        key, visits_left = page.rest, visits_left - page.visited
+    return None
 
 
 def read_range(
@@ -175,7 +213,7 @@ def read_range(
     is_filtered = operation[0] == _FILTERED
     # One record more than the limit shows whether there are more. As in etcd, a sort target without
     # a sort order does not read the whole range: only the records within the limit are sorted.
-    wanted = limit + 1 if limit > 0 and not (is_filtered and _needs_all(operation)) else 0
+    wanted = limit + 1 if limit > 0 and not (is_filtered and needs_all(operation)) else 0
     strips = bool(flags & _KEYS_ONLY)
     found: list[Any] | None = None
     if budget is None:
@@ -284,7 +322,8 @@ def _without_values(found: list[KeyValue]) -> list[KeyValue]:
     return [(record[KEY], b"", *record[CREATE:]) for record in found]
 
 
-def _needs_all(operation: Operation) -> bool:
+def needs_all(operation: Operation) -> bool:
+    """Returns whether a FILTERED_RANGE reads its whole range, whatever its limit is."""
     return operation[6] != SortOrder.NONE or any(operation[8:])
 
 

@@ -1,7 +1,6 @@
 """Limits how much one request reads, so that its reply fits a frame and does not block the node.
 
-The limit applies only to reads that do not go through the log. The replies to a log entry must be
-the same on every replica and in every release, so these replies are not limited here.
+For requests that go through the log, see write_costs.py.
 """
 
 from collections.abc import Sequence
@@ -80,6 +79,13 @@ class ResponseBudget:
         self._visits_left -= page.visited
         if self.kept is None:
             self._spend(page.visited - len(page.records), 0)
+
+    def check(self) -> None:
+        """Raises BudgetExceeded if an earlier operation has exceeded the budget."""
+        self._spend(0, 0)
+
+    def take_bytes(self, data: bytes) -> None:
+        self._spend(0, len(data))
 
     def take_one(self, record: KeyValue) -> None:
         """Counts one record.

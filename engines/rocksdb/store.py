@@ -132,12 +132,12 @@ class RocksStore(Store):
             # be missing from the checkpoint.
             state.keys.compaction_pauses = self._work.count(WRITER)
             state.keys.compact_if_urgent()
-            self._write_as_of(entries[-1])
+            self._write_as_of(entries[len(applied) - 1])
         except Exception as error:
             raise self._failed(error) from error
 
     def _apply_in_memory(self, entries: Sequence[LogEntry], applied: list[Applied]) -> Sliced[None]:
-        for entry in entries:
+        for entry in self._affordable(entries):
             replies = yield from self._state.apply_in_slices(entry)
             applied.append(Applied(entry.index, replies))
             if self._takes_check():

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from fuzzing import decoding, siege
+from fuzzing import decoding, dependent_requests, siege
 from fuzzing.all_targets import all_targets
 from fuzzing.decoding import Counts, Finding
 from fuzzing.nodes import own_nodes
@@ -19,7 +19,7 @@ from fuzzing.targets import Broken, check
 from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
 
-NODES = "nodes"
+NODES, ENTRIES = "nodes", "entries"
 FOUND, NOTHING_FOUND, WRONG_ARGUMENTS = 1, 0, 2
 
 
@@ -51,20 +51,23 @@ def replay(path: Path) -> int:
 def fuzz(seconds: float, seed: int | None, only: str, folder: Path) -> int:
     seed = secrets.randbelow(1 << 32) if seed is None else seed
     targets = {name: one for name, one in all_targets().items() if only in name}
-    if not targets and only != NODES:
+    if not targets and only not in (NODES, ENTRIES):
         print(f"error: no decoder is called {only!r}; --list names them")
         return WRONG_ARGUMENTS
     run = _Run(seconds, seed)
-    if only != NODES:
+    if targets:
         run.start(lambda: decoding.run(targets, seconds, seed, folder, run.report_inputs))
     if only in ("", NODES):
         run.start(lambda: _besiege(seconds, seed, run.report_acts))
+    if only in ("", ENTRIES):
+        run.start(lambda: dependent_requests.run(seconds, seed, run.report_entries))
     run.show()
     for error in run.errors:
         if not isinstance(error, Finding):
             raise error
         print(f"FOUND with seed {seed}: {error}")
-        again = ["--seed", str(seed), "--seconds", f"{seconds:g}", "--only", only or NODES]
+        part = ENTRIES if isinstance(error, dependent_requests.EntryFinding) else NODES
+        again = ["--seed", str(seed), "--seconds", f"{seconds:g}", "--only", only or part]
         if error.path is not None:
             again = ["--replay", str(error.path)]
         print("again:", shlex.join(["scripts/fuzz", *again]))
@@ -72,7 +75,7 @@ def fuzz(seconds: float, seed: int | None, only: str, folder: Path) -> int:
     print(
         f"{what}: {run.counts.inputs:,} inputs to {len(targets)} decoders "
         f"({run.counts.accepted:,} accepted), {run.acts:,} hostile acts, "
-        f"{seconds:.0f} s, seed {seed}"
+        f"{run.entries:,} entries, {seconds:.0f} s, seed {seed}"
     )
     return FOUND if run.errors else NOTHING_FOUND
 
@@ -89,7 +92,7 @@ class _Run:
         self._seed = seed
         self._threads: list[threading.Thread] = []
         self.counts = Counts(0, 0)
-        self.acts = 0
+        self.acts = self.entries = 0
         self.errors: list[BaseException] = []
         self._is_over = threading.Event()
 
@@ -99,6 +102,10 @@ class _Run:
 
     def report_acts(self, acts: int) -> None:
         self.acts = acts
+        self._check_not_stopped()
+
+    def report_entries(self, entries: int) -> None:
+        self.entries = entries
         self._check_not_stopped()
 
     def _check_not_stopped(self) -> None:

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from fuzzing import decoding, session
+from fuzzing import decoding, dependent_requests, session
 from fuzzing.all_targets import all_targets
 from fuzzing.decoding import Finding, input_of
 from fuzzing.mutation import Parts
@@ -82,6 +82,13 @@ def test_a_log_whose_snapshot_has_the_highest_possible_index_is_refused_as_damag
     """Found by the first long run: struct raised OverflowError instead of StorageDamaged."""
     hard_state, _, *entries = TARGETS["rocksdb log"].seeds[0]
     assert not check(TARGETS["rocksdb log"], (hard_state, b"\xff" * 16, *entries))
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_dependent_requests_need_little_memory_and_have_one_outcome(
+    seed: int, tmp_path: Path
+) -> None:
+    dependent_requests.play_round(f"{SEED}/{seed}", tmp_path)
 
 
 # --- findings that the fuzzer must report

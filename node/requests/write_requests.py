@@ -6,7 +6,9 @@ All writes of one turn become one log entry, or several entries if they exceed E
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
-from metastore.engines.store import READ_BYTES_MAX, READ_KEYS_MAX, Store
+from metastore.engines.contract import SKIPPED
+from metastore.engines.reading.write_costs import READS_TOO_MUCH
+from metastore.engines.store import Store
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.raft.model import Entry, ProposalDropped, RaftRole
 from metastore.node.raft.node import RaftCore
@@ -27,10 +29,7 @@ LARGE_WRITE_BYTES = 1 << 10
 OVERFLOWING = "the history grows faster than it can be compacted; slow down, or raise quota_bytes"
 NO_RESERVE = "the store is full, and so is its reserve for locks; delete keys, or raise quota_bytes"
 NO_PROPOSALS = "the leader cannot accept writes now; try again"
-READS_TOO_MUCH = (
-    f"the request writes, and would also read or return more than {READ_KEYS_MAX} keys or "
-    f"{READ_BYTES_MAX >> 20} MiB; read in a request of its own, and delete without prev_kv"
-)
+ENTRY_FULL = "other writes have read too much at the same moment; try again"
 
 
 class Proposal(NamedTuple):
@@ -101,6 +100,9 @@ class WriteRequests:
             if weight > 1.0:
                 self._replies.refuse([request.waiter], ErrorCode.INVALID, READS_TOO_MUCH)
                 return
+            if weight and self.is_overflowing() and _copies_values(operations):
+                self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, OVERFLOWING)
+                return
             self._waiting.append((request, weight))
             self._downtime.on_write(operations)
             self.waiting_bytes += len(request.data)
@@ -170,11 +172,19 @@ class WriteRequests:
         if proposal is None:
             return
         if proposal.term == term:
+            if SKIPPED in results:
+                self._refuse_skipped(proposal.waiters, results)
             self._replies.answer(proposal.waiters, results)
             self._times.add(proposal.arrivals, is_entry=True)
         else:
             self.failed_count += len(proposal.waiters)
             self._replies.refuse_not_leader(proposal.waiters)
+
+    def _refuse_skipped(self, waiters: list[Waiter], results: Sequence[bytes]) -> None:
+        for place, result in enumerate(results):
+            if result == SKIPPED:
+                self._replies.refuse([waiters[place]], ErrorCode.UNAVAILABLE, ENTRY_FULL)
+                waiters[place] = ANSWERED
 
     def reply_early(self, entry: Entry, place: int, result: bytes) -> None:
         """Replies to the request at this place of a committed entry that is not applied yet."""
@@ -206,6 +216,15 @@ def _may_use_reserve(operations: Sequence[schema.Operation]) -> bool:
     return any(
         operation[0] in schema.ATOMIC_OPERATIONS
         or (operation[0] == schema.Op.TXN and any(map(_may_use_reserve, operation[2:])))
+        for operation in operations
+    )
+
+
+def _copies_values(operations: Sequence[schema.Operation]) -> bool:
+    """Returns whether a put keeps its value. Such a small write can add much to the history."""
+    return any(
+        (operation[0] == schema.Op.PUT and operation[4] & schema.Flag.IGNORE_VALUE)
+        or (operation[0] == schema.Op.TXN and any(map(_copies_values, operation[2:])))
         for operation in operations
     )
 

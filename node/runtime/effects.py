@@ -354,9 +354,9 @@ class Effects:
                 break
             group.append(entry)
         all_applied = yield from self._store.apply_in_slices(group, self.slice_keys)
-        self._applied_count += len(group)
+        self._applied_count += len(all_applied)  # can be only the first entries
         writes = self._node.requests.writes
-        for entry, applied in zip(group, all_applied, strict=True):
+        for entry, applied in zip(group, all_applied, strict=False):
             self._snapshots.note_applied(len(entry.data))
             writes.on_applied(entry.index, entry.term, applied.replies)
 

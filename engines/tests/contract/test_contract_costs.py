@@ -9,8 +9,7 @@ from typing import Any
 
 import pytest
 
-from metastore.engines import store as store_module
-from metastore.engines.reading import ranges, response_budget
+from metastore.engines.reading import ranges, response_budget, write_costs
 from metastore.engines.reading.response_budget import (
     FRAMING_BYTES,
     Kept,
@@ -41,7 +40,7 @@ def filled(store: Any) -> Any:
 
 
 def test_a_delete_costs_only_the_keys_that_it_returns(store: Any, monkeypatch: Any) -> None:
-    monkeypatch.setattr(store_module, "READ_KEYS_MAX", 2)
+    monkeypatch.setattr(write_costs, "READ_KEYS_MAX", 2)
     filled(store)
     assert store.cost_of([delete_range(*ALL), (int(Op.LEASE_REVOKE), 7)]) == 0
     assert store.cost_of([delete_range(b"a", b"b", prev_kv=True)]) == 0.5
@@ -51,7 +50,7 @@ def test_a_delete_costs_only_the_keys_that_it_returns(store: Any, monkeypatch: A
 def test_a_transaction_costs_what_its_more_expensive_branch_does(
     store: Any, monkeypatch: Any
 ) -> None:
-    monkeypatch.setattr(store_module, "READ_KEYS_MAX", 8)
+    monkeypatch.setattr(write_costs, "READ_KEYS_MAX", 8)
     filled(store)
     one, all_ = range_(b"a", b"b"), range_(*ALL)
     nested = txn((), [txn((), [one], [all_])], [one])
@@ -68,19 +67,11 @@ def test_lists_of_leases_or_users_in_a_write_request_have_a_read_cost(
 ) -> None:
     filled(store)
     run_each(store, auth(AuthAction.USER_ADD, "u", b""))
-    one = store.cost_of([put(b"a", b""), listing]) * store_module.READ_BYTES_MAX
+    one = store.cost_of([put(b"a", b""), listing]) * write_costs.READ_BYTES_MAX
     assert one > FRAMING_BYTES
-    monkeypatch.setattr(store_module, "READ_BYTES_MAX", 10 * one)
+    monkeypatch.setattr(write_costs, "READ_BYTES_MAX", 10 * one)
     assert store.cost_of([put(b"a", b""), *[listing] * 10]) == 1
     assert store.cost_of([put(b"a", b""), *[listing] * 11]) == math.inf
-
-
-def test_a_log_entry_is_applied_even_if_its_cost_exceeds_the_limit(
-    store: Any, monkeypatch: Any
-) -> None:
-    monkeypatch.setattr(store_module, "READ_KEYS_MAX", 1)
-    filled(store)
-    assert len(run(store, delete_range(*ALL, prev_kv=True))[0][3]) == 3
 
 
 def read_in_slices(

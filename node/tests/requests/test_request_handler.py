@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from metastore.engines import store as admission
+from metastore.engines.reading import write_costs
 from metastore.node.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -216,7 +216,7 @@ MAX = 3
 @pytest.fixture
 def node(alone: Runtime, monkeypatch: pytest.MonkeyPatch) -> Runtime:
     """A leader whose store contains as many keys as one write may read."""
-    monkeypatch.setattr(admission, "READ_KEYS_MAX", MAX)
+    monkeypatch.setattr(write_costs, "READ_KEYS_MAX", MAX)
     for number in range(MAX):
         ask(alone, number, put(number))
     alone.settle()
@@ -268,10 +268,32 @@ def test_a_write_that_also_reads_too_much_is_refused(node: Runtime, request_: An
     )
 
 
+def test_a_write_that_its_entry_has_no_room_for_can_be_sent_again(
+    alone: Runtime, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(write_costs, "READ_BYTES_MAX", 1_200)
+    for number in range(5):
+        ask(alone, number, schema.encode_request([schema.put(b"a", bytes(1_000), prev_kv=True)]))
+    alone.settle()
+    refused = [one for one in alone.answers() if isinstance(one, envelope.Error)]
+    assert [(one.request_id, one.code) for one in refused] == [(4, ErrorCode.UNAVAILABLE)]
+    assert alone.store.revision == 5
+
+
+def test_a_put_that_keeps_its_value_waits_while_the_history_is_too_large(node: Runtime) -> None:
+    node.writes.is_overflowing = lambda: True
+    ask(
+        node,
+        1,
+        schema.encode_request([schema.txn((), [schema.put(b"k0", b"", ignore_value=True)])]),
+    )
+    assert [error.code for error in errors(node)] == [ErrorCode.UNAVAILABLE]
+
+
 def test_a_write_that_returns_too_many_bytes_is_refused(
     alone: Runtime, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(admission, "READ_BYTES_MAX", 1_000)
+    monkeypatch.setattr(write_costs, "READ_BYTES_MAX", 1_000)
     ask(alone, 1, schema.encode_request([schema.put(b"a", bytes(1_000))]))
     alone.settle()
     alone.answers()
@@ -287,7 +309,7 @@ def test_a_new_leader_checks_writes_only_after_it_has_applied_all_older_entries(
 ) -> None:
     """Before that, a read of a million keys looks cheap."""
     node = make_runtime((1, 2, 3))
-    monkeypatch.setattr(admission, "READ_KEYS_MAX", MAX)
+    monkeypatch.setattr(write_costs, "READ_KEYS_MAX", MAX)
     node.step(append([normal(index, put(index)) for index in range(2, MAX + 3)]))
     node.settle()
     node.lead()
