@@ -13,6 +13,7 @@ from metastore.engines.contract import StorageDamaged, StorageFailed
 from metastore.node.raft.model import LeaderLacksEntries, LogLost, RaftFailed
 from metastore.node.settings.schema import NetworkMissing, NodeSettingsInvalid
 from metastore.node.storage.identity import (
+    CopiedDirectory,
     DataDirectoryForeign,
     DataDirectoryLocked,
     DataDirectoryUnusable,
@@ -68,6 +69,7 @@ _EXITS: tuple[tuple[NodeExitCode, tuple[type[BaseException], ...]], ...] = (
         (
             DataDirectoryForeign,
             DataDirectoryLocked,
+            CopiedDirectory,
             LostData,
             OtherBootstrap,
             LogLost,

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import msgpack
 
-from metastore.base.decoding import checked, unpack
+from metastore.base.decoding import Unsigned, checked, unpack
 from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.contract import EntryUnreadable, LogEntry, SnapshotMeta, StorageDamaged
 from metastore.node.raft.changes import Changer, ChangeRefused, restore
@@ -78,7 +78,8 @@ class Membership:
 
     `leaving` contains the members that will be removed when the joint configuration ends. Until
     then, their votes are needed. `bootstrap` gets its seal with the first data directory in the
-    list, and never changes afterwards. After `metastore recover`, `recovered_from` describes the
+    list, and a new one when a sole member admits a second one.
+    After `metastore recover`, `recovered_from` describes the
     log with which the cluster has continued: its origin, its last index and its last term."""
 
     configuration: ConfigurationState = field(default_factory=ConfigurationState)
@@ -149,16 +150,17 @@ class Membership:
         *,
         put: Iterable[MemberRecord] = (),
         removed: Iterable[int] = (),
+        seal: int = 0,
         index: int,
     ) -> "Membership":
         """Returns the member list after the entry at `index`. `put` contains members to add or
-        replace. `removed` contains ids to remove permanently.
+        replace. `removed` contains ids to remove permanently. `seal` is the new seal, or 0.
 
         If a member still votes in the old half of a joint configuration, it stays in the list until
         the joint configuration ends. If a member leaves the configuration without being removed, it
         becomes awaited, with the data directory that `put` reserves its place for."""
         put = tuple(put)
-        bootstrap = _sealed(self.bootstrap, put)
+        bootstrap = self.bootstrap._replace(seal=seal) if seal else _sealed(self.bootstrap, put)
         after = replace(self, configuration=configuration, bootstrap=bootstrap)
         active = after.active_ids
         to_remove = set(removed).union(self.leaving)
@@ -225,13 +227,16 @@ def _sealed(bootstrap: BootstrapId, put: Iterable[MemberRecord]) -> BootstrapId:
 class Edits(NamedTuple):
     put: tuple[MemberRecord, ...] = ()  # members to add or replace
     removed: tuple[int, ...] = ()
+    seal: Unsigned = 0  # the new seal of the bootstrap; 0 keeps it
 
 
-def encode_edits(put: Iterable[MemberRecord] = (), removed: Iterable[int] = ()) -> bytes:
+def encode_edits(
+    put: Iterable[MemberRecord] = (), removed: Iterable[int] = (), seal: int = 0
+) -> bytes:
     """Returns the `context` of a ConfigurationChange, with the changes of the member list that are
     not part of the Raft configuration."""
     records = [astuple(member) for member in put]
-    return msgpack.packb((_FORMAT, records, list(removed)))  # type: ignore[no-any-return]
+    return bytes(msgpack.packb((_FORMAT, records, list(removed), seal)))
 
 
 def decode_edits(data: bytes) -> Edits:
@@ -243,17 +248,14 @@ def decode_edits(data: bytes) -> Edits:
     return edits
 
 
-def decode_change(
-    entry: LogEntry,
-) -> tuple[ConfigurationChange, tuple[MemberRecord, ...], tuple[int, ...]]:
-    """Decodes a committed entry. Returns the Raft change, the members to add or replace, and the
-    ids to remove.
+def decode_change(entry: LogEntry) -> tuple[ConfigurationChange, Edits]:
+    """Decodes a committed entry. Returns the Raft change, and the changes of the member list.
 
     Raises EntryUnreadable if this node has an earlier release than the leader that created the
     entry."""
     try:
         change = ConfigurationChange.decode(entry.data)
-        return change, *decode_edits(change.context)
+        return change, decode_edits(change.context)
     except (ValueError, RecordDamaged) as error:
         raise EntryUnreadable(entry, error) from None
 
@@ -285,10 +287,10 @@ def membership_after(membership: Membership, entry: LogEntry) -> Membership:
     """Returns the member list after a configuration entry. An entry that cannot be applied changes
     nothing, as on every node."""
     try:
-        change, put, removed = decode_change(entry)
+        change, (put, removed, seal) = decode_change(entry)
         configuration, progress = restore(membership.configuration, entry.index, 1)
         changer = Changer(configuration, progress, entry.index, 1)
         after = changer.make(change)[0].to_state()
     except (ChangeRefused, EntryUnreadable):
         return membership
-    return membership.changed(after, put=put, removed=removed, index=entry.index)
+    return membership.changed(after, put=put, removed=removed, seal=seal, index=entry.index)

@@ -127,7 +127,7 @@ def open_loops(
     enrolled = alone_or_none(settings, directory.identity)
     while True:
         if enrolled is not None:
-            directory.note_place(enrolled.node_id, joins=not enrolled.initial_members)
+            directory.note_place(enrolled.node_id, joins=enrolled.joins)
         own_settings = with_node_id(settings, directory.identity.node_id)
         initial_members = () if enrolled is None else enrolled.initial_members
         loop = _open_loop(own_settings, directory, security, initial_members)
@@ -157,7 +157,15 @@ def _open_loop(
         environment = SystemEnvironment()
         identity = directory.identity
         node = Node(
-            settings, identity, store, raft_log, security, logger, environment, initial_members
+            settings,
+            identity,
+            store,
+            raft_log,
+            security,
+            logger,
+            environment,
+            initial_members,
+            note_confirmed=directory.note_confirmed,
         )
         loop = NodeLoop(node)
         undo.pop_all()

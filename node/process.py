@@ -71,7 +71,7 @@ class ServiceState:
             self._is_stopping = True
             self._manager.notify(STOPPING="1", STATUS="The node is stopping.")
         elif not self._is_ready:
-            missing = node.readiness.waits_for()
+            missing = node.waits_for()
             if not missing and self._gateway_serves.is_set():
                 self._is_ready = True
                 self._leader_id = leader_id

@@ -234,7 +234,7 @@ def _flags(parts: Parts) -> Any:
 _SECRETS = file_content([Secret(bytes(range(32))), Secret(bytes(32))])
 _IDENTITY = (
     b'{"format": 2, "cluster_id": 7, "node_id": 1, "engine": "memory", "incarnation": 3, '
-    b'"has_log": true, "directory_id": 99, "joined": false}'
+    b'"has_log": true, "directory_id": 99, "joined": null}'
 )
 _SETTINGS = b"""node_id = 1
 data_dir = "/tmp/n"

@@ -14,7 +14,13 @@ from metastore.node.member_record import Membership
 from metastore.node.membership.enrollment import id_for
 from metastore.transport.protocol import member_ops, schema
 from metastore.transport.protocol.envelope import ClientFrame, Hello, Request
-from metastore.transport.protocol.member_ops import Change, Enrollment, JoinRequest, addresses_in
+from metastore.transport.protocol.member_ops import (
+    Change,
+    Enrollment,
+    JoinRequest,
+    Probe,
+    addresses_in,
+)
 
 ONLY_THE_GATEWAY = (
     "this node serves clients only through its etcd API; for this protocol, give all members a "
@@ -44,6 +50,8 @@ def admitted_or_refusal(frame: ClientFrame, membership: Membership) -> ClientFra
         changes = member_ops.decode_member_request(frame.request).changes
     except schema.MalformedRequest:
         return ONLY_THE_GATEWAY
+    if len(changes) == 1 and isinstance(changes[0], Probe):  # the answer names no directory
+        return frame
     if len(changes) != 1 or not isinstance(changes[0], Enrollment | JoinRequest):
         return ONLY_THE_GATEWAY
     change = _registration_or_none(changes[0], membership)

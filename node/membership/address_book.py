@@ -13,6 +13,7 @@ from typing import NamedTuple
 from metastore.node.member_record import MemberRecord, Membership
 from metastore.node.settings.schema import Settings
 from metastore.node.settings.values import ListedMember
+from metastore.node.storage.identity import Identity
 from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol import versions
 from metastore.transport.protocol.member_ops import MemberInfo, MemberState
@@ -55,16 +56,17 @@ class AddressBook:
         membership: Membership,
         hints: Sequence[MemberRecord],
         dial: Mapping[int, str],
-        bootstrap: BootstrapId | None = None,
+        committed: Membership | None = None,
+        identity: Identity | None = None,
     ) -> None:
-        """`dial` contains members that this node can reach only at the given address. `bootstrap`
-        is the recovered bootstrap, which is needed while the member list may lack committed
-        entries."""
+        """`dial` contains members that this node can reach only at the given address. `committed`
+        is the member list after the entries that were committed before this start."""
         self._own_id = own_id
         self._dial = dial
+        self._identity = identity
         self._hints = {hint.node_id: hint for hint in hints}
         self.membership = membership  # see the setter
-        self._recovered_bootstrap = bootstrap
+        self._committed = committed or membership
         self._moves: dict[int, _Move] = {}
         # Sent by the leader when this node registered.
         self.leader_members: Sequence[MemberInfo] = ()
@@ -97,19 +99,36 @@ class AddressBook:
         return list(by_id.values())
 
     @property
-    def bootstrap(self) -> BootstrapId | None:
-        """Returns the bootstrap of this node's log, or None if the node has no log."""
-        if not self.membership.index:
-            return None
-        applied = self.membership.bootstrap
-        return applied if applied.seal else self._recovered_bootstrap or applied
+    def newest(self) -> Membership:
+        """Returns the newest member list that is committed. After a start, `membership` goes
+        through older lists again while the node applies its log."""
+        return max(self.membership, self._committed, key=lambda membership: membership.index)
 
     @property
-    def has_unknown_hints(self) -> bool:
-        """Returns whether the settings name members that the cluster of this node's log never
-        had."""
-        known_ids = {member.node_id for member in self.membership.members}
-        return not known_ids.union(self.membership.removed) >= set(self._hints)
+    def is_before_own_entry(self) -> bool:
+        """Returns whether this node has joined a cluster, but its log does not reach that point
+        yet. Its id then stands for a lost directory, which may have been the only voter."""
+        if self._identity is None or self._identity.joined is None:
+            return False
+        own = self.newest.get(self._own_id)
+        return own is None or own.directory_id != self._identity.directory_id
+
+    @property
+    def is_sole_member(self) -> bool:
+        return self.newest.active_ids == {self._own_id} and not self.is_before_own_entry
+
+    @property
+    def store(self) -> BootstrapId | None:
+        """Returns the bootstrap of the store to which this node belongs, also without a log, or
+        None if the node has no place yet."""
+        if self._identity is not None and self.is_before_own_entry:
+            return self._identity.joined  # the beginning of the log can have an earlier seal
+        return self.newest.bootstrap if self.newest.index else None
+
+    @property
+    def bootstrap(self) -> BootstrapId | None:
+        """Returns the bootstrap of this node's log, or None if the node has no log."""
+        return self.store if self.membership.index else None
 
     def peer_addresses(self) -> dict[int, list[str]]:
         """Returns the peer addresses of each other member, the most likely one first."""

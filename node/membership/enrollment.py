@@ -22,6 +22,7 @@ from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import Identity
 from metastore.node.storage.recovery import BOOTSTRAP_INDEX
 from metastore.transport.addresses import NodeAddress
+from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol.member_ops import Enrollment
 
 # An applicant asks several times in this time. After it, the applicant may have joined a cluster.
@@ -33,10 +34,12 @@ OTHER_LIST = "a node without data and with another setting `members` answers"
 @quick_dataclass(frozen=True, slots=True)
 class Enrolled:
     """The place of this node. `initial_members` contains the members of the new cluster, with their
-    directories. It is empty if the node joins a cluster that exists."""
+    directories. It is empty if the node joins a cluster that exists. `joins` then identifies this
+    cluster. Several may have offered a place, but the node never registers with another one."""
 
     node_id: int
     initial_members: tuple[MemberRecord, ...] = ()
+    joins: BootstrapId | None = None
 
 
 def alone_or_none(settings: Settings, identity: Identity) -> Enrolled | None:
@@ -59,9 +62,12 @@ def with_directories(
 
 
 def place_or_none(
-    listed: Sequence[MemberRecord], directory_id: int, origin: int, directories: Mapping[int, int]
+    listed: Sequence[MemberRecord],
+    directory_id: int,
+    bootstrap: BootstrapId,
+    directories: Mapping[int, int],
 ) -> Enrolled | None:
-    """Returns the place of a directory in the cluster with this origin and these directories by
+    """Returns the place of a directory in the cluster with this bootstrap and these directories by
     node id, or None if it has no place there.
 
     An initial member writes the beginning of the log itself. So it can vote even if the node that
@@ -71,8 +77,9 @@ def place_or_none(
         return None
     initial_members = with_directories(listed, directories)
     is_listed = any(member.node_id == node_id for member in listed)
-    is_initial_member = is_listed and list_digest(initial_members) == origin
-    return Enrolled(node_id, initial_members if is_initial_member else ())
+    if is_listed and list_digest(initial_members) == bootstrap.origin:
+        return Enrolled(node_id, initial_members)
+    return Enrolled(node_id, joins=bootstrap)
 
 
 def id_for(applicant: Enrollment, membership: Membership) -> int:

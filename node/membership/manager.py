@@ -41,6 +41,8 @@ from metastore.transport.protocol.member_ops import (
     JoinRequest,
     MemberChange,
     MemberRequest,
+    Probe,
+    ProbeAnswer,
     decode_member_request,
 )
 from metastore.transport.protocol.schema import Code
@@ -50,6 +52,8 @@ GONE_TIMEOUTS = 3  # election timeouts of silence, after which an empty node may
 BUSY = "another change of the members is under way, or this leader has only just been elected"
 TOO_EARLY = "this leader has only just been elected and does not know yet which members run"
 ENROLLING = "the leader is entering this node in the member list"
+IS_ORIGINAL = "a node with the same data directory leads"
+SEAL_MAX = (1 << 64) - 1
 _TWO_BOOTSTRAPS = "one of the two is a mistake; keep the one that has the majority of the members"
 
 
@@ -85,15 +89,20 @@ class MembershipManager:
         connections: Connections,
         *,
         election_timeout_ticks: int,
+        own_peer: str,
+        answer_probe: Callable[[Probe], ProbeAnswer],
         unfit: Callable[[], Collection[int]] = lambda: (),
         logger: logs.Logger | None = None,
     ) -> None:
-        """`unfit` returns the members that must not lead, as for Promotion."""
+        """`own_peer` is the peer address with which this node registers. `unfit` returns the
+        members that must not lead, as for Promotion."""
         self.membership = membership
         self.cluster_version = membership.cluster_version
         self.cluster_id = cluster_id
         self._core = core
         self._node_id = core.id
+        self._own_peer = own_peer
+        self._answer_probe = answer_probe
         self._replies = replies
         self._connections = connections
         self._timeout_ticks = election_timeout_ticks
@@ -187,6 +196,9 @@ class MembershipManager:
             self._replies.refuse([waiter], ErrorCode.INVALID, "this changes no members")
         elif request.changes and isinstance(request.changes[0], Enrollment):
             self._enroll(waiter, request.changes[0])
+        elif request.changes and isinstance(request.changes[0], Probe):
+            result = (int(Code.OK), self._answer_probe(request.changes[0]))
+            self._replies.answer([waiter], [schema.encode_results([result])])
         elif self._core.role is not RaftRole.LEADER:
             self._note_joins(request.changes)
             self._replies.refuse_not_leader([waiter])
@@ -196,6 +208,8 @@ class MembershipManager:
             self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, BUSY)
         elif request.operation == MOVE_LEADER:
             self._move(waiter, request.target)
+        elif len(request.changes) == 1 and isinstance(request.changes[0], JoinRequest):
+            self._register(waiter, request.changes[0])
         else:
             self._change(waiter, request.changes, is_forced=request.is_forced)
 
@@ -228,12 +242,22 @@ class MembershipManager:
         else:
             self._propose(planned, [waiter])
 
+    def _register(self, waiter: Waiter, join: JoinRequest) -> None:
+        own = self.membership.get(self._node_id)
+        if own is not None and (own.node_id, own.directory_id) == (join.node_id, join.directory_id):
+            if join.peer not in (self._own_peer, own.peer):  # a copy must not move this node
+                self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, IS_ORIGINAL)
+                return
+            if join.peer == self._own_peer:  # this node may have drawn a new seal since it asked
+                join = join._replace(bootstrap=None)
+        self._change(waiter, [join], is_forced=False)
+
     def _enroll(self, waiter: Waiter, applicant: Enrollment) -> None:
         """Answers a node without data. It asks again until a member list has its directory."""
         membership, directory_id = self.membership, applicant.directory_id
         directories = [(member.node_id, member.directory_id) for member in membership.members]
         if any(known == directory_id for _, known in directories):
-            result = (int(Code.OK), membership.bootstrap.origin, directories)
+            result = (int(Code.OK), membership.bootstrap, directories)
             self._replies.answer([waiter], [schema.encode_results([result])])
         elif not membership.index:
             self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, self.on_applicant(applicant))
@@ -284,6 +308,7 @@ class MembershipManager:
             own_id=self._node_id,
             alive=alive,
             is_caught_up=partial(self._promotion.is_caught_up, self.membership, alive),
+            draw_seal=lambda: 1 + self._core.raft.config.random.randrange(SEAL_MAX),
             gone=self.presence.gone(),
             is_forced=is_forced,
         )
@@ -338,14 +363,14 @@ class MembershipManager:
         EntryUnreadable."""
         was_leader = self._core.role is RaftRole.LEADER
         refused = ""
-        change, put, removed = decode_change(entry)
+        change, (put, removed, seal) = decode_change(entry)
         try:
             configuration = self._core.apply_change(change)
         except ChangeRefused as error:
             refused = f"metastore: the change could not be made: {error}"
         else:
             changed = self.membership.changed(
-                configuration, put=put, removed=removed, index=entry.index
+                configuration, put=put, removed=removed, seal=seal, index=entry.index
             )
             before = _members_and_voters(self.membership)
             self._set_membership(changed, was_leader)
@@ -436,6 +461,11 @@ class Presence:
         since = self._tick - self._timeout_ticks
         recent = {node_id for node_id, tick in self._last_message_ticks.items() if tick >= since}
         return recent | {self._core.id}
+
+    def ticks_since(self, node_id: int) -> int | None:
+        """Returns the ticks since the last message of a peer, or None unless it is alive."""
+        tick = self._last_message_ticks.get(node_id)
+        return None if tick is None or node_id not in self.alive() else self._tick - tick
 
     def silence(self) -> dict[int, int]:
         """Returns the ticks since the last message, for each member from which this node expects

@@ -119,7 +119,13 @@ class Draft:
         by_id = {member.node_id: member for member in self.membership.members} | self.put
         return {node_id: m for node_id, m in by_id.items() if node_id not in self.removed}
 
-    def finish(self) -> ChangePlan | None:
+    @property
+    def admits_second_member(self) -> bool:
+        """Returns whether the change adds a node to a store that no other directory belongs to."""
+        known = {member.node_id for member in self.membership.members if member.directory_id}
+        return len(known | self._active) == 1 and not self._active.issuperset(self.put)
+
+    def finish(self, draw_seal: Callable[[], int]) -> ChangePlan | None:
         """Returns None if the change is already in effect."""
         changed_ids = [*self.put, *self.removed]
         if not self._raft_changes and not changed_ids:
@@ -127,7 +133,10 @@ class Draft:
         # If only the member list changes, the Raft configuration gets a change without effect.
         changes = tuple(self._raft_changes) or (Change(ChangeType.UPDATE, changed_ids[0]),)
         transition = Transition.JOINT_IMPLICIT if self.is_joint else Transition.AUTO
-        context = encode_edits(self.put.values(), self.removed)
+        # Each copy of a sole member continues the log in its own way. The new seal keeps their
+        # entries, which have the same indexes and terms, out of this store.
+        seal = draw_seal() if self.admits_second_member else 0
+        context = encode_edits(self.put.values(), self.removed, seal)
         leaves = [change.node_id for change in changes if change.type is ChangeType.REMOVE]
         return ChangePlan(ConfigurationChange(changes, transition, context), frozenset(leaves))
 
@@ -139,6 +148,7 @@ def plan(
     own_id: int,
     alive: Collection[int],
     is_caught_up: Callable[[int], bool],
+    draw_seal: Callable[[], int],
     gone: Collection[int] = (),
     is_forced: bool = False,
 ) -> ChangePlan | None:
@@ -149,14 +159,14 @@ def plan(
     the id of this leader. `alive` contains the members that sent a message within an election
     timeout, and `gone` those that have been silent for so long that another directory may take
     their place. `is_forced` allows changes that are risky while members are down. A change after
-    which no cluster could work is always refused."""
+    which no cluster could work is always refused. `draw_seal` returns a random number above 0."""
     draft = Draft(membership, is_caught_up, gone)
     _check_ids(changes)
     for change in changes:
         _RULES[change.kind](draft, change)
     check_places(draft)
     check_voters(draft, set(alive) | {own_id}, is_forced=is_forced)
-    return draft.finish()
+    return draft.finish(draw_seal)
 
 
 def _check_ids(changes: Sequence[MemberChange]) -> None:

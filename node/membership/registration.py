@@ -3,7 +3,7 @@
 A node registers at each start, and again if it has had no leader for some time. A node without data
 first asks for its place in the same way (enrollment.py). The registration has its own thread,
 because the node must also receive messages while it waits. The thread reports to the loop only
-through `report`.
+through `report`. It also sends the probes of split_guard.py.
 
 The thread sends requests like a client and follows redirects, until the leader has accepted the
 node or refused it permanently. Any process may listen at a former address of the cluster, so the
@@ -30,7 +30,6 @@ from metastore.node.member_record import MemberRecord
 from metastore.node.membership.enrollment import Enrolled, list_digest, place_or_none
 from metastore.node.settings.values import NODE_ID_MAX
 from metastore.node.storage.identity import (
-    IdentityRefused,
     JoinRefused,
     LostData,
     OtherBootstrap,
@@ -54,6 +53,8 @@ from metastore.transport.protocol.member_ops import (
     JoinRequest,
     MemberChange,
     MemberInfo,
+    Probe,
+    ProbeAnswer,
     member_change,
 )
 from metastore.transport.request_client import HandshakeEvent, RequestClient, connect_to_node
@@ -65,7 +66,7 @@ TEXT_CHARACTERS_MAX = 1000  # limit for texts from other nodes, in the log and i
 _Error: TypeAlias = tuple[int, str]
 _Members: TypeAlias = tuple[int, int, int, int, tuple[MemberInfo, ...]]
 _NodeId: TypeAlias = Annotated[int, range(1, NODE_ID_MAX + 1)]
-_Places: TypeAlias = tuple[int, int, list[tuple[_NodeId, int]]]
+_Places: TypeAlias = tuple[int, BootstrapId, list[tuple[_NodeId, int]]]
 
 
 @quick_dataclass(frozen=True, slots=True)
@@ -91,14 +92,13 @@ class Application:
         self.own = own
         self._listed = listed
         self.place = place
-        self.is_recovered = False  # whether `metastore recover` has made this node the only member
 
     @property
     def is_enrollment(self) -> bool:
         return self._listed is not None
 
     def encode(self, bootstrap: BootstrapId | None) -> bytes:
-        """Returns the request. `bootstrap` is that of the node's log, or None without a log."""
+        """Returns the request. `bootstrap` identifies the store of the node, if it has one."""
         own = self.own
         sender = (own.node_id, own.role, *own.addresses, own.directory_id)
         change: MemberChange
@@ -116,19 +116,16 @@ class Application:
         if isinstance(answer, tuple):
             is_temporary = self.is_enrollment and not _is_final_for_applicant(*answer)
             error = None if is_temporary else final_error_or_none(*answer, self.own.node_id)
-            if isinstance(error, OtherBootstrap) and self.is_recovered:
-                # The operator has chosen this node. The old nodes stop when they reach it.
-                return "a node from before the recovery answers"
             return error or shortened(answer[1].removeprefix(_PREFIX))
         success = answer if self._listed is None else self._place_or_none(self._listed, data)
         return success or "its response could not be decoded"
 
     def _place_or_none(self, listed: Sequence[MemberRecord], data: bytes) -> Enrolled | None:
         try:
-            ((_, origin, directories),) = decode(tuple[_Places], data)
+            ((_, bootstrap, directories),) = decode(tuple[_Places], data)
         except ValueError:
             return None
-        return place_or_none(listed, self.own.directory_id, origin, dict(directories))
+        return place_or_none(listed, self.own.directory_id, bootstrap, dict(directories))
 
 
 def _is_final_for_applicant(code: int, message: str) -> bool:
@@ -147,6 +144,18 @@ def decode_answer_or_none(data: bytes) -> Registered | tuple[int, str] | None:
         if code == schema.Code.OK:
             return Registered(members, leader_id, index)
     return None
+
+
+def encode_probe(probe: Probe) -> bytes:
+    return schema.encode_request([member_change([probe])])
+
+
+def decode_probe_answer_or_none(data: bytes) -> ProbeAnswer | None:
+    try:
+        ((_, answer),) = decode(tuple[tuple[int, ProbeAnswer]], data)
+    except ValueError:
+        return None
+    return answer
 
 
 def final_error_or_none(code: int, message: str, node_id: int) -> Exception | None:
@@ -177,6 +186,7 @@ ENROLLMENT_PAUSE_S_MAX = 0.1  # the start of a new cluster waits for this pause
 TIMEOUT_S = 0.25  # for an answer from one address in the first round; doubled likewise
 TIMEOUT_S_MAX = 2.0
 DECISION_S_MAX = 3.0  # for the leader to commit the registration
+PROBE_S = 1.0  # for the answer of one address to a probe
 QUIET_S = 5.0  # without a warning, because members start one after the other, and then elect
 ADDRESSES_MAX = 64  # addresses per round, and members used from one answer
 REASONS_MAX = 16  # stored reasons, so that each is logged only once
@@ -212,17 +222,21 @@ class PermanentRefusal:
 
 @quick_dataclass(frozen=True, slots=True)
 class Asked:
-    """Reports that every known address was asked once more, without success, for these `reasons`.
+    """Reports that every known address was asked once more, without success."""
 
-    `apart` is the refusal by a leader of another bootstrap, or None. Either of the two bootstraps
-    may be the mistake. So the refusal stops this node only if the node forms a cluster alone."""
+    reasons: str
 
-    apart: IdentityRefused | None
-    reasons: str = ""
+
+@quick_dataclass(frozen=True, slots=True)
+class Probed:
+    """The answers to a probe, by client address. Addresses that stayed silent are missing."""
+
+    probe: Probe
+    answers: Mapping[str, ProbeAnswer]
 
 
 Final: TypeAlias = Registered | Enrolled | PermanentRefusal
-Report: TypeAlias = Final | Asked
+Report: TypeAlias = Final | Asked | Probed
 
 
 @quick_dataclass(frozen=True, slots=True)
@@ -251,7 +265,7 @@ Outcome: TypeAlias = Final | Passed
 
 
 class _Task(Enum):
-    REGISTER = auto()
+    WORK = auto()
     STOP = auto()
 
 
@@ -260,8 +274,8 @@ class _Stopped(Exception):
 
 
 class Registrar:
-    """Only the loop's thread may call `ask` and `close`. The registrar's own thread calls
-    the functions that it was given.
+    """Only the loop's thread may call `ask`, `probe` and `close`. The registrar's own thread
+    calls the functions that it was given.
 
     `addresses` and `curves` are called before each round. `report` gets one final
     report per registration, and Asked before that. `died` is called if an error ends
@@ -291,6 +305,8 @@ class Registrar:
         self._died = died
         self._curves = curves
         self._request = b""
+        self._must_register = False
+        self._probes: deque[tuple[Probe, Sequence[str]]] = deque()
         self._was_member = False
         self._clients: dict[int, str] = {}  # client addresses by node id, from the last greeting
         self._leader_id = 0
@@ -302,13 +318,22 @@ class Registrar:
         self._thread = threading.Thread(target=self._run, name="registration", daemon=True)
 
     def ask(self, bootstrap: BootstrapId | None = None) -> None:
-        """Starts a registration. While one runs, the call has no effect. `bootstrap` is the
-        bootstrap of this node's log, or None if the node has no log."""
+        """Starts a registration. One that already runs continues with the new `bootstrap`, which
+        identifies the store of this node, or is None if the node has no place yet."""
         self._request = self._application.encode(bootstrap)
         # The seal comes with the first registration.
         self._was_member = bootstrap is not None and bool(bootstrap.seal)
         self._leader_id = 0  # the leader of the last registration is not asked first
-        self._inbox.put(_Task.REGISTER)
+        self._must_register = True
+        self._wake()
+
+    def probe(self, probe: Probe, addresses: Sequence[str]) -> None:
+        """Sends the probe once to each of these client addresses, and reports Probed."""
+        self._probes.append((probe, addresses))
+        self._wake()
+
+    def _wake(self) -> None:
+        self._inbox.put(_Task.WORK)
         if self._thread.ident is None:
             self._thread.start()
 
@@ -324,8 +349,14 @@ class Registrar:
     def _run(self) -> None:
         try:
             while True:
-                self._sleep(None)
-                self._report(self._register())
+                if self._must_register:
+                    outcome = self._register()
+                    self._must_register = False
+                    self._report(outcome)
+                elif self._probes:
+                    self._send_probe()
+                else:
+                    self._sleep(None)
         except _Stopped:
             return
         except BaseException as error:  # without this thread, the node could wait forever
@@ -338,15 +369,33 @@ class Registrar:
         while True:
             self._other_bootstrap = None
             outcome = self._round(timeout_s)
-            if self._other_bootstrap is not None or isinstance(outcome, str):
-                self._report(Asked(self._other_bootstrap, str(outcome)))
             if not isinstance(outcome, str):
                 return outcome
+            self._report(Asked(outcome))
+            # A registration can wait for a leader without end, but a short one has precedence.
+            if self._probes and pause_s == pause_s_max:
+                self._send_probe()
             if time.monotonic() - began_s >= QUIET_S or KEY_REFUSED in outcome:
                 self._log_reason(outcome)
             self._sleep(pause_s)
             pause_s = min(2 * pause_s, pause_s_max)
             timeout_s = min(2 * timeout_s, TIMEOUT_S_MAX)
+
+    def _send_probe(self) -> None:
+        probe, addresses = self._probes.popleft()
+        request = encode_probe(probe)
+        answers = {at: one for at in addresses if (one := self._answer_or_none(at, request))}
+        self._report(Probed(probe, answers))
+
+    def _answer_or_none(self, address: str, request: bytes) -> ProbeAnswer | None:
+        for curve in self._ordered_curves():
+            with (
+                suppress(BadAddress, zmq.ZMQError),
+                connect_to_node(self._context, address, curve, self._poll) as client,
+            ):
+                if isinstance(reply := client.request(request, PROBE_S), Results):
+                    return decode_probe_answer_or_none(reply.results)
+        return None
 
     def _round(self, timeout_s: float) -> Final | str:
         """Asks each address once and follows redirects. Returns the result, or the reasons why no

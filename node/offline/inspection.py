@@ -241,7 +241,7 @@ def _edits(context: bytes) -> str:
     """Describes the other changes to the member list in an entry: addresses, roles and removed
     members."""
     try:
-        put, removed = decode_edits(context)
+        put, removed, _ = decode_edits(context)
     except RecordDamaged as error:
         return f"; edits that cannot be read ({error})"
     words = [

@@ -249,6 +249,10 @@ class RaftCore:
         return self.raft.role
 
     @property
+    def is_sole_voter(self) -> bool:
+        return self.raft.configuration.all_voters == {self.id}
+
+    @property
     def hears_leader(self) -> bool:
         """Returns whether this node leads, or the leader sent a message within an election timeout.
 

@@ -206,14 +206,16 @@ class Fence:
 
         Requests about the members and for the alarms are allowed. Frames for watches also pass,
         because the watches are closed separately."""
-        if isinstance(frame, Request | TokenRequest):
-            if _passes(frame.request):
-                return False
-        elif not isinstance(frame, BackupRequest | Fetch):
+        if not (uses_keys(frame) or isinstance(frame, BackupRequest | Fetch)):
             return False
         self.refused_count += 1
         self._replies.add(identity, encode_error(frame.request_id, ErrorCode.CORRUPT, self.reason))
         return True
+
+
+def uses_keys(frame: ClientFrame | TokenRequest) -> bool:
+    """Returns whether the frame is a request about more than the members and the alarms."""
+    return isinstance(frame, Request | TokenRequest) and not _passes(frame.request)
 
 
 def _passes(request: bytes) -> bool:

@@ -21,6 +21,7 @@ from metastore.node.storage.identity import Identity
 from metastore.transport.client_socket import ClientMessage, Delivery
 from metastore.transport.peers.contract import PeerCarrier
 from metastore.transport.peers.peer_handshake import BootstrapId
+from metastore.transport.protocol.member_ops import Probe
 from metastore.transport.protocol.schema import Stamp
 
 Prepare: TypeAlias = Callable[[int, dict[str, Any], Path], None]
@@ -46,7 +47,11 @@ class Registrations(Protocol):
     """Registers this node with the cluster; see membership/registration.py."""
 
     def ask(self, bootstrap: BootstrapId | None = None) -> None:
-        """Starts a registration. `bootstrap` is the origin of this node's log, if it has one."""
+        """Starts a registration. `bootstrap` identifies the store of this node, if it has one."""
+        ...
+
+    def probe(self, probe: Probe, addresses: Sequence[str]) -> None:
+        """Sends the probe once to each of these client addresses, and reports the answers."""
         ...
 
     def close(self) -> None: ...

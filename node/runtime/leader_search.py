@@ -20,13 +20,12 @@ from metastore.node.membership.registration import Application
 from metastore.node.raft.messages import AppendEntries, Heartbeat
 from metastore.node.raft.node import RaftCore
 from metastore.node.runtime.environment import AllSockets, Environment, Inbox, Registrations
-from metastore.node.runtime.voting_rules import LoneVoter
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import Identity, OtherBootstrap
 from metastore.node.storage.recovery import BOOTSTRAP_TERM
 from metastore.transport.addresses import parse_bind_address
 from metastore.transport.peers.contract import PeerCarrier
-from metastore.transport.peers.peer_handshake import PeerRefusal
+from metastore.transport.peers.peer_handshake import BootstrapId, PeerRefusal
 from metastore.transport.protocol.member_ops import Role
 
 FIRST_REVISION = 1  # of a store without any writes
@@ -46,8 +45,7 @@ def make_registrar(
     """Returns the registrar of a node. Without a place in a cluster, it asks for one."""
     own_addresses = sockets.with_ports(settings.own_member.addresses)
     own = own_record(settings, own_addresses, identity.directory_id)
-    application, membership = Application(own), members.membership
-    application.is_recovered = bool(membership.recovered_from) and len(membership.members) == 1
+    application = Application(own)
     # A node that leads or is the only member registers with itself, so this address comes last.
     last = [str(parse_bind_address(sockets.clients.address).seen_from_here)]
     if not identity.joined and not members.membership.index:
@@ -57,20 +55,21 @@ def make_registrar(
         members.on_applicant = initial_members.on_applicant
 
     def addresses() -> Sequence[str]:
+        if book.is_sole_member:
+            return last  # any other node that answers belongs to another store
         return [*book.asked_first, *settings.join, *book.client_addresses(), *last]
 
     return environment.make_registrar(settings.cluster_id, application, addresses, inbox, security)
 
 
 class LeaderSearch:
-    """The loop calls `on_tick` once per tick of the core."""
+    """The node calls `begin`, and then `on_tick` once per tick of the core."""
 
     def __init__(
         self,
         core: RaftCore,
         address_book: AddressBook,
         registrar: Registrations,
-        lone_voter: LoneVoter,
         peers: PeerCarrier,
         store: Store,
         election_timeout_ticks: int,
@@ -78,7 +77,7 @@ class LeaderSearch:
         self._core = core
         self._address_book = address_book
         self._registrar = registrar
-        self._lone_voter = lone_voter
+        self._registered_as: BootstrapId | None = None
         self._peers = peers
         self._store = store
         self._timeout_ticks = election_timeout_ticks
@@ -91,8 +90,24 @@ class LeaderSearch:
         There is no earlier leader to wait for. Only one node does this, so the votes do not
         split. If this node fails, the others start an election after their timeout."""
         first = next((member.node_id for member in initial_members if member.role == Role.VOTER), 0)
-        if first == self._core.id and not self._lone_voter.is_alone:
+        if first == self._core.id and not self._core.is_sole_voter:
             self._first_election_ticks = self._timeout_ticks
+
+    def begin(self) -> None:
+        """Registers the node. A sole voter has no reason to wait for an election timeout."""
+        self._register()
+        if self._core.is_sole_voter:
+            self._core.campaign()
+
+    def on_members_changed(self) -> None:
+        """Passes a new seal to a registration that still runs, or the cluster would refuse it."""
+        before, now = self._registered_as, self._address_book.bootstrap
+        if before is not None and now is not None and not before.fits(now):
+            self._register()
+
+    def _register(self) -> None:
+        self._registered_as = self._address_book.store
+        self._registrar.ask(self._registered_as)
 
     def on_tick(self) -> None:
         """Raises OtherBootstrap if this node must not serve clients."""
@@ -106,7 +121,7 @@ class LeaderSearch:
         self._leaderless_ticks = 0 if self._core.hears_leader else self._leaderless_ticks + 1
         if self._leaderless_ticks >= LEADERLESS_TIMEOUTS * self._timeout_ticks:
             self._leaderless_ticks = 0
-            self._registrar.ask(self._address_book.bootstrap)
+            self._register()
         self._ticks += 1
         if self._ticks % (LEADERLESS_TIMEOUTS * self._timeout_ticks) == 0:
             self._ask_refusing_members()
@@ -118,7 +133,7 @@ class LeaderSearch:
         core = self._core
         is_waiting = not core.last_index and core.hears_leader
         if is_waiting and core.leader_id not in self._peers.counters()["connected"]:
-            self._registrar.ask(self._address_book.bootstrap)
+            self._register()
 
     def _ask_refusing_members(self) -> None:
         """Registers with the members that treat this node as removed, even if it has a leader.
@@ -132,7 +147,7 @@ class LeaderSearch:
         members = map(book.membership.get, refusing)
         book.asked_first = [member.client for member in members if member is not None]
         if book.asked_first:
-            self._registrar.ask(book.bootstrap)
+            self._register()
 
     def _check_foreign_leader(self, sender: int, payload: bytes) -> None:
         """Raises OtherBootstrap if this node has bootstrapped a cluster of its own by mistake, and
@@ -141,8 +156,7 @@ class LeaderSearch:
         The node has probably lost its disk and was started without the other members. Clients of
         the other cluster would find it at its old address, and their writes would be lost."""
         is_empty = not self._store.key_count and self._store.revision <= FIRST_REVISION
-        is_mistake = is_empty or self._address_book.has_unknown_hints
-        if self._lone_voter.is_alone and is_mistake and _is_of_leader(payload, sender):
+        if self._core.is_sole_voter and is_empty and _is_of_leader(payload, sender):
             raise OtherBootstrap(
                 f"this node has bootstrapped a cluster of its own, but node {sender} leads another "
                 "cluster with the same cluster_id, and sends messages to it. If this node belongs "

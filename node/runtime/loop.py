@@ -15,12 +15,13 @@ from metastore.node.access.admission import TokenRequest
 from metastore.node.codec import MalformedMessage, decode_messages
 from metastore.node.membership.enrollment import Enrolled
 from metastore.node.membership.follower_reports import BACKLOG, WATCHES
-from metastore.node.membership.registration import Asked, PermanentRefusal, Registered
+from metastore.node.membership.registration import Asked, PermanentRefusal, Probed, Registered
 from metastore.node.raft.messages import HeartbeatReply, Message
 from metastore.node.raft.model import RaftError, RaftRole
 from metastore.node.replies import STOPPING
 from metastore.node.requests.backups import BackupStepDone
 from metastore.node.requests.read_requests import Hashed
+from metastore.node.requests.request_handler import uses_keys
 from metastore.node.runtime.node import Node
 from metastore.node.runtime.status import DetailsWanted, StatusPublisher
 from metastore.node.runtime.system_environment import ThreadDied
@@ -30,7 +31,7 @@ from metastore.node.storage.snapshots import Saved, Sent, SnapshotReceived, Unus
 from metastore.node.ticks import AT_ONCE_MAX
 from metastore.transport.client_socket import ClientMessage
 from metastore.transport.poller import Poller
-from metastore.transport.protocol.envelope import BackupRequest, Fetch, Hello, Request
+from metastore.transport.protocol.envelope import BackupRequest, ErrorCode, Fetch, Hello, Request
 
 HANDOVER_S = 1.0  # the longest time that a stopping leader waits for its successor
 DISK_CLOSE_S = 0.5
@@ -119,10 +120,8 @@ class NodeLoop:
 
         The caller must call `end` after the last turn, even if a turn raised an exception."""
         node = self.node
-        node.disk.start()
+        node.begin()
         self._status.publish()
-        node.registrar.ask(node.address_book.bootstrap)
-        node.lone_voter.begin()
         node.ticks.restart()
 
     @property
@@ -205,7 +204,8 @@ class NodeLoop:
         for _ in range(ticks):
             if node.may_campaign:
                 node.core.tick()
-            node.leader_search.on_tick()
+            if not node.split_guard.may_be_copy:
+                node.leader_search.on_tick()
         node.sockets.peers.tick()
         node.reads.expire()
         self._status.on_tick()
@@ -284,7 +284,7 @@ class NodeLoop:
         if len(node.members.membership.members) != 1 or raft.role is not RaftRole.LEADER:
             return 0
         is_working = node.store.last_applied < raft.log.last_index or node.leader_tasks.is_behind
-        if is_working or node.watches.awaits_room or node.readiness.waits_for():
+        if is_working or node.watches.awaits_room or node.waits_for():
             return 0
         sleep_s = min(self.sleep_s_max, node.leases.next_expiry_s())
         # Watches need their next read index within two election timeouts (staleness.py).
@@ -316,13 +316,13 @@ class NodeLoop:
                 self._on_received(item)
             case Registered(members, _, index):
                 node.connections.on_leader_members(members, index)
-                node.lone_voter.on_asked(None)
                 node.readiness.on_registered()
             case Enrolled():
                 self.enrolled, self.is_stopped = self.enrolled or item, True
-            case Asked(refusal, reasons):
+            case Asked(reasons):
                 node.readiness.refused_for = reasons
-                node.lone_voter.on_asked(refusal)
+            case Probed():
+                node.on_probed(item)
             case PermanentRefusal(error):
                 if isinstance(error, RemovedByRecovery):
                     log = node.core.raft.log
@@ -443,12 +443,15 @@ class NodeLoop:
         self._had_requests = True
         node.times.arrival_s = node.times.clock()
         admit, fence, raft = node.admission.admit, node.fence, node.core.raft
+        refusal = node.split_guard.refusal
         for message in messages:
             identity, received, key = message
             frame = admit(message, is_confirmed)
             if frame is None or (fence.is_fenced and fence.refuses(identity, frame)):
                 continue
-            if isinstance(frame, (Request, TokenRequest)):
+            if refusal and uses_keys(frame):
+                node.replies.refuse([(identity, frame.request_id)], ErrorCode.UNAVAILABLE, refusal)
+            elif isinstance(frame, (Request, TokenRequest)):
                 if frame.may_be_forwarded and raft.role is not RaftRole.LEADER:
                     # The leader checks the request again, and adds the header of a token itself.
                     node.forwarder.add(identity, cast(Request, received), key)

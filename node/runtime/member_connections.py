@@ -26,11 +26,14 @@ class MemberConnections:
         address_book: AddressBook,
         sockets: AllSockets,
         publish_members: Callable[[Sequence[MemberInfo]], None],
+        is_isolated: Callable[[], bool] = lambda: False,
     ) -> None:
-        """`publish_members` publishes the members in the status."""
+        """`publish_members` publishes the members in the status. While `is_isolated` returns True,
+        this node connects to no peer and accepts none."""
         self._address_book = address_book
         self._sockets = sockets
         self._publish_members = publish_members
+        self._is_isolated = is_isolated
 
     def follow(self, membership: Membership) -> None:
         """Passes a new member list to all parts. Raises BadAddress if an address in it is invalid.
@@ -59,6 +62,8 @@ class MemberConnections:
         self._sockets.receiver.set_bootstrap(bootstrap)
         if bootstrap is not None:  # a node without a log has no snapshot to send
             self._sockets.sender.set_bootstrap(bootstrap)
+        if self._is_isolated():
+            return
         directories = book.directories()
         removed = frozenset(book.membership.removed)
         self._sockets.peers.set_members(book.peer_addresses(), directories, removed)

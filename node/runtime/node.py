@@ -5,7 +5,7 @@ them: their construction, the work after a change of the applied state, and thei
 """
 
 import struct
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 
 from metastore.engines.durable_log import DurableLog
 from metastore.engines.store import Store
@@ -20,6 +20,8 @@ from metastore.node.member_record import MemberRecord
 from metastore.node.membership.address_book import AddressBook, to_record
 from metastore.node.membership.follower_reports import FollowerReports
 from metastore.node.membership.manager import MembershipManager
+from metastore.node.membership.registration import Probed
+from metastore.node.membership.split_guard import SplitGuard, check_join
 from metastore.node.monitoring.health import HealthMonitor, WriteProbe
 from metastore.node.monitoring.readiness import Readiness
 from metastore.node.monitoring.round_trips import RoundTrips
@@ -40,7 +42,6 @@ from metastore.node.runtime.leader_search import LeaderSearch, make_registrar
 from metastore.node.runtime.member_connections import Links, MemberConnections
 from metastore.node.runtime.voting_rules import (
     Failover,
-    LoneVoter,
     LostTail,
     MessageFilter,
 )
@@ -83,11 +84,14 @@ class Node:
         logger: Logger,
         environment: Environment,
         initial_members: Sequence[MemberRecord] = (),
+        *,
+        note_confirmed: Callable[[int], None],
     ) -> None:
         """With `initial_members`, a node without a log bootstraps a cluster of these members.
+        `note_confirmed` durably stores `Identity.confirmed_list`.
 
-        Raises ListenFailed, NotYetJoined, StorageDamaged or StorageFailed. After an exception,
-        nothing that the constructor opened remains open."""
+        Raises JoinRefused, ListenFailed, NotYetJoined, StorageDamaged or StorageFailed. After an
+        exception, nothing that the constructor opened remains open."""
         self.settings = settings
         self.store = store
         self.raft_log = raft_log
@@ -115,20 +119,11 @@ class Node:
         self.replies = Replies(self.core, self.sockets.clients, self.forwarded)
         self.times = RequestTimes(environment.clock)
 
-        self._make_membership()
+        self._make_membership(identity, note_confirmed)
         self._make_state_services(identity)
         self._make_request_handling(identity)
-        self._make_rules(identity)
-        self.effects = Effects(
-            self.core,
-            store,
-            self.recovered,
-            self.disk,
-            self.outbox,
-            self.snapshots,
-            self,
-            environment.clock,
-        )
+        self._make_rules()
+        self._make_effects()
         self.connections.follow(self.recovered.membership)
         self._make_monitoring(identity)
         if not identity.has_log:
@@ -148,6 +143,15 @@ class Node:
         self.is_enrolling = not (has_log or identity.joined)
         if identity.joined and not has_log and len(self.settings.initial_members) == 1:
             raise NotYetJoined(self.settings.data_dir)
+        self.address_book = AddressBook(
+            self.settings.node_id,
+            self.recovered.membership,
+            [to_record(member) for member in self.settings.members],
+            dict(self.settings.dial),
+            self.recovered.committed,
+            identity,
+        )
+        check_join(self.settings, identity, self.address_book)
         for warning in self.recovered.warnings:
             self.log.warning("recovered", what=warning)
         is_restart = identity.incarnation > 1
@@ -178,17 +182,13 @@ class Node:
             )
         )
 
-    def _make_membership(self) -> None:
+    def _make_membership(self, identity: Identity, note_confirmed: Callable[[int], None]) -> None:
         settings, recovered = self.settings, self.recovered
-        self.address_book = AddressBook(
-            settings.node_id,
-            recovered.membership,
-            [to_record(member) for member in settings.members],
-            dict(settings.dial),
-            recovered.bootstrap,
-        )
         self.connections = MemberConnections(
-            self.address_book, self.sockets, self.status_board.show_members
+            self.address_book,
+            self.sockets,
+            self.status_board.show_members,
+            is_isolated=lambda: self.split_guard.may_be_copy,
         )
         self.follower_reports = FollowerReports(
             self.core,
@@ -204,7 +204,19 @@ class Node:
             self.replies,
             self.connections,
             election_timeout_ticks=settings.election_timeout_ticks,
+            own_peer=self.sockets.with_ports(settings.own_member.addresses)[0],
+            answer_probe=lambda probe: self.split_guard.answer(probe),
             unfit=self._unfit,
+            logger=self.log,
+        )
+        self.split_guard: SplitGuard = SplitGuard(
+            settings,
+            identity,
+            self.core,
+            self.address_book,
+            self.members.presence,
+            send_probe=lambda probe, addresses: self.registrar.probe(probe, addresses),
+            note_confirmed=note_confirmed,
             logger=self.log,
         )
 
@@ -265,7 +277,7 @@ class Node:
         )
         self.fence = Fence(core, store, identity.directory_id, self.replies, self.log)
         self.fence.update()
-        self.watches.refuse_all(self.fence.reason)
+        self._update_duties()
 
     def _make_request_handling(self, identity: Identity) -> None:
         settings, core, sockets = self.settings, self.core, self.sockets
@@ -323,15 +335,24 @@ class Node:
             core, instance_id, self.replies, sockets.peers.send, settings.heartbeat_ticks
         )
 
-    def _make_rules(self, identity: Identity) -> None:
+    def _make_rules(self) -> None:
         """Creates the rules that restrict the votes of this node."""
-        settings, core = self.settings, self.core
+        core = self.core
         self.lost_tail = LostTail(core, self.recovered.durable_commit_index)
-        self.lone_voter = LoneVoter(
-            core, bool(settings.join) or self.address_book.has_unknown_hints
-        )
         self.filter = MessageFilter(core, self.lost_tail, self.log)
         self.failover = Failover(core, self.environment.boottime_clock)
+
+    def _make_effects(self) -> None:
+        self.effects = Effects(
+            self.core,
+            self.store,
+            self.recovered,
+            self.disk,
+            self.outbox,
+            self.snapshots,
+            self,
+            self.environment.clock,
+        )
 
     def _make_monitoring(self, identity: Identity) -> None:
         """Creates the components that monitor this node and register it with the cluster."""
@@ -355,7 +376,6 @@ class Node:
             self.core,
             self.address_book,
             self.registrar,
-            self.lone_voter,
             self.sockets.peers,
             self.store,
             settings.election_timeout_ticks,
@@ -364,7 +384,10 @@ class Node:
     # The applied state. effects.py calls these methods.
 
     def on_configuration(self, entry: Entry) -> bytes:
-        return self.members.on_entry(entry)
+        record = self.members.on_entry(entry)
+        self.leader_search.on_members_changed()
+        self._update_guard()
+        return record
 
     def on_applied(self) -> None:
         self.leases.take_changes()
@@ -372,7 +395,7 @@ class Node:
         if self.watches.table.count:
             self._publish()
         if self.fence.update():
-            self.watches.refuse_all(self.fence.reason)
+            self._update_duties()
 
     def on_paused(self) -> None:
         self.leases.stop()
@@ -384,9 +407,10 @@ class Node:
         self.environment.tidy_memory()
         self.leases.restart()
         self.leader_tasks.on_installed()
+        self._update_guard()
         self._publish()
         if self.fence.update():
-            self.watches.refuse_all(self.fence.reason)
+            self._update_duties()
 
     def _publish(self) -> None:
         """Sends the new events, but first ends the watches that have lost their permission."""
@@ -410,12 +434,41 @@ class Node:
         address = self.address_book.snapshot_address_or_none(message.to)
         self.snapshots.send(message, address, self.sockets.sender)
 
+    def _update_guard(self) -> None:
+        self.split_guard.update()
+        self._update_duties()
+
+    def _update_duties(self) -> None:
+        """Passes on whether this node may lead, and whether it may serve watches."""
+        is_fit = not (self.fence.is_fenced or self.address_book.is_before_own_entry)
+        self.core.set_may_lead(is_fit)
+        self.watches.refuse_all(self.fence.reason or self.split_guard.refusal)
+
     # The loop calls these methods.
+
+    def begin(self) -> None:
+        """Starts the work of the node. Raises DataDirectoryUnusable."""
+        self.disk.start()
+        self._update_guard()
+        if not self.split_guard.may_be_copy:
+            self.leader_search.begin()
+
+    def on_probed(self, probed: Probed) -> None:
+        was_isolated = self.split_guard.may_be_copy
+        self.split_guard.on_probed(probed.probe, probed.answers)
+        self._update_guard()
+        if was_isolated and not self.split_guard.may_be_copy:
+            self.connections.follow(self.members.membership)
+            self.leader_search.begin()
+
+    def waits_for(self) -> str:
+        """Returns what the node waits for, or "" if it is ready."""
+        return self.split_guard.waits_for or self.readiness.waits_for()
 
     @property
     def may_campaign(self) -> bool:
         """Whether the core gets ticks. Without them, a follower starts no election."""
-        return not (self.lone_voter.is_waiting or self.lost_tail.is_missing)
+        return not (self.split_guard.may_be_copy or self.lost_tail.is_missing)
 
     def on_tick(self) -> None:
         """Called once per tick. Components with long limits are called less often, because they
@@ -430,6 +483,7 @@ class Node:
         self.watches.tick()
         self.follower_reports.on_tick()
         self.members.on_tick()
+        self.split_guard.on_tick()
         self.forwarder.on_tick()
         self.requests.on_tick()
         self.readiness.on_tick()

@@ -140,7 +140,7 @@ def details_of(node: Node) -> dict[str, Any]:
         one["node_id"] for one in progress if one["match_index"] + 1 < core.first_index
     }
     return {
-        "waits_for": node.readiness.waits_for(),
+        "waits_for": node.waits_for(),
         "bootstrap": list(node.address_book.bootstrap or ()),
         "cluster_version": node.members.cluster_version,
         "configuration": {
@@ -218,7 +218,7 @@ def _symptoms(node: Node, need_snapshot: Container[int]) -> Symptoms:
         lost_index=node.lost_tail.durable_commit_index if node.lost_tail.is_missing else 0,
         without_address=() if node.core.leader_id else node.address_book.without_address(),
         listed_count=listed_count if listed_count < len(membership.configuration.voters) else 0,
-        has_unknown_members=len(membership.members) == 1 and node.address_book.has_unknown_hints,
+        refuses_clients=bool(node.split_guard.waits_for),
         has_no_data=not membership.index,
         keeps_history=not node.space.is_compacted_automatically,
         snapshot_error=health.snapshot_error,

@@ -1,8 +1,8 @@
 """The rules about elections and messages that a node adds to those of the Raft core.
 
-LostTail and LoneVoter are two reasons not to vote or campaign yet, although Raft allows it.
-MessageFilter checks the first one for each message from a peer. `Node.may_campaign` checks both
-before each tick. Failover starts an election early.
+LostTail is a reason not to vote or campaign yet, although Raft allows it. MessageFilter checks it
+for each message from a peer, and `Node.may_campaign` before each tick. Failover starts an election
+early.
 """
 
 from collections.abc import Callable, Collection
@@ -17,7 +17,6 @@ from metastore.node.raft.messages import (
 )
 from metastore.node.raft.model import NO_NODE
 from metastore.node.raft.node import RaftCore
-from metastore.node.storage.identity import IdentityRefused
 
 ELECTIONS = (RequestVote, RequestPreVote, TimeoutNow)
 TERM_LEAP_MAX = 1 << 32  # a cluster never has so many elections while a node is absent
@@ -50,57 +49,12 @@ class LostTail:
         core = self._core
         if core.commit_index >= self.durable_commit_index:
             return False
-        return core.raft.configuration.all_voters != {core.id}
+        return not core.is_sole_voter
 
     def refuses(self, message: Message) -> bool:
         """Returns whether the message must be ignored, because it would make this node vote or
         start an election."""
         return isinstance(message, ELECTIONS) and self.is_missing
-
-
-class LoneVoter:
-    """Delays the election of a sole voter if its settings name other members. This node first asks
-    these members whether they have a cluster.
-
-    If a node is started without its member list by mistake, it bootstraps a cluster of its own.
-    After a restart with the correct list, clients can find this node. The writes that the node then
-    acknowledges would later be lost.
-
-    `has_unknown_members` is True if the settings name members that are not in this node's member
-    list."""
-
-    def __init__(self, core: RaftCore, has_unknown_members: bool) -> None:
-        self._core = core
-        self._must_ask_members = has_unknown_members
-
-    @property
-    def is_alone(self) -> bool:
-        """Returns whether this node is the only voter."""
-        return self._core.raft.configuration.all_voters == {self._core.id}
-
-    @property
-    def is_waiting(self) -> bool:
-        """Returns whether this node must not start an election yet."""
-        return self._must_ask_members and self.is_alone
-
-    def begin(self) -> None:
-        """Starts an election now if this node is the only voter and does not have to ask other
-        members.
-
-        Without this call, such a node would be unavailable for one more election timeout."""
-        if self.is_alone and not self._must_ask_members:
-            self._core.campaign()
-
-    def on_asked(self, refusal: IdentityRefused | None) -> None:
-        """Starts the delayed election after the other members were asked.
-
-        `refusal` comes from the leader of another cluster with the same name, or is None. Raises
-        `refusal` if this node is the only voter of its cluster."""
-        if refusal is not None and self.is_alone:
-            raise refusal
-        if self._must_ask_members:
-            self._must_ask_members = False
-            self.begin()
 
 
 class MessageFilter:

@@ -19,13 +19,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import asdict, astuple, replace
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any
 
 from metastore.base import system
 from metastore.base.decoding import checked
 from metastore.base.private_files import keep_mode
 from metastore.base.quick_dataclass import quick_dataclass
 from metastore.node.settings.values import DEFAULT_CLUSTER, parse_cluster_id
+from metastore.transport.peers.peer_handshake import BootstrapId
 
 IDENTITY_FILE = "identity"
 LOCK_FILE = "lock"
@@ -122,7 +123,15 @@ class OtherBootstrap(Exception):
     The text describes the repair."""
 
 
-IdentityRefused: TypeAlias = RemovedFromCluster | LostData | OtherBootstrap
+class CopiedDirectory(Exception):
+    """Raised if a node with the same data directory runs at another address."""
+
+    def __init__(self, node_id: int, address: str) -> None:
+        super().__init__(
+            f"this data_dir is a copy of that of node {node_id}, which runs at {address}. To add "
+            "this machine to the cluster, start it with an empty data_dir. To move the node here, "
+            "stop the other one first"
+        )
 
 
 class JoinRefused(Exception):
@@ -139,8 +148,10 @@ class Identity:
     earlier start made the log durable. If the log is missing in such a directory, the node has lost
     votes and entries. `directory_id` is a random number that was drawn when the directory was
     created. This number distinguishes the directory from another one with the same node id.
-    `joined` is True if a cluster that existed has accepted the directory, so the node never
-    bootstraps one. `node_id` can be 0 until the node has its place in a cluster.
+    `joined` identifies the existing cluster that has accepted the directory, so the node never
+    bootstraps or joins another one. `node_id` can be 0 until the node has its place in a cluster.
+    `confirmed_list` is a digest of the setting `members` of which the store has had a majority, or
+    of the setting `join` that it has followed (membership/split_guard.py).
     """
 
     cluster_id: int
@@ -149,12 +160,13 @@ class Identity:
     incarnation: int = 0
     has_log: bool = False
     directory_id: int = 0  # 0 if not drawn yet; never 0 in a file
-    joined: bool = False
+    joined: BootstrapId | None = None
+    confirmed_list: int = 0
 
     @property
     def has_place(self) -> bool:
         """Whether the directory is known to belong to a cluster."""
-        return self.has_log or self.joined
+        return self.has_log or self.joined is not None
 
 
 class DataDirectory:
@@ -174,10 +186,14 @@ class DataDirectory:
                 "its votes are lost: restore the log, or start the node with an empty data_dir"
             )
 
-    def note_place(self, node_id: int, *, joins: bool) -> None:
-        """Durably records the id of the node, and whether it joins a cluster that exists. Raises
+    def note_place(self, node_id: int, *, joins: BootstrapId | None) -> None:
+        """Durably records the id of the node, and which existing cluster it joins. Raises
         DataDirectoryUnusable."""
         self._change(replace(self.identity, node_id=node_id, joined=joins))
+
+    def note_confirmed(self, digest: int) -> None:
+        """Durably records `Identity.confirmed_list`. Raises DataDirectoryUnusable."""
+        self._change(replace(self.identity, confirmed_list=digest))
 
     def note_log(self) -> None:
         """Durably records that the directory contains a log from now on. Raises

@@ -27,7 +27,6 @@ from metastore.node.member_record import (
 )
 from metastore.node.raft.model import NO_NODE, Entry, EntryType, HardState, Snapshot
 from metastore.node.raft.storage import MemoryStorage
-from metastore.transport.peers.peer_handshake import BootstrapId
 
 # The log of every initial member begins at this index and term, so the first entries agree without
 # any communication. A node that joins a cluster begins at index 0 and gets its state from the
@@ -73,8 +72,8 @@ class LogMirror(MemoryStorage):
 class Recovered:
     """The recovered state of a node.
 
-    `membership` is the member list after the last applied entry. `bootstrap` is the bootstrap of
-    the cluster after the last committed entry, or None if the node has no log.
+    `membership` is the member list after the last applied entry. `committed` is the list after
+    the last committed entry. The first message of this node must name the seal of that list.
     `durable_commit_index` is the highest commit index that was ever durable on this node. If this
     index is higher than the last entry, the node has lost entries that it may have acknowledged
     (LostTail in voting_rules.py)."""
@@ -84,7 +83,7 @@ class Recovered:
     membership: Membership
     warnings: Sequence[str]
     durable_commit_index: int = 0
-    bootstrap: BootstrapId | None = None
+    committed: Membership | None = None
 
 
 def to_snapshot(meta: SnapshotMeta) -> Snapshot:
@@ -145,22 +144,11 @@ def recover(
     mirror.set_hard_state(hard_state)
     last_applied, warnings = store.last_applied, log.warnings
     unapplied = range(last_applied + 1, hard_state.commit_index + 1)
-    bootstrap = _bootstrap(membership, entries, unapplied)
-    return Recovered(mirror, last_applied, membership, warnings, durable_commit_index, bootstrap)
-
-
-def _bootstrap(membership: Membership, entries: Sequence[Entry], unapplied: range) -> BootstrapId:
-    """Returns the bootstrap, with the seal from the log if the store has not applied the seal's
-    entry yet.
-
-    The first message of this node must name the seal. Without a seal, every cluster with the same
-    initial members would accept the node."""
+    committed = membership
     for entry in entries:
-        if membership.bootstrap.seal:
-            break
         if entry.type is not EntryType.NORMAL and entry.index in unapplied:
-            membership = membership_after(membership, entry)
-    return membership.bootstrap
+            committed = membership_after(committed, entry)
+    return Recovered(mirror, last_applied, membership, warnings, durable_commit_index, committed)
 
 
 def _resolve_start(log: RecoveredLog, store: Store) -> tuple[SnapshotMeta, list[Entry]]:
@@ -256,7 +244,7 @@ def _write_bootstrap(
     _advance_store(meta, store)
     mirror = _make_mirror(meta, (), membership)
     mirror.set_hard_state(HardState(BOOTSTRAP_TERM, NO_NODE, BOOTSTRAP_INDEX))
-    return Recovered(mirror, BOOTSTRAP_INDEX, membership, (), bootstrap=membership.bootstrap)
+    return Recovered(mirror, BOOTSTRAP_INDEX, membership, ())
 
 
 def _join(log: RecoveredLog) -> Recovered:

@@ -30,7 +30,7 @@ def check_database(database: Path, binding_name: str, identity: Identity) -> Non
             database, name=binding_name, read_only=True, cache_bytes=size, write_buffer_bytes=size
         )
         with closing(binding):
-            has_log = _contains_log(binding, joined=identity.joined)
+            has_log = _contains_log(binding, joined=identity.joined is not None)
     except (StorageDamaged, StorageFailed):
         return  # the start itself detects and reports all other errors
     if not has_log:

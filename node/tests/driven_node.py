@@ -34,6 +34,7 @@ from metastore.node.settings.schema import Settings
 from metastore.node.settings.values import ListedMember
 from metastore.node.storage.disk import Append, Compact, DiskWriter, Durable, SyncLatencies
 from metastore.node.storage.identity import Identity
+from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import NodeFrame, ReadLevel
 from metastore.transport.protocol.schema import Stamp
@@ -164,7 +165,8 @@ class Runtime(Node):
             snapshot_bytes=1 << 30,
             snapshot_trailing_entries=10,
         )
-        identity = Identity(settings.cluster_id, settings.node_id, "memory", joined=voters is None)
+        joined = BootstrapId(5, 6) if voters is None else None
+        identity = Identity(settings.cluster_id, settings.node_id, "memory", joined=joined)
         store = MemoryStore(folder / "snapshots", node_id=settings.node_id)
         raft_log, logger = WriteAheadLog(folder / "wal"), logs.get_logger()
         environment, initial_members = (
@@ -172,7 +174,15 @@ class Runtime(Node):
             [to_record(member) for member in members],
         )
         super().__init__(
-            settings, identity, store, raft_log, None, logger, environment, initial_members
+            settings,
+            identity,
+            store,
+            raft_log,
+            None,
+            logger,
+            environment,
+            initial_members,
+            note_confirmed=lambda digest: None,
         )
         self.mirror = self.recovered.mirror
         self.ticks.restart()

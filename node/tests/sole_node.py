@@ -78,6 +78,7 @@ class Bench:
             logs.get_logger(node_id=1),
             self.environment,
             listed_in(settings),
+            note_confirmed=lambda digest: None,
         )
         self.loop = NodeLoop(self.node)
         if is_started:

@@ -50,7 +50,9 @@ def loop_of(settings: Settings) -> Iterator[NodeLoop]:
     security, logger = read_security(settings), logs.get_logger()
     try:
         parts = (store, log, security, logger, SystemEnvironment(), listed_in(settings))
-        yield NodeLoop(Node(settings, directory.identity, *parts))
+        yield NodeLoop(
+            Node(settings, directory.identity, *parts, note_confirmed=directory.note_confirmed)
+        )
     finally:
         log.close()
         store.close()

@@ -65,7 +65,7 @@ def run_with(
     monkeypatch.setattr(log_lines, "configure", lambda *_: None)
 
     def run(loop: StubLoop) -> tuple[int, Path]:
-        def make_node(settings: Any, _: Any, store: Any, log: Any, *__: Any) -> Any:
+        def make_node(settings: Any, _: Any, store: Any, log: Any, *__: Any, **___: Any) -> Any:
             loop.open()
             store.close()
             log.close()

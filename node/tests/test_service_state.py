@@ -35,7 +35,7 @@ class Node:
         node: Any = SimpleNamespace(
             core=SimpleNamespace(leader_id=self.leader_id),
             requests=SimpleNamespace(is_stopping=self.is_stopping),
-            readiness=SimpleNamespace(waits_for=lambda: self.waits_for),
+            waits_for=lambda: self.waits_for,
         )
         self.manager.reports.clear()
         self.service.on_turn(node)

@@ -55,7 +55,8 @@ class BootstrapId(NamedTuple):
 
     `origin` is computed from the list of initial members, so the initial members agree on it
     without a message. `seal` is a random number that comes with the first registration. It is 0
-    until this node has applied the entry of that registration."""
+    until this node has applied the entry of that registration. A sole member draws a new seal when
+    it admits a second one, so its copies belong to another bootstrap from then on."""
 
     origin: Unsigned = 0
     seal: Unsigned = 0

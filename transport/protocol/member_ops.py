@@ -10,7 +10,8 @@ strict: if any bytes break the protocol, it raises MalformedRequest and no other
     [CHECK_REPLICAS]                               compares the data of all replicas
 
     MEMBERS, MEMBER_CHANGE  [OK, leader_id, cluster_id, index, [member, ...]]
-    MEMBER_CHANGE, ENROLL   [OK, origin, [[node_id, directory_id], ...]]
+    MEMBER_CHANGE, ENROLL   [OK, [origin, seal], [[node_id, directory_id], ...]]
+    MEMBER_CHANGE, PROBE    [OK, ProbeAnswer]
     MOVE_LEADER             [OK, leader_id]
     CHECK_REPLICAS          [OK, leader_id, index, [[node_id, verdict, digest], ...]]
     error                   [code, message]        as in schema.py
@@ -71,6 +72,7 @@ class ChangeKind(IntEnum):
     REMOVE = 4
     UPDATE = 5
     ENROLL = 6
+    PROBE = 7
 
 
 class MemberInfo(NamedTuple):
@@ -122,7 +124,7 @@ class JoinRequest(NamedTuple):
     client_urls: _Text
     peer_urls: _Text
     version_max: Unsigned  # the highest cluster version that the node supports
-    bootstrap: tuple[Unsigned, Unsigned] | None  # of the node's log; None without a log
+    bootstrap: tuple[Unsigned, Unsigned] | None  # of the store to which the node belongs
 
 
 class Enrollment(NamedTuple):
@@ -138,6 +140,35 @@ class Enrollment(NamedTuple):
     directory_id: Unsigned
     place: Unsigned  # its id in the setting `members`, or 0
     list_digest: Unsigned  # identifies the setting `members`; 0 if the node must only join
+
+
+class Probe(NamedTuple):
+    """PROBE: a node asks what another one is to it. Every node answers, and nothing changes."""
+
+    kind: int
+    node_id: Unsigned
+    directory_id: Unsigned
+    incarnation: Unsigned
+    bootstrap: tuple[Unsigned, Unsigned]
+    list_digest: Unsigned  # identifies the setting `members`
+
+
+class Relation(IntEnum):
+    """What the node that answers a probe is to the sender."""
+
+    SELF = 1
+    EMPTY = 2  # has no log
+    COPY = 3  # another process with the same data directory
+    SAME_STORE = 4
+    OTHER_STORE = 5
+
+
+class ProbeAnswer(NamedTuple):
+    relation: Relation
+    node_id: Unsigned
+    peers: tuple[_Text, ...]  # the peer addresses of its members; empty without a leader
+    has_confirmed: bool  # whether its store has had the majority of the sender's `members`
+    heard_ms: Unsigned | None  # since a peer with the sender's id last sent; None if long ago
 
 
 class MemberUpdate(NamedTuple):
@@ -162,7 +193,7 @@ class ChangeById(NamedTuple):
 
 Change: TypeAlias = tuple[Any, ...]  # not checked yet
 AddressChange: TypeAlias = Announcement | JoinRequest | Enrollment | MemberUpdate
-MemberChange: TypeAlias = AddressChange | ChangeById
+MemberChange: TypeAlias = AddressChange | ChangeById | Probe
 _CHANGES: dict[int, type[MemberChange]] = {
     ChangeKind.ADD: Announcement,
     ChangeKind.JOIN: JoinRequest,
@@ -170,6 +201,7 @@ _CHANGES: dict[int, type[MemberChange]] = {
     ChangeKind.REMOVE: ChangeById,
     ChangeKind.UPDATE: MemberUpdate,
     ChangeKind.ENROLL: Enrollment,
+    ChangeKind.PROBE: Probe,
 }
 
 
@@ -221,8 +253,8 @@ def decode_member_request(data: bytes) -> MemberRequest:
     if not 1 <= len(arrays) <= CHANGES_MAX:
         raise MalformedRequest(f"{len(arrays)} changes; a request can have 1 to {CHANGES_MAX}")
     changes = tuple(map(_decode_change, arrays))
-    if len(changes) > 1 and any(isinstance(change, Enrollment) for change in changes):
-        raise MalformedRequest("an enrollment is a request of its own")
+    if len(changes) > 1 and any(isinstance(change, Enrollment | Probe) for change in changes):
+        raise MalformedRequest("an enrollment or a probe is a request of its own")
     return MemberRequest(MEMBER_CHANGE, changes, is_forced)
 
 
@@ -231,6 +263,6 @@ def _decode_change(array: object) -> MemberChange:
     if type(kind) is not int or kind not in _CHANGES:
         raise MalformedRequest("a change is an array that starts with its kind")
     change: MemberChange = checked(_CHANGES[kind], array, MalformedRequest)
-    if not isinstance(change, MemberUpdate | ChangeById) and change.role not in tuple(Role):
+    if not isinstance(change, MemberUpdate | ChangeById | Probe) and change.role not in tuple(Role):
         raise MalformedRequest(f"unknown role {change.role[:TEXT_CHARACTERS_MAX]!r}")
     return change

@@ -10,6 +10,8 @@ ticks every core, delivers all messages, and ticks every manager, as the node's 
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
+import pytest
+
 from metastore.node.member_record import MemberRecord, Membership
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.raft.messages import Message
@@ -75,6 +77,8 @@ class MemberServer(Server):
             Recorder(self.core, self._note),
             self,
             election_timeout_ticks=ELECTION_TIMEOUT_TICKS,
+            own_peer=record(node_id).peer,
+            answer_probe=lambda probe: pytest.fail("no test sends a probe"),
         )
 
     def follow(self, membership: Membership) -> None:

@@ -26,7 +26,7 @@ def planned(
     request = decode_member_request(encode_request([member_change(changes)]))
     options |= {"own_id": 1, "alive": alive, "is_caught_up": caught_up.__contains__}
     try:
-        return plan(membership, request.changes, **options)
+        return plan(membership, request.changes, draw_seal=lambda: 5, **options)
     except ChangeDenied as refusal:
         return refusal
 
@@ -36,7 +36,7 @@ def made(membership: Membership, *changes: Change) -> tuple[list[RaftChange], li
     found = planned(membership, *changes)
     assert isinstance(found, ChangePlan), found
     assert found.change.transition is Transition.AUTO
-    put, removed = decode_edits(found.change.context)
+    put, removed, _ = decode_edits(found.change.context)
     assert not removed
     return list(found.change.changes), list(put)
 

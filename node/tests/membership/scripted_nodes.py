@@ -129,7 +129,6 @@ class Asking:
     def __init__(self, addresses: Sequence[str], curves: Any = None) -> None:
         self.addresses = list(addresses)
         self.reports: SimpleQueue[Any] = SimpleQueue()
-        self.rounds: SimpleQueue[Asked] = SimpleQueue()
         self.deaths: SimpleQueue[BaseException] = SimpleQueue()
         self.context: zmq.Context[Any] = zmq.Context()
         self.registrar = Registrar(
@@ -143,7 +142,8 @@ class Asking:
         )
 
     def _report(self, report: Report) -> None:
-        (self.rounds if isinstance(report, Asked) else self.reports).put(report)
+        if not isinstance(report, Asked):
+            self.reports.put(report)
 
     def answer(self) -> Any:
         self.registrar.ask()

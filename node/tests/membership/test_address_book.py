@@ -144,9 +144,3 @@ def test_a_reported_move_without_the_recorded_data_directory_is_ignored() -> Non
     address_book = AddressBook(1, first_membership([record(1), record(2)], index=1), [], dial={})
     for node_id, directory_id in ((2, 0), (2, 77), (3, 77)):
         assert not address_book.note_move(node_id, directory_id, "tcp://new:1")
-
-
-def test_a_configured_node_counts_as_unknown_unless_it_is_a_member_or_was_removed() -> None:
-    alone = replace(first_membership([record(1)], index=1), removed=(2,))
-    assert not AddressBook(1, alone, [record(1), record(2)], dial={}).has_unknown_hints
-    assert AddressBook(1, alone, [record(1), record(3)], dial={}).has_unknown_hints

@@ -98,11 +98,11 @@ def test_the_same_members_with_another_directory_are_another_cluster() -> None:
 
 
 def test_only_a_directory_of_the_bootstrap_writes_the_beginning_of_the_log() -> None:
-    origin = three().bootstrap.origin
-    assert place_or_none(LISTED, directory(3), origin, DIRECTORIES) == Enrolled(3, INITIAL_MEMBERS)
-    assert place_or_none(LISTED, EMPTY, origin, DIRECTORIES | {3: EMPTY}) == Enrolled(3)
-    assert place_or_none(LISTED, EMPTY, origin, DIRECTORIES | {4: EMPTY}) == Enrolled(4)
-    assert place_or_none(LISTED, EMPTY, origin, DIRECTORIES) is None
+    store = three().bootstrap
+    assert place_or_none(LISTED, directory(3), store, DIRECTORIES) == Enrolled(3, INITIAL_MEMBERS)
+    assert place_or_none(LISTED, EMPTY, store, DIRECTORIES | {3: EMPTY}) == Enrolled(3, (), store)
+    assert place_or_none(LISTED, EMPTY, store, DIRECTORIES | {4: EMPTY}) == Enrolled(4, (), store)
+    assert place_or_none(LISTED, EMPTY, store, DIRECTORIES) is None
 
 
 @pytest.mark.parametrize(
@@ -134,7 +134,7 @@ def test_an_empty_node_loses_the_vote_of_its_earlier_self_and_joins_as_a_learner
     found = planned(three(), applicant(3, demands=3), alive={2}, gone={3})
     assert isinstance(found, ChangePlan)
     assert list(found.change.changes) == one(ChangeType.REMOVE, 3)
-    put, _ = decode_edits(found.change.context)
+    put, *_ = decode_edits(found.change.context)
     after = three().changed(ConfigurationState(voters=(1, 2)), put=put, index=2)
     assert "another data directory has taken the place" in refusal(after, join(3))
     assert made(after, join(3, directory_id=EMPTY))[0] == one(ChangeType.ADD_LEARNER, 3)

@@ -94,8 +94,8 @@ def test_an_invalid_record_is_refused(data: bytes) -> None:
 
 
 def test_encoded_edits_decode_to_the_same_edits() -> None:
-    assert decode_edits(encode_edits([record(4)], [2, 3])) == ((record(4),), (2, 3))
-    assert decode_edits(b"") == ((), ())
+    assert decode_edits(encode_edits([record(4)], [2, 3], 5)) == ((record(4),), (2, 3), 5)
+    assert decode_edits(b"") == ((), (), 0)
 
 
 @pytest.mark.parametrize(

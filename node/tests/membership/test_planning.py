@@ -181,7 +181,7 @@ def test_a_node_that_has_not_joined_is_not_promoted() -> None:
 def removals(membership: Membership, *changes: Change) -> tuple[list[RaftChange], tuple[int, ...]]:
     found = planned(membership, *changes)
     assert isinstance(found, ChangePlan), found
-    put, removed = decode_edits(found.change.context)
+    put, removed, _ = decode_edits(found.change.context)
     assert not put
     return list(found.change.changes), removed
 
@@ -356,7 +356,7 @@ def test_several_raft_changes_in_one_request_become_one_joint_change() -> None:
         RaftChange(ChangeType.ADD_VOTER, 4),
         RaftChange(ChangeType.REMOVE, 3),
     )
-    put, removed = decode_edits(found.change.context)
+    put, removed, _ = decode_edits(found.change.context)
     assert (sorted(member.node_id for member in put), removed) == ([2, 4, 5], (3,))
 
 

@@ -309,7 +309,6 @@ def test_a_node_with_a_log_keeps_trying_if_all_other_nodes_belong_to_another_clu
     itself.leader_id = 0
     asked = asking([stranger.address, itself.address])
     asked.registrar.ask(BootstrapId(5, 6))
-    assert asked.rounds.get(timeout=REPORT_S).apart is None  # the node may now lead alone
     assert log.reasons.get(timeout=REPORT_S) == f"this is cluster 8 at {shown(stranger.address)}"
     itself.leader_id = 4
     assert isinstance(asked.reports.get(timeout=REPORT_S), Registered)
@@ -349,7 +348,6 @@ def test_another_bootstrap_at_one_address_is_reported_and_skipped(node: Any, ask
     mistaken.answers = [APART]
     asked = asking([mistaken.address, leader.address])
     assert isinstance(asked.answer(), Registered)
-    assert isinstance(asked.rounds.get_nowait().apart, OtherBootstrap)
 
 
 def test_an_address_of_another_cluster_is_skipped(node: Any, asking: Any) -> None:

@@ -61,6 +61,7 @@ from metastore.node.tests.recovering import (
     run,
     started,
 )
+from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol.member_ops import Role
 from metastore.transport.protocol.schema import Op, encode_internal
 
@@ -257,7 +258,7 @@ def test_recover_refuses_a_removed_member_even_if_forced(tmp_path: Path) -> None
 def test_recover_refuses_a_node_that_never_belonged_to_a_cluster(tmp_path: Path) -> None:
     path = tmp_path / "data"
     directory = open_data_directory(path, CLUSTER_ID, NODE_ID, "memory")
-    directory.note_place(NODE_ID, joins=True)
+    directory.note_place(NODE_ID, joins=BootstrapId(5, 6))
     with opened_engine(path, directory.identity) as (store, log):
         recover(log, store, None)
     directory.close()

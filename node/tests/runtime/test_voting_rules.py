@@ -15,9 +15,8 @@ from metastore.node.raft.messages import (
     TimeoutNow,
 )
 from metastore.node.raft.model import Entry, RaftRole
-from metastore.node.runtime.voting_rules import LoneVoter, LostTail
+from metastore.node.runtime.voting_rules import LostTail
 from metastore.node.settings.schema import Settings
-from metastore.node.storage.identity import OtherBootstrap
 from metastore.node.tests.driven_node import ELECTION_TICKS, Runtime, ask, errors, get
 from metastore.node.tests.leader_messages import append, normal, put
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
@@ -110,41 +109,7 @@ def test_a_node_without_a_log_serves_no_local_reads(make_runtime: MakeRuntime) -
     assert [error.code for error in errors(node)] == [ErrorCode.NOT_LEADER]
 
 
-APART = OtherBootstrap("another bootstrap")
-
-
 def test_a_single_node_starts_an_election_immediately(make_runtime: MakeRuntime) -> None:
-    core = make_runtime((1,)).core
-    LoneVoter(core, False).begin()
-    assert core.role is not RaftRole.FOLLOWER
-
-
-def test_a_sole_voter_contacts_the_other_members_in_its_settings_before_it_leads(
-    make_runtime: MakeRuntime,
-) -> None:
-    core = make_runtime((1,)).core
-    lone = LoneVoter(core, True)
-    lone.begin()
-    assert lone.is_waiting
-    assert core.role is RaftRole.FOLLOWER
-    lone.on_asked(None)
-    assert not lone.is_waiting
-    assert core.role is not RaftRole.FOLLOWER
-
-
-def test_a_sole_voter_stops_if_another_cluster_with_the_same_name_has_a_leader(
-    make_runtime: MakeRuntime,
-) -> None:
-    lone = LoneVoter(make_runtime((1,)).core, True)
-    with pytest.raises(OtherBootstrap):
-        lone.on_asked(APART)
-
-
-def test_one_of_several_voters_ignores_the_leader_of_another_cluster(
-    make_runtime: MakeRuntime,
-) -> None:
-    core = make_runtime((1, 2, 3)).core
-    lone = LoneVoter(core, True)
-    assert not lone.is_waiting
-    lone.on_asked(APART)
-    assert core.role is RaftRole.FOLLOWER
+    node = make_runtime((1,))
+    node.leader_search.begin()
+    assert node.core.role is not RaftRole.FOLLOWER

@@ -22,6 +22,7 @@ from metastore.node.storage.identity import (
     open_data_directory,
     read_identity,
 )
+from metastore.transport.peers.peer_handshake import BootstrapId
 
 CLUSTER = 99
 
@@ -58,7 +59,8 @@ def test_the_identity_file_contains_the_cluster_the_node_and_the_engine(tmp_path
         "engine": "memory",
         "incarnation": 1,
         "has_log": False,
-        "joined": False,
+        "joined": None,
+        "confirmed_list": 0,
     }
     assert sorted(entry.name for entry in tmp_path.iterdir()) == ["identity", "lock"]
 
@@ -294,8 +296,8 @@ def test_a_start_keeps_the_permissions_of_the_identity_file(
 def test_a_directory_keeps_the_id_that_the_cluster_gave_it(tmp_path: Path) -> None:
     with closing(open_data_directory(tmp_path, CLUSTER, 0, "memory")) as directory:
         assert not directory.identity.has_place
-        directory.note_place(4, joins=True)
+        directory.note_place(4, joins=BootstrapId(5, 6))
     with closing(open_data_directory(tmp_path, CLUSTER, 0, "memory")) as again:
-        assert (again.identity.node_id, again.identity.joined) == (4, True)
+        assert (again.identity.node_id, again.identity.joined) == (4, BootstrapId(5, 6))
     with pytest.raises(DataDirectoryForeign, match="belongs to node_id 4, not 5"):
         open_data_directory(tmp_path, CLUSTER, 5, "memory")

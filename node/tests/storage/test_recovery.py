@@ -96,7 +96,7 @@ def test_a_bootstrap_seal_that_is_committed_but_not_applied_is_found_at_the_star
         disk.crash()
         found = disk.start()
         assert found.membership.bootstrap == BOOTSTRAPPED.bootstrap
-        assert found.bootstrap == BOOTSTRAPPED.bootstrap._replace(seal=seal)
+        assert found.committed.bootstrap == BOOTSTRAPPED.bootstrap._replace(seal=seal)
 
 
 def test_an_entry_type_of_a_later_release_is_refused_with_advice_to_upgrade(

@@ -28,6 +28,7 @@ from metastore.node.tests.data_directories import (
     findings,
     make_directory,
 )
+from metastore.transport.peers.peer_handshake import BootstrapId
 
 engines = pytest.mark.parametrize("engine", ENGINES)
 
@@ -48,7 +49,16 @@ def start(settings: Settings, path: Path, engine: str) -> None:
     try:
         store, log = opening.open_engine(settings, directory)
         try:
-            Node(settings, directory.identity, store, log, None, logs.get_logger(), Deaf())
+            Node(
+                settings,
+                directory.identity,
+                store,
+                log,
+                None,
+                logs.get_logger(),
+                Deaf(),
+                note_confirmed=directory.note_confirmed,
+            )
         finally:
             log.close()
             store.close()
@@ -101,7 +111,7 @@ def test_a_joining_node_can_start_with_an_empty_log(
     path = tmp_path / "data"
     settings = replace(settings, join=("tcp://127.0.0.1:1",))
     directory = open_data_directory(path, CLUSTER_ID, NODE_ID, engine)
-    directory.note_place(NODE_ID, joins=True)
+    directory.note_place(NODE_ID, joins=BootstrapId(5, 6))
     with opened_engine(path, directory.identity) as (store, log):
         recover(log, store, None)
         directory.note_log()

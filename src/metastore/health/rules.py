@@ -68,6 +68,14 @@ def no_answer(cluster: Statuses) -> Findings:
 
 
 @_rule
+def clients_refused(cluster: Statuses) -> Findings:
+    waiting = [n for n, symptoms in cluster.symptoms.items() if symptoms.refuses_clients]
+    for n in waiting:
+        text = f"it serves no clients, and waits for {cluster.running[n]['waits_for']}"
+        yield _of(n, text, "", cluster.severity(waiting))
+
+
+@_rule
 def no_leader(cluster: Statuses) -> Findings:
     running = cluster.running
     lost = tuple(n for n, status in running.items() if not has_leader(status))
@@ -321,13 +329,6 @@ def members_setting(cluster: Statuses) -> Findings:
                 "could begin a second cluster after the loss of its disk"
             )
             yield Finding(WARNING, text, "list all members there, and restart the node", (n,))
-        if symptoms.has_unknown_members:
-            text = "it is the only member, but its setting `members` names other nodes"
-            advice = (
-                "if it was restored without them, restore every node again with all members; "
-                "otherwise start the other nodes with empty directories, or correct the setting"
-            )
-            yield _of(n, text, advice)
         if symptoms.without_address:
             text = f"it does not know the address of {names(symptoms.without_address)}"
             yield _of(n, text, ADD_ADDRESS)

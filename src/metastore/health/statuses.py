@@ -34,7 +34,7 @@ class Symptoms(NamedTuple):
     lost_index: int = 0  # an index that was committed once, but is behind the end of the log
     without_address: Sequence[int] = ()  # members, while there is no leader
     listed_count: int = 0  # the members in the settings, if they are fewer than the voters
-    has_unknown_members: bool = False  # whether a sole member's settings name other nodes
+    refuses_clients: bool = False  # until it has what `waits_for` in its status names
     has_no_data: bool = False
     keeps_history: bool = False  # whether the history is compacted only on request
     snapshot_error: str = ""

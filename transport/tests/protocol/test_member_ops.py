@@ -32,6 +32,7 @@ ONE_OF_EACH: dict[ChangeKind, Change] = {
     ChangeKind.REMOVE: (4, 4),
     ChangeKind.UPDATE: (5, 4, "", "tcp://h9:2", "", "", None, ""),
     ChangeKind.ENROLL: (6, 0, "voter", "a", "b", "c", "d", 77, 4, 9),
+    ChangeKind.PROBE: (7, 4, 77, 1, (5, 6), 9),
 }
 
 
@@ -101,7 +102,7 @@ def test_a_request_with_no_changes_or_too_many_is_refused() -> None:
     assert "0 changes" in refusal_of()
 
 
-@pytest.mark.parametrize("change", [[], [7, 4], 4, "remove", [True, 4], ["4", 4], {}], ids=repr)
+@pytest.mark.parametrize("change", [[], [8, 4], 4, "remove", [True, 4], ["4", 4], {}], ids=repr)
 def test_a_change_starts_with_its_kind(change: object) -> None:
     assert refusal_of(change) == "a change is an array that starts with its kind"
 

@@ -241,10 +241,9 @@ def test_a_link_to_a_node_that_has_just_started_is_not_reported() -> None:
     assert not judge(cluster(n2=waiting, n3={"uptime_s": 1.0}), NOW).findings
 
 
-def test_a_sole_member_whose_settings_name_other_nodes_is_not_healthy() -> None:
-    """The node was restored without the other members."""
-    alone = {"members": [{"node_id": 1}], "symptoms": {"has_unknown_members": True}}
-    assert "it is the only member" in judge_node(cluster(n1=alone)[1]).summary
+def test_a_leader_that_refuses_clients_is_not_healthy_and_says_for_whom_it_waits() -> None:
+    waiting = {"waits_for": "b and c", "symptoms": {"refuses_clients": True}}
+    assert "serves no clients, and waits for b and c" in judge_node(cluster(n1=waiting)[1]).summary
 
 
 def test_only_a_hanging_loop_is_a_reason_for_a_restart() -> None:

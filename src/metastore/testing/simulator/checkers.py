@@ -140,7 +140,7 @@ class StandingCheckers:
         """Checks that no former leader would still serve a read by its lease."""
         term = leader.real.core.term
         for node in self._nodes.values():
-            if node.loop is None or node.real.core.term >= term or node.real.lone_voter.is_alone:
+            if node.loop is None or node.real.core.term >= term or node.real.core.is_sole_voter:
                 continue
             if node.real.core.lease_index_or_none() is not None and node.real.ticks.is_current():
                 text = f"while node {node.node_id} holds the lease of term {node.real.core.term}"

@@ -25,6 +25,7 @@ KINDS = (*KILLS, *CUTS, *SLEEPS, *DISKS, *CHANGES)
 RECIPES = ("lock", "semaphore", "lead", "queue", "counter", "barrier", "registry", "replica")
 
 RECIPES_SHARE = 0.25  # the share of runs with recipes, which take twice as long
+DEPLOYMENTS_SHARE = 0.15
 BOOTSTRAPS_SHARE = 0.3  # the share of runs with these faults
 
 
@@ -44,6 +45,7 @@ class Options:
     clients: int = 4
     watchers: int = 2
     recipes: tuple[str, ...] = ()
+    deployment_size: int = 0  # the machines of deployment.py; 0 leaves it out
 
     def describe(self) -> str:
         network, kinds = self.network, ", ".join(self.kinds) or "none"
@@ -80,6 +82,7 @@ def draw(seed: int | str, *, engine: str | None = None) -> Options:
         clients=1 if recipes else chance.choice((1, 1, 2, 3, 5)),
         watchers=chance.choice((0, 1, 2, 3)),
         recipes=recipes,
+        deployment_size=_deployment_size(simulation.chance("deployment size")),
     )
 
 
@@ -123,3 +126,7 @@ def _reach(chance: random.Random) -> tuple[str, ...]:
 def _recipes(chance: random.Random) -> tuple[str, ...]:
     count = chance.randint(1, 4) if chance.random() < RECIPES_SHARE else 0
     return tuple(chance.sample(RECIPES, count))
+
+
+def _deployment_size(chance: random.Random) -> int:
+    return chance.choice((3, 3, 4, 5)) if chance.random() < DEPLOYMENTS_SHARE else 0

@@ -6,6 +6,7 @@ the stream that it receives.
 """
 
 import random
+from copy import deepcopy
 from pathlib import Path
 
 from metastore.engines.contract import StorageFailed
@@ -56,6 +57,12 @@ class SimulatedDisk:
         self._bindings = [other for other in self._bindings if not other.is_closed]
         self._bindings.append(binding)
         return binding
+
+    def copy(self, chance: random.Random) -> "SimulatedDisk":
+        """Returns a disk with the files that a kill would leave now."""
+        copied = deepcopy(self, {id(self._chance): chance})
+        copied.kill()
+        return copied
 
     # Whole files, for the transfer of snapshots
 

@@ -16,11 +16,15 @@ from metastore.engines.files import Files
 from metastore.node.access.node_keys import NodeSecurity
 from metastore.node.membership.registration import (
     NO_NODE_ANSWERS,
+    PROBE_S,
     Application,
     Asked,
     Final,
     PermanentRefusal,
+    Probed,
     Report,
+    decode_probe_answer_or_none,
+    encode_probe,
 )
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.raft.config import RandomSource
@@ -36,7 +40,7 @@ from metastore.node.storage.disk import (
     DiskWriter,
     Durable,
 )
-from metastore.node.storage.identity import Identity, IdentityRefused, OtherBootstrap
+from metastore.node.storage.identity import Identity, OtherBootstrap
 from metastore.node.storage.snapshots import SnapshotReceived
 from metastore.testing.simulator.machine.files import SimulatedFiles
 from metastore.testing.simulator.network import (
@@ -57,6 +61,7 @@ from metastore.transport.errors import Malformed
 from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.member_ops import Probe, ProbeAnswer
 from metastore.transport.protocol.schema import Stamp
 
 PATIENCE_S = 2.0  # seconds to wait for the reply of one node
@@ -90,7 +95,6 @@ class SimulatedRegistrar:
         self._channel: ClientChannel | None = None
         self._is_asking = False
         self._attempt = 0
-        self._identity_error: IdentityRefused | None = None
         self._reason = NO_NODE_ANSWERS  # of the last refusal
 
     def ask(self, bootstrap: BootstrapId | None = None) -> None:
@@ -98,6 +102,22 @@ class SimulatedRegistrar:
         if not self._is_asking:
             self._is_asking = True
             self._process.after(0.0, self._next, "registers")
+
+    def probe(self, probe: Probe, addresses: Sequence[str]) -> None:
+        name = f"node {self._machine}"
+        channels = {at: self._network.connect(name, at, self._machine) for at in addresses}
+        frame = envelope.encode_request_frame(1, ReadLevel.LINEARIZABLE, encode_probe(probe))
+
+        def send() -> None:
+            for channel in channels.values():
+                channel.send([frame])
+
+        def collect() -> None:
+            answers = {at: one for at in channels if (one := _answer_or_none(channels[at]))}
+            self._report(Probed(probe, answers))
+
+        self._process.after(0.01, send, "probe leaves")
+        self._process.after(PROBE_S, collect, "probe ends")
 
     def close(self) -> None:
         self._is_asking = False
@@ -113,7 +133,7 @@ class SimulatedRegistrar:
             addresses = (*self._addresses(), *self._reported_addresses)
             self._waiting = [address for address in dict.fromkeys(addresses) if address]
             if self._attempt or not self._waiting:
-                self._end_round()
+                self._report(Asked(self._reason))
             if self._attempt:
                 self._attempt = 0
                 self._process.after(PAUSE_S, self._next, "registers again")
@@ -143,10 +163,6 @@ class SimulatedRegistrar:
                 self._next()
 
         self._process.after(PATIENCE_S, give_up, "registration takes long")
-
-    def _end_round(self) -> None:
-        error, self._identity_error = self._identity_error, None
-        self._report(Asked(error, self._reason))
 
     def _drop(self) -> None:
         channel, self._channel = self._channel, None
@@ -180,11 +196,8 @@ class SimulatedRegistrar:
             return False
         understand = self._application.understand
         answer = frame.message if isinstance(frame, envelope.Error) else understand(frame.results)
-        if isinstance(answer, OtherBootstrap):
-            self._identity_error = answer
-            self._next()
-        elif isinstance(answer, str):
-            self._reason = answer
+        if isinstance(answer, str | OtherBootstrap):
+            self._reason = str(answer)
             self._next()
         else:
             self._end(PermanentRefusal(answer) if isinstance(answer, Exception) else answer)
@@ -196,6 +209,15 @@ class SimulatedRegistrar:
         self._attempt = 0
         self._drop()
         self._report(outcome)
+
+
+def _answer_or_none(channel: ClientChannel) -> ProbeAnswer | None:
+    """Returns the answer to a probe if it has arrived, and closes the channel."""
+    frames = [envelope.decode_node_frame(data) for message in channel.receive() for data in message]
+    channel.close()
+    if frames and isinstance(frames[0], envelope.Results):
+        return decode_probe_answer_or_none(frames[0].results)
+    return None
 
 
 class Disk(FileSpace, Protocol):

@@ -20,6 +20,7 @@ from metastore.node.membership.enrollment import Enrolled, alone_or_none
 from metastore.node.raft.messages import StorageAppend
 from metastore.node.runtime.loop import NodeLoop
 from metastore.node.runtime.node import Node
+from metastore.node.settings.checks import with_node_id
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.disk import Append
 from metastore.node.storage.identity import Identity
@@ -100,6 +101,7 @@ class SimulatedNode:
         self.loop: NodeLoop | None = None
         self.process: SimulatedProcess | None = None
         self.starts = 0
+        self._copied_starts = 0  # gives each copy of a disk its own, higher incarnations
         self.ended_by: BaseException | None = None  # the error that ended the last process, if any
         self._identity = self._new_identity()
         self._networks = networks
@@ -116,7 +118,7 @@ class SimulatedNode:
         settings = self.settings
         return Identity(
             settings.cluster_id,
-            settings.node_id,
+            settings.demanded_id,
             settings.engine,
             directory_id=1 + self.chance.getrandbits(62),
         )
@@ -167,7 +169,7 @@ class SimulatedNode:
             raise RuntimeError(f"node {self.node_id} runs already")
         self.starts += 1
         self.ended_by = None
-        self._identity = replace(self._identity, incarnation=self.starts)
+        self._identity = replace(self._identity, incarnation=self._copied_starts + self.starts)
         self._start_process(self._begin)
 
     def _start_process(self, begin: Callable[[], None]) -> None:
@@ -185,7 +187,9 @@ class SimulatedNode:
         enrolled = enrolled or alone_or_none(self.settings, self._identity)
         initial_members = () if enrolled is None else enrolled.initial_members
         if enrolled is not None:
-            self._identity = replace(self._identity, joined=not initial_members)
+            self._identity = replace(
+                self._identity, node_id=enrolled.node_id, joined=enrolled.joins
+            )
         store, raft_log = self._open_engine(self, process)
         environment = SimulatedEnvironment(
             self.node_id,
@@ -198,9 +202,20 @@ class SimulatedNode:
             on_appending=lambda job: self._watchers.on_appending(self, job),
             on_durable=lambda done: self._watchers.on_durable(self, done),
         )
-        settings, identity, logger = self.settings, self._identity, self._logger
+        identity, logger = self._identity, self._logger
+        settings = with_node_id(self.settings, identity.node_id)
         loop = NodeLoop(
-            Node(settings, identity, store, raft_log, None, logger, environment, initial_members)
+            Node(
+                settings,
+                identity,
+                store,
+                raft_log,
+                None,
+                logger,
+                environment,
+                initial_members,
+                note_confirmed=self._note_confirmed,
+            )
         )
         chance = self.simulation.chance(f"slow store {self.node_id}/{self.starts}")
         if chance.random() < SLOW_STORES:
@@ -214,6 +229,9 @@ class SimulatedNode:
         loop.begin()
         self._watchers.on_start(self)
         self._after_turn(loop)
+
+    def _note_confirmed(self, digest: int) -> None:
+        self._identity = replace(self._identity, confirmed_list=digest)
 
     def _wake_loop(self) -> None:
         if self.process is not None and self.loop is not None and not self._turn_is_due:
@@ -273,6 +291,13 @@ class SimulatedNode:
         self._die()
         self.disk = SimulatedDisk(self.simulation.chance(f"disk {self.node_id}/{self.starts}"))
         self._identity = self._new_identity()
+
+    def copy_disk_of(self, other: "SimulatedNode") -> None:
+        """Replaces the disk with a copy of that of another machine, which may be running."""
+        self.kill()
+        self.disk = other.disk.copy(random.Random(self.chance.getrandbits(64)))
+        self._identity = other._identity
+        self._copied_starts = other._identity.incarnation + self.chance.getrandbits(28)
 
     def sleep(self) -> None:
         if self.process is not None:

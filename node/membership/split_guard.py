@@ -1,0 +1,278 @@
+"""Keeps a store from splitting when people copy data directories or change the setting `members`.
+
+Raft protects one log. It cannot see that a listed machine has another log, or that two machines
+have the same one. So a node serves clients only under two conditions:
+
+* A majority of the setting `members` has been members in its log. Only one store can have that
+  majority, because an empty node commits itself to one store (enrollment.py).
+* If the node has moved to a new address, it is no copy of a node that still runs.
+
+While it waits, the node sends probes to find out who is at the other addresses. Silence never
+counts for the majority. docs/decisions/0029 has the argument.
+"""
+
+import hashlib
+from collections.abc import Callable, Iterable, Mapping, Sequence
+
+from metastore.node.logs import Logger
+from metastore.node.membership.address_book import AddressBook
+from metastore.node.membership.manager import Presence
+from metastore.node.raft.node import RaftCore
+from metastore.node.settings.schema import Settings
+from metastore.node.settings.values import ListedMember
+from metastore.node.storage.identity import CopiedDirectory, Identity, JoinRefused, OtherBootstrap
+from metastore.transport.addresses import address_for_client
+from metastore.transport.peers.peer_handshake import NO_BOOTSTRAP, BootstrapId
+from metastore.transport.protocol.member_ops import (
+    ChangeKind,
+    MemberState,
+    Probe,
+    ProbeAnswer,
+    Relation,
+)
+
+PROBE_PAUSE_MS = 500  # between two rounds of probes
+LAST_MESSAGES_MS = 3_000  # for which messages of a process can still arrive after its end
+CHECK_OF_MOVE = (
+    "another member, to make sure that this node has moved and is no copy of one that still runs"
+)
+
+
+def check_join(settings: Settings, identity: Identity, book: AddressBook) -> None:
+    """Raises JoinRefused if a store with a single member is told to join another one."""
+    # etcd ignores --initial-cluster-state once it has data, and its restore relies on that.
+    if not settings.join or settings.etcd_peer_urls:
+        return
+    if book.is_sole_member and identity.confirmed_list != _own_digest(settings):
+        raise JoinRefused(
+            "this node has a store of its own, so it cannot join another one. To keep its data, "
+            "remove the setting `join`. To join, start it with an empty data_dir"
+        )
+
+
+class SplitGuard:
+    """`waits_for` says why this node must not serve clients, or is "".
+
+    The node calls `on_tick` once per tick, and `update` at its start, after `on_probed`, and after
+    each change of the member list."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        identity: Identity,
+        core: RaftCore,
+        address_book: AddressBook,
+        presence: Presence,
+        *,
+        send_probe: Callable[[Probe, Sequence[str]], None],
+        note_confirmed: Callable[[int], None],
+        logger: Logger,
+    ) -> None:
+        """`send_probe` takes client addresses, and leads to one call of `on_probed`.
+        `note_confirmed` durably stores `Identity.confirmed_list`."""
+        self._settings = settings
+        self._identity = identity
+        self._core = core
+        self._book = address_book
+        self._presence = presence
+        self._send_probe = send_probe
+        self._note_confirmed = note_confirmed
+        self._log = logger
+        self._others = [m for m in settings.initial_members if m.node_id != settings.node_id]
+        self._majority = (len(self._others) + 1) // 2 + 1
+        self._list_digest = _digest(sorted(member.peer for member in settings.initial_members))
+        has_list = bool(self._others or settings.join)
+        self._is_confirmed = not has_list or identity.confirmed_list == _own_digest(settings)
+        self._former_address = self._find_former_address()
+        self._answers: Mapping[str, ProbeAnswer] = {}  # of the last round, by client address
+        self._was_asked = False  # by a probe of another member
+        self._uptime_ms = self._probed_ms = 0
+        self._next_probe_ms: int | None = 0  # None during a round
+        self.waits_for = ""
+
+    @property
+    def refusal(self) -> str:
+        """The error for clients, or "" if this node may serve them."""
+        return self.waits_for and f"this node waits for {self.waits_for}"
+
+    @property
+    def may_be_copy(self) -> bool:
+        """Whether this node must neither register nor talk to its peers yet. They would take it
+        for a restart of the original, and refuse the original from then on."""
+        return bool(self._former_address)
+
+    def _find_former_address(self) -> str:
+        """Returns the client address from which this member has moved, or "". The copy of a store
+        with a single member is a store of its own, so somebody can open it to look at it."""
+        own = self._book.newest.get(self._settings.node_id)
+        if (
+            own is None
+            or own.directory_id != self._identity.directory_id
+            or self._book.is_sole_member
+        ):
+            return ""
+        return "" if own.peer == self._settings.own_member.peer else own.client
+
+    def update(self) -> None:
+        """Raises DataDirectoryUnusable."""
+        if not self._is_confirmed and not self.may_be_copy and self._has_majority():
+            self._note_confirmed(_own_digest(self._settings))
+            self._is_confirmed = True
+        before, self.waits_for = self.waits_for, self._describe_wait()
+        if self.waits_for != before:
+            event = f"waiting for {self.waits_for}" if self.waits_for else "serving clients"
+            self._log.info(event)
+
+    def on_tick(self) -> None:
+        self._uptime_ms += self._settings.tick_ms
+        is_due = self._next_probe_ms is not None and self._uptime_ms >= self._next_probe_ms
+        if not (self.waits_for and is_due):
+            return
+        self._probed_ms, self._next_probe_ms = self._uptime_ms, None
+        probe = Probe(
+            ChangeKind.PROBE,
+            self._settings.node_id,
+            self._identity.directory_id,
+            self._identity.incarnation,
+            self._book.store or NO_BOOTSTRAP,
+            self._list_digest,
+        )
+        addresses = [member.client for member in self._others]
+        if self.may_be_copy:
+            addresses = [self._former_address, *self._book.client_addresses(), *self._settings.join]
+        self._send_probe(probe, list(dict.fromkeys(addresses)))
+
+    def on_probed(self, probe: Probe, answers: Mapping[str, ProbeAnswer]) -> None:
+        """Raises CopiedDirectory or OtherBootstrap if this node must stop."""
+        self._next_probe_ms = self._uptime_ms + PROBE_PAUSE_MS
+        if not self.waits_for or probe.bootstrap != self._book.store:
+            return  # the store has grown meanwhile, and its new member took it for another one
+        self._answers = answers
+        if self.may_be_copy:
+            self._check_move()
+        else:
+            self._check_other_stores()
+
+    def answer(self, probe: Probe) -> ProbeAnswer:
+        """Returns the answer to the probe of another node."""
+        membership, silent_ticks = self._book.newest, self._presence.ticks_since(probe.node_id)
+        # The remains of a store that has lost its quorum must not stop its successor.
+        active = membership.active_ids if self._core.hears_leader else ()
+        relation = self._relation_to(probe)
+        self._was_asked |= relation is Relation.SAME_STORE
+        return ProbeAnswer(
+            relation=relation,
+            node_id=self._settings.node_id,
+            peers=tuple(member.peer for member in membership.members if member.node_id in active),
+            has_confirmed=self._is_confirmed and probe.list_digest == self._list_digest,
+            heard_ms=None if silent_ticks is None else silent_ticks * self._settings.tick_ms,
+        )
+
+    def _relation_to(self, probe: Probe) -> Relation:
+        identity, bootstrap = self._identity, self._book.bootstrap
+        is_same_directory = probe.directory_id == identity.directory_id
+        if is_same_directory and probe.incarnation == identity.incarnation:
+            return Relation.SELF
+        if bootstrap is None:
+            return Relation.EMPTY
+        if not bootstrap.fits(BootstrapId(*probe.bootstrap)):
+            return Relation.OTHER_STORE
+        return Relation.COPY if is_same_directory else Relation.SAME_STORE
+
+    # The majority
+
+    def _has_majority(self) -> bool:
+        ids = {self._settings.node_id, *map(self._id_at, self._others)}
+        if self._settings.join or len(ids & self._counted_ids()) >= self._majority:
+            return True
+        # The store has had the majority before this node came, and has shrunk since.
+        fellows = self._book.newest.active_ids - {self._settings.node_id}
+        return any(
+            answer.has_confirmed and answer.node_id in fellows
+            for answer in self._answers_of(Relation.SAME_STORE).values()
+        )
+
+    def _counted_ids(self) -> set[int]:
+        """A future voter counts only when it votes. Before that, this store could continue without
+        it, while its machine, with an empty disk, gives the majority to another store."""
+        membership = self._book.newest
+        members = membership.members
+        return {m.node_id for m in members if membership.state_of(m) is MemberState.MEMBER}
+
+    def _id_at(self, listed: ListedMember) -> int:
+        """Returns the id of the member at a listed address, or 0. The answer to a probe also finds
+        a member that the log knows by another name of its machine."""
+        if answer := self._answers_of(Relation.SAME_STORE).get(listed.client):
+            return answer.node_id
+        return next((m.node_id for m in self._book.newest.members if m.peer == listed.peer), 0)
+
+    def _answers_of(self, *relations: Relation) -> dict[str, ProbeAnswer]:
+        return {at: one for at, one in self._answers.items() if one.relation in relations}
+
+    def _check_other_stores(self) -> None:
+        listed = {member.peer for member in self._settings.initial_members}
+        for address, answer in self._answers_of(Relation.OTHER_STORE).items():
+            if len(listed.intersection(answer.peers)) >= self._majority:
+                raise OtherBootstrap(
+                    f"this node has data of its own, but the store at {_shown(address)} has the "
+                    "majority of the setting `members`, and two stores cannot be joined. To become "
+                    "a member of that store, start this node with an empty data_dir. To read its "
+                    "data first, start it at another address and without `members`"
+                )
+
+    def _describe_wait(self) -> str:
+        if self.may_be_copy:
+            return CHECK_OF_MOVE
+        if self._is_confirmed or not self._book.newest.index:
+            return ""
+        fellows = self._counted_ids() - {self._settings.node_id}
+        missing = [member for member in self._others if self._id_at(member) not in fellows]
+        text = f"a majority of the setting `members` ({self._majority} of {len(self._others) + 1})"
+        if not missing:
+            return text
+        text += f"; not yet in this store: {_addresses(missing)}. "
+        answered = self._answers_of(Relation.OTHER_STORE, Relation.COPY)
+        if with_data := [member for member in missing if member.client in answered]:
+            return text + (
+                f"There is a separate store at each of "
+                f"{_addresses([self._settings.own_member, *with_data])}. Choose the one to keep, "
+                "stop the others, and start them with an empty folder (data_dir)"
+            )
+        return text + "Start them with an empty folder (data_dir), or correct `members`"
+
+    # A move or a copy
+
+    def _check_move(self) -> None:
+        if copies := self._answers_of(Relation.COPY):
+            raise CopiedDirectory(self._settings.node_id, _shown(next(iter(copies))))
+        # The other members may reach an original that this node cannot reach.
+        answers = self._answers_of(Relation.SAME_STORE).values()
+        heard_ms = [answer.heard_ms for answer in answers if answer.heard_ms is not None]
+        if heard_ms and self._probed_ms - min(heard_ms) > LAST_MESSAGES_MS:
+            raise CopiedDirectory(self._settings.node_id, _shown(self._former_address))
+        # A node without a network learns nothing. It also loses nothing by waiting, unless it is
+        # the only voter. A member that asks this node may have an address that it does not know.
+        has_contact = bool(answers) or self._was_asked or self._core.is_sole_voter
+        if has_contact and not heard_ms:
+            self._former_address = ""
+
+
+def _own_digest(settings: Settings) -> int:
+    """Identifies the list of this node, and its place in it. So the copy of a directory at
+    another place does not inherit the majority of the original."""
+    if settings.join:
+        return _digest(["join", *sorted(settings.join)])
+    own = [member.peer for member in settings.members if member.node_id == settings.node_id]
+    return _digest([*own, *sorted(member.peer for member in settings.members)])
+
+
+def _digest(texts: Iterable[str]) -> int:
+    return int.from_bytes(hashlib.blake2b(" ".join(texts).encode(), digest_size=8).digest())
+
+
+def _shown(client_address: str) -> str:
+    return address_for_client(client_address) or client_address
+
+
+def _addresses(members: Iterable[ListedMember]) -> str:
+    return ", ".join(sorted(str(member.addresses) for member in members))
