@@ -152,3 +152,14 @@ def test_a_transaction_is_serializable_only_if_it_has_only_serializable_reads() 
     assert not translation.is_serializable(rpc.TxnRequest(success=[old], failure=[new]))
     assert not translation.is_serializable(rpc.TxnRequest(success=[old, PUT]))
     assert not translation.is_serializable(rpc.TxnRequest())
+
+
+async def test_a_transaction_that_reads_its_own_put_too_often_is_refused(
+    service: KvService,
+) -> None:
+    read = rpc.RequestOp(request_range=rpc.RangeRequest(key=b"large"))
+    write = rpc.RequestOp(request_put=put(b"large", bytes(1_000_000)))
+    with pytest.raises(ApiError) as caught:
+        await service.txn(rpc.TxnRequest(success=[write, *[read] * 100]), CALLER)
+    assert caught.value.code == Status.INVALID_ARGUMENT
+    assert not (await service.range(read.request_range, CALLER)).kvs
