@@ -48,6 +48,7 @@ class StandingCheckers:
         self.leaders: dict[int, int] = {}  # by term
         self.committed: dict[int, tuple[int, bytes]] = {}  # by index: (term, data)
         self.last_committed = 0
+        self._committed_s: dict[int, float] = {}  # by index: when it was first committed
         self._committed_in: dict[int, int] = {}  # by term: the last index that was committed in it
         self.elections = 0
         # By (index, term): (previous term, data).
@@ -100,6 +101,8 @@ class StandingCheckers:
             self._check_committed(node, progress.commit_index)
         if real.store.last_applied > progress.last_applied:
             self._check_state(node)
+            if self.trusts_clocks and not real.store.is_busy:
+                self._check_deadlines(node)
         progress.term, progress.commit_index = core.term, core.commit_index
         progress.last_applied, progress.role = real.store.last_applied, core.role
 
@@ -146,6 +149,19 @@ class StandingCheckers:
                 text = f"while node {node.node_id} holds the lease of term {node.real.core.term}"
                 raise Violation(f"node {leader.node_id} leads in term {term} {text}")
 
+    def _check_deadlines(self, node: SimulatedNode) -> None:
+        """Checks that the node would end no lease of a client early if it became the leader."""
+        store = node.real.store
+        for lease, left_s in node.real.leases.times_left():
+            renewed_s = self._committed_s.get(store.lease_renewed_at(lease))
+            if renewed_s is None:
+                continue
+            early_s = renewed_s + store.granted_ttl_s(lease) - node.simulation.now - left_s
+            if early_s > 0.001:
+                raise Violation(
+                    f"node {node.node_id} would end lease {lease} {early_s:.3f} s early"
+                )
+
     def _check_committed(self, node: SimulatedNode, checked_index: int) -> None:
         """Checks that an index has the same committed entry on all nodes, permanently."""
         core = node.real.core
@@ -154,6 +170,7 @@ class StandingCheckers:
         if low > core.commit_index:
             return
         for entry in log.slice(low, core.commit_index + 1):
+            self._committed_s.setdefault(entry.index, node.simulation.now)
             found = (entry.term, entry.data)
             known = self.committed.setdefault(entry.index, found)
             if known != found:

@@ -49,10 +49,11 @@ class SimulatedNodes:
         network: NetworkConditions | None = None,
         processor: ProcessorConditions | None = None,
         options: dict[str, Any] | None = None,
+        mixed_settings: bool = False,
         open_engine: OpenEngine = open_engine,
         logger_of: Callable[[int], Logger | None] = lambda node_id: None,
     ) -> None:
-        """`options` are settings of every node, by name."""
+        """`options` are settings of every node, by name. For `mixed_settings`, see Options."""
         self.simulation = simulation
         self.network = network if network is not None else NetworkConditions()
         self.processor = processor if processor is not None else ProcessorConditions()
@@ -75,6 +76,7 @@ class SimulatedNodes:
         # The id of the node whose disk was lost, until the node has recovered; otherwise 0.
         self.lost_disk = 0
         self.lost_directory = 0
+        self._mixed_settings = mixed_settings
         self._open_engine = open_engine
         self._logger_of = logger_of
         for node_id in self.initial_members:
@@ -109,6 +111,7 @@ class SimulatedNodes:
             open_engine=self._open_engine,
             logger=self._logger_of(settings.node_id),
         )
+        node.has_mixed_settings = self._mixed_settings
         self.nodes[settings.node_id] = node
         return node
 

@@ -9,6 +9,7 @@ import random
 from dataclasses import dataclass, field
 from typing import Any
 
+from metastore.node.services.lease_clock import CHECKPOINT_INTERVAL_S, CHECKPOINT_TTL_MIN_S
 from metastore.testing.simulator.network import NetworkConditions, ProcessorConditions
 from metastore.testing.simulator.simulation import Simulation
 
@@ -24,6 +25,8 @@ ONE_REACHED, RESET = "one reached node", "reset"
 KINDS = (*KILLS, *CUTS, *SLEEPS, *DISKS, *CHANGES)
 RECIPES = ("lock", "semaphore", "lead", "queue", "counter", "barrier", "registry", "replica")
 
+MIXED_SHARE = 0.5  # the share of runs in which each start of a node has its own settings
+LONG_LEASES_SHARE = 0.1  # the share of runs that last until the time of leases is recorded
 RECIPES_SHARE = 0.25  # the share of runs with recipes, which take twice as long
 DEPLOYMENTS_SHARE = 0.15
 BOOTSTRAPS_SHARE = 0.3  # the share of runs with these faults
@@ -32,7 +35,8 @@ BOOTSTRAPS_SHARE = 0.3  # the share of runs with these faults
 @dataclass(slots=True)
 class Options:
     """`fault_s` is the duration of the faults in simulated seconds. `pause_s` is the average pause
-    between two faults."""
+    between two faults. With `mixed_settings`, each start of a node draws settings that replace
+    `settings`. The TTLs of plain leases are drawn from `ttls_s`."""
 
     size: int = 3
     engine: str = "memory"
@@ -45,6 +49,10 @@ class Options:
     clients: int = 4
     watchers: int = 2
     recipes: tuple[str, ...] = ()
+    recipe_ttl_s: int = 2
+    ttls_s: range = range(1, 5)
+    lease_holders: int = 1
+    mixed_settings: bool = False
     deployment_size: int = 0  # the machines of deployment.py; 0 leaves it out
 
     def describe(self) -> str:
@@ -53,6 +61,7 @@ class Options:
             f"{self.size} nodes, {self.engine}, {self.clients} clients, {self.watchers} watchers, "
             f"{self.fault_s:.0f} s; loss {network.loss:.3f}, doubled {network.duplication:.3f}, "
             f"stragglers {network.straggling:.3f}, drift {self.processor.drift_max:.3f}; "
+            f"{'mixed' if self.mixed_settings else 'equal'} settings, TTLs to {self.ttls_s[-1]} s; "
             f"faults: {kinds}; recipes: {', '.join(self.recipes) or 'none'}"
         )
 
@@ -67,7 +76,7 @@ def draw(seed: int | str, *, engine: str | None = None) -> Options:
         BOOTSTRAPS if simulation.chance("bootstraps").random() < BOOTSTRAPS_SHARE else ()
     )
     recipes = _recipes(simulation.chance("recipes"))
-    return Options(
+    options = Options(
         size=size,
         engine=engine or drawn_engine,
         network=_network(chance),
@@ -84,6 +93,30 @@ def draw(seed: int | str, *, engine: str | None = None) -> Options:
         recipes=recipes,
         deployment_size=_deployment_size(simulation.chance("deployment size")),
     )
+    options.mixed_settings = simulation.chance("mixed").random() < MIXED_SHARE
+    _draw_leases(options, simulation.chance("leases"))
+    return options
+
+
+def _draw_leases(options: Options, chance: random.Random) -> None:
+    options.recipe_ttl_s = chance.choice((2, 2, 3, 4))
+    options.ttls_s = range(1, chance.randint(3, 7))
+    if chance.random() < LONG_LEASES_SHARE and not options.recipes:
+        options.ttls_s = range(CHECKPOINT_TTL_MIN_S + 1, chance.randint(13, 21))
+        options.fault_s += chance.choice((1, 2)) * CHECKPOINT_INTERVAL_S
+        options.clients, options.lease_holders = 1, 6
+
+
+def draw_node_settings(chance: random.Random) -> dict[str, Any]:
+    """Draws the settings for one start of one node, as in a rolling change. The longest interval
+    between heartbeats is well below the shortest timeout."""
+    timeout_ms = chance.choice((600, 1000, 1000, 2000, 4000))
+    heartbeat_ms = chance.choice((100, 200)) if timeout_ms >= 1000 else 100
+    return _settings(chance) | {
+        "election_timeout_ms": timeout_ms,
+        "heartbeat_ms": heartbeat_ms,
+        "tick_ms": chance.choice((50, 70, 100, heartbeat_ms)),
+    }
 
 
 def _network(chance: random.Random) -> NetworkConditions:

@@ -94,6 +94,7 @@ class Run:
             network=replace(self.options.network),  # a copy, because it changes after the faults
             processor=replace(self.options.processor),
             options=self.options.settings,
+            mixed_settings=self.options.mixed_settings,
         )
         self._trace = trace
         self.nemesis = Nemesis(self.simulation, self.cluster, self.options, skip, self._trace_line)
@@ -106,10 +107,17 @@ class Run:
             LoadOptions(
                 clients=self.options.clients,
                 watchers=self.options.watchers,
+                lease_holders=self.options.lease_holders,
+                ttls_s=self.options.ttls_s,
                 trusts_clocks=trusts_clocks,
             ),
         )
-        self.programs = Programs(self.cluster, self.options.recipes, trusts_clocks=trusts_clocks)
+        self.programs = Programs(
+            self.cluster,
+            self.options.recipes,
+            self.options.recipe_ttl_s,
+            trusts_clocks=trusts_clocks,
+        )
         self.recovery = Recovery(self.simulation, self.cluster)
         self.phase = "start"
 

@@ -18,7 +18,6 @@ from metastore.testing.simulator.simulation import Simulation, Violation
 from metastore.transport.protocol.schema import LEASE_NOT_FOUND, Operation
 
 PREFIX = b"lease/"
-TTL_S_MAX = 4
 TIMEOUT_S = 2.0
 LOOK_S = 0.4  # average seconds between two steps
 
@@ -38,11 +37,13 @@ class LeaseHolder(Agent):
         name: str,
         *,
         counts: Counter[str],
+        ttls_s: range,
         trusts_clocks: bool,
     ) -> None:
         super().__init__(simulation, network, endpoints, name)
         self.has_finished = True  # True if no key of its leases can exist
         self._counts = counts
+        self._ttls_s = ttls_s
         self._trusts_clocks = trusts_clocks
         self._is_stopping = False
         self._lease: LeaseState | None = None
@@ -81,7 +82,7 @@ class LeaseHolder(Agent):
             return
         self.has_finished = False
         requested_at = self.driver.now()
-        operation = ops.lease_grant(self.chance.randint(1, TTL_S_MAX))
+        operation = ops.lease_grant(self.chance.choice(self._ttls_s))
         self._ask(operation, partial(self._on_granted, requested_at))
 
     def _on_granted(self, requested_at: float, answer: CallResult) -> None:
@@ -92,7 +93,7 @@ class LeaseHolder(Agent):
         self._leases_count += 1
         self._key = self.prefix + b"%d" % self._leases_count
         self._is_key_stored = False
-        self._looks_left = self.chance.randint(1, 12)
+        self._looks_left = self.chance.randint(1, 3 * self._ttls_s[-1])
         self._lease = lease = LeaseState(granted.lease, granted.ttl_s, self.driver.now)
         lease.confirm(granted.ttl_s, requested_at, granted.revision)
         if self.chance.random() < 0.7:

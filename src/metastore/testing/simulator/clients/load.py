@@ -35,6 +35,7 @@ class LoadOptions:
     clients: int = 4
     watchers: int = 2
     lease_holders: int = 1
+    ttls_s: range = range(1, 5)
     trusts_clocks: bool = False
 
 
@@ -62,6 +63,7 @@ class Load:
                 *common,
                 f"l{number}",
                 counts=self._lease_counts,
+                ttls_s=options.ttls_s,
                 trusts_clocks=options.trusts_clocks,
             )
             for number in range(options.lease_holders)

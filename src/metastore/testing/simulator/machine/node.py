@@ -31,6 +31,7 @@ from metastore.testing.simulator.machine.environment import (
     SimulatedWork,
 )
 from metastore.testing.simulator.network import ProcessorConditions, machine_of
+from metastore.testing.simulator.options import draw_node_settings
 from metastore.testing.simulator.simulation import SimulatedProcess, Simulation
 
 
@@ -101,6 +102,7 @@ class SimulatedNode:
         self.loop: NodeLoop | None = None
         self.process: SimulatedProcess | None = None
         self.starts = 0
+        self.has_mixed_settings = False  # whether each start draws some settings anew
         self._copied_starts = 0  # gives each copy of a disk its own, higher incarnations
         self.ended_by: BaseException | None = None  # the error that ended the last process, if any
         self._identity = self._new_identity()
@@ -168,6 +170,9 @@ class SimulatedNode:
         if self.process is not None:
             raise RuntimeError(f"node {self.node_id} runs already")
         self.starts += 1
+        if self.has_mixed_settings:
+            chance = self.simulation.chance(f"settings {self.node_id}/{self.starts}")
+            self.settings = replace(self.settings, **draw_node_settings(chance))
         self.ended_by = None
         self._identity = replace(self._identity, incarnation=self._copied_starts + self.starts)
         self._start_process(self._begin)

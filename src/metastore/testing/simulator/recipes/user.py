@@ -38,7 +38,6 @@ from metastore.transport.protocol.schema import Code
 
 PROCESSES = 3
 FIRST_MACHINE = 1000  # above those of all nodes
-TTL_S = 2
 ATTEMPTS_MAX = 3
 SAVE_COMMANDS = 4  # so that a short run saves states
 TROUBLE_SHARE = 0.07  # of the requests
@@ -66,12 +65,18 @@ class RecipeUser(Agent):
     """`rounds` counts the completed rounds of each task, also those of crashed processes."""
 
     def __init__(
-        self, cluster: SimulatedNodes, number: int, recipes: Sequence[str], ledger: Ledger
+        self,
+        cluster: SimulatedNodes,
+        number: int,
+        recipes: Sequence[str],
+        ttl_s: int,
+        ledger: Ledger,
     ) -> None:
         self._machine = Machine(cluster, FIRST_MACHINE + number)
         super().__init__(cluster.simulation, self._machine, cluster.endpoints, f"r{number}")
         self._is_calm = False
         self.rounds = Counter(dict.fromkeys(recipes, 0))
+        self._ttl_s = ttl_s
         self._ledger = ledger
         self._ids = count(number, PROCESSES)  # unique in the run
         self._loop = SimulatedLoop(self.simulation)  # type: ignore[abstract]
@@ -82,9 +87,9 @@ class RecipeUser(Agent):
         self._steps = steps = SimulatedSteps(self.turning, self.keeper, self._on_request)
         delay_s = self.chance.choice((0, 2))
         self._jobs = AsyncQueue(
-            steps, "queue", ttl_s=TTL_S, max_attempts=ATTEMPTS_MAX, retry_delay_s=delay_s
+            steps, "queue", ttl_s=self._ttl_s, max_attempts=ATTEMPTS_MAX, retry_delay_s=delay_s
         )
-        self._meeting = AsyncBarrier(steps, "barrier", PROCESSES, TTL_S)
+        self._meeting = AsyncBarrier(steps, "barrier", PROCESSES, self._ttl_s)
         self._workers = AsyncRegistry(steps, "registry")
         self._mirror = self._workers.mirror()
         self._copy = AsyncReplicatedMachine(steps, "machine", Commands())
@@ -129,7 +134,7 @@ class RecipeUser(Agent):
         if self._is_calm or drawn > 0.3:
             task.cancel()
         elif drawn > 0.1:
-            self._machine.cut_off(self.chance.uniform(0.0, 2 * TTL_S))
+            self._machine.cut_off(self.chance.uniform(0.0, 2 * self._ttl_s))
         elif not self.driver.is_closed:
             self.close()
             self.run(self._begin_again())
@@ -174,12 +179,12 @@ class RecipeUser(Agent):
     # The rounds
 
     async def _lock(self) -> None:
-        async with AsyncLock(self._steps, "lock", ttl_s=TTL_S) as lock:
+        async with AsyncLock(self._steps, "lock", ttl_s=self._ttl_s) as lock:
             self._ledger.on_held("the lock", lock.fencing_token, lambda: lock.is_held)
             await self._pause(0.5)
 
     async def _semaphore(self) -> None:
-        async with AsyncSemaphore(self._steps, "semaphore", 2, ttl_s=TTL_S) as lock:
+        async with AsyncSemaphore(self._steps, "semaphore", 2, ttl_s=self._ttl_s) as lock:
             self._ledger.on_held("the semaphore", lock.fencing_token, lambda: lock.is_held, 2)
             await self._pause(1.0)
 
@@ -191,7 +196,7 @@ class RecipeUser(Agent):
             self._ledger.on_held("the election", leadership.fencing_token, leads)
             await self._pause(0.5)
 
-        one = AsyncCampaign(self._steps, "election", work, ttl_s=TTL_S)
+        one = AsyncCampaign(self._steps, "election", work, ttl_s=self._ttl_s)
         await one.lead()
 
     async def _producer(self) -> None:
@@ -224,7 +229,7 @@ class RecipeUser(Agent):
 
     async def _register(self) -> AsyncRegistration:
         if self._registration is None:
-            self._registration = await self._workers.register(self.name, ttl_s=TTL_S)
+            self._registration = await self._workers.register(self.name, ttl_s=self._ttl_s)
         return self._registration
 
     async def _registry(self) -> None:
@@ -255,7 +260,7 @@ class RecipeUser(Agent):
         await self.stop()
 
         async def is_tidy() -> bool:
-            listing = ops.lease_time_to_live(self.keeper.shared_lease(TTL_S).id, keys=True)
+            listing = ops.lease_time_to_live(self.keeper.shared_lease(self._ttl_s).id, keys=True)
             keys = set(decode_only(await self._steps.perform([listing]), TimeToLive).keys) - {key}
             strays.update(keys)
             return not keys
@@ -300,12 +305,14 @@ class Programs:
     """Does nothing without `recipes`, whose names are in options.py."""
 
     def __init__(
-        self, cluster: SimulatedNodes, recipes: Sequence[str], *, trusts_clocks: bool
+        self, cluster: SimulatedNodes, recipes: Sequence[str], ttl_s: int, *, trusts_clocks: bool
     ) -> None:
         ledger = Ledger(trusts_clocks=trusts_clocks)
         self._simulation = cluster.simulation
         self._last_tasks: list[asyncio.Task[None]] = []
-        self._users = [RecipeUser(cluster, n, recipes, ledger) for n in range(PROCESSES) if recipes]
+        self._users = [
+            RecipeUser(cluster, n, recipes, ttl_s, ledger) for n in range(PROCESSES) if recipes
+        ]
 
     def start(self) -> None:
         for user in self._users:
