@@ -4,7 +4,7 @@
     state                    applies the entries of the log to the state of the cluster
     mvcc                     the semantics of keys, with reading/ and validation.py
     transactions             transactions and atomic operations
-    leases, sessions, auth/  the other parts of the state, with alarms.py
+    leases, sessions, auth/  the other parts of the state, with alarms.py and history.py
     records, meta_rows       what an engine stores: the versions of keys, and all other state
     memory/, rocksdb/        the two engines; they store the same records in different ways
     snapshots/               snapshot files, and hashes and digests of the whole state

@@ -95,6 +95,7 @@ class Leases:
     def __init__(self) -> None:
         self._leases: dict[int, StoredLease] = {}
         self._moment = 0
+        self.salt = 0  # differs between histories, in which the same indexes can recur
         # {lease id: seconds left, or 0 if the lease is gone}, in the order of the last changes. The
         # lease clock of the node takes these changes.
         self.changes: dict[int, int] = {}
@@ -180,8 +181,8 @@ class Leases:
                 left -= 1
 
     def unused_id(self, first: int, second: int) -> int:
-        """Returns an id that depends only on the two numbers and on the table."""
-        mixed = _mix(first ^ _mix(second))
+        """Returns an id that depends only on the two numbers, the salt and the table."""
+        mixed = _mix(first ^ _mix(second ^ self.salt))
         while mixed >> 1 < CHOSEN_LEASE_MIN or self.exists(mixed >> 1):
             mixed = _mix(mixed)
         return mixed >> 1

@@ -2,7 +2,7 @@
 
 auth/...                       auth/tables.py
 lease/ID  leased/ID KEY        leases.py
-scalars                        revisions, sizes, alarms and fenced replicas
+scalars                        revisions, sizes, alarms, fenced replicas and the history
 session/ID  reply/ID SEQUENCE  sessions.py
 """
 
@@ -15,6 +15,7 @@ import msgpack
 
 from metastore.base.decoding import decode
 from metastore.engines.contract import StorageDamaged
+from metastore.engines.history import History
 
 MetaRow: TypeAlias = tuple[bytes, bytes]
 """(name, value)"""
@@ -32,6 +33,7 @@ class Scalars(NamedTuple):
     live_bytes: int = 0
     alarms: tuple[int, ...] = ()
     fenced: tuple[tuple[int, int], ...] = ()  # (node id, directory id), ascending
+    history: History = History()
 
     def encode(self) -> bytes:
         packed: bytes = msgpack.packb(self)

@@ -77,6 +77,8 @@ class State:
         self.remaining_s: Callable[[int], int] | None = None
         scalars = self._load(meta_rows)
         self.alarms = Alarms(scalars.alarms, scalars.fenced)
+        self.history = scalars.history
+        self.leases.salt = self.history.began_us
         self.keys = KeySpace(records, self.leases, scalars)
         self._lease_operations = LeaseOperations(self.leases, self.keys)
         self._auth_operations = AuthOperations(self.auth, self.keys)
@@ -269,6 +271,7 @@ class State:
             int(Op.LEASE_RESUME): self._lease_operations.resume,
             int(Op.ALARM): self._change_alarm,
             int(Op.FENCE): lambda operation: self.alarms.fence(*operation[1:]),
+            int(Op.NEW_HISTORY): self._begin_history,
             int(Op.CHECK): self._ask_for_digest,
             int(Op.COMPACT): self.keys.compact,
         }
@@ -296,6 +299,16 @@ class State:
     def _unfence(self, operation: Operation) -> Result:
         self.alarms.unfence(*operation[1:])
         return (_OK, self.keys.revision)
+
+    def _begin_history(self, operation: Operation) -> None:
+        if not self.history.is_pending:
+            return
+        _, wall_ms = operation
+        self.history, revision = self.history.begin(wall_ms, self.keys.revision)
+        self.leases.salt = self.history.began_us
+        if revision != self.keys.revision:
+            # A client with a revision of the old history must not read other data under it.
+            self.keys.revision = self.keys.compacted_revision = revision
 
     def _ask_for_digest(self, _: Operation) -> None:
         self.is_checked = True
@@ -367,6 +380,7 @@ class State:
             keys.live_bytes,
             alarms.active,
             alarms.fenced,
+            self.history,
         )
 
     def _load(self, meta_rows: Iterable[MetaRow]) -> Scalars:

@@ -22,6 +22,7 @@ from metastore.engines.contract import (
     SnapshotMeta,
     StorageFailed,
 )
+from metastore.engines.history import History
 from metastore.engines.meta_rows import MetaRow
 from metastore.engines.mvcc import DELETED_AT_ONCE, KeySpace
 from metastore.engines.reading.ranges import select_within
@@ -134,6 +135,10 @@ class Store(ABC):
     def fenced(self) -> Sequence[tuple[int, int]]:
         """The replicas whose state differs from the others, as pairs (node id, directory id)."""
         return self._state.alarms.fenced
+
+    @property
+    def current_history(self) -> History:
+        return self._state.history
 
     def report_digests(self, report: Callable[[Digest], None]) -> None:
         """Sets the function that receives the Digest (digests.py) for each applied CHECK.

@@ -150,7 +150,7 @@ def test_an_operation_that_an_alarm_allows_is_listed_here() -> None:
         Op.RANGE, Op.FILTERED_RANGE, Op.HASH, Op.LEASES, Op.LEASE_TIME_TO_LIVE, Op.ALARMS,
         Op.LEASE_KEEP_ALIVE, Op.LEASE_CHECKPOINT, Op.SESSION, Op.SESSION_OPEN, Op.SESSION_CLOSE,
         Op.AS, Op.AUTH, Op.ALARM, Op.ALARM_CHANGE, Op.FENCE, Op.UNFENCE, Op.CHECK, Op.AS_TOKEN,
-        Op.LEASE_STAMP,
+        Op.LEASE_STAMP, Op.NEW_HISTORY,
     }  # fmt: skip
     freeing_space = {Op.DELETE_RANGE, Op.COMPACT, Op.LEASE_REVOKE, Op.LEASE_EXPIRE}
     freeing_space |= {Op.CLAIM, Op.SHARED_LEASE_GRANT, Op.LEASE_RESUME}

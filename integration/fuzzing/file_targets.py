@@ -25,7 +25,7 @@ from metastore.engines.memory import segments
 from metastore.engines.memory.recovery import read_segments
 from metastore.engines.memory.segments import RecordKind, SegmentStart
 from metastore.engines.memory.store import load_state
-from metastore.engines.meta_rows import SCALARS_ROW
+from metastore.engines.meta_rows import SCALARS_ROW, Scalars
 from metastore.engines.rocksdb import encoding, wal_check
 from metastore.engines.rocksdb.log import (
     HARD_STATE_KEY,
@@ -92,7 +92,7 @@ _SNAPSHOT = _blocks(
         (
             (b"lease/" + struct.pack(">q", 7), struct.pack(">qqq?", 60, 30, 1, False)),
             (b"leased/" + struct.pack(">q", 7) + b"b", b""),
-            (SCALARS_ROW, msgpack.packb((4, 1, 300, 200, (), ()))),
+            (SCALARS_ROW, Scalars(4, 1, 300, 200).encode()),
         ),
     ),
     (5, (2, 2, 200)),
@@ -100,7 +100,7 @@ _SNAPSHOT = _blocks(
 _SMALL_SNAPSHOT = _blocks(
     (1, (9, 2, _CONFIGURATION, 4, 1)),
     (2, (KV,)),
-    (4, ((SCALARS_ROW, msgpack.packb((4, 1, 300, 200, (), ()))),)),
+    (4, ((SCALARS_ROW, Scalars(4, 1, 300, 200).encode()),)),
     (5, (1, 1, 200)),
 )
 

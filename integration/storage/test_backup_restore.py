@@ -18,7 +18,6 @@ from metastore import Client, Compacted, aio
 from metastore.testing import LocalCluster
 
 ENGINES = ("memory", "rocksdb")
-BUMP = 1_000_000
 
 
 def run(*arguments: object) -> subprocess.CompletedProcess[str]:
@@ -107,7 +106,7 @@ def test_a_restored_cluster_has_the_data_of_the_backup_and_higher_revisions(
         assert left.keys == (b"leased",)
         assert 3500 < left.ttl_s <= 3600
         written = client.put("key/00", "new").revision
-        assert written == at_backup + BUMP + 1 > newest_of_old
+        assert newest_of_old < written < 1 << 53
         event = client.watch("key/00", start_revision=written).get(timeout_s=10)
         assert event is not None
         assert event.item.value == b"new"

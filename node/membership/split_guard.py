@@ -1,11 +1,12 @@
 """Keeps a store from splitting when people copy data directories or change the setting `members`.
 
 Raft protects one log. It cannot see that a listed machine has another log, or that two machines
-have the same one. So a node serves clients only under two conditions:
+have the same one. So a node serves clients only under three conditions:
 
 * A majority of the setting `members` has been members in its log. Only one store can have that
   majority, because an empty node commits itself to one store (enrollment.py).
 * If the node has moved to a new address, it is no copy of a node that still runs.
+* After a restore, the new history has begun (engines/history.py).
 
 While it waits, the node sends probes to find out who is at the other addresses. Silence never
 counts for the majority. docs/decisions/0029 has the argument.
@@ -14,6 +15,7 @@ counts for the majority. docs/decisions/0029 has the argument.
 import hashlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
+from metastore.engines.store import Store
 from metastore.node.logs import Logger
 from metastore.node.membership.address_book import AddressBook
 from metastore.node.membership.manager import Presence
@@ -23,6 +25,7 @@ from metastore.node.settings.values import ListedMember
 from metastore.node.storage.identity import CopiedDirectory, Identity, JoinRefused, OtherBootstrap
 from metastore.transport.addresses import address_for_client
 from metastore.transport.peers.peer_handshake import NO_BOOTSTRAP, BootstrapId
+from metastore.transport.protocol.envelope import HistoryId
 from metastore.transport.protocol.member_ops import (
     ChangeKind,
     MemberState,
@@ -33,6 +36,7 @@ from metastore.transport.protocol.member_ops import (
 
 PROBE_PAUSE_MS = 500  # between two rounds of probes
 LAST_MESSAGES_MS = 3_000  # for which messages of a process can still arrive after its end
+NEW_HISTORY = "a leader, which begins the new history after the restore"
 CHECK_OF_MOVE = (
     "another member, to make sure that this node has moved and is no copy of one that still runs"
 )
@@ -54,13 +58,14 @@ class SplitGuard:
     """`waits_for` says why this node must not serve clients, or is "".
 
     The node calls `on_tick` once per tick, and `update` at its start, after `on_probed`, and after
-    each change of the member list."""
+    each change of the member list or, while it waits, of the state."""
 
     def __init__(
         self,
         settings: Settings,
         identity: Identity,
         core: RaftCore,
+        store: Store,
         address_book: AddressBook,
         presence: Presence,
         *,
@@ -73,6 +78,7 @@ class SplitGuard:
         self._settings = settings
         self._identity = identity
         self._core = core
+        self._store = store
         self._book = address_book
         self._presence = presence
         self._send_probe = send_probe
@@ -94,6 +100,11 @@ class SplitGuard:
     def refusal(self) -> str:
         """The error for clients, or "" if this node may serve them."""
         return self.waits_for and f"this node waits for {self.waits_for}"
+
+    @property
+    def history(self) -> HistoryId:
+        history = self._store.current_history
+        return HistoryId(history.lineage or self._book.newest.bootstrap.origin, history.began_us)
 
     @property
     def may_be_copy(self) -> bool:
@@ -123,10 +134,14 @@ class SplitGuard:
             event = f"waiting for {self.waits_for}" if self.waits_for else "serving clients"
             self._log.info(event)
 
+    @property
+    def _must_ask(self) -> bool:
+        return self.may_be_copy or (not self._is_confirmed and bool(self._book.newest.index))
+
     def on_tick(self) -> None:
         self._uptime_ms += self._settings.tick_ms
         is_due = self._next_probe_ms is not None and self._uptime_ms >= self._next_probe_ms
-        if not (self.waits_for and is_due):
+        if not (is_due and (self._must_ask or self._is_recovered_minority)):
             return
         self._probed_ms, self._next_probe_ms = self._uptime_ms, None
         probe = Probe(
@@ -145,13 +160,15 @@ class SplitGuard:
     def on_probed(self, probe: Probe, answers: Mapping[str, ProbeAnswer]) -> None:
         """Raises CopiedDirectory or OtherBootstrap if this node must stop."""
         self._next_probe_ms = self._uptime_ms + PROBE_PAUSE_MS
-        if not self.waits_for or probe.bootstrap != self._book.store:
+        if probe.bootstrap != self._book.store:
             return  # the store has grown meanwhile, and its new member took it for another one
         self._answers = answers
         if self.may_be_copy:
             self._check_move()
-        else:
+        elif not self._is_confirmed:
             self._check_other_stores()
+        elif self._is_recovered_minority:
+            self._check_other_recoveries()
 
     def answer(self, probe: Probe) -> ProbeAnswer:
         """Returns the answer to the probe of another node."""
@@ -165,6 +182,7 @@ class SplitGuard:
             node_id=self._settings.node_id,
             peers=tuple(member.peer for member in membership.members if member.node_id in active),
             has_confirmed=self._is_confirmed and probe.list_digest == self._list_digest,
+            recovery=self._recovery_or_none(),
             heard_ms=None if silent_ticks is None else silent_ticks * self._settings.tick_ms,
         )
 
@@ -209,10 +227,13 @@ class SplitGuard:
     def _answers_of(self, *relations: Relation) -> dict[str, ProbeAnswer]:
         return {at: one for at, one in self._answers.items() if one.relation in relations}
 
-    def _check_other_stores(self) -> None:
+    def _is_majority(self, peers: Iterable[str]) -> bool:
         listed = {member.peer for member in self._settings.initial_members}
+        return len(listed.intersection(peers)) >= self._majority
+
+    def _check_other_stores(self) -> None:
         for address, answer in self._answers_of(Relation.OTHER_STORE).items():
-            if len(listed.intersection(answer.peers)) >= self._majority:
+            if self._is_majority(answer.peers):
                 raise OtherBootstrap(
                     f"this node has data of its own, but the store at {_shown(address)} has the "
                     "majority of the setting `members`, and two stores cannot be joined. To become "
@@ -224,7 +245,7 @@ class SplitGuard:
         if self.may_be_copy:
             return CHECK_OF_MOVE
         if self._is_confirmed or not self._book.newest.index:
-            return ""
+            return NEW_HISTORY if self._store.current_history.is_pending else ""
         fellows = self._counted_ids() - {self._settings.node_id}
         missing = [member for member in self._others if self._id_at(member) not in fellows]
         text = f"a majority of the setting `members` ({self._majority} of {len(self._others) + 1})"
@@ -239,6 +260,28 @@ class SplitGuard:
                 "stop the others, and start them with an empty folder (data_dir)"
             )
         return text + "Start them with an empty folder (data_dir), or correct `members`"
+
+    # `metastore recover` on several nodes, each of which keeps the majority of the old cluster
+
+    def _recovery_or_none(self) -> tuple[int, int] | None:
+        source, history = self._book.newest.recovered_from, self._store.current_history
+        return None if source is None or history.is_pending else (source[0], history.began_us)
+
+    @property
+    def _is_recovered_minority(self) -> bool:
+        return bool(self._recovery_or_none()) and len(self._counted_ids()) < self._majority
+
+    def _check_other_recoveries(self) -> None:
+        """The later recovery wins, as it does for clients, unless the other has grown."""
+        own = self._recovery_or_none()
+        for address, answer in self._answers_of(Relation.OTHER_STORE).items():
+            if own is None or answer.recovery is None or answer.recovery[0] != own[0]:
+                continue
+            if answer.recovery >= own or self._is_majority(answer.peers):
+                raise OtherBootstrap(
+                    f"`metastore recover` was also run on the node at {_shown(address)}, and only "
+                    "one node can continue the cluster. Start one of the two with an empty data_dir"
+                )
 
     # A move or a copy
 

@@ -379,6 +379,7 @@ _WORDS: dict[int, Callable[..., str]] = {
     ),
     Op.LEASE_CHECKPOINT: lambda lease, renewed_at, left_s: f"lease {lease:x} has {left_s} s left",
     Op.LEASE_STAMP: lambda *stamp: f"new and renewed leases count from {_moment(*stamp)}",
+    Op.NEW_HISTORY: lambda wall_ms: f"begin a new history at {wall_ms} ms since 1970",
     Op.LEASE_RESUME: lambda *stamp: f"count the time of leases until {_moment(*stamp)}",
     Op.ALARM: _alarm,
     Op.ALARM_CHANGE: _alarm,

@@ -1,5 +1,6 @@
 """Recovers from a lost quorum: makes one stopped node with an intact disk the only member.
 
+This is a restore (restore.py) whose source is that disk, with all entries of its log applied.
 The new state is computed on a copy of the directory. Only one step changes the directory itself: it
 installs the new state like a snapshot from a leader. After a crash, the directory therefore has
 either the old state or the new one.
@@ -8,7 +9,7 @@ either the old state or the new one.
 import os
 import secrets
 import shutil
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -17,27 +18,21 @@ from typing import NamedTuple
 
 from metastore.base import system
 from metastore.engines.contract import LogRecord, RecoveredLog, SnapshotMeta
+from metastore.engines.durable_log import DurableLog
 from metastore.engines.files import UNFINISHED, Files
-from metastore.engines.memory.records import MemoryRecords
-from metastore.engines.meta_rows import MetaRow
-from metastore.engines.snapshots.snapshot_format import SnapshotReader, write_snapshot
+from metastore.engines.snapshots.snapshot_format import SnapshotReader
 from metastore.engines.state import State
 from metastore.engines.store import Store
 from metastore.node.etcd_gateway import TEMPORARY_FOLDER
 from metastore.node.member_record import MemberRecord, Membership, membership_after, membership_of
 from metastore.node.offline.contents import Progress, ReadingFiles
 from metastore.node.offline.directory import held, identity_of, open_contents
-from metastore.node.offline.restore import install_state, opened_engine
+from metastore.node.offline.restore import NewStart, install_state, opened_engine, write_new_history
 from metastore.node.raft.model import NO_LIMIT, ConfigurationState, Entry, EntryType
 from metastore.node.storage.identity import LOCK_FILE, Identity
 from metastore.node.storage.recovery import recover
 from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol.member_ops import Role
-
-# The distance between the highest known index and the start of the new log. The lost nodes may have
-# written more entries than this node has. Lease ids are derived from indexes, and no id may be used
-# twice.
-INDEX_MARGIN = 1_000_000
 
 
 class RecoveryRefused(Exception):
@@ -128,6 +123,7 @@ def make_plan(
     latest = _membership(start, entries)
     _check(identity.node_id, before, latest, is_forced=is_forced)
     voters = before.voter_ids | latest.voter_ids
+    origin = 1 + secrets.randbelow((1 << 64) - 1)
     return RecoveryPlan(
         identity,
         before,
@@ -136,7 +132,7 @@ def make_plan(
         last.term,
         commit,
         log.durable_commit_index if log.durable_commit_index > last.index else 0,
-        _new_start(identity, log, (last.index, last.term), (before, latest)),
+        recovered_meta(identity, log, (last.index, last.term), (before, latest), origin),
         is_fenced,
     )
 
@@ -177,17 +173,18 @@ def _record(before: Membership, latest: Membership, node_id: int) -> MemberRecor
     return latest.get(node_id) or before.get(node_id) or unknown
 
 
-def _new_start(
+def recovered_meta(
     identity: Identity,
     log: RecoveredLog,
     last_entry: tuple[int, int],
     records: tuple[Membership, Membership],
+    origin: int,
 ) -> SnapshotMeta:
     """Returns the start of the new log. The term is higher than in the old log, and no node has
     voted in it."""
     node_id, (last_index, last_term) = identity.node_id, last_entry
     term = max(last_term, log.hard_state[0])
-    index = max(last_index, log.durable_commit_index) + INDEX_MARGIN
+    index = max(last_index, log.durable_commit_index) + 1
     removed_ids = {member.node_id for record in records for member in record.members}
     for record in records:
         removed_ids.update(record.removed, record.leaving, record.active_ids)
@@ -196,9 +193,9 @@ def _new_start(
         _record(*records, node_id), role=Role.VOTER.value, directory_id=identity.directory_id
     )
     configuration = ConfigurationState(voters=(node_id,))
-    # If two nodes of the same cluster are recovered, they form two clusters. The random number
+    # If two nodes of the same cluster are recovered, they form two clusters. The random origin
     # distinguishes these clusters.
-    bootstrap = BootstrapId(1 + secrets.randbelow((1 << 64) - 1), identity.directory_id)
+    bootstrap = BootstrapId(origin, identity.directory_id)
     removed = tuple(sorted(removed_ids))
     membership = Membership(
         configuration,
@@ -288,21 +285,15 @@ class Recovery:
     def _write_new_state(self, work: Path, file: Path) -> None:
         """Applies all entries of the log to the copy, and writes the resulting state to `file`."""
         with opened_engine(work, self.plan.identity) as (store, log):
-            recovered = recover(log, store, None)
-            mirror, first = recovered.mirror, recovered.last_applied + 1
-            entries = mirror.entries(first, mirror.last_index() + 1, NO_LIMIT)
-            _apply(store, entries, recovered.membership)
+            apply_whole_log(store, log)
             saved: Queue[Exception | None] = Queue()
             meta = store.save_snapshot(saved.put)
             if (error := saved.get()) is not None:
                 raise error
-            self._write(store.export_snapshot(meta), file)
-
-    def _write(self, exported: Path, file: Path) -> None:
-        with SnapshotReader(exported, ReadingFiles(self._progress)) as reader:
-            header = replace(reader.header, meta=self.plan.after)
-            meta_rows = _without_fences(reader.meta_rows())
-            write_snapshot(file, Files(), header, reader.versions(), reader.order(), meta_rows)
+            with SnapshotReader(
+                store.export_snapshot(meta), ReadingFiles(self._progress)
+            ) as reader:
+                write_new_history(reader, file, Files(), NewStart(self.plan.after))
 
     def _install(self, file: Path, kept: Path) -> RecoveryResult:
         with opened_engine(self._path, self.plan.identity) as (store, log):
@@ -327,16 +318,11 @@ def open_recovery(
         yield Recovery(path, make_plan(path, identity, progress, is_forced=is_forced), progress)
 
 
-def _without_fences(meta_rows: Iterable[MetaRow]) -> Iterator[MetaRow]:
-    """Removes all fences. No other replica is left to differ from, and a fenced node never becomes
-    leader."""
-    state = State(MemoryRecords(), meta_rows)
-    for node_id, _ in state.alarms.fenced:
-        state.alarms.unfence(node_id)
-    yield from state.meta_rows()
-
-
-def _apply(store: Store, entries: Sequence[Entry], membership: Membership) -> None:
+def apply_whole_log(store: Store, log: DurableLog) -> None:
+    """Applies every entry, because the lost nodes may have committed those at the end."""
+    recovered = recover(log, store, None)
+    mirror, membership = recovered.mirror, recovered.membership
+    entries = mirror.entries(recovered.last_applied + 1, mirror.last_index() + 1, NO_LIMIT)
     normal: list[Entry] = []
     for entry in entries:
         if entry.type is EntryType.NORMAL:

@@ -1,13 +1,8 @@
 """Restores a backup or an etcd snapshot to the data directory of one member of a new cluster.
 
-Every member is restored from the same file and gets the same state. The result is a new cluster:
-
-* The cluster has another id, so that nodes and clients of the old cluster do not connect to it.
-* The log starts at an index that the old cluster cannot have reached.
-* The revision is increased, and all earlier revisions are compacted. A client with a revision of
-  the old cluster gets the error "compacted", not a different history under the same revision.
-
-The operator may keep revisions and history only if the old cluster wrote nothing after the backup.
+Every member is restored from the same file and gets the same state. The result is another
+bootstrap, which refuses the old nodes. Its first leader begins a new history (engines/history.py).
+recover.py takes the same steps, with a surviving disk as the source.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -19,6 +14,7 @@ from typing import NamedTuple
 from metastore.engines.contract import SnapshotMeta
 from metastore.engines.durable_log import DurableLog
 from metastore.engines.files import Files
+from metastore.engines.history import TIME_US_MAX, History
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.memory.wal import WriteAheadLog
@@ -44,8 +40,7 @@ from metastore.node.storage.identity import Identity, new_data_directory
 from metastore.transport.protocol.member_ops import Role
 from metastore.transport.snapshots.partial_file import digest_of
 
-BUMP_REVISION = 1_000_000
-REVISION_MAX = (1 << 63) - 1
+START_MAX = 1 << 62
 # Temporary files in the data directory, until the store has installed their contents.
 _RESTORED = "restored.state"
 _ADOPTED = "adopted.state"
@@ -53,6 +48,14 @@ _ADOPTED = "adopted.state"
 
 class RestoreRefused(Exception):
     """Raised if the request does not describe a valid member of a cluster. Nothing was restored."""
+
+
+class NewStart(NamedTuple):
+    """How a new history begins. `meta` has its first index, term and member list."""
+
+    meta: SnapshotMeta
+    bump_revision: int = 0
+    keeps_revision: bool = False
 
 
 class Restored(NamedTuple):
@@ -86,30 +89,30 @@ def restore(
     members: Sequence[MemberRecord],
     progress: Progress,
     *,
-    bump_revision: int | None = None,
+    bump_revision: int = 0,
     skip_hash_check: bool = False,
 ) -> Restored:
     """Fills a new data directory for the node in `identity`.
 
-    `bump_revision` is added to the revision, and 0 keeps the revision and the history. The default
-    is BUMP_REVISION for a backup, and 0 for an etcd snapshot, as in etcd's own restore.
+    The revision jumps at the first start, by at least `bump_revision`. With 0, an etcd snapshot
+    keeps its revision and its old versions, as in etcd's own restore.
 
     Raises RestoreRefused, StorageDamaged if the backup is damaged or incomplete, StorageFailed,
     EngineMissing, OSError, and what new_data_directory raises. After an error the directory is as
     it was before."""
     _check_listed(identity.node_id, members)
     if not is_etcd_snapshot(backup):
-        bump = BUMP_REVISION if bump_revision is None else bump_revision
-        header = _new_header(check_backup(backup, progress), backup, members, bump)
+        start = _new_start(check_backup(backup, progress), backup, members, bump_revision)
         with new_data_directory(data_dir, identity):
-            return _fill(data_dir, identity, backup, header, progress)
+            return _fill(data_dir, identity, backup, start, progress)
     if not skip_hash_check:
         check_hash(backup, progress)
     with new_data_directory(data_dir, identity):
         adopted_file = data_dir / _ADOPTED
         adopted = adopt_snapshot(backup, adopted_file, progress)
-        header = _new_header(adopted.header, backup, members, bump_revision or 0)
-        filled = _fill(data_dir, identity, adopted_file, header, progress)
+        start = _new_start(adopted.header, backup, members, bump_revision)
+        start = start._replace(keeps_revision=not bump_revision)
+        filled = _fill(data_dir, identity, adopted_file, start, progress)
         adopted_file.unlink()
         return filled._replace(keys_without_lease=adopted.keys_without_lease)
 
@@ -118,14 +121,15 @@ def _fill(
     data_dir: Path,
     identity: Identity,
     backup: Path,
-    header: SnapshotHeader,
+    start: NewStart,
     progress: Progress,
 ) -> Restored:
     restored = data_dir / _RESTORED
-    _write_restored(backup, restored, header, progress)
+    with SnapshotReader(backup, ReadingFiles(progress)) as reader:
+        write_new_history(reader, restored, Files(), start)
     with opened_engine(data_dir, identity) as (store, log):
-        install_state(store, log, header.meta, restored)
-        return Restored(header.meta, store.revision, store.compacted_revision, store.key_count)
+        install_state(store, log, start.meta, restored)
+        return Restored(start.meta, store.revision, store.compacted_revision, store.key_count)
 
 
 def _check_listed(node_id: int, members: Sequence[MemberRecord]) -> None:
@@ -149,45 +153,54 @@ def _removed(old_membership: Membership, members: Sequence[MemberRecord]) -> tup
     return tuple(sorted({*old_membership.removed, *old_membership.leaving}))
 
 
-def _new_header(
-    old_header: SnapshotHeader, backup: Path, members: Sequence[MemberRecord], bump_revision: int
-) -> SnapshotHeader:
-    """Returns the header of the restored state. Raises RestoreRefused if the members or numbers are
-    not valid."""
-    removed = _removed(membership_of(old_header.meta, backup), members)
-    # The old cluster may have continued after the backup, so the index is increased like the
-    # revision. Lease ids are derived from indexes, and no id may be used for two leases.
-    index = old_header.meta.index + (bump_revision or BUMP_REVISION)
-    revision = old_header.revision + bump_revision
-    if max(index, revision) > REVISION_MAX:
-        raise RestoreRefused(
-            f"revision {old_header.revision} or index {old_header.meta.index} + "
-            f"{bump_revision or BUMP_REVISION} does not fit 64 bits"
-        )
+def _new_start(
+    old: SnapshotHeader, backup: Path, members: Sequence[MemberRecord], bump_revision: int
+) -> NewStart:
+    """Raises RestoreRefused if the members or numbers are not valid."""
+    if max(old.meta.index, old.revision) > START_MAX:
+        raise RestoreRefused("the log index or the revision does not fit 64 bits for long")
+    if bump_revision and old.revision + bump_revision > TIME_US_MAX:
+        raise RestoreRefused(f"revision {old.revision} + {bump_revision} does not fit 53 bits")
     # All members must be restored from the same file. Otherwise their states would differ
     # unnoticed, so the digest of the file becomes part of the identity of the new cluster.
-    source = b"%d/%s" % (revision, digest_of(backup, lambda: False)[1])
+    source = b"%d/%s" % (bump_revision, digest_of(backup, lambda: False)[1])
+    return NewStart(restored_meta(old.meta, members, source), bump_revision)
+
+
+def restored_meta(
+    old: SnapshotMeta, members: Sequence[MemberRecord], source: bytes
+) -> SnapshotMeta:
+    """Returns the start of the log after a backup, which `source` identifies. Raises
+    RestoreRefused."""
+    index, removed = old.index + 1, _removed(membership_of(old), members)
     membership = replace(first_membership(members, index, source), removed=removed)
-    meta = SnapshotMeta(index, old_header.meta.term + 1, membership.encode())
-    compacted_revision = revision if bump_revision else old_header.compacted_revision
-    return SnapshotHeader(meta, revision, compacted_revision)
+    return SnapshotMeta(index, old.term + 1, membership.encode())
 
 
-def _write_restored(backup: Path, target: Path, header: SnapshotHeader, progress: Progress) -> None:
-    """Copies the backup as a stream, without the versions that are compacted in the new cluster."""
-    with SnapshotReader(backup, ReadingFiles(progress)) as reader:
-        order = (entry for entry in reader.order() if entry[0] >= header.compacted_revision)
-        meta_rows = _restored_rows(reader.meta_rows(), header)
-        write_snapshot(target, Files(), header, reader.versions(), order, meta_rows)
+def write_new_history(reader: SnapshotReader, target: Path, files: Files, start: NewStart) -> None:
+    """Copies a snapshot as a stream, and makes it the first state of a new history."""
+    old = reader.header
+    revision = old.revision + start.bump_revision
+    compacted_revision = old.compacted_revision if start.keeps_revision else revision
+    header = SnapshotHeader(start.meta, revision, compacted_revision)
+    order = (entry for entry in reader.order() if entry[0] >= compacted_revision)
+    # A snapshot of etcd has no origin.
+    origin = membership_of(old.meta).bootstrap.origin or membership_of(start.meta).bootstrap.origin
+    meta_rows = _restored_rows(reader.meta_rows(), header, origin, start.keeps_revision)
+    write_snapshot(target, files, header, reader.versions(), order, meta_rows)
 
 
-def _restored_rows(meta_rows: Iterable[MetaRow], header: SnapshotHeader) -> Iterator[MetaRow]:
+def _restored_rows(
+    meta_rows: Iterable[MetaRow], header: SnapshotHeader, origin: int, keeps_revision: bool
+) -> Iterator[MetaRow]:
     """Removes all sessions, because the writes of their clients belong to the old history. Resets
     each lease to its full time to live."""
     kept = [row for row in meta_rows if not row[0].startswith((SESSION_ROW, REPLY_ROW))]
     state = State(MemoryRecords(), kept)
     state.keys.revision = header.revision
     state.keys.compacted_revision = header.compacted_revision
+    lineage, began_us = state.history.lineage or origin, state.history.began_us
+    state.history = History(lineage, began_us, is_pending=True, keeps_revision=keeps_revision)
     for lease in state.leases.ids():
         if (details := state.leases.get(lease)) is not None:
             details.remaining_s, details.stamp = 0, None

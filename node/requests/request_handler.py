@@ -11,6 +11,7 @@ from metastore.node.consistency.checker import ConsistencyChecker
 from metastore.node.logs import Logger
 from metastore.node.membership.address_book import AddressBook
 from metastore.node.membership.manager import MembershipManager
+from metastore.node.membership.split_guard import SplitGuard
 from metastore.node.raft.model import NO_NODE, RaftRole
 from metastore.node.raft.node import RaftCore
 from metastore.node.replies import SEVERAL, STOPPING, DecodedRequest, Replies, RequestTimes
@@ -31,6 +32,7 @@ from metastore.transport.protocol.member_ops import CHECK_REPLICAS, MEMBER_OPERA
 from metastore.transport.protocol.schema import Op
 from metastore.transport.protocol.validation import UnknownOperation
 
+NO_DATA = "this node has not received the data of its cluster yet"
 QUESTION_TIMEOUTS = 2  # election timeouts for which a HELLO can wait for a new leader
 _HEADERS = USER_HEADERS | {int(Op.SESSION)}  # name the user or the session of a request
 
@@ -50,6 +52,7 @@ class RequestHandler:
         replies: Replies,
         *,
         times: RequestTimes,
+        split_guard: SplitGuard,
     ) -> None:
         self._core = core
         self.reads = reads
@@ -59,6 +62,7 @@ class RequestHandler:
         self._checker = checker
         self._replies = replies
         self._times = times
+        self._split_guard = split_guard
         self.is_stopping = False  # whether new writes are refused
         self._tick = 0
         # The HELLO that waits for a new leader, and the tick of its arrival, by connection.
@@ -86,7 +90,13 @@ class RequestHandler:
     def _welcome(self, identity: bytes, hello: Hello) -> None:
         core, members = self._core, self._address_book.shown_to_clients()
         frame = envelope.encode_welcome(
-            hello.request_id, self._members.cluster_id, core.id, core.leader_id, members
+            hello.request_id,
+            self._members.cluster_id,
+            core.id,
+            core.leader_id,
+            members,
+            self._split_guard.history,
+            self._split_guard.refusal if self._address_book.has_data else NO_DATA,
         )
         self._replies.add(identity, frame)
 

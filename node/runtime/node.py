@@ -213,6 +213,7 @@ class Node:
             settings,
             identity,
             self.core,
+            self.store,
             self.address_book,
             self.members.presence,
             send_probe=lambda probe, addresses: self.registrar.probe(probe, addresses),
@@ -255,7 +256,12 @@ class Node:
         self.leases.restart()
         store.set_lease_clock(self.leases.remaining_s)
         self.leader_tasks = LeaderTasks(
-            core, store, self.leases, self.space, propose_waiting=self.writes.propose_waiting
+            core,
+            store,
+            self.leases,
+            self.space,
+            propose_waiting=self.writes.propose_waiting,
+            stamp=self.environment.stamp,
         )
         self.writes.is_overflowing = self.leader_tasks.is_overflowing
         self.watches = WatchService(
@@ -307,6 +313,7 @@ class Node:
             self.checker,
             self.replies,
             times=self.times,
+            split_guard=self.split_guard,
         )
         self.backups = Backups(
             self.store,
@@ -391,6 +398,8 @@ class Node:
 
     def on_applied(self) -> None:
         self.leases.take_changes()
+        if self.split_guard.waits_for:
+            self._update_guard()
         self._downtime.on_applied(has_leases=bool(self.leases))
         if self.watches.table.count:
             self._publish()

@@ -13,7 +13,7 @@ from metastore.node.raft.node import RaftCore
 from metastore.node.services.lease_clock import LeaseClock
 from metastore.node.services.space import Space
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.schema import Alarm, Op, Operation
+from metastore.transport.protocol.schema import Alarm, Op, Operation, Stamp
 
 EXPIRATIONS_MAX = 512  # leases in one entry
 CHECKPOINTS_MAX = 512
@@ -73,6 +73,7 @@ class LeaderTasks:
         space: Space,
         *,
         propose_waiting: Callable[[], None],
+        stamp: Callable[[], Stamp],
     ) -> None:
         """`propose_waiting` proposes the requests that wait in the leader. They may contain
         keep-alives, which must enter the log before the expiry of their leases."""
@@ -80,6 +81,7 @@ class LeaderTasks:
         self._store = store
         self._leases = leases
         self._space = space
+        self._stamp = stamp
         self._propose_waiting = propose_waiting
         self._compacted_to = -1  # up to this revision, old versions are physically deleted
         self._revision_at_tick = store.revision
@@ -104,6 +106,9 @@ class LeaderTasks:
             self._maybe_propose()
 
     def _maybe_propose(self) -> None:
+        if self._store.current_history.is_pending:
+            self._proposals.propose([(int(Op.NEW_HISTORY), self._stamp().wall_ms)])
+            return
         compaction = self._space.compaction(is_deleting=self.is_behind)
         operations = [*self._lease_operations(), *self._space.alarm(), *compaction]
         if not operations:

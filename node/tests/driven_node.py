@@ -100,7 +100,8 @@ class Sockets:
     def _ignore(self, *_: object) -> tuple[()]:
         return ()
 
-    send = set_members = set_bootstrap = tick = take_restarted = keep_connected = ask = _ignore
+    send = set_members = set_bootstrap = tick = take_restarted = keep_connected = _ignore
+    ask = probe = _ignore
 
 
 class Inbox(Queue[Any]):

@@ -9,7 +9,7 @@ from pathlib import Path
 from metastore.engines.contract import LogRecord
 from metastore.engines.store import Store
 from metastore.node.member_record import MemberRecord, encode_edits
-from metastore.node.offline.recover import INDEX_MARGIN, RecoveryPlan, RecoveryResult, open_recovery
+from metastore.node.offline.recover import RecoveryPlan, RecoveryResult, open_recovery
 from metastore.node.offline.restore import opened_engine
 from metastore.node.raft.model import Change, ChangeType, ConfigurationChange, EntryType
 from metastore.node.storage.identity import open_data_directory, read_identity
@@ -26,7 +26,7 @@ from metastore.node.tests.data_directories import (
 from metastore.transport.protocol import schema
 
 ALL_OF_THEM = tuple(initial_members((1, 2, 3)))
-AFTER_INDEX = LAST_INDEX + 2 + INDEX_MARGIN
+AFTER_INDEX = LAST_INDEX + 3
 
 
 def uncommitted() -> list[LogRecord]:

@@ -18,7 +18,7 @@ from typing import Annotated, Any, NamedTuple, TypeAlias, TypeVar
 
 import msgpack
 
-from metastore.base.decoding import checked, unpack
+from metastore.base.decoding import Unsigned, checked, unpack
 from metastore.transport import limits
 from metastore.transport.errors import Malformed
 from metastore.transport.limits import REQUEST_BYTES_MAX
@@ -87,12 +87,24 @@ class MemberAddresses(NamedTuple):
     status: str
 
 
+class HistoryId(NamedTuple):
+    """Identifies the history of a store. A restore or a recovery keeps the `lineage`."""
+
+    lineage: Unsigned = 0
+    began_us: Unsigned = 0  # since 1970; 0 for a store that was never restored
+
+
+NO_HISTORY = HistoryId()
+
+
 class Welcome(NamedTuple):
     request_id: int
     cluster_id: int
     node_id: int
     leader_id: int  # 0 if no leader is known
     members: tuple[MemberAddresses, ...]
+    history: HistoryId = NO_HISTORY  # valid only without `refusal`
+    refusal: str = ""  # why the node serves only requests about members and alarms for now
 
 
 class Results(NamedTuple):
@@ -288,10 +300,12 @@ def encode_welcome(
     node_id: int,
     leader_id: int,
     members: Iterable[tuple[int, str, str]],
+    history: HistoryId = NO_HISTORY,
+    refusal: str = "",
 ) -> bytes:
     """Encodes the reply to a HELLO. `members`: (node id, client address, status address) each."""
     fields = (request_id, cluster_id, node_id, leader_id, [tuple(m) for m in members])
-    return pack((PROTOCOL_VERSION, Kind.HELLO, *fields))
+    return pack((PROTOCOL_VERSION, Kind.HELLO, *fields, tuple(history), refusal))
 
 
 def encode_error(request_id: int, code: str, message: str, leader_id: int = 0) -> bytes:

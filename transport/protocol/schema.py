@@ -104,6 +104,8 @@ class Op(IntEnum):
     LEASE_STAMP = validation.LEASE_STAMP
     # [LEASE_RESUME, boot_id, uptime_ms, wall_ms]: counts the time since the stamp of each lease.
     LEASE_RESUME = validation.LEASE_RESUME
+    # [NEW_HISTORY, wall_ms]: the first operation after a restore; see engines/history.py.
+    NEW_HISTORY = validation.NEW_HISTORY
     ALARM = validation.ALARM  # [ALARM, alarm, is_on]
     # [FENCE, node_id, directory_id, is_on]: for a replica whose data differ.
     FENCE = validation.FENCE

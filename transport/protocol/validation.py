@@ -62,7 +62,7 @@ AUTH = auth_ops.AUTH  # see _ARGUMENTS
 ALARM_CHANGE, UNFENCE = 19, 20
 EXTENDED_PUT, ADD, CLAIM, SHARED_LEASE_GRANT = 21, 22, 23, 24
 LEASE_EXPIRE, LEASE_CHECKPOINT, ALARM, FENCE, CHECK = 32, 33, 34, 35, 36
-LEASE_STAMP, LEASE_RESUME = 37, 38
+LEASE_STAMP, LEASE_RESUME, NEW_HISTORY = 37, 38, 39
 
 SHAPES: dict[int, tuple[type, ...]] = {
     PUT: (int, bytes, bytes, int, int),
@@ -97,6 +97,7 @@ INTERNAL_SHAPES: dict[int, tuple[type, ...]] = {
     LEASE_CHECKPOINT: (int, int, int, int),
     LEASE_STAMP: (int, int, int, int),
     LEASE_RESUME: (int, int, int, int),
+    NEW_HISTORY: (int, int),
     ALARM: (int, int, bool),
     FENCE: (int, int, int, bool),
     CHECK: (int,),

@@ -26,7 +26,7 @@ from metastore.node.offline.etcd.adoption import adopt_snapshot
 from metastore.node.offline.etcd.bolt import BoltReader, BoltWriter, check_hash, is_etcd_snapshot
 from metastore.node.offline.etcd.export import export_snapshot
 from metastore.node.offline.etcd.messages import encode
-from metastore.node.offline.restore import BUMP_REVISION, RestoreRefused, opened_engine
+from metastore.node.offline.restore import RestoreRefused, opened_engine
 from metastore.node.offline.verify import Integrity, verify_directory, verify_file
 from metastore.node.storage.identity import open_data_directory
 from metastore.node.tests import etcd_snapshots as etcd
@@ -216,7 +216,8 @@ def test_a_restored_node_continues_above_the_revision_and_log_index_of_etcd(
 ) -> None:
     make(etcd.write(tmp_path / "etcd", KEYS, lease=LEASES), tmp_path / "new", engine)
     with opened(tmp_path / "new", engine) as store:
-        assert store.applied.index == 20 + BUMP_REVISION
+        assert store.applied.index == 21
+        assert store.current_history.keeps_revision
         data = schema.encode_batch([schema.encode_request([schema.put(b"n", b"")])])
         (applied,) = store.apply([LogRecord(TERM + 2, store.last_applied + 1, 0, data)])
         assert schema.decode_results(applied.replies[0])[0][1] == 8

@@ -19,7 +19,6 @@ from metastore.node.etcd_gateway import TEMPORARY_FOLDER
 from metastore.node.member_record import Membership, encode_edits
 from metastore.node.offline import recover as recover_module
 from metastore.node.offline.recover import (
-    INDEX_MARGIN,
     RecoveryRefused,
     RecoveryUnfinished,
     open_recovery,
@@ -185,7 +184,7 @@ def test_the_recovery_plan_names_lost_entries_and_their_indexes_are_not_used_aga
         assert (
             f"entries {LAST_INDEX + 3} to {LAST_INDEX + 40}, which were committed once" in message
         )
-        assert recovery.plan.after.index == LAST_INDEX + 40 + INDEX_MARGIN
+        assert recovery.plan.after.index == LAST_INDEX + 41
         recovery.carry_out()
     with started(path, "memory") as (_, found):
         assert found.durable_commit_index == found.mirror.last_index()

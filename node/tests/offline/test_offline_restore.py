@@ -6,7 +6,6 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-import msgpack
 import pytest
 
 from metastore.engines.auth.authorizer import DENIED
@@ -15,11 +14,10 @@ from metastore.engines.contract import LogRecord, RecoveredLog, StorageDamaged
 from metastore.engines.files import Files
 from metastore.engines.leases import LEASE_ROW
 from metastore.engines.memory.wal import WriteAheadLog
-from metastore.engines.meta_rows import SCALARS_ROW
+from metastore.engines.meta_rows import SCALARS_ROW, decode_scalars
 from metastore.engines.snapshots.snapshot_format import SnapshotReader, write_snapshot
 from metastore.engines.store import Store
 from metastore.node.offline.restore import (
-    BUMP_REVISION,
     Restored,
     RestoreRefused,
     new_identity,
@@ -49,7 +47,7 @@ from metastore.transport.protocol.auth_ops import AuthAction, as_token, as_user,
 
 NEW_CLUSTER = 99
 MEMBERS = (1, 2, 3)
-BASE_INDEX = LAST_INDEX + BUMP_REVISION
+BASE_INDEX = LAST_INDEX + 1
 engines = pytest.mark.parametrize("engine", ENGINES)
 
 
@@ -95,7 +93,7 @@ def test_keys_values_and_their_revisions_are_those_of_the_backup(
 ) -> None:
     backup = make_backup(tmp_path / "backup", tmp_path / "old", source)
     made = make(backup, tmp_path / "new", engine)
-    assert (made.revision, made.key_count) == (REVISION + BUMP_REVISION, len(CONTENTS))
+    assert (made.revision, made.key_count) == (REVISION, len(CONTENTS))
     with started(tmp_path / "new", engine) as (store, _):
         ((_, _, items, _, _),) = ask(store, schema.range_(b"\0", b"\0"))
         assert {item[0]: item[1] for item in items} == CONTENTS
@@ -240,9 +238,9 @@ def test_a_backup_that_is_cut_short_is_refused(backup: Path, tmp_path: Path) -> 
     assert not (tmp_path / "new").exists()
 
 
-def test_a_revision_beyond_64_bits_is_refused(backup: Path, tmp_path: Path) -> None:
-    with pytest.raises(RestoreRefused, match="does not fit 64 bits"):
-        make(backup, tmp_path / "new", bump_revision=(1 << 63) - REVISION)
+def test_a_revision_beyond_53_bits_is_refused(backup: Path, tmp_path: Path) -> None:
+    with pytest.raises(RestoreRefused, match="does not fit 53 bits"):
+        make(backup, tmp_path / "new", bump_revision=(1 << 53) - REVISION)
 
 
 @engines
@@ -276,7 +274,7 @@ def test_alarms_and_fences_are_not_restored(backup: Path, tmp_path: Path) -> Non
         is_alarms = name == SCALARS_ROW
         if not is_alarms:
             return value
-        return msgpack.packb([*msgpack.unpackb(value)[:4], [1], [[3, 33]]])
+        return decode_scalars(value)._replace(alarms=(1,), fenced=((3, 33),)).encode()
 
     make(with_facts(backup, tmp_path / "full", full), tmp_path / "new")
     with started(tmp_path / "new", "memory") as (store, _):

@@ -7,6 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from metastore.engines.contract import SnapshotMeta
+from metastore.engines.history import History
 from metastore.node.raft.model import ProposalDropped, RaftRole
 from metastore.node.services.leader_tasks import (
     COMPACT_SLICE_CHANGES,
@@ -45,6 +46,7 @@ class Store:
         self.applied = SnapshotMeta(10, TERM)
         self.revision, self.compacted_revision = 1, -1
         self.size_bytes = self.live_bytes = 0
+        self.current_history = History()
         self.alarms: list[int] = []
         self.slices: list[int] = []
         self.has_more = False
@@ -86,6 +88,7 @@ class Bench:
                 tick_ms=1000,
                 auto_compact_ms=age_ms,
             ),
+            stamp=lambda: schema.Stamp(1, 0, 0),
             propose_waiting=lambda: self.propose_waiting(),
         )
 

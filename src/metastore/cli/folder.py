@@ -26,7 +26,7 @@ def use_folder(ctx: click.Context, folder: Path) -> None:
         "inspect": data,
         "recover": data,
         "verify": {"path": folder / files.DATA},
-        "restore": data | {"cluster_id": "restored", "node_id": 1},
+        "restore": data | {"node_id": 1},
         "secret": {"rotate": secret, "finish": secret},
     }
 

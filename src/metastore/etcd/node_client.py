@@ -31,7 +31,7 @@ from metastore.etcd.own_node import LocalReads, OwnNode
 from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.shared_requests import Outcome, SharedRequests
 from metastore.transport.protocol import auth_ops, validation
-from metastore.transport.protocol.envelope import MemberAddresses, ReadLevel
+from metastore.transport.protocol.envelope import HistoryId, MemberAddresses, ReadLevel
 from metastore.transport.protocol.member_ops import MEMBER_OPERATIONS
 from metastore.transport.protocol.schema import REQUEST_BYTES_MAX, Operation, range_
 
@@ -75,7 +75,7 @@ class NodeClient:
         self._revision = 0  # the highest revision in any reply
         self._compact_revision = 0  # of the last compaction through this gateway
         self._local_reads = LocalReads(self._send)
-        self._last_cluster_id = 0  # the id of the cluster that sent the replies
+        self._last_store: tuple[int, HistoryId | None] = (0, None)  # that sent the replies
         # Set once, before the first call. If it is None, callers are not checked.
         self.access: Access | None = None
         self.context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
@@ -140,7 +140,7 @@ class NodeClient:
     def revision(self) -> int:
         """The highest revision in any reply of the current cluster, or 0 if there was no reply
         since another cluster has replaced the old one."""
-        return self._revision if self._last_cluster_id == self._discovery.cluster_id else 0
+        return self._revision if self._last_store == self._discovery.store else 0
 
     @property
     def compact_revision(self) -> int:
@@ -418,10 +418,10 @@ class NodeClient:
         if call.error is not None:
             raise translated(call.error)
         # A node that is behind may reply with an older term. The stored term never decreases.
-        if self._discovery.cluster_id != self._last_cluster_id:
-            if self._last_cluster_id:  # this is another cluster, perhaps with lower numbers
+        if self._discovery.store != self._last_store:
+            if self._last_store[0]:  # this is another history, perhaps with lower numbers
                 self._revision = self._compact_revision = self.term = self._local_reads.index = 0
-            self._last_cluster_id = self._discovery.cluster_id
+            self._last_store = self._discovery.store
         if call.term > self.term:
             self.term = call.term
         self._local_reads.on_reply(call)

@@ -49,8 +49,8 @@ class _Command(click.Command):
 @click.option("--config", metavar="FILE", help="The settings file of `serve` (METASTORE_CONFIG).")
 @click.option(
     "--cluster-id",
-    metavar="NEWNAME",
-    help="The id of the new cluster. Choose another one than that of the old cluster.",
+    metavar="NAME",
+    help="The id of the cluster, which can stay the same. [default: as for `serve`]",
 )
 @click.option(
     "--node-id",
@@ -82,10 +82,9 @@ class _Command(click.Command):
     "--bump-revision",
     type=click.IntRange(min=0, max=1 << 50),
     metavar="COUNT",
-    help="Raise the revision by this number, so that it is higher than any revision of"
-    " the old cluster after the backup. 0 keeps the revision and the history of "
-    "an etcd snapshot. Use it only if etcd accepted no later writes. [default: "
-    "1000000; 0 for an etcd snapshot]",
+    help="Raise the revision by at least this number. The revision of a backup always jumps to the "
+    "time in microseconds. That of an etcd snapshot does so only with this option, which it needs "
+    "if etcd accepted later writes.",
 )
 @click.option(
     "--skip-hash-check",
@@ -112,7 +111,7 @@ def restore(
     command for every member with the same FILE, and then start all members.
 
     \b
-    metastore restore monday.backup --data-dir node-1 --cluster-id new --node-id 1
+    metastore restore monday.backup --data-dir node-1 --node-id 1
 
     Like `serve`, the command takes the directory, the engine, the ids and the members from
     METASTORE_* variables and from the settings file, unless flags give them. With the flags of
@@ -120,8 +119,9 @@ def restore(
     etcd`, by default in the directory NAME.etcd.
 
     The keys, their revisions and the leases are restored, and leases get their full time to live.
-    Sessions and history are not restored: all revisions up to the raised one count as compacted, so
-    that watches and caches of the old cluster fail clearly. FILE can also be an etcd snapshot
+    Sessions and history are not restored: at the first start, the revision jumps above all that
+    the old cluster has used, and running programs lose their locks.
+    FILE can also be an etcd snapshot
     (`etcdctl snapshot save`). Then revision and history are kept.
     """
     from metastore.node.offline.directory import BAD, NOT_READ, is_damage, text_of
@@ -142,7 +142,7 @@ def restore(
     _check_bump(ctx, file, bump_revision, flags["mark_compacted"])
     if flags["wal_dir"]:
         warn("--wal-dir has no effect, because the log is in --data-dir")
-    options: Any = {"bump_revision": bump_revision, "skip_hash_check": skip_hash_check}
+    options: Any = {"bump_revision": bump_revision or 0, "skip_hash_check": skip_hash_check}
     try:
         with progress_bar() as show:
             result = restore(file, target.data_dir, identity, initial_members, show, **options)
@@ -163,6 +163,7 @@ def _target(ctx: click.Context, flags: Mapping[str, Any]) -> _Target:
     from metastore.node.settings.checks import placed
     from metastore.node.settings.schema import NodeSettingsInvalid, Settings
     from metastore.node.settings.sources import parse_sources, stored
+    from metastore.node.settings.values import DEFAULT_CLUSTER
 
     try:
         # A folder keeps its own settings.
@@ -173,8 +174,8 @@ def _target(ctx: click.Context, flags: Mapping[str, Any]) -> _Target:
         data_dir = flags.get("data_dir", values.get("data_dir"))
         if flags.keys() & _OF_ETCD or not written.keys() & _OF_SERVE:
             return _target_for_etcd(ctx, flags, data_dir, engine)
-        if data_dir is None or "cluster_id" not in written:
-            ctx.fail("--data-dir and --cluster-id are needed, as flags or as settings")
+        if data_dir is None:
+            ctx.fail("--data-dir is needed, as a flag or as a setting")
         members, node_id = written.get("members", ()), flags.get("node_id", values.get("node_id"))
         if node_id is None:
             values |= parse_sources([("flag", {"members": members})])[0] | {"data_dir": data_dir}
@@ -183,7 +184,9 @@ def _target(ctx: click.Context, flags: Mapping[str, Any]) -> _Target:
         raise click.UsageError(str(error), ctx) from None
     if not node_id:
         ctx.fail("--node-id is needed for a node with the setting `join`")
-    return _Target(data_dir, engine, str(written["cluster_id"]), node_id, members)
+    return _Target(
+        data_dir, engine, str(written.get("cluster_id", DEFAULT_CLUSTER)), node_id, members
+    )
 
 
 def _target_for_etcd(

@@ -150,6 +150,11 @@ class PendingRequest:
         is_complete = len(self.results) == len(self.operations)
         return not is_complete or any(result[0] != schema.Code.OK for result in self.results)
 
+    @property
+    def uses_keys(self) -> bool:
+        """Whether the call is about more than the members and the alarms."""
+        return self.operations[-1][0] not in (*MEMBER_OPERATIONS, schema.Op.ALARMS)
+
     def may_be_sent_again(self) -> bool:
         """Returns whether the client may send the request again if it was sent without a reply."""
         return self.is_repeatable or self.session is not None
@@ -209,6 +214,7 @@ class Connection:
         self.address = address_for_client(endpoint)  # for messages, as users write it
         self.curve = curve
         self.refusal = ""  # why the node refused this client, if this broke the connection
+        self.not_serving = ""  # why the node serves only requests about members and alarms for now
         self.is_ready = False
         self.is_broken = False
         self.is_closed = False

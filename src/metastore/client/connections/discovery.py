@@ -16,13 +16,18 @@ from metastore.client.errors import MetastoreError, WrongCluster
 from metastore.transport.addresses import address_for_client
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.protocol import envelope
-from metastore.transport.protocol.envelope import ErrorCode, MemberAddresses
+from metastore.transport.protocol.envelope import ErrorCode, HistoryId, MemberAddresses
 
 LOG = logging.getLogger("metastore.client")
 
 PAUSE_S_MIN = 0.02  # seconds of the first pause after a failure
 PAUSE_S_MAX = 0.5  # seconds; the pause doubles up to this value
 NO_LEADER = "the nodes know no leader; is a majority of them running?"
+OLDER_HISTORY = (
+    "this node has the store from before a restore, and this client has used the restored one. "
+    "Stop the node; if the restore was undone, restart the program"
+)
+OTHER_STORE = "this node belongs to another store than the nodes that this client has used"
 FENCED_S = 5.0  # seconds until the client tries a fenced replica again
 ELECTION_S = 1.0  # seconds in which a new leader is expected after the loss of the old one
 # Redirects followed in a row before a pause. Two nodes can redirect to each other for a while.
@@ -66,6 +71,8 @@ class Discovery:
         self.given = tuple(dict.fromkeys(endpoints))
         self.is_pinned = is_pinned
         self.cluster_id = 0  # 0: no node has reported it yet
+        self.history: HistoryId | None = None  # of the store; None until a node has reported it
+        self.on_new_history: Callable[[], None] = lambda: None  # must not block
         self.leader_id = 0  # 0: no leader was reported
         self.known_revision = 0  # the highest revision in any reply so far
         self.members: dict[int, MemberAddresses] = {}
@@ -148,9 +155,18 @@ class Discovery:
         places = self._answered | {member.client for member in self.members.values()}
         return endpoint in self.given and endpoint in places
 
+    def have_others_failed(self, endpoint: str) -> bool:
+        """Returns whether the last attempt to reach each other endpoint has failed."""
+        return all(other in self._pauses for other in self.endpoints() if other != endpoint)
+
     def forget_cluster(self) -> None:
         """Removes all information about a cluster that was replaced by another one."""
-        LOG.warning("cluster replaced: cluster_id=%x", self.cluster_id)
+        LOG.warning(
+            "the store was restored, recovered or replaced: this client has lost its locks and "
+            "leases, its watches end, and it continues with the new history"
+        )
+        self.history = None
+        self.on_new_history()
         self.cluster_id = self.leader_id = self._logged_leader_id = self._members_source_id = 0
         self.known_revision = 0
         self.members.clear()
@@ -313,7 +329,8 @@ class ConnectionPool:
         # The error of a node that refused this client permanently.
         self.refusal: MetastoreError | None = None
         self.changes_count = 0  # grows when the set of connections changes
-        self.on_cluster_replaced: Callable[[], None] = lambda: None
+        # Called with the connection on which the new history was found.
+        self.on_cluster_replaced: Callable[[Connection], None] = lambda connection: None
         self._environment = environment
         self._security = security
         self._with_old_key: set[str] = set()  # endpoints whose next connection uses the old secret
@@ -437,7 +454,9 @@ class ConnectionPool:
 
     def any_or_none(self, now: float, avoided: Sequence[str] = ()) -> Connection | None:
         """Returns the connection to the first endpoint that answers and has data, in the order
-        given by the program. Tries the `avoided` endpoints last, in their order."""
+        given by the program. Tries the `avoided` endpoints last, in their order. A node that
+        serves no keys yet is the last choice."""
+        waiting: Connection | None = None
         endpoints = list(self.discovery.endpoints())
         for endpoint in avoided:
             if endpoint in endpoints:
@@ -448,12 +467,22 @@ class ConnectionPool:
             if connection is None or connection.is_silent(now):
                 continue
             if connection.is_ready:
-                if self.discovery.holds_data(endpoint, now):
+                if connection.not_serving:
+                    waiting = waiting or connection
+                elif self.discovery.holds_data(endpoint, now):
                     return connection
                 continue
             if now - connection.made_at < NEXT_ENDPOINT_S:
                 return None  # wait a moment for this endpoint before trying the next one
-        return None
+        return waiting
+
+    def why_not_serving(self, connection: Connection, now: float) -> str:
+        """Returns the reason of a node that serves no keys yet, and asks for news. The client sends
+        it no such request, because the reply could come from a history that it does not know."""
+        self.ask_for_leader(connection, 0, now)
+        for endpoint in self.discovery.endpoints():
+            self.connection_or_none(endpoint, now)
+        return f"{connection.address}: {connection.not_serving}"
 
     def connection_or_none(self, endpoint: str, now: float) -> Connection | None:
         """Returns the connection to the endpoint, and creates it if necessary. Returns None during
@@ -487,6 +516,12 @@ class ConnectionPool:
 
     def on_welcome(self, connection: Connection, welcome: envelope.Welcome) -> None:
         connection.greeting_ids.discard(welcome.request_id)
+        if self.discovery.cluster_id in (0, welcome.cluster_id):
+            connection.refusal = self._follow_history(connection, welcome)
+            if connection.refusal:
+                connection.is_broken, connection.is_ready = True, False
+                return
+        connection.not_serving = welcome.refusal
         try:
             self.discovery.on_welcome(
                 connection.endpoint,
@@ -504,6 +539,34 @@ class ConnectionPool:
             connection.question_id = 0
             if welcome.leader_id not in (0, connection.other_than):
                 self.discovery.pause.until = 0.0  # the client has waited for this
+
+    def _follow_history(self, connection: Connection, welcome: envelope.Welcome) -> str:
+        """Moves the client to the history of this node if that has replaced the known one. Returns
+        why the client must not use the node, or ""."""
+        known, found = self.discovery.history, welcome.history
+        if welcome.refusal:
+            # The leader of a store that waits must not hide the leader of one that serves.
+            is_leader = welcome.leader_id == welcome.node_id
+            return welcome.refusal if is_leader and self._is_served_beside(connection) else ""
+        if known is not None and found != known:
+            if found.lineage != known.lineage:
+                if not self._has_replaced_all(connection):
+                    return OTHER_STORE
+            elif found.began_us < known.began_us:
+                return OLDER_HISTORY
+            self.discovery.forget_cluster()
+            self.on_cluster_replaced(connection)
+        self.discovery.history = found
+        return ""
+
+    def _has_replaced_all(self, connection: Connection) -> bool:
+        """Returns whether an unrelated store is all that is left at the addresses of the client."""
+        endpoint = connection.endpoint
+        return endpoint in self.discovery.given and self.discovery.have_others_failed(endpoint)
+
+    def _is_served_beside(self, connection: Connection) -> bool:
+        others = (other for other in self.connections.values() if other is not connection)
+        return any(other.is_ready and not other.not_serving for other in others)
 
     def on_greeting_failed(self, connection: Connection, failure: envelope.Error) -> None:
         connection.greeting_ids.discard(failure.request_id)
@@ -532,7 +595,7 @@ class ConnectionPool:
         )
         if self.discovery.is_given_member(connection.endpoint) and not is_old_cluster_alive:
             self.discovery.forget_cluster()
-            self.on_cluster_replaced()
+            self.on_cluster_replaced(connection)
             self.greet(connection, now)
         elif connection.endpoint in self.discovery.given:
             self.refusal = error

@@ -15,6 +15,7 @@ import os
 import sys
 import threading
 import warnings
+import weakref
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
@@ -221,6 +222,25 @@ class Driver(ForkAware):
         if not self.wait(is_done, self.now() + TURN_S_MAX):
             text = "the time limit of the request has passed"
             raise Unavailable(text) if call.is_harmless else unknown_of(call, text)
+
+    # Histories
+
+    def on_new_history(self, method: Callable[[], None]) -> None:
+        """Calls the method under the lock, before any reply of a new history. Keeps no reference to
+        its object, so that a dropped client still closes at once."""
+        reference = weakref.WeakMethod(method)
+
+        def call() -> None:
+            if (alive := reference()) is not None:
+                alive()
+
+        self._router.discovery.on_new_history = call
+
+    def has_lost_a_node(self) -> bool:
+        """Returns whether a connection has ended while no thread drives. Sends nothing."""
+        with self._lock:
+            connections = () if self._is_driven else self._router.nodes.connections.values()
+            return any(one.is_ready and one.check_broken() for one in connections)
 
     # Watches
 

@@ -241,6 +241,8 @@ class Router:
         self.watching = WatchManager(self.nodes)
         self.parked: deque[PendingRequest] = deque()
         self._sessions = Sessions(environment.randbelow)
+        self._now = environment.now
+        self.nodes.on_cluster_replaced = self._on_cluster_replaced
 
     # Outwards
 
@@ -277,6 +279,9 @@ class Router:
                 connection = leader
             if connection is None:
                 call.reason = self.discovery.reason
+                self.parked.append(call)
+            elif connection.not_serving and call.uses_keys:
+                call.reason = self.nodes.why_not_serving(connection, now)
                 self.parked.append(call)
             elif call.follows and self.watching.must_wait(call, now):
                 call.reason = "no node has accepted a watch that the program made before"
@@ -344,6 +349,13 @@ class Router:
             self._move_all(former, sent_before=now)  # the former leader may be stopped
         elif is_new and former is not None and self.discovery.failed_leader_id(now):
             self._move_reads(former)  # it answers, but may be cut off from the others
+
+    def _on_cluster_replaced(self, found_at: Connection) -> None:
+        """Closes the other connections, on which replies of the old history could still arrive."""
+        self.watching.on_cluster_replaced()
+        for connection in list(self.nodes.connections.values()):
+            if connection is not found_at and connection.is_ready and not connection.not_serving:
+                self._drop(connection, "it has the history from before a restore", self._now())
 
     def _move_reads(self, connection: Connection) -> None:
         """Takes the reads away from a leader that has lost its majority. It would refuse a write at

@@ -39,14 +39,13 @@ class WatchManager:
         self._is_outage_logged = False
         # The last event list, encoded and decoded.
         self._decoded: tuple[bytes, Sequence[WatchEvent]] = (b"", ())
-        nodes.on_cluster_replaced = self._on_cluster_replaced
 
     @property
     def is_moving(self) -> bool:
         """True if a watch has lost its node, and no other node has accepted it yet."""
         return bool(self._moving or self.unsettled)
 
-    def _on_cluster_replaced(self) -> None:
+    def on_cluster_replaced(self) -> None:
         """Marks all accepted watches as outdated, because their revisions belong to the history of
         the old cluster."""
         for stream in self.streams:
@@ -134,6 +133,9 @@ class WatchManager:
             if connection is None:
                 stream.trouble = self._nodes.discovery.reason
                 continue
+            if connection.not_serving:
+                stream.trouble = self._nodes.why_not_serving(connection, now)
+                continue
             request_id = self._nodes.next_id()
             frame = stream.opening_frame(request_id, connection.endpoint, now)
             connection.queue_watch(request_id, stream, frame)
@@ -150,7 +152,7 @@ class WatchManager:
         if isinstance(frame, Watched) and stream.is_outdated:
             del connection.streams[frame.request_id]
             connection.queue_notice(envelope.encode_cancel(frame.request_id))
-            text = "the cluster was restored from a backup; read the present state, and watch again"
+            text = "the store was restored or replaced; read the present state, and watch again"
             self._fail(stream, Compacted(text, frame.revision))
         elif isinstance(frame, Watched):
             self._on_watched(connection, stream, frame)

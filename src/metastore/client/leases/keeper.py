@@ -36,7 +36,7 @@ from metastore.client.leases.background import (
     Work,
     pause,
 )
-from metastore.client.leases.lease_state import CLOSED, ENDED, LeaseEntry, LeaseState
+from metastore.client.leases.lease_state import CLOSED, ENDED, NEW_HISTORY, LeaseEntry, LeaseState
 from metastore.client.process_bound import ForkAware, abandon
 from metastore.client.results import (
     BatchResult,
@@ -50,6 +50,7 @@ from metastore.transport.protocol.schema import Code, Flag, Op, Operation
 
 LOG = logging.getLogger("metastore.client")
 RETRY_S = 0.1  # after a failed keep-alive, until the next one
+CONNECTION_LOOK_S = 1.0  # a restore ends the connections, long before a long lease is due
 RELEASE_S = 1.0  # the longest time that `close` waits for the cluster
 CLOSING_LOOK_S = 0.01  # between two looks of `close` at work that must stop
 LEASES_PER_WRITE = 3  # that are tried in turn if each is lost before the reply arrives
@@ -73,6 +74,7 @@ class Keeper(ForkAware):
         self.now = driver.now
         self._driver = driver
         self._start()
+        driver.on_new_history(self._lose_all)
 
     def _start(self) -> None:
         self._lock = threading.RLock()  # reentrant, for `close` in a signal handler
@@ -178,6 +180,12 @@ class Keeper(ForkAware):
                     return results
         raise LeaseLost(entry.lease.id, entry.lease.lost_reason or "its grant came too late")
 
+    def _lose_all(self) -> None:
+        """A new history can have a lease without its newest keys, and give these to others."""
+        for lease in list(self._leases):
+            if lease.is_granted:
+                lease.lose(NEW_HISTORY)
+
     # One coroutine for each lease
 
     async def _keep(self, lease: LeaseState) -> None:
@@ -189,13 +197,33 @@ class Keeper(ForkAware):
                     lease.is_due = False
                     due_at = await self._look_after(lease)
                 else:
-                    await pause(min(due_at, lease.ends_at))
+                    await self._rest(lease, min(due_at, lease.ends_at))
         except Exception as error:
             lease.lose(f"it could not be kept alive: {error}")
             if not isinstance(error, MetastoreError):
                 raise
         self._leases.pop(lease, None)
+        held = [entry for entry in list(lease.entries) if entry.is_held and entry.protects_work]
         _report_losses(lease)
+        if lease.is_shared and lease.lost_reason == NEW_HISTORY:
+            await self._revoke_after(held, lease)
+
+    async def _rest(self, lease: LeaseState, until: float) -> None:
+        """Pauses at most until this time. Has the lease renewed early if a node has gone."""
+        await pause(min(until, self.now() + CONNECTION_LOOK_S))
+        if lease.entries and self._driver.has_lost_a_node():
+            lease.is_due = True
+
+    async def _revoke_after(self, held: Sequence[LeaseEntry], lease: LeaseState) -> None:
+        """Ends a lease that the new history may have, as soon as no work relies on it. Its keys
+        would otherwise keep everybody waiting for a whole time to live."""
+        deadline = self.now() + lease.ttl_s
+        while any(entry.is_wanted for entry in held):
+            if self.now() >= deadline:
+                return
+            await pause(self.now() + RETRY_S)
+        with suppress(MetastoreError):
+            await self.perform([ops.lease_revoke(lease.id)])
 
     async def _look_after(self, lease: LeaseState) -> float:
         """Renews the lease and mends its keys. Returns the time of the next call."""

@@ -11,6 +11,7 @@
     nemesis     the faults; one of them is in mistaken_node.py
     recovery    checks that the cluster works again after the faults
     deployment  copied disks and wrong lists, on machines of their own
+    disasters   restores and recoveries of these machines
     checkers    the checks after every step
     seeds       runs many seeds, and makes a failing run smaller
 

@@ -52,10 +52,10 @@ class Deployment:
         self.listed = list(range(1, size + 1))
         self.links = Links()
         self._engine = engine
-        self._trace = trace
+        self.trace = trace
         self._chance = simulation.chance("deployment")
         conditions = NetworkConditions()
-        self._networks = Networks(
+        self.networks = Networks(
             PeerNetwork(simulation, conditions, self.links),
             ClientNetwork(simulation, conditions, self.links),
             SnapshotNetwork(simulation, conditions, self.links),
@@ -64,7 +64,7 @@ class Deployment:
             number: SimulatedNode(
                 simulation,
                 replace(self._settings(number, ()), node_id=number),
-                self._networks,
+                self.networks,
                 ProcessorConditions(),
                 self,
             )
@@ -90,7 +90,7 @@ class Deployment:
     def start(self, number: int, listed: Sequence[int] | None = None) -> SimulatedNode:
         """Starts a machine, or restarts it. By default, it gets the right list."""
         listed = self.listed if listed is None else listed
-        self._trace(f"machine {number} starts with the list {list(listed)}")
+        self.trace(f"machine {number} starts with the list {list(listed)}")
         machine = self.machines[number]
         machine.kill()
         machine.settings = self._settings(number, listed)
@@ -104,13 +104,13 @@ class Deployment:
         machine.kill()
 
     def copy(self, source: int, target: int) -> None:
-        self._trace(f"the disk of machine {source} is copied to machine {target}")
+        self.trace(f"the disk of machine {source} is copied to machine {target}")
         self.machines[target].copy_disk_of(self.machines[source])
 
     def write(self, numbers: Sequence[int] | None = None) -> list[int]:
         """Sends a write to each machine, and returns those that acknowledge it. Raises Violation
         if one of them has the member list, and lacks an acknowledged write of that list."""
-        connect = partial(self._networks.clients.connect, "writer")
+        connect = partial(self.networks.clients.connect, "writer")
         channels = {n: connect(address_of(n, "client")) for n in numbers or self.listed}
         self.simulation.run_for(WRITE_S / 10)
         self._writes += 1
@@ -137,6 +137,10 @@ class Deployment:
                 f"lacks {sorted(missing)[:3]}"
             )
         self._acknowledged.add(key)
+
+    def forget_writes(self) -> None:
+        """Allows the loss of all writes so far, as in a restore."""
+        self._acknowledged.clear()
 
     def wait(self, what: str, is_done: Callable[[], bool]) -> None:
         """Raises Violation if the condition does not become true."""
@@ -188,7 +192,7 @@ class Deployment:
     def _disturb(self) -> None:
         number = self._chance.choice(self.listed)
         what = self._chance.choice(("restart", "power", "partition", "heal", "wrong list"))
-        self._trace(f"{what}, machine {number}")
+        self.trace(f"{what}, machine {number}")
         if what == "restart":
             self.start(number)
         elif what == "power":
@@ -259,7 +263,7 @@ class Deployment:
         """Does nothing, as `on_start`."""
 
     def on_end(self, node: SimulatedNode, error: BaseException | None) -> None:
-        self._trace(f"machine {node.node_id} ends: {error!r}")
+        self.trace(f"machine {node.node_id} ends: {error!r}")
         if not isinstance(error, CopiedDirectory if node.node_id == SPARE else OtherBootstrap):
             raise Violation(f"machine {node.node_id} ended: {error!r}") from error
 

@@ -14,6 +14,7 @@ from metastore.testing.simulator.checkers import Violation
 from metastore.testing.simulator.clients.load import Load, LoadOptions
 from metastore.testing.simulator.cluster import SimulatedNodes
 from metastore.testing.simulator.deployment import Deployment
+from metastore.testing.simulator.disasters import Disasters
 from metastore.testing.simulator.machine.node import SimulatedNode
 from metastore.testing.simulator.nemesis import Nemesis
 from metastore.testing.simulator.options import BOOTSTRAPS, CHANGES, Options, draw
@@ -168,7 +169,10 @@ class Run:
         if size := self.options.deployment_size:
             self.phase = "deployment"
             engine = self.options.engine
-            Deployment(Simulation(simulation.seed), size, engine, self._trace_line).play()
+            deployment = Deployment(Simulation(simulation.seed), size, engine, self._trace_line)
+            deployment.play()
+            self.phase = "restores"
+            Disasters(deployment).play()
 
     def _end_programs(self) -> None:
         self.phase = "minority cut off"

@@ -31,7 +31,7 @@ def restore(backup: Path, path: Path, *more: object) -> Result:
 def test_a_restored_backup_can_be_verified_and_inspected(backup: Path, tmp_path: Path) -> None:
     made = restore(backup, tmp_path / "data", "--members", "1,2")
     assert made.exit_code == 0, made.output
-    assert "node 1 of cluster 'new', 2 keys, revision 1000003" in made.stdout
+    assert "node 1 of cluster 'new', 2 keys, revision 3" in made.stdout
     assert "start it with --cluster-id new --engine memory" in made.stdout
     sound = run("verify", tmp_path / "data", "--cluster-id", "new", "--node-id", 1)
     assert sound.exit_code == 0, sound.output
@@ -209,14 +209,14 @@ def test_recover_needs_a_confirmation_and_makes_the_node_the_only_member(
     restore(backup, path, "--members", "1,2,3")
     asked = run("recover", path, "--node-id", 1)  # without any input
     assert asked.exit_code == 1
-    assert "its log goes to index 1000009 of term 3" in asked.stdout
+    assert "its log goes to index 10 of term 3" in asked.stdout
     assert "node 3 () could not be asked" in asked.stdout
     assert asked.stderr.splitlines()[-1] == "metastore: nothing was changed: not confirmed"
     assert "voters [1, 2, 3]" in run("inspect", path).stdout
     done = run("recover", path, "--node-id", 1, "--yes")
     assert done.exit_code == 0, done.output
     last = done.stdout.splitlines()[-1]
-    assert last.startswith(f"{path}: node 1 is the only member, 2 keys, revision 1000003")
+    assert last.startswith(f"{path}: node 1 is the only member, 2 keys, revision 3")
     shown = run("inspect", path, "--keys").stdout
     assert "removed: node_ids [2, 3, 7]" in shown
     assert "key 'a' = '1'" in shown

@@ -60,7 +60,7 @@ def test_a_watch_from_before_the_restore_ends_with_the_reason(cluster: Any) -> N
     with Client(node.address, timeout_s=10) as client, client.watch("a") as watch:
         node.wait_for(lambda: len(watches(node)) == 1)
         restore(cluster)
-        with pytest.raises(Compacted, match="restored from a backup"):
+        with pytest.raises(Compacted, match="restored or replaced"):
             watch.get(timeout_s=10)
 
 

@@ -66,6 +66,7 @@ from metastore.transport.protocol.schema import Stamp
 
 PATIENCE_S = 2.0  # seconds to wait for the reply of one node
 PAUSE_S = 0.3  # seconds before the node contacts all addresses again
+WALL_START_MS = 1_800_000_000_000  # since 1970
 _HELLO, _JOIN = 1, 2  # request ids
 
 
@@ -402,9 +403,10 @@ class SimulatedEnvironment:
         self._on_durable = on_durable
 
     def stamp(self) -> Stamp:
-        """The clock of a simulated machine continues through a power loss, as within one boot."""
-        now_ms = int(self.clock() * 1000)
-        return Stamp(self._node_id, now_ms, now_ms)
+        """The clock of a simulated machine continues through a power loss, as within one boot.
+        Its wall clock is correct."""
+        wall_ms = WALL_START_MS + int(self._process.simulation.now * 1000)
+        return Stamp(self._node_id, int(self.clock() * 1000), wall_ms)
 
     def make_inbox(self) -> SimulatedInbox:
         return SimulatedInbox(self._on_arrival)

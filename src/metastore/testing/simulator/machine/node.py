@@ -105,7 +105,7 @@ class SimulatedNode:
         self.has_mixed_settings = False  # whether each start draws some settings anew
         self._copied_starts = 0  # gives each copy of a disk its own, higher incarnations
         self.ended_by: BaseException | None = None  # the error that ended the last process, if any
-        self._identity = self._new_identity()
+        self.identity = self._new_identity()
         self._networks = networks
         self._processor = processor
         self._watchers = watchers
@@ -128,7 +128,7 @@ class SimulatedNode:
     def forget_identity(self) -> None:
         """Creates a new identity. Call this after the settings have changed and the disk was
         replaced."""
-        self._identity = self._new_identity()
+        self.identity = self._new_identity()
 
     def move_to(self, networks: Networks) -> None:
         """Uses these networks from the next start on."""
@@ -145,7 +145,7 @@ class SimulatedNode:
 
     @property
     def directory_id(self) -> int:
-        return self._identity.directory_id
+        return self.identity.directory_id
 
     @property
     def is_running(self) -> bool:
@@ -174,7 +174,7 @@ class SimulatedNode:
             chance = self.simulation.chance(f"settings {self.node_id}/{self.starts}")
             self.settings = replace(self.settings, **draw_node_settings(chance))
         self.ended_by = None
-        self._identity = replace(self._identity, incarnation=self._copied_starts + self.starts)
+        self.identity = replace(self.identity, incarnation=self._copied_starts + self.starts)
         self._start_process(self._begin)
 
     def _start_process(self, begin: Callable[[], None]) -> None:
@@ -189,12 +189,10 @@ class SimulatedNode:
         process = self.process
         if process is None:
             return
-        enrolled = enrolled or alone_or_none(self.settings, self._identity)
+        enrolled = enrolled or alone_or_none(self.settings, self.identity)
         initial_members = () if enrolled is None else enrolled.initial_members
         if enrolled is not None:
-            self._identity = replace(
-                self._identity, node_id=enrolled.node_id, joined=enrolled.joins
-            )
+            self.identity = replace(self.identity, node_id=enrolled.node_id, joined=enrolled.joins)
         store, raft_log = self._open_engine(self, process)
         environment = SimulatedEnvironment(
             self.node_id,
@@ -207,7 +205,7 @@ class SimulatedNode:
             on_appending=lambda job: self._watchers.on_appending(self, job),
             on_durable=lambda done: self._watchers.on_durable(self, done),
         )
-        identity, logger = self._identity, self._logger
+        identity, logger = self.identity, self._logger
         settings = with_node_id(self.settings, identity.node_id)
         loop = NodeLoop(
             Node(
@@ -229,14 +227,14 @@ class SimulatedNode:
             # deletes one key.
             loop.node.effects.applying_s_per_turn = 0.0
             loop.node.effects.slice_keys = 1
-        self._identity = replace(self._identity, has_log=not loop.node.is_enrolling)
+        self.identity = replace(self.identity, has_log=not loop.node.is_enrolling)
         self.loop = loop
         loop.begin()
         self._watchers.on_start(self)
         self._after_turn(loop)
 
     def _note_confirmed(self, digest: int) -> None:
-        self._identity = replace(self._identity, confirmed_list=digest)
+        self.identity = replace(self.identity, confirmed_list=digest)
 
     def _wake_loop(self) -> None:
         if self.process is not None and self.loop is not None and not self._turn_is_due:
@@ -295,14 +293,14 @@ class SimulatedNode:
         node id."""
         self._die()
         self.disk = SimulatedDisk(self.simulation.chance(f"disk {self.node_id}/{self.starts}"))
-        self._identity = self._new_identity()
+        self.identity = self._new_identity()
 
     def copy_disk_of(self, other: "SimulatedNode") -> None:
         """Replaces the disk with a copy of that of another machine, which may be running."""
         self.kill()
         self.disk = other.disk.copy(random.Random(self.chance.getrandbits(64)))
-        self._identity = other._identity
-        self._copied_starts = other._identity.incarnation + self.chance.getrandbits(28)
+        self.identity = other.identity
+        self._copied_starts = other.identity.incarnation + self.chance.getrandbits(28)
 
     def sleep(self) -> None:
         if self.process is not None:
