@@ -110,8 +110,8 @@ def test_saved_states_replace_the_commands(
     chance = random.Random(1)
     for number in range(200):
         assert chance.choice(copies).apply(number) == number + 1
-    assert len(client.range("journal/log/commands/", prefix=True).items) <= 10
-    assert len(client.range("journal/parts/", prefix=True).items) <= 5  # only the last state
+    assert len(client.range("journal/#log/commands/", prefix=True).items) <= 10
+    assert len(client.range("journal/#parts/", prefix=True).items) <= 5  # only the last state
     late = simulated.client().state_machine("journal", Journal())
     for one in (late, *copies):
         assert one.read(lambda machine: machine.lines) == list(range(200))
@@ -125,7 +125,7 @@ def test_a_large_state_is_saved_less_often(
     journal = client.state_machine("journal", Journal())
     for _ in range(130):
         journal.apply(bytes(1000))
-    mark = client.get("journal/log/marks/state")
+    mark = client.get("journal/#log/marks/state")
     assert mark is not None
     assert 4 <= mark.version <= 6  # each state is about twice as large as the one before
 

@@ -118,7 +118,7 @@ def test_the_event_loop_calls_on_lost_and_a_blocked_loop_loses_nothing(
 
         lock = client.lock("lock", ttl_s=3, on_lost=on_lost)
         await lock.acquire()
-        state = lock._held.lease
+        state = lock._holder()._held.lease
         first_end = state.ends_at
         eventually("the lease is renewed", lambda: state.ends_at > first_end)
         async with client.registry("workers").register("a") as worker:

@@ -144,8 +144,8 @@ def test_records_that_other_programs_have_written_do_not_break_the_activity(
     with cluster.client() as client:
         for number, text in enumerate(texts):
             client.put(f"odd/_jobs/every/{number}", text)
-            client.put(f"odd/dead/#{number:020}", b"\xff" * 10_000)
-            client.put(f"odd/errors/#{number:020}", text)
+            client.put(f"odd/#dead/{number:020}", b"\xff" * 10_000)
+            client.put(f"odd/#errors/{number:020}", text)
     found = eventually(
         "it is current", lambda: (a := read(cluster, "activity"))["is_current"] and a
     )

@@ -133,7 +133,7 @@ def test_a_repr_shows_the_name_and_the_state() -> None:
                 "<Queue 'q'>": queue,
                 f"<Job {job.key!r} attempts=1 held>": job,
                 "<Registry 'r'>": client.registry("r"),
-                "<Registration b'r/workers/w' held>": worker,
+                "<Registration b'r/#workers/w' held>": worker,
                 "<Counter 'c'>": client.counter("c"),
                 "<Barrier 'b' parties=2>": client.barrier("b", 2),
                 "<ReplicatedMachine 'm' of a Nothing>": client.state_machine("m", Nothing()),

@@ -217,7 +217,7 @@ class MachineUser(Worker):
 def check_recipes(history: Path, client: Client) -> list[str]:
     """Returns the problems that the records of all workers show. The load must have ended."""
     leaderships = [Holding(*line) for line in notes(history, "leaderships")]
-    left = client.range(f"{JOBS}/jobs/", prefix=True).items
+    left = client.range(f"{JOBS}/#jobs/", prefix=True).items
     dead = client.queue(JOBS).dead_jobs()
     with client.state_machine(MACHINE, Tally()) as replica:
         tally = replica.read(lambda machine: machine)

@@ -147,7 +147,7 @@ def test_celery_beat_neither_repeats_nor_drops_a_task_at_a_hand_over(programs: P
     (broker := programs.root / "broker").mkdir()
     store, name = programs.open(), "celery-beat/shop"
     overdue = datetime.now(UTC) - timedelta(hours=3)
-    store.put(f"{name}/last-runs", json={"hourly": overdue.isoformat()})
+    store.put(f"{name}/#last-runs", json={"hourly": overdue.isoformat()})
 
     def sent() -> list[tuple[str, int]]:
         """Returns the task and the process of each message, in order."""
@@ -157,7 +157,7 @@ def test_celery_beat_neither_repeats_nor_drops_a_task_at_a_hand_over(programs: P
 
     def wait_for_report(beat: subprocess.Popen[str]) -> dict[str, str]:
         eventually("the leader sends", lambda: ("tasks.report", beat.pid) in sent())
-        found = store.get(f"{name}/last-runs")
+        found = store.get(f"{name}/#last-runs")
         assert found is not None
         return found.json(dict)
 

@@ -592,7 +592,8 @@ class Client(BaseClient):
         self, name: str | bytes, machine: GivenMachine
     ) -> ReplicatedMachine[GivenMachine]:
         """Returns the replicated state machine `name`. `machine` is its copy in this process, and
-        must be new; StateMachine describes its methods."""
+        StateMachine describes its methods. Raises ClientMisused if another open state machine
+        uses the same object."""
         return ReplicatedMachine(self, name, machine)
 
     def mirror(self, prefix: str | bytes) -> Mirror:

@@ -58,6 +58,6 @@ def lead(store: Client, name: str, work: Callable[[LastRuns], object], ttl_s: in
     """Calls `work` in a thread whenever this process is elected. `work` must run until `lost`."""
 
     def load_and_work(leadership: Leadership) -> None:
-        work(LastRuns(store, f"{name}/last-runs", leadership))
+        work(LastRuns(store, f"{name}/#last-runs", leadership))
 
-    return store.lead_in_background(f"{name}/leader", load_and_work, ttl_s=ttl_s)
+    return store.lead_in_background(f"{name}/#leader", load_and_work, ttl_s=ttl_s)

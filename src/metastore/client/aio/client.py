@@ -451,7 +451,9 @@ class AsyncSteps(Steps):
 
     def caller(self) -> object:
         # A weak reference, because a task keeps its result in memory, which can be a job.
-        return weakref.ref(asyncio.current_task() or self)
+        with suppress(RuntimeError):  # a thread without a loop can check a lock
+            return weakref.ref(asyncio.current_task() or self)
+        return None
 
     def callback(self, function: Callable[[], object]) -> Callable[[], None]:
         loop = asyncio.get_running_loop()

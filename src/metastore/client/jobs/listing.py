@@ -39,7 +39,7 @@ from metastore.transport.protocol.schema import Operation
 BATCH_OPERATIONS = 500
 JOB_BYTES = 2000  # the part of a dead job that a listing contains
 _JOB_ROLE = "job"
-_IN_QUEUE = re.compile(rb"(.+)/(?:jobs|taken|attempts|dead|errors)/#[0-9]{20}\Z", re.DOTALL)
+_IN_QUEUE = re.compile(rb"(.+)/#(?:jobs|taken|attempts|dead|errors)/[0-9]{20}\Z", re.DOTALL)
 
 
 class ListingSteps(Protocol):
@@ -334,7 +334,7 @@ def _lock_info(name: bytes, queue: Sequence[KeyValue]) -> LockInfo:
     label = next(filter(None, (label_or_none(item.key) for item in queue)), None)
     kind, places = ("etcd", 1) if label is None else (label.role, label.places)
     if kind == "barrier":
-        name, places = name.removesuffix(b"/parties"), 0
+        name, places = name.removesuffix(b"/#parties"), 0
     participants = tuple(map(_participant, queue))
     return LockInfo(name, kind, participants[:places], participants[places:])
 

@@ -59,6 +59,7 @@ GIVEN_UP_MAX = 64  # older keys are left to the sweep, or to the end of their le
 Perform: TypeAlias = Callable[[Sequence[Operation]], Awaitable[list[BatchResult]]]
 
 _KEEPERS: "weakref.WeakSet[Keeper]" = weakref.WeakSet()
+_HOLDING: "set[Keeper]" = set()  # protects clients that hold something from the garbage collector
 
 
 class Keeper(ForkAware):
@@ -81,6 +82,8 @@ class Keeper(ForkAware):
         self._background = Background(self._driver, self.environment)
         self._shared: dict[int, LeaseState] = {}  # by the requested time to live
         self._leases: dict[LeaseState, Work] = {}
+        # With their owners. By key, so that a registration replaces an earlier one of its name.
+        self._pinned: dict[bytes, tuple[LeaseEntry, object]] = {}
         # Keys of contenders that have stopped waiting, and that may still be in their queue.
         self.given_up: deque[bytes] = deque(maxlen=GIVEN_UP_MAX)
         self._closed: Signal | None = None
@@ -89,7 +92,8 @@ class Keeper(ForkAware):
         self.stoppable: weakref.WeakSet[LeaseEntry] = weakref.WeakSet()
 
     def _restart(self) -> None:
-        abandon(self._background)
+        abandon(self._background, self._pinned)
+        _HOLDING.discard(self)
         self._start()
 
     @property
@@ -147,6 +151,25 @@ class Keeper(ForkAware):
                 self.start(work)
                 lease.is_kept = True
 
+    def pin(self, entry: LeaseEntry) -> None:
+        """Keeps the owner of the entry and its client in memory, even if the program drops both."""
+        with self.lock:
+            self._pinned[entry.key] = (entry, entry.owner())
+            if self.environment.has_threads:  # a simulated client ends with its simulation
+                _HOLDING.add(self)
+
+    def unpin(self, entry: LeaseEntry) -> None:
+        with self.lock:
+            if (found := self._pinned.get(entry.key)) and found[0] is entry:
+                self._pinned.pop(entry.key, None)
+            if not self._pinned:
+                _HOLDING.discard(self)
+
+    def _unpin_unwanted(self) -> None:
+        for entry, _ in self._pinned.copy().values():
+            if not entry.is_wanted:
+                self.unpin(entry)
+
     async def write(
         self, entry: LeaseEntry, make: Callable[[], Sequence[Operation]], perform: Perform
     ) -> list[BatchResult]:
@@ -203,6 +226,7 @@ class Keeper(ForkAware):
             if not isinstance(error, MetastoreError):
                 raise
         self._leases.pop(lease, None)
+        self._unpin_unwanted()
         held = [entry for entry in list(lease.entries) if entry.is_held and entry.protects_work]
         _report_losses(lease)
         if lease.is_shared and lease.lost_reason == NEW_HISTORY:
@@ -229,6 +253,7 @@ class Keeper(ForkAware):
         """Renews the lease and mends its keys. Returns the time of the next call."""
         due_at = self.now() + lease.pause_s
         _abandon_unwanted(lease)
+        self._unpin_unwanted()
         try:
             if self._drop_if_idle(lease):
                 await self.perform([ops.lease_revoke(lease.id)], due_at)
@@ -327,6 +352,8 @@ class Keeper(ForkAware):
                 await self._background.perform(requests, self.now() + RELEASE_S)
             then()
         finally:
+            self._pinned = {}
+            _HOLDING.discard(self)
             self._background.is_stopped = True
             closed.set()
             self._driver.wake()  # the asyncio client waits for the signal in the driver

@@ -1,10 +1,12 @@
 """The commands and the saved state of a replicated state machine, as keys of the store.
 
-    <name>/log/commands/<number>   a command; its revision is its place in the order
-    <name>/log/marks/skip          written when a command is skipped, which deletes the command
-    <name>/log/marks/state         describes the saved state; written when its commands are deleted
-    <name>/log/newest              written with each of these; contains the highest version
-    <name>/parts/<id>/<number>     the parts of a saved state
+    <name>/#log/commands/<number>   a command; its revision is its place in the order
+    <name>/#log/marks/skip          written when a command is skipped, which deletes the command
+    <name>/#log/marks/state         describes the saved state; written when its commands are deleted
+    <name>/#log/newest              written with each of these; contains the highest version
+    <name>/#parts/<id>/<number>     the parts of a saved state
+
+The "#" separates these ranges from the keys of the program, and from a machine `<name>/parts`.
 
 Commands and parts never change, and are deleted only together with the change of a mark. So a
 reader needs no old revision: if the marks are the same afterwards, it has missed nothing.
@@ -46,11 +48,11 @@ class CommandLog:
     def __init__(self, steps: Steps, name: bytes, version: int) -> None:
         self._steps = steps
         self._version = b"%020d" % version
-        self._commands = name + b"/log/commands/"
-        self._marks = name + b"/log/marks/"
+        self._commands = name + b"/#log/commands/"
+        self._marks = name + b"/#log/marks/"
         self._state = self._marks + b"state"
-        self._newest = name + b"/log/newest"
-        self._parts = name + b"/parts/"
+        self._newest = name + b"/#log/newest"
+        self._parts = name + b"/#parts/"
 
     def is_command(self, key: bytes) -> bool:
         return key.startswith(self._commands)

@@ -46,7 +46,7 @@ class Follower:
         self.save_commands = SAVE_COMMANDS  # must be the same in all processes
         self._steps = steps
         self._name = name.decode(errors="backslashreplace")
-        self._first_state = encode(machine.snapshot(), "a state")
+        self.first_state = encode(machine.snapshot(), "a state")
         self._stack = AsyncExitStack()
         self._watch: WatchSteps | None = None
         self._revision = 0  # of the last command or mark that the state contains
@@ -143,7 +143,7 @@ class Follower:
             marks, saved = head.marks, self.log.saved_or_none(head.marks)
             goes_on = marks == self._marks
             last = self._last if goes_on else None
-            state = await self.log.state(saved) if saved and not goes_on else self._first_state
+            state = await self.log.state(saved) if saved and not goes_on else self.first_state
             commands = await self.log.commands(last)
             revision, head = head.revision, await self.log.head()
             if last is not None and last not in commands[:1]:

@@ -9,8 +9,10 @@ import copy
 import inspect
 import math
 import threading
+import weakref
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from typing import Any, Generic, Literal, TypeVar, get_args
 
 from metastore.client.arguments import check_number
@@ -38,6 +40,18 @@ Machine = TypeVar("Machine", bound=SomeMachine, covariant=True)
 GivenMachine = TypeVar("GivenMachine", bound=SomeMachine)  # for arguments
 
 
+@dataclass(slots=True)
+class _Use:
+    """The record of an object that the program has given to `state_machine`."""
+
+    first_state: bytes
+    user: "weakref.ref[BaseReplicatedMachine]"
+    kept: object = None  # an object without weak references, so that its id stays unique
+
+
+_USES: dict[int, _Use] = {}  # by the id of the object, which may not be hashable
+
+
 class BaseReplicatedMachine(ProcessBound, ForkAware):
     """The part that the machines of the threaded and the asyncio client share."""
 
@@ -53,6 +67,27 @@ class BaseReplicatedMachine(ProcessBound, ForkAware):
         self._is_whole = True
         self._failure: MetastoreError | None = None  # the last one of the follower
         self._is_closed = False
+        with self._steps.keeper.lock:
+            self._adopt(machine)
+
+    def _adopt(self, machine: object) -> None:
+        """Makes a used object start from its first state, because it contains commands already."""
+        use = _USES.setdefault(id(machine), _Use(self._follower.first_state, weakref.ref(self)))
+        if (user := use.user()) is self:
+            try:
+                weakref.finalize(machine, _USES.pop, id(machine)).atexit = False
+            except TypeError:
+                use.kept = machine
+        elif user is not None:
+            has_ended = user._is_closed or user._steps.keeper.is_closing
+            if not has_ended and user._process_id == self._process_id:
+                raise ClientMisused(
+                    f"this object is in use by the state machine {user._name!r}; share that "
+                    "machine, close it first, or give a new object"
+                )
+            user._is_closed = True
+        use.user = weakref.ref(self)
+        self._follower.first_state = use.first_state
 
     def __repr__(self) -> str:
         kind = type(self._follower.machine).__name__

@@ -1,7 +1,7 @@
 """Barriers: clients wait until all of them have arrived.
 
 Each client has an entry in a queue (lock_queue.py). The client that finds all entries sets the key
-`<name>/parties/state` to "open", and `reset` sets it to "closed". The two values alternate. So if
+`<name>/#parties/state` to "open", and `reset` sets it to "closed". The two values alternate. So if
 the key has changed since a client arrived, the barrier has been open for this client, however late
 it looks.
 """
@@ -70,7 +70,7 @@ class AsyncBarrier(ProcessBound):
         check_number("parties", parties, minimum=1)
         check_ttl(ttl_s)
         self._client = client
-        self._name = to_name(name) + b"/parties"
+        self._name = to_name(name) + b"/#parties"
         self._parties = parties
         self._ttl_s = ttl_s
         self._passed = 0

@@ -226,8 +226,11 @@ class Contender(Holder):
 
     async def _begin_block(self, value: bytes) -> None:
         if not await self._obtain(value, None, is_in_block=True):
-            wait = f" within {self._timeout_s:g} s" if self._timeout_s else ""
-            raise TimedOut(f"{self._name!r} was not free{wait}; try again later")
+            raise self._timed_out()
+
+    def _timed_out(self) -> TimedOut:
+        wait = f" within {self._timeout_s:g} s" if self._timeout_s else ""
+        return TimedOut(f"{self._name!r} was not free{wait}; try again later")
 
     async def _end_block(self, entry: LeaseEntry | None, error: object) -> None:
         """If the block has failed, its error goes before one of the release."""

@@ -6,14 +6,11 @@ delete the key. If this attempt does not reach its end, leases/keeper.py deletes
 """
 
 import os
-import sys
-import warnings
 from collections.abc import Awaitable, Callable, Generator
 from typing import Generic, TypeVar
 
 from metastore.client import ops
 from metastore.client.errors import ClientClosed, ClientMisused, LeaseLost, Unavailable
-from metastore.client.leases.background import LOG
 from metastore.client.leases.lease_state import LeaseEntry, LeaseState
 from metastore.client.process_bound import ProcessBound
 from metastore.client.recipes.steps import Steps
@@ -38,6 +35,7 @@ class Holder(ProcessBound):
     _kind = ""  # for messages
     _not_held = ""  # the message for a use without an entry
     _protects_work = True  # whether an early release lets two processes do the same work
+    _is_pinned = True  # whether the entry stays if the program drops the object
 
     def __init__(self, steps: Steps, on_lost: Callable[[], object] | None = None) -> None:
         self._steps = steps
@@ -98,6 +96,8 @@ class Holder(ProcessBound):
             if self._on_lost is not None:
                 self._report = self._steps.callback(self._on_lost)
             if await acquire(entry):
+                if self._is_pinned:
+                    self._keeper.pin(entry)
                 # Set before the checks, because the keeper does the same in the other order.
                 entry.is_held = True
                 self._keeper.check_open()
@@ -112,6 +112,7 @@ class Holder(ProcessBound):
                 if self._entry is entry:
                     self._entry = None
                 entry.abandon()
+                self._keeper.unpin(entry)
         return is_taken
 
     async def _end(
@@ -127,20 +128,13 @@ class Holder(ProcessBound):
             return result
         finally:
             entry.abandon()
+            self._keeper.unpin(entry)
 
     def _on_loss(self, entry: LeaseEntry) -> None:
         """Called by the thread of the keeper, which must not wait."""
+        self._keeper.unpin(entry)
         if self._report is not None:
             self._report()
-
-    def __del__(self) -> None:
-        entry = self._own(self._entry)
-        if entry is None or entry not in entry.lease.entries or sys.is_finalizing():
-            return
-        entry.abandon()
-        text = f"the {self._kind} {entry.key!r} was dropped while it was held, which releases it"
-        LOG.warning("%s", text)
-        warnings.warn(f"{text}; keep the object, or use `with`", ResourceWarning, stacklevel=2)
 
 
 Opened = TypeVar("Opened")

@@ -132,9 +132,6 @@ class BaseLease(Holder):
             with suppress(Unavailable, OutcomeUnknown, ClientClosed):  # then the lease expires
                 await self._revoke(None)
 
-    def __del__(self) -> None:
-        """Does nothing, because a lease that is not renewed must outlive its object."""
-
 
 class Lease(BaseLease):
     """A lease in the cluster. The end of a `with` block revokes the lease, which deletes its keys.

@@ -10,43 +10,34 @@ than one it has received before. Tokens only grow.
 """
 
 import math
+from abc import abstractmethod
+from collections.abc import Awaitable, Callable, Collection
+from contextvars import ContextVar
+from functools import partial
 from typing import Self, Unpack
+from weakref import WeakSet
 
 from metastore.client import ops
-from metastore.client.arguments import check_flag, check_number
+from metastore.client.arguments import check_flag, check_number, check_timeout
 from metastore.client.coroutine_runner import run
-from metastore.client.errors import InvalidRequest
+from metastore.client.errors import ClientMisused, InvalidRequest, Unavailable
+from metastore.client.leases.background import LOG, AsyncSignal
 from metastore.client.leases.lease_state import LeaseEntry
+from metastore.client.process_bound import ForkAware, ProcessBound
 from metastore.client.recipes.contender import Contender, LockOptions
 from metastore.client.recipes.lock_queue import QueueView
 from metastore.client.recipes.steps import LockingClient
 
 LONG_WAIT_S = 1.0
+TURN_LOOK_S = 1.0  # until a waiting caller notices `close`, or a release that was interrupted
 
 
-class BaseLock(Contender):
-    """The part that the locks of the threaded and the asyncio client share."""
+class _Turn(Contender):
+    """One acquisition of a lock object, from the call of `acquire` to the release."""
 
-    _kind = _role = "lock"
-
-    def __init__(
-        self,
-        client: LockingClient,
-        name: str | bytes,
-        *,
-        blocking: bool = True,
-        **options: Unpack[LockOptions],
-    ) -> None:
-        options["timeout_s"] = _wait_limit(blocking, options.get("timeout_s"))
-        super().__init__(client, name, **options)
-        self._is_blocking = blocking
-
-    @property
-    def is_held(self) -> bool:
-        """True from `acquire` to `release`, while the lease is valid by the clock of this machine.
-        If the process was paused for too long, the value is False as soon as the process
-        continues."""
-        return self._is_valid
+    caller: object = None
+    is_acquired = False  # stays True after a loss
+    wake: Callable[[], None] | None = None
 
     async def _wait(self, entry: LeaseEntry, view: QueueView, deadline: float) -> bool:
         began_at = self._steps.now()
@@ -57,12 +48,213 @@ class BaseLock(Contender):
             self._keeper.send_later(ops.txn(entry.ownership, [since]))
         return has_won
 
-    async def _acquire(self, timeout_s: float | None, blocking: bool | None) -> bool:
+
+# The turns of others, behind which the last attempt of this thread or task has failed. Not by
+# thread, because a framework can run many requests in one thread, each in a context of its own.
+_FOREIGN_TURNS: ContextVar[Collection[_Turn]] = ContextVar("foreign_turns", default=())
+
+
+class BaseLock(ProcessBound, ForkAware):
+    """The part that the locks of the threaded and the asyncio client share.
+
+    The callers of one object wait in `_turns`. Only the first ones enter the queue in the store.
+    A turn lasts until its release, so a holder that has lost its lease never sees a newer token.
+    """
+
+    _role = "lock"
+    _holders_max = 1
+
+    def __init__(
+        self,
+        client: LockingClient,
+        name: str | bytes,
+        *,
+        blocking: bool = True,
+        **options: Unpack[LockOptions],
+    ) -> None:
+        super().__init__()
+        self._timeout_s = options["timeout_s"] = _wait_limit(blocking, options.get("timeout_s"))
+        self._make_turn = partial(_Turn, client, name, **options)
+        self._idle = self._make_turn()  # checks the arguments, and represents "not held"
+        self._steps = self._idle._steps
+        self._name = name
+        self._is_blocking = blocking
+        self._turns: list[_Turn] = []
+        self._blocks: list[_Turn] = []  # of the open `with` blocks, also after an early release
+
+    def _restart(self) -> None:
+        self._turns, self._blocks = [], []
+
+    def __repr__(self) -> str:
+        first = next(iter(self._turns), self._idle)
+        return f"<{type(self).__name__} {self._name!r} {first._state_text}>"
+
+    @property
+    def is_held(self) -> bool:
+        """True from `acquire` to `release`, while the lease is valid by the clock of this machine.
+        If the process was paused for too long, the value is False as soon as the process
+        continues. Like `threading.Lock.locked`, it is also True if another thread or task holds
+        this object, unless the caller has just failed to get it."""
+        with self._steps.keeper.lock:
+            return all(turn._is_valid for turn in self._holders())
+
+    @property
+    def fencing_token(self) -> int:
+        """A number greater than the token of every earlier holder: the revision at which `key` was
+        created. Raises ClientMisused unless this object is held."""
+        return self._holder().fencing_token
+
+    @property
+    def key(self) -> bytes:
+        """The key of this acquisition. A transaction that compares its create revision with the
+        fencing token succeeds only while the acquisition lasts. Raises ClientMisused unless this
+        object is held."""
+        return self._holder().key
+
+    def check(self) -> None:
+        """Raises LeaseLost if another client may be the holder by now. Raises ClientMisused unless
+        this object is held."""
+        with self._steps.keeper.lock:
+            for turn in self._holders():
+                turn.check()
+
+    def remaining(self) -> float:
+        """Returns the seconds for which the holder can rely on its lease without another
+        keep-alive, or 0.0 after a loss. Raises ClientMisused unless this object is held."""
+        with self._steps.keeper.lock:
+            return min(turn.remaining() for turn in self._holders())
+
+    def _acquired(self) -> list[_Turn]:
+        self._follow_fork()
+        first, foreign = self._turns[: self._holders_max], _FOREIGN_TURNS.get()
+        return [turn for turn in first if turn.is_acquired and turn not in foreign]
+
+    def _of_caller(self, turns: list[_Turn]) -> list[_Turn]:
+        caller = self._steps.caller()
+        return [turn for turn in turns if turn.caller == caller]
+
+    def _holders(self) -> list[_Turn]:
+        """Returns the acquisitions that the caller can mean. A caller without one of its own works
+        for a holder, as in a thread pool."""
+        acquired = self._acquired()
+        return self._of_caller(acquired) or acquired or [self._idle]
+
+    def _holder(self) -> _Turn:
+        *others, newest = self._holders()
+        if others and newest.caller != self._steps.caller():
+            raise ClientMisused(
+                "several other threads or tasks hold this semaphore; read its key and its token "
+                "in the one that has acquired it"
+            )
+        return newest
+
+    async def _acquire(
+        self, timeout_s: float | None, blocking: bool | None, *, is_in_block: bool = False
+    ) -> bool:
+        check_timeout(timeout_s)
         if blocking is not None:
             timeout_s = _wait_limit(blocking, timeout_s)
-            if timeout_s is None and not self._is_blocking:
-                timeout_s = math.inf
-        return await self._obtain(b"", timeout_s)
+        if timeout_s is None and (self._is_blocking or not blocking):
+            timeout_s = self._timeout_s
+        deadline = math.inf if timeout_s is None else self._steps.now() + timeout_s
+        self._follow_fork()
+        self._steps.keeper.check_open()
+        turn = self._make_turn()
+        turn._role, turn._holders_max = self._role, self._holders_max
+        turn.caller = self._steps.caller()
+        try:
+            self._turns.append(turn)
+            if await self._wait_for_turn(turn, deadline):
+                left_s = max(0.0, deadline - self._steps.now())
+                if await turn._obtain(b"", left_s, is_in_block=is_in_block):
+                    if is_in_block:
+                        self._blocks.append(turn)
+                    turn.is_acquired = True
+        finally:
+            if not turn.is_acquired:
+                turn._entry = None
+                if turn in self._blocks:
+                    self._blocks.remove(turn)
+                if turn in self._turns:
+                    self._turns.remove(turn)
+                self._wake_next()
+                ahead = self._turns[: self._holders_max + 1]
+                _FOREIGN_TURNS.set(WeakSet(one for one in ahead if one.caller != turn.caller))
+        return turn.is_acquired
+
+    async def _wait_for_turn(self, turn: _Turn, deadline: float) -> bool:
+        """Returns False at the deadline."""
+        if turn in self._turns[: self._holders_max]:
+            return True
+        turn.wake, wait = self._make_signal()
+        may_hang = deadline == math.inf and self._holders_max == 1
+        while turn not in self._turns[: self._holders_max]:
+            if (left_s := deadline - self._steps.now()) <= 0:
+                return False
+            await wait(min(left_s, TURN_LOOK_S))
+            if self._steps.keeper.is_closing:
+                raise Unavailable("the client was closed")
+            # No error, because a thread of a pool can have acquired the lock for another request.
+            if may_hang and self._of_caller(self._acquired()):
+                may_hang = False
+                LOG.warning(
+                    "a caller waits for a lock that it has not released name=%r", self._name
+                )
+        return True
+
+    @abstractmethod
+    def _make_signal(self) -> tuple[Callable[[], None], Callable[[float], Awaitable[bool]]]:
+        """Returns a function that sets a new signal, and one that waits some seconds for it."""
+
+    def _wake_next(self) -> None:
+        for turn in self._turns[: self._holders_max]:
+            if turn.wake is not None and not turn.is_acquired:
+                turn.wake()
+
+    async def _release(self) -> None:
+        with self._steps.keeper.lock:
+            acquired = self._acquired()
+            loose = [turn for turn in acquired if turn not in self._blocks]
+            turns = self._of_caller(loose) or self._of_caller(acquired) or loose
+            if acquired and not turns:
+                raise ClientMisused(
+                    f"a `with` block of another thread or task holds {self._name!r}; call "
+                    "release() only after acquire() has returned True"
+                )
+            turn = _next_to_end(turns or [self._idle])
+            entry, turn._entry = turn._held, None
+            self._turns.remove(turn)
+        try:
+            await turn._release(entry)
+        finally:
+            self._wake_next()
+
+    async def _begin_block(self) -> None:
+        if not await self._acquire(None, None, is_in_block=True):
+            raise self._idle._timed_out()
+
+    async def _end_block(self, error: object) -> None:
+        self._follow_fork()
+        with self._steps.keeper.lock:
+            blocks = [turn for turn in self._blocks.copy() if turn.is_acquired]
+            if not blocks:  # the block has begun in the parent process
+                return
+            turn = _next_to_end(self._of_caller(blocks) or blocks)
+            entry, turn._entry = turn._entry, None
+            try:
+                self._blocks.remove(turn)
+            finally:  # also after an interrupt between the two
+                if entry is not None:
+                    self._turns.remove(turn)
+        try:
+            await turn._end_block(entry, error)
+        finally:
+            self._wake_next()
+
+
+def _next_to_end(turns: list[_Turn]) -> _Turn:
+    """Returns the newest turn, but a lost one first: a valid one may still protect other work."""
+    return min(reversed(turns), key=lambda turn: turn._is_valid)
 
 
 def _wait_limit(blocking: bool, timeout_s: float | None) -> float | None:
@@ -75,8 +267,9 @@ def _wait_limit(blocking: bool, timeout_s: float | None) -> float | None:
 class Lock(BaseLock):
     """A lock with a name, for example `with client.lock("name") as lock: ...`.
 
-    The module docstring describes what a lock cannot guarantee. Each object is one holder, and the
-    lock is not reentrant. Other objects of the same client and clients of etcd are excluded, too.
+    The module docstring describes what a lock cannot guarantee. Threads can share one object, and
+    take turns as with `threading.Lock`. The lock is not reentrant. Other objects of the same client
+    and clients of etcd are excluded, too. A lock stays held if the program drops the object.
     """
 
     def acquire(self, timeout_s: float | None = None, *, blocking: bool | None = None) -> bool:
@@ -84,26 +277,34 @@ class Lock(BaseLock):
         Returns False if the lock was not free in time.
 
         If both arguments are None, those of `client.lock` apply. Raises LeaseLost if the lease
-        ended during the wait. Raises ClientMisused if this object is already in use.
+        ended during the wait.
         """
         return run(self._acquire(timeout_s, blocking))
 
     def release(self) -> None:
-        """Releases the lock.
+        """Releases the lock. Any thread can release what `acquire` has taken. Raises ClientMisused
+        if the object is not held, or only by a `with` block of another thread.
 
         Raises LeaseLost if the lock was lost before. Another client may then have worked on the
         protected data at the same time. If this call raises Unavailable or OutcomeUnknown, the
         client repeats the release in the background.
         """
-        run(self._release(self._detach()))
+        run(self._release())
 
     def __enter__(self) -> Self:
-        run(self._begin_block(b""))
+        run(self._begin_block())
         return self
 
     def __exit__(self, error: type[BaseException] | None, *_: object) -> None:
-        entry, self._entry = self._entry, None
-        run(self._end_block(entry, error))
+        run(self._end_block(error))
+
+    def _make_signal(self) -> tuple[Callable[[], None], Callable[[float], Awaitable[bool]]]:
+        signal = self._steps.keeper.environment.make_signal()
+
+        async def wait(seconds: float) -> bool:
+            return signal.wait(seconds)
+
+        return signal.set, wait
 
 
 class AsyncLock(BaseLock):
@@ -116,15 +317,18 @@ class AsyncLock(BaseLock):
         return await self._acquire(timeout_s, blocking)
 
     async def release(self) -> None:
-        await self._release(self._detach())
+        await self._release()
 
     async def __aenter__(self) -> Self:
-        await self._begin_block(b"")
+        await self._begin_block()
         return self
 
     async def __aexit__(self, error: type[BaseException] | None, *_: object) -> None:
-        entry, self._entry = self._entry, None
-        await self._end_block(entry, error)
+        await self._end_block(error)
+
+    def _make_signal(self) -> tuple[Callable[[], None], Callable[[float], Awaitable[bool]]]:
+        signal = AsyncSignal()
+        return self._steps.callback(signal.set), signal.wait
 
 
 class BaseSemaphore(BaseLock):
@@ -151,7 +355,7 @@ class Semaphore(BaseSemaphore, Lock):
 
     All clients must use the same limit. A semaphore and a lock of the same name share one queue.
     The fencing token does not help here, because an earlier holder with a lower token can still be
-    valid.
+    valid. Up to `limit` threads can hold one object, and each of them sees its own acquisition.
     """
 
 

@@ -1,6 +1,6 @@
 """Registries: workers announce themselves, and every client can see which workers there are.
 
-A worker has the key `<registry>/workers/<worker>`, attached to a lease. If the worker fails, its
+A worker has the key `<registry>/#workers/<worker>`, attached to a lease. If the worker fails, its
 key disappears with the lease. If a running worker loses its key, it announces itself again as soon
 as the name is free.
 """
@@ -82,7 +82,7 @@ class BaseRegistration(Holder):
         if not (self._is_returning or self._keeper.is_closing):
             self._is_returning = True
             LOG.warning("a worker has lost its registration and will return key=%r", self._key)
-            # A weak reference, so that a worker whose object is gone does not return.
+            # A weak reference, because the keeper unpins a worker that this client has replaced.
             self._keeper.start(partial(_return, weakref.ref(self), entry))
 
     async def _try_to_return(self, entry: LeaseEntry, former_lease: int) -> bool:
@@ -114,7 +114,10 @@ class BaseRegistration(Holder):
             raise LeaseLost(entry.lease.id, f"another worker has registered {self._key!r}")
 
     async def _close(self, entry: LeaseEntry | None) -> None:
-        if (entry := self._own(entry)) is not None and not entry.lost_reason:
+        if (entry := self._own(entry)) is None:
+            return
+        self._keeper.unpin(entry)
+        if not entry.lost_reason:
             with suppress(OperationalError, ClientClosed):  # the key then ends later
                 await self._end(entry, deletion_of(entry))
 
@@ -132,7 +135,7 @@ async def _return(reference: "weakref.ref[BaseRegistration]", entry: LeaseEntry)
 
 
 class Registration(BaseRegistration):
-    """One worker in a registry, until `close` or the end of a `with` block. Keep the object."""
+    """One worker in a registry, until `close` or the end of a `with` block."""
 
     def set_value(self, value: str | bytes) -> None:
         """Changes the value that others see. If the key is missing at this moment, the worker
@@ -176,7 +179,7 @@ class BaseRegistry(ProcessBound):
         self._client = client
         self._name = name
         self._steps = client._lock_steps()
-        self._prefix = to_name(name) + b"/workers/"
+        self._prefix = to_name(name) + b"/#workers/"
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._name!r}>"

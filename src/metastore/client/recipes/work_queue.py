@@ -1,9 +1,9 @@
 """Queues of jobs: each job is given to one worker, and returns to the queue if the worker fails.
 
-    name/jobs/#<id>       the job; the id is the next number of a sequence
-    name/taken/#<id>      its claim, under the lease of a worker or of the delay before a retry
-    name/attempts/#<id>   how often it was claimed
-    name/dead/#<id>       a job without attempts left, and name/errors/#<id> its last failure
+    name/#jobs/<id>       the job; the id is the next number of a sequence
+    name/#taken/<id>      its claim, under the lease of a worker or of the delay before a retry
+    name/#attempts/<id>   how often it was claimed
+    name/#dead/<id>       a job without attempts left, and name/#errors/<id> its last failure
 
 Adding, taking and ending a job are one request each, however many clients do so at the same time.
 
@@ -14,6 +14,8 @@ worker has taken the job. `job.check()` and `job.done()` then raise LeaseLost. U
 
 import json
 import math
+import sys
+import warnings
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -62,8 +64,8 @@ NO_RESULT = "its worker has ended or lost its lease, without a result"
 
 
 def queue_prefix(name: bytes, kind: str) -> bytes:
-    # With the "#", the prefix does not contain the keys of a queue such as `name/jobs`.
-    return b"%s/%s/#" % (name, kind.encode())
+    # With the "#", the prefix contains no queue such as `name/jobs`, and no key `name/jobs/#17`.
+    return b"%s/#%s/" % (name, kind.encode())
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,6 +109,7 @@ class BaseJob(Holder, HasValue):
     """The part that the jobs of the threaded and the asyncio client share."""
 
     _kind = "job"
+    _is_pinned = False  # without the object, the program can never end the job
     _not_held = "this job has ended, or was taken before a fork; take the next one"
 
     key: bytes = b""
@@ -195,6 +198,15 @@ class BaseJob(Holder, HasValue):
             return
         with suppress(OperationalError, ClientClosed):  # the caller gets the error of the block
             await self._fail(entry, repr(error))
+
+    def __del__(self) -> None:
+        entry = self._own(self._entry)
+        if entry is None or entry not in entry.lease.entries or sys.is_finalizing():
+            return
+        entry.abandon()
+        text = f"the {self._kind} {entry.key!r} was dropped while it was held, which releases it"
+        LOG.warning("%s", text)
+        warnings.warn(f"{text}; keep the object, or use `with`", ResourceWarning, stacklevel=2)
 
 
 class Job(BaseJob):
@@ -332,7 +344,7 @@ class BaseQueue(ProcessBound, Generic[AnyJob]):
             is_job = key.startswith(self._jobs)
             if event.item.mod_revision <= revision or not (is_job or key.startswith(self._taken)):
                 continue
-            job_id = key.rpartition(b"#")[2]
+            job_id = key.rpartition(b"/")[2]
             if is_job and not is_put:
                 ended = job_id
             if is_job == is_put and job_id != ended:  # a new job, or the end of a claim

@@ -127,7 +127,7 @@ function queueRow({ name, waiting_count, claim_count, dead_count, claims, dead_j
     line(jobLink(keyText(key)), el("span", { class: "text" }, keyText(value))),
     reason(`${counted(attempts, "attempt")}: ${why}`),
   ];
-  const all = addressOf({ view: "keys", prefix: `${text}/dead/` });
+  const all = addressOf({ view: "keys", prefix: `${text}/#dead/` });
   return [
     [folderLink(`${text}/`, text), note(`${counted(waiting_count, "job")} waiting`)],
     lines({ ...claims, count: claim_count }, claim),

@@ -85,12 +85,33 @@ def test_a_job_whose_end_failed_is_not_done_twice(
     assert keys_of(client) == []
 
 
-@EACH_RECIPE
-def test_an_entry_whose_object_is_gone_is_released(
-    simulated: SimulatedCluster, client: Client, recipe: Any
+@pytest.mark.parametrize("name", sorted(RECIPES.keys() - {"job"}))
+def test_an_entry_stays_if_the_program_drops_its_object(
+    simulated: SimulatedCluster, client: Client, name: str
 ) -> None:
+    hold(client, RECIPES[name])
+    gc.collect()
+    simulated.run_for(30)
+    (key,) = held(client)
+    client.delete(key)
+    simulated.run_for(10)
+    assert len(held(client)) == len(client._keeper._pinned) == (name == "registration")
+
+
+def test_a_dropped_registration_that_its_client_has_replaced_does_not_return(
+    simulated: SimulatedCluster, client: Client
+) -> None:
+    RECIPES["registration"](client)
+    with RECIPES["registration"](client):
+        simulated.run_for(10)
+        assert len(held(client)) == 1
+    simulated.run_for(10)
+    assert held(client) == []
+
+
+def test_a_dropped_job_returns(simulated: SimulatedCluster, client: Client) -> None:
     with pytest.warns(ResourceWarning, match="was dropped while it was held"):
-        hold(client, recipe)
+        hold(client, RECIPES["job"])
     simulated.run_for(0.2)
     assert held(client) == []
 
@@ -142,23 +163,33 @@ def test_ctrl_c_at_any_point_leaves_nothing_held(
                 raise KeyboardInterrupt(frame.f_code.co_name)
 
         client.queue("q").put("a job")
+        used: Any = None
+        has_entered = False
         sys.settrace(interrupt)
         try:
             if name == "lead":  # covers the election, too
                 client.lead("r", lambda _: None)
             else:
-                with RECIPES[name](client):
-                    pass
+                with (used := RECIPES[name](client)):
+                    has_entered = True
             break
         except KeyboardInterrupt as error:
-            # Here, the object belongs to the program, and only its end releases the entry.
-            if error.args[0] not in ("__enter__", "_begin_block", "_held", "_own", "__exit__"):
-                errors.append(error)
+            errors.append(error)
+            # At the boundaries of the block, the entry belongs to the program.
+            if name.startswith("lock"):
+                is_at_boundary = has_entered and used.is_held
+            else:
+                edges = ("__enter__", "_begin_block", "_held", "_own", "__exit__")
+                is_at_boundary = used is not None and error.args[0] in edges
+            if is_at_boundary:
+                used.__exit__(None, None, None)
             place = repr(error)
         finally:
             sys.settrace(None)
         simulated.run_for(10)
         assert held(client) == [], place
+        assert not client._keeper._pinned, place
+        assert not getattr(used, "_turns", None), place
     assert len(errors) > 20
     errors.clear()
     gc.collect()

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from metastore import MachineStopped, OutcomeUnknown
+from metastore import ClientMisused, MachineStopped, OutcomeUnknown
 from metastore.client.machines import follower
 from metastore.testing import SimulatedCluster
 
@@ -132,7 +132,7 @@ def test_old_processes_work_until_a_newer_version_writes(
             call()
     for _ in range(4):  # afterwards, the saved state has replaced all commands
         last = new.apply(0)
-        if not cluster.client().range("ledger/log/commands/", prefix=True).items:
+        if not cluster.client().range("ledger/#log/commands/", prefix=True).items:
             break
     with pytest.raises(MachineStopped, match="upgrade this process"):
         copy_of(cluster, Ledger(9))
@@ -181,3 +181,14 @@ def test_a_state_that_would_not_come_back_is_refused_at_the_first_command(
 ) -> None:
     with pytest.raises(OutcomeUnknown, match=reason):
         copy_of(cluster, kind()).apply(1)
+
+
+def test_an_object_that_is_opened_again_applies_each_command_once(
+    cluster: SimulatedCluster,
+) -> None:
+    machine = Ledger()
+    for total in (1, 2, 3):
+        with copy_of(cluster, machine) as ledger:
+            assert ledger.apply(1) == total
+            with pytest.raises(ClientMisused, match="in use by the state machine 'ledger'"):
+                copy_of(cluster, machine)

@@ -173,9 +173,10 @@ def test_a_lock_object_has_one_holder(client: Client) -> None:
     for use in (lock.release, lock.check, lambda: lock.key, client.election("chief").resign):
         with pytest.raises(ClientMisused, match=r"acquire\(\) of the lock or campaign\(\)"):
             use()
-    with lock:
+    with lock, client.election("chief") as chief:
         with pytest.raises(ClientMisused, match="each thread"):
-            lock.acquire(timeout_s=0)
+            chief.campaign(timeout_s=0)
+        assert not lock.acquire(timeout_s=0)
         assert lock.is_held
     assert keys_of(client) == []
 
@@ -265,3 +266,20 @@ def test_the_arguments_of_acquire_replace_those_of_the_lock(simulated: Simulated
     assert not lock.acquire()
     assert lock.acquire(blocking=True)
     lock.release()
+
+
+def test_a_lost_lock_keeps_its_turn_and_its_token_until_the_release(
+    simulated: SimulatedCluster, client: Client
+) -> None:
+    lock = client.lock("jobs")
+    lock.acquire()
+    token = lock.fencing_token
+    client.admin.revoke(client.admin.leases()[0])
+    began_at = simulated.now
+    assert not lock.acquire(timeout_s=5.5)
+    assert simulated.now - began_at == pytest.approx(5.5, abs=0.1)
+    assert (lock.is_held, lock.fencing_token, keys_of(client)) == (False, token, [])
+    with pytest.raises(LeaseLost):
+        lock.release()
+    with lock:
+        assert lock.fencing_token > token

@@ -94,7 +94,7 @@ def test_a_worker_whose_job_another_one_has_taken_cannot_end_it(
     client = simulated.client()
     client.queue("mails").put("only one")
     slow = take(client.queue("mails"))
-    client.delete("mails/taken/", prefix=True)
+    client.delete("mails/#taken/", prefix=True)
     with take((client if is_same_client else simulated.client()).queue("mails")) as job:
         assert slow.is_held != is_same_client
         with pytest.raises(LeaseLost):
@@ -106,9 +106,9 @@ def test_an_idle_worker_does_not_ask_for_each_job_that_others_take(
     simulated: SimulatedCluster,
 ) -> None:
     client, busy = simulated.client(), simulated.client().pipeline()
-    claim = ops.claim("mails/jobs/#", "mails/taken/#")
+    claim = ops.claim("mails/#jobs/", "mails/#taken/")
     for number in range(100):
-        put = ops.put_next("mails/jobs/#", "")
+        put = ops.put_next("mails/#jobs/", "")
         simulated.at(1 + number, lambda put=put: busy.batch([put]) and None)  # type: ignore[misc]
         simulated.at(1.004 + number, lambda: busy.batch([claim]) and None)
     requests = count_requests(client)
