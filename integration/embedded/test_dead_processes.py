@@ -49,6 +49,14 @@ def test_a_dead_process_loses_its_locks_but_not_its_other_keys(programs: Program
     assert store.get("b") is not None
 
 
+def test_a_dead_process_loses_the_locks_of_all_its_leases(programs: Programs) -> None:
+    store = programs.open()
+    other = 'store.lock("other", ttl_s=1800).acquire()'
+    os.kill(start_holder(programs, before=other), signal.SIGKILL)
+    assert is_free(store, 30)
+    assert store.lock("other").acquire(timeout_s=30)
+
+
 def test_a_process_without_its_link_keeps_its_lock_until_it_ends(programs: Programs) -> None:
     store = programs.open()
     holder = start_holder(programs, inside="store.close()")

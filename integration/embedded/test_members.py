@@ -1,5 +1,6 @@
 """`metastore.open` with `members`: the same program on several machines, which are folders here."""
 
+import shutil
 import socket
 from pathlib import Path
 
@@ -45,14 +46,22 @@ def test_open_returns_without_a_quorum_and_members_stay_until_they_are_stopped(
     first.put("key", "value")
     first.close()
 
+    # The settings of this node name nobody else, but another one has joined it.
+    with programs.open("grown") as grown:
+        last = files.read_last_start(programs.root / "grown")
+        address = "127.0.0.1:" + "+".join(map(str, free_ports(4)))
+        options = {"address": address, "join": last.address, "secret_file": last.secret_file}
+        programs.open("joined", **options).close()
+        eventually("two voters", lambda: voters_count(grown) == 2)
+
     # A sole node that lost its user later has stopped, so the members had time to do so.
     programs.open("sole").close()
     eventually("the sole node has stopped", lambda: not nodes_below(programs.root / "sole"))
-    assert len(nodes_below(programs.root)) == 3
+    assert len(nodes_below(programs.root)) == 5
 
     assert programs.command("stop", name="m0").returncode == 0
     assert programs.command("get", "key", name="m0").stdout == "value\n"
-    assert len(nodes_below(programs.root)) == 2
+    assert len(nodes_below(programs.root)) == 4
     assert programs.open("m0").get("key").text == "value"  # with the remembered settings
 
 
@@ -121,3 +130,71 @@ def test_a_node_that_cannot_use_its_new_address_returns_to_the_old_one(
         programs.open(address=members[1])
     with metastore.Client(members[0], secret_file=secret_file, timeout_s=30) as client:
         client.put("key", "value")
+
+
+def empty(folder: Path) -> None:
+    shutil.rmtree(folder / files.DATA)
+    for child in folder.iterdir():
+        child.unlink(missing_ok=True)
+
+
+def error_of(store: metastore.Client) -> str:
+    with pytest.raises(metastore.Unavailable) as raised:
+        store.get("owner", timeout_s=0.6)
+    return str(raised.value)
+
+
+def test_a_user_starts_an_emptied_member_with_its_settings(
+    programs: Programs, members: list[str], secret_file: Path
+) -> None:
+    programs.open(members=members, address=members[0], secret_file=secret_file).close()
+    programs.open()
+    before = files.read_last_start(programs.folder)
+    empty(programs.folder)
+    eventually("the node is back", (programs.folder / files.LAST_START).exists)
+    assert files.read_last_start(programs.folder) == before
+
+
+def test_a_refused_node_stays_out_until_its_folder_is_emptied(
+    programs: Programs, members: list[str], secret_file: Path
+) -> None:
+    def open_member(number: int) -> metastore.Client:
+        options = {"members": members, "address": members[number], "secret_file": secret_file}
+        return programs.open(f"m{number}", **options)
+
+    for name in ("m0", "m1"):
+        with programs.open(name, secret_file=secret_file) as store:
+            store.put("owner", name)
+    first = open_member(0)
+    eventually("it says for whom it waits", lambda: members[2] in error_of(first))
+    assert open_member(2).get("owner").text == "m0"
+    second = open_member(1)
+    eventually("calls raise the cause", lambda: "has data of its own" in error_of(second))
+    with pytest.raises(metastore.NodeStopped, match="has data of its own"):
+        open_member(1)
+    with programs.open("m1") as alone:
+        assert alone.get("owner").text == "m1"
+        assert "has data of its own" in error_of(second)
+    stop_node(programs.root / "m1")
+    shutil.rmtree(programs.root / "m1" / files.DATA)
+    assert second.get("owner").text == "m0"
+
+
+def test_a_store_that_cannot_join_keeps_its_settings(
+    programs: Programs, members: list[str]
+) -> None:
+    store = programs.open(address=members[0])
+    store.put("key", "value")
+    with pytest.raises(metastore.SettingsInvalid, match="has a store of its own"):
+        programs.open(join=members[1])
+    assert store.get("key") == programs.open().get("key")
+
+
+def test_a_restored_folder_grows(programs: Programs, members: list[str], secret_file: Path) -> None:
+    programs.open().put("key", "value")
+    programs.command("backup", "file")
+    programs.command("restore", "file", name="m0")
+    for number in (0, 1):
+        options = {"members": members, "address": members[number], "secret_file": secret_file}
+        store = programs.open(f"m{number}", **options)
+    assert store.get("key").text == "value"

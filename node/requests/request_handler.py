@@ -17,6 +17,7 @@ from metastore.node.raft.node import RaftCore
 from metastore.node.replies import SEVERAL, STOPPING, DecodedRequest, Replies, RequestTimes
 from metastore.node.requests.read_requests import ReadRequests
 from metastore.node.requests.write_requests import WriteRequests
+from metastore.transport.addresses import NodeAddress
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.auth_ops import USER_HEADERS
 from metastore.transport.protocol.envelope import (
@@ -53,6 +54,7 @@ class RequestHandler:
         *,
         times: RequestTimes,
         split_guard: SplitGuard,
+        own_addresses: NodeAddress,
     ) -> None:
         self._core = core
         self.reads = reads
@@ -62,6 +64,7 @@ class RequestHandler:
         self._checker = checker
         self._replies = replies
         self._times = times
+        self._own_addresses = (core.id, own_addresses.client, own_addresses.status)
         self._split_guard = split_guard
         self.is_stopping = False  # whether new writes are refused
         self._tick = 0
@@ -89,6 +92,8 @@ class RequestHandler:
 
     def _welcome(self, identity: bytes, hello: Hello) -> None:
         core, members = self._core, self._address_book.shown_to_clients()
+        if self._address_book.is_sole_member or self._split_guard.may_be_copy:
+            members = [self._own_addresses]  # the list of a copy leads to the original
         frame = envelope.encode_welcome(
             hello.request_id,
             self._members.cluster_id,

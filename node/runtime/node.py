@@ -57,6 +57,7 @@ from metastore.node.storage.promise_file import PromiseFile
 from metastore.node.storage.recovery import recover
 from metastore.node.storage.snapshots import SnapshotManager
 from metastore.node.ticks import Ticks
+from metastore.transport.addresses import NodeAddress
 
 APPEND_BYTES_MAX = 1 << 20
 COMMITTED_BYTES_MAX = 256 << 10  # that the core returns at once
@@ -184,6 +185,7 @@ class Node:
 
     def _make_membership(self, identity: Identity, note_confirmed: Callable[[int], None]) -> None:
         settings, recovered = self.settings, self.recovered
+        self._addresses = NodeAddress(*self.sockets.with_ports(settings.own_member.addresses))
         self.connections = MemberConnections(
             self.address_book,
             self.sockets,
@@ -204,7 +206,7 @@ class Node:
             self.replies,
             self.connections,
             election_timeout_ticks=settings.election_timeout_ticks,
-            own_peer=self.sockets.with_ports(settings.own_member.addresses)[0],
+            own_peer=self._addresses.peer,
             answer_probe=lambda probe: self.split_guard.answer(probe),
             unfit=self._unfit,
             logger=self.log,
@@ -314,6 +316,7 @@ class Node:
             self.replies,
             times=self.times,
             split_guard=self.split_guard,
+            own_addresses=self._addresses,
         )
         self.backups = Backups(
             self.store,

@@ -134,6 +134,10 @@ class CopiedDirectory(Exception):
         )
 
 
+# No later start with the same data and settings can succeed, unless a person acts.
+FINAL_REFUSALS = (RemovedFromCluster, LostData, OtherBootstrap, CopiedDirectory)
+
+
 class JoinRefused(Exception):
     """Raised if the cluster does not accept this node with its current settings.
 
@@ -216,11 +220,10 @@ class DataDirectory:
         if os.fstat(self._lock_file).st_nlink:
             return
         if (self.path / IDENTITY_FILE).exists():
-            # Another process could now use the directory at the same time.
-            raise DataDirectoryUnusable(
-                f"the lock file of the data directory {self.path} was deleted while the node was "
-                "running; start the node again"
-            )
+            deleted, self._lock_file = self._lock_file, _lock(self.path)
+            os.close(deleted)
+            if read_identity(self.path / IDENTITY_FILE) == self.identity:
+                return  # only the lock file was deleted, and no other node has started meanwhile
         raise DataDirectoryUnusable(
             f"the files in the data directory {self.path} were deleted while the node was running; "
             "start the node with an empty data_dir"

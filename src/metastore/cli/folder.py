@@ -56,12 +56,17 @@ def reach_folder(ctx: click.Context) -> files.LastStart:
         last = last_start(folder)
         if (link := files.connect_or_none(folder)) is not None:
             link.close()
-        if link is not None or not last.others:
+        is_sole = not last.others
+        if link is not None or is_sole or (folder / files.REFUSAL).exists():
             attachment = Attachment(folder, {})
             ctx.find_root().call_on_close(attachment.close)
-            last = last._replace(address=attachment.address, secret_file=attachment.secret_file)
-            if link is None and ctx.info_name in ("status", "doctor", "ready"):
-                warn("the node did not run, so this command started it")
+            # The node names its members. The listed addresses can belong to another store.
+            last = last._replace(
+                address=attachment.address, secret_file=attachment.secret_file, others=[]
+            )
+            if is_sole and ctx.info_name in ("status", "doctor", "ready"):
+                if link is None:
+                    warn("the node did not run, so this command started it")
                 _wait_until_ready(last, ctx.obj["timeout_s"])
         ctx.obj["reached"] = last
     reached: files.LastStart = ctx.obj["reached"]
@@ -107,6 +112,7 @@ def stop(ctx: click.Context) -> None:
     folder = _existing_folder(ctx)
     users = stop_node(folder)
     if users is None:
+        (folder / files.CONTROL).unlink(missing_ok=True)  # of a killed node
         click.echo(f"the node of {folder} does not run")
     elif users:
         listed = ", ".join(str(one or "one in another container") for one in users)

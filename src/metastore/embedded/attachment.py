@@ -30,6 +30,7 @@ from metastore.transport.addresses import parse_connect_address, parse_node_addr
 LOG = logging.getLogger("metastore.client")
 START_S_MAX = 60.0  # a node with much data reads it first
 TURN_S_MAX = 2.0  # after this time, a process no longer waits for another one that starts the node
+FORK_S_MAX = 0.1  # that the first connection of a forked process waits for its link
 LOOK_S = 0.005  # between two attempts to connect during this wait
 ATTEMPTS_MAX = 20  # to reach a node, which can be stopping or be replaced at that moment
 RESTART_S_MIN = 1.0  # between two starts of a node that fails again and again
@@ -48,18 +49,22 @@ class Attachment(ForkAware):
 
     def __init__(self, folder: Path, settings: dict[str, str]) -> None:
         super().__init__()
-        self.folder = folder
+        self.folder = folder.resolve()  # the path can lead through a release that will be deleted
         self._is_closed = False
         # Resolved now, because the working directory can change or be deleted before a restart.
-        self._start = files.Start({}, __version__, _python(), _import_path())
+        self._start = files.Start({}, __version__, _python(), _import_path(), {})
         self._reset()
-        self._keep_attached(self._attach(settings))
+        link = self._attach(settings)
+        self._opened_with = self._start.known
+        self._keep_attached(link)
 
     def _reset(self) -> None:
         self._lock = threading.RLock()  # reentrant, for `close` in a signal handler
         self._link: socket.socket | None = None
         self._leases: WeakSet[LeaseState] = WeakSet()  # they would keep the client in memory
         self._problem = ""
+        self.is_refused = False  # by the cluster, for good
+        self._has_tried = threading.Event()  # to attach this process
         self._is_needed = threading.Event()
 
     def _restart(self) -> None:
@@ -71,6 +76,9 @@ class Attachment(ForkAware):
     def problem(self) -> str:
         """Returns why the node does not run, or "". A node that has failed is then tried again."""
         self._follow_fork()
+        # Since a fork, the node of another folder may have taken the inherited address.
+        if not self._has_tried.wait(FORK_S_MAX):
+            return f"the node of {self.folder} is starting"
         if problem := self._problem:
             self._is_needed.set()
         return problem
@@ -128,13 +136,17 @@ class Attachment(ForkAware):
             if messages is None:
                 return False
         if (answer := messages[-1])["kind"] == "failed":
+            self.is_refused = answer.get("is_refused", False)
             raise self._error_of(answer)
         link.settimeout(None)
         if not peer_process_id(link):
             _check_reachable(self.folder, answer["address"])
         with self._lock:
-            self.address, self.secret_file = answer["address"], answer["secret_file"]
-            self._link, self._problem = link, ""
+            self.address = answer["address"]
+            self.secret_file = files.secret_in(self.folder, answer["secret_file"])
+            self._start = self._start._replace(known=answer["settings"])
+            self._link, self._problem, self.is_refused = link, "", False
+            self._has_tried.set()
             self._send_leases()
         return True
 
@@ -168,8 +180,14 @@ class Attachment(ForkAware):
                 if self._problem != str(error) and continues():
                     LOG.error("%s", error)
                 self._problem = str(error)
-                self._is_needed.wait(RESTART_S_MAX)
+                self._has_tried.set()
+                while self.is_refused and continues() and self._is_refusal_stored():
+                    time.sleep(RESTART_S_MIN)
+                self._is_needed.wait(0 if self.is_refused else RESTART_S_MAX)
                 self._is_needed.clear()
+
+    def _is_refusal_stored(self) -> bool:
+        return os.path.exists(self.folder / files.REFUSAL)
 
     def _wait_for_end(self, link: socket.socket) -> str:
         """Returns the cause, as far as the node has reported one."""
@@ -180,6 +198,9 @@ class Attachment(ForkAware):
                 for message in messages:
                     problem = str(self._error_of(message))
                     LOG.error("%s", problem)
+                    self.is_refused = message.get("is_refused", False)
+                    if message.get("is_forgotten"):  # they may have come from another user
+                        self._start = self._start._replace(known=self._opened_with)
         return problem
 
 
@@ -200,8 +221,12 @@ def _connect_or_none(folder: Path, start: files.Start) -> socket.socket | None:
 def _turn(folder: Path) -> Iterator[bool]:
     """Yields False while another process starts the node. This only saves work: of several nodes,
     the lock of the folder would let one run."""
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    descriptor = os.open(folder / files.LOCK, os.O_RDONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600)
     try:
+        # A file of root would lock the owner out. A link could lead to a file of the system.
+        if os.geteuid() == 0 and os.fstat(descriptor).st_nlink == 1:
+            status = folder.stat()
+            os.fchown(descriptor, status.st_uid, status.st_gid)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError as error:
@@ -218,6 +243,15 @@ def _turn(folder: Path) -> Iterator[bool]:
 def _start_host(folder: Path, start: files.Start) -> None:
     """Returns when a node listens. The child of this process has then ended, and has left the node
     to a child of its own. So a server that waits for any child, as gunicorn does, never sees it."""
+    if not start.python:
+        raise NodeStopped(
+            "a frozen program (PyInstaller, cx_Freeze) has no Python to start the node of "
+            f"{folder}; run `metastore serve` beside it, and set METASTORE_URL"
+        )
+    if not os.path.exists(start.python):
+        raise NodeStopped(
+            f"cannot start the node, because {start.python} is gone; restart the program"
+        )
     status = folder.stat()
     # Files of root would lock the owner out after a command with sudo.
     is_for_owner = os.geteuid() == 0 and status.st_uid != 0
@@ -264,6 +298,8 @@ def _check_reachable(folder: Path, address: str) -> None:
 
 def _python() -> str:
     """Returns the interpreter. In a server that embeds Python, `sys.executable` is the server."""
+    if getattr(sys, "frozen", False):
+        return ""
     if Path(sys.executable or "").name.lower().startswith(("python", "pypy")):
         return sys.executable
     return os.path.join(sys.exec_prefix, "bin", "python3")

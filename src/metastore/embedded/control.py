@@ -5,6 +5,8 @@ longer needed, and rotates the log. files.py describes the messages.
 
 A closed link proves nothing: its process can still work under a lock. So leases are revoked only
 when the kernel reports the end of the process, and only the kernel says which process that is.
+
+Nothing here is imported late, because a deployment can delete the environment of a running node.
 """
 
 import logging
@@ -21,19 +23,19 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 from metastore import __version__
 from metastore.base.system import peer_process_id, watch_process_end
+from metastore.client.client import Client
+from metastore.client.errors import MetastoreError, RequestRefused
 from metastore.embedded import files
-
-if TYPE_CHECKING:
-    from metastore.client.client import Client
+from metastore.node.storage.identity import IDENTITY_FILE
 
 LOG = logging.getLogger("metastore.folder")
 LINGER_S = 5.0  # a sole node outlives its last user by this time, so a reload does not restart it
 LOG_BYTES_MAX = 5 << 20
-LOG_LOOK_S = 10.0
+LOOK_S = 1.0  # between two looks at the files of the folder
 SEND_S_MAX = 1.0
 CLOSED_LEASES_MAX = 16  # of the closed clients of one process; older ones must expire
 
@@ -54,10 +56,12 @@ class Control:
 
     def __init__(
         self,
+        folder: Path,
         listener: socket.socket,
         version: str,
-        differs: Callable[[dict[str, str]], bool | files.Message],
+        differs: Callable[[files.Start], bool | files.Message],
     ) -> None:
+        self._folder = folder
         self._listener = listener
         # A process that was started before a downgrade must not replace the node again and again.
         self._version = max(version_key(version), version_key(__version__))
@@ -78,8 +82,7 @@ class Control:
         if not self.is_started:
             self.is_started, self._unused_since = True, time.monotonic()
             self._revoker = Revoker(started)
-            self._listener.setblocking(False)
-            self._selector.register(self._listener, selectors.EVENT_READ, self._accept)
+            self._register_listener()
             threading.Thread(target=self._run, name="control", daemon=True).start()
 
     def end(self, failure: files.Message | None) -> files.Start | None:
@@ -101,7 +104,8 @@ class Control:
         try:
             while True:
                 with self._lock:
-                    pause_s = min(self._stop_if_unused(), LOG_LOOK_S)
+                    pause_s = min(self._stop_if_unused(), LOOK_S)
+                    self._check_folder()
                     _rotate_log()
                 for key, _ in self._selector.select(pause_s):
                     with self._lock:
@@ -110,6 +114,27 @@ class Control:
         except Exception:
             LOG.exception("the control socket has failed, so the node stops")
             os.kill(os.getpid(), signal.SIGTERM)
+
+    def _check_folder(self) -> None:
+        if self._is_stopping:
+            return
+        with suppress(OSError):
+            # Otherwise, old users would keep this store, while new ones get the other.
+            if (self._folder / files.DATA / IDENTITY_FILE).exists() and not self._folder.samefile(
+                "."
+            ):
+                self._stop(f"another store has taken the place of {self._folder}")
+                return
+        if not os.path.exists(files.CONTROL) and os.path.exists(f"{files.DATA}/{IDENTITY_FILE}"):
+            with suppress(OSError), files.listen() as new:
+                self._selector.unregister(self._listener)
+                os.dup2(new.fileno(), self._listener.fileno(), inheritable=False)
+                self._register_listener()
+                LOG.warning("the control socket was deleted, and has been created again")
+
+    def _register_listener(self) -> None:
+        self._listener.setblocking(False)
+        self._selector.register(self._listener, selectors.EVENT_READ, self._accept)
 
     def _accept(self) -> None:
         try:
@@ -152,8 +177,6 @@ class Control:
     def _on_message(self, user: FolderUser, message: files.Message) -> None:
         if message["kind"] == "leases":
             user.leases = [int(one) for one in message["ids"]]
-            if user.leases and user.process_id in self._watched:
-                self._revoker.prepare()
         elif message["kind"] == "stop":
             users = {one.process_id for one in self._users if one.is_attached}
             files.send(user.link, "stopping", users=sorted(users))
@@ -162,16 +185,22 @@ class Control:
             self._on_attach(user, files.Start(*message["start"]))
 
     def _on_attach(self, user: FolderUser, start: files.Start) -> None:
-        if version_key(start.version) > self._version:
+        can_start = os.access(start.python, os.X_OK)
+        if version_key(start.version) > self._version and can_start:
             self._stop(f"version {start.version} takes over", start)
-        elif isinstance(differs := self._differs(start.settings), dict):
+        elif isinstance(differs := self._differs(start), dict):
             files.send(user.link, "failed", **differs)
+        elif differs and not can_start:
+            text = "a frozen program, or one whose Python was deleted, cannot change the settings"
+            files.send(user.link, "failed", error="SettingsInvalid", text=text)
         elif differs:
             self._stop(f"process {user.process_id} has other settings", start)
         else:
             user.is_attached = True
-            address, secret_file = self._started.address, self._started.secret_file
-            files.send(user.link, "ready", address=address, secret_file=secret_file)
+            settings, address, secret_file, *_ = self._started
+            files.send(
+                user.link, "ready", address=address, secret_file=secret_file, settings=settings
+            )
 
     def _on_death(self, process_id: int, end: int) -> None:
         self._selector.unregister(end)
@@ -189,11 +218,11 @@ class Control:
     def _stop_if_unused(self) -> float:
         """Returns the seconds until the next look."""
         if self._users or self._is_stopping or not self._is_alone():
-            return LOG_LOOK_S
+            return LOOK_S
         if (left_s := self._unused_since + LINGER_S - time.monotonic()) > 0:
             return left_s
         self._stop("no process uses the folder")
-        return LOG_LOOK_S
+        return LOOK_S
 
     def _stop(self, reason: str, successor: files.Start | None = None) -> None:
         """Users that connect from now on wait for the next node."""
@@ -208,25 +237,12 @@ class Revoker:
     """Revokes leases through the leader, in threads, because there may be no quorum."""
 
     def __init__(self, started: files.LastStart) -> None:
-        self._started = started
-        self._client: Client | None = None
-
-    def prepare(self) -> "Client":
-        """Imports the client. A node whose users take no locks saves this memory."""
-        from metastore.client.client import Client
-
-        if self._client is None:
-            self._client = Client(self._started.address, secret_file=self._started.secret_file)
-        return self._client
+        self._client = Client(started.address, secret_file=started.secret_file)
 
     def revoke(self, lease: int, process_id: int) -> None:
-        from metastore.client.errors import MetastoreError, RequestRefused
-
-        client = self.prepare()
-
         def run() -> None:
             try:
-                client.admin.revoke(lease)
+                self._client.admin.revoke(lease)
                 LOG.info("process %d has ended, so its lease %x was revoked", process_id, lease)
             except RequestRefused:
                 pass  # the process has revoked the lease itself

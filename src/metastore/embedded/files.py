@@ -5,9 +5,10 @@ A message is one line with a JSON object. Its key "kind" says what the other key
     attach    from a user: `start` (see Start)
     leases    from a user: the `ids` of the leases that must end with its process
     stop      from `metastore stop`
-    ready     from the node: its `address` and its `secret_file`
+    ready     from the node: its `address`, its `secret_file` and its `settings`
     stopping  from the node, after `stop`: the process ids of the `users`
-    failed    from the node: the name of an `error` of errors.py, and its `text`
+    failed    from the node: the name of an `error` of errors.py, and its `text`; `is_refused` if
+              it must not be started again, and `is_forgotten` if the folder has its former settings
 
 A release must understand `attach` and Start of all other releases, so that it can take over. This
 module imports little, because a new node must listen before the other users try to start it.
@@ -22,8 +23,9 @@ from typing import Any, NamedTuple
 from metastore.base.system import NO_SIGPIPE, short_path
 
 CONTROL = "control"  # the Unix socket
-LOCK = "lock"  # held by the process of the node
+LOCK = "lock"  # held by the user who starts the node; the node locks the folder itself
 DATA = "node"  # the data directory
+REFUSAL = "node/refused.json"  # in the data directory, so that it ends with the refused data
 SECRET = "secret"  # unless the settings name another file
 LAST_START = "last-start.json"
 LOG, OLD_LOG = "node.log", "node.log.1"
@@ -37,15 +39,17 @@ class Start(NamedTuple):
     """Describes how a user would start the node.
 
     settings: values by their names in docs/operations/settings.md, written as in variables. They
-    replace
-        those of the last start. An empty text restores the default.
-    python, import_path: the interpreter and `sys.path`, which lead to this version.
+        replace those of the last start. An empty text restores the default.
+    python, import_path: the interpreter and `sys.path`, which lead to this version. `python` is ""
+        in a frozen program.
+    known: the settings of the node that this user has had so far, for a folder that has lost them.
     """
 
     settings: dict[str, str]
     version: str
     python: str
     import_path: list[str]
+    known: dict[str, str]
 
     def command(self, folder: Path) -> list[str]:
         return [self.python, "-P", "-m", HOST_MODULE, str(folder)]
@@ -56,12 +60,19 @@ class Start(NamedTuple):
 
 class LastStart(NamedTuple):
     """The last start that has succeeded. `others` has the addresses of the other nodes that the
-    settings name. `secret_file` is "" if the node has none."""
+    settings name. `secret_file` is "" if the node has none. It is stored relative to the folder,
+    which can be renamed. `former` has the settings and the address from before the last change of
+    `members` or `join`."""
 
     settings: dict[str, str]
     address: str
     secret_file: str
     others: list[str]
+    former: tuple[dict[str, str], str] | None = None
+
+
+def secret_in(folder: Path, secret_file: str) -> str:
+    return secret_file and str(folder / secret_file)
 
 
 def read_last_start(folder: Path) -> LastStart:
@@ -69,7 +80,8 @@ def read_last_start(folder: Path) -> LastStart:
     with suppress(FileNotFoundError):
         text = (folder / LAST_START).read_text()
         try:
-            return LastStart(**json.loads(text))
+            last = LastStart(**json.loads(text))
+            return last._replace(secret_file=secret_in(folder, last.secret_file))
         except (ValueError, TypeError) as error:
             advice = "delete it, and give all settings again"
             raise ValueError(f"{LAST_START} is damaged ({error}); {advice}") from None
@@ -80,8 +92,19 @@ def write_last_start(folder: Path, last: LastStart) -> None:
     """Raises OSError."""
     from metastore.base.atomic_files import written_aside
 
+    if last.secret_file == secret_in(folder, SECRET):
+        last = last._replace(secret_file=SECRET)
     with written_aside(folder / LAST_START) as file:
         file.write(json.dumps(last._asdict(), indent=2).encode())
+
+
+def listen() -> socket.socket:
+    """Returns a new control socket in the working directory. Raises OSError."""
+    Path(CONTROL).unlink(missing_ok=True)
+    listener = socket.socket(socket.AF_UNIX)
+    listener.bind(CONTROL)
+    listener.listen(socket.SOMAXCONN)
+    return listener
 
 
 def connect_or_none(folder: Path) -> socket.socket | None:

@@ -15,6 +15,7 @@ import signal
 import socket
 import sys
 import time
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
@@ -28,7 +29,12 @@ if TYPE_CHECKING:
 LOCK_S_MAX = 50.0  # for the node before this one to stop
 LOOK_S = 0.01
 ADDRESSES_MAX = 5  # that are tried in turn, if other processes are faster in taking them
-_PLACING = ("members", "address", "listen", "join")
+_PLACING = ("members", "address", "listen", "join", "config")
+_OF_CLUSTER = ("members", "join", "config")
+
+
+class StillRefused(Exception):
+    """Raised in place of a start with data and settings that the cluster has refused before."""
 
 
 def main(folder: Path, inherited: list[int]) -> NoReturn:
@@ -45,7 +51,7 @@ def main(folder: Path, inherited: list[int]) -> NoReturn:
     else:
         try:
             os.chdir(folder)
-            lock, listener = _lock(), _listen()
+            lock, listener = _lock(), files.listen()
             _detach()
         except OSError as error:
             sys.exit(str(error))
@@ -57,12 +63,14 @@ def main(folder: Path, inherited: list[int]) -> NoReturn:
             os.set_inheritable(descriptor, True)
         command = [*successor.command(folder), *map(str, inherited)]
         os.execve(command[0], command, {**os.environ, **successor.variables()})
+    with suppress(OSError):
+        os.unlink(files.CONTROL)  # many tools cannot copy a socket
     os._exit(0)  # the links end with the process, so a user that sees their end finds the lock free
 
 
 def _lock() -> int:
     """Returns the descriptor with the lock. Exits if another node listens."""
-    lock = os.open(files.LOCK, os.O_RDWR | os.O_CREAT, 0o600)
+    lock = os.open(".", os.O_RDONLY | os.O_DIRECTORY)  # somebody could delete a lock file
     deadline = time.monotonic() + LOCK_S_MAX
     while time.monotonic() < deadline:
         with suppress(BlockingIOError):
@@ -72,14 +80,6 @@ def _lock() -> int:
             sys.exit()
         time.sleep(LOOK_S)
     sys.exit(f"the previous node does not stop; see {files.LOG}")
-
-
-def _listen() -> socket.socket:
-    Path(files.CONTROL).unlink(missing_ok=True)
-    listener = socket.socket(socket.AF_UNIX)
-    listener.bind(files.CONTROL)
-    listener.listen(socket.SOMAXCONN)
-    return listener
 
 
 def _detach() -> None:
@@ -98,24 +98,51 @@ class Host:
     def __init__(self, folder: Path, start: files.Start, listener: socket.socket) -> None:
         from metastore.embedded.control import Control
 
-        self._folder = folder
         self._start = start
         self._last = files.LastStart({}, "", "", [])
         self._given: dict[str, str] = {}
-        self._control = Control(listener, start.version, self._differs)
+        self._control = Control(folder, listener, start.version, self._differs)
+        self._is_unaccepted: Callable[[], bool] = bool  # whether no cluster has accepted the node
 
     def run(self, *, is_replacement: bool) -> files.Start | None:
         """Returns the start of the user whose version or settings must take over, or None."""
         try:
             self._last = files.read_last_start(Path())
-            self._given = _merged(self._last.settings, self._start.settings)
+            self._given = _merged(self._last.settings, self._start)
+            _check_not_refused(self._given)
             self._run_node()
         except Exception as error:
-            self._control.end(_failure_of(error, logs=True))
+            self._control.end(_failure_of(error, logs=True) | self._note_refusal(error))
             # Settings that fail must not take a member away from its cluster.
             goes_back = is_replacement and self._start.settings and not self._control.is_started
             return self._start._replace(settings={}) if goes_back else None
         return self._control.end(None)
+
+    def _note_refusal(self, error: Exception) -> files.Message:
+        """Records a refusal by the cluster, and forgets the settings that have led to it. Returns
+        what the users must know of this."""
+        from metastore.base.atomic_files import written_aside
+        from metastore.node.storage.identity import FINAL_REFUSALS, JoinRefused
+
+        news: files.Message = {}
+        if not self._control.is_started or not isinstance(error, (*FINAL_REFUSALS, JoinRefused)):
+            return news
+        with suppress(OSError):  # the cluster then refuses the next start, too
+            if isinstance(error, FINAL_REFUSALS):
+                text = (
+                    f"{error}. The data_dir is `{files.DATA}` in this folder. To try the same data "
+                    f"again, delete {files.REFUSAL}"
+                )
+                with written_aside(Path(files.REFUSAL)) as file:
+                    refusal = {"settings": _only(_PLACING, self._given), "text": text}
+                    file.write(json.dumps(refusal, indent=2).encode())
+                news |= {"is_refused": True, "text": text}
+            if self._last.former is not None and self._is_unaccepted():
+                settings, address = self._last.former
+                secret_file = settings.get("secret_file", files.SECRET)
+                files.write_last_start(Path(), files.LastStart(settings, address, secret_file, []))
+                news["is_forgotten"] = True
+        return news
 
     def _run_node(self) -> None:
         from metastore.node.process import run_node
@@ -123,7 +150,7 @@ class Host:
         from metastore.transport.free_ports import random_address
 
         # The same ports as before keep the URLs of tokens valid. Another folder may have them now.
-        is_placed = any(name in self._last.settings for name in (*_PLACING, "config"))
+        is_placed = bool(_only(_PLACING, self._last.settings))
         address = (not is_placed and self._last.address) or random_address()
         for left in reversed(range(ADDRESSES_MAX)):
             settings = _load(self._given, address)
@@ -142,38 +169,66 @@ class Host:
         settings, board = loop.node.settings, loop.node.status_board
         others = [str(m.addresses) for m in settings.members if m.node_id != settings.node_id]
         others += map(address_for_client, settings.join)
+        node, last, former = loop.node, self._last, self._last.former
+        self._is_unaccepted = lambda: node.is_enrolling or bool(node.split_guard.waits_for)
+        if last.address and _only(_OF_CLUSTER, last.settings) != _only(_OF_CLUSTER, self._given):
+            former = (_without_empty(last.settings), last.address)
         started = files.LastStart(
             self._given,
             str(NodeAddress(*map(_seen_from_here, loop.node.sockets.with_ports(settings.binds)))),
-            str(self._folder / settings.secret_file) if settings.secret_file else "",
+            str(settings.secret_file or ""),
             others,
+            former,
         )
         if started != self._last:
             files.write_last_start(Path(), started)
         self._last = started
         self._control.serve(started, lambda: not others and board.members_count <= 1)
 
-    def _differs(self, settings: dict[str, str]) -> bool | files.Message:
-        """Returns whether these settings of a user change those of the node. Returns a failure if
+    def _differs(self, start: files.Start) -> bool | files.Message:
+        """Returns whether the settings of a user change those of the node. Returns a failure if
         they are wrong, so that a mistake does not stop a node that runs."""
         from metastore.node.opening import check_start
 
-        merged = _merged(self._given, settings)
+        merged = _merged(self._given, start)
+        differs = _without_empty(merged) != _without_empty(self._given)
         try:
-            if merged != self._given:
+            if differs:
+                _check_not_refused(merged)
                 loaded = _load(merged, self._last.address)
                 _create_files(loaded)
                 check_start(loaded)
         except Exception as error:
             return _failure_of(error, logs=False)
-        return merged != self._given
+        return differs
 
 
-def _merged(remembered: dict[str, str], given: dict[str, str]) -> dict[str, str]:
+def _merged(remembered: dict[str, str], start: files.Start) -> dict[str, str]:
+    """Returns the settings for this start. Empty values stay, as a record of a deliberate reset."""
     from metastore.node.settings.schema import schema
 
+    # The user of a member must never get a store of its own because the folder has lost its list.
+    has_lost_list = _only(_OF_CLUSTER, start.known) and remembered.keys().isdisjoint(_OF_CLUSTER)
+    if has_lost_list or not Path(files.LAST_START).exists():
+        remembered = remembered | start.known
     names = {"config", *(entry.name for entry in schema())} - {"data_dir"}
-    return {name: value for name, value in (remembered | given).items() if value and name in names}
+    return {name: value for name, value in (remembered | start.settings).items() if name in names}
+
+
+def _without_empty(settings: dict[str, str]) -> dict[str, str]:
+    return {name: value for name, value in settings.items() if value}
+
+
+def _only(names: Sequence[str], settings: dict[str, str]) -> dict[str, str]:
+    return {name: settings[name] for name in names if settings.get(name)}
+
+
+def _check_not_refused(settings: dict[str, str]) -> None:
+    """Raises StillRefused."""
+    with suppress(FileNotFoundError):
+        refusal = json.loads(Path(files.REFUSAL).read_bytes())
+        if refusal["settings"] == _only(_PLACING, settings):
+            raise StillRefused(refusal["text"])
 
 
 def _load(given: dict[str, str], address: str) -> "Settings":
@@ -184,7 +239,7 @@ def _load(given: dict[str, str], address: str) -> "Settings":
     from metastore.node.settings.sources import combine, read_file
 
     config = given.get("config")
-    own = {name: value for name, value in given.items() if name != "config"}
+    own = {name: value for name, value in given.items() if value and name != "config"}
     sources = [(f"file {config}", read_file(Path(config)))] if config else []
     sources.append(("setting", own))
     named = {name for _, values in sources for name in values}
@@ -193,6 +248,8 @@ def _load(given: dict[str, str], address: str) -> "Settings":
     settings = combine([("default", defaults), *sources, ("folder", {"data_dir": files.DATA})])
     if "secret_file" not in named:
         settings = replace(settings, secret_file=None if settings.insecure else Path(files.SECRET))
+    elif own.get("secret_file") == files.SECRET:
+        settings = replace(settings, secret_file=Path(files.SECRET))
     return replace(settings, data_dir=Path(files.DATA))  # relative; see the top of this module
 
 
@@ -221,6 +278,8 @@ def _failure_of(error: Exception, *, logs: bool) -> files.Message:
     from metastore.node.exit_codes import NodeExitCode, describe
     from metastore.node.process import log_failure
 
+    if isinstance(error, StillRefused):
+        return {"error": "NodeStopped", "text": str(error), "is_refused": True}
     if logs:
         log_failure(error)
     code, text = describe(error)

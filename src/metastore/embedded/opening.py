@@ -34,6 +34,7 @@ PREFIX = "METASTORE_"
 _ADDRESS = re.compile(r".*://.*|[^/]+:\d+")  # "./a:1" is a folder
 # A new folder may contain these names, and hidden ones.
 _EXPECTED_NAMES = {files.SECRET, files.DATA, files.LAST_START, "lost+found"}
+_EXPECTED_NAMES |= {files.LOCK, files.CONTROL, files.LOG, files.OLD_LOG}
 
 
 def open(
@@ -93,6 +94,8 @@ def reach(folder: str | os.PathLike[str], **arguments: object) -> tuple[Target, 
     prepare_folder(path)
     if secret_file := settings.get("secret_file"):
         _warn_of_another_secret(path, secret_file)
+        if Path(secret_file).resolve() == path.resolve() / files.SECRET:
+            settings["secret_file"] = files.SECRET  # stays right if the folder is renamed
     environment = FolderEnvironment(Attachment(path, settings))
     return environment.target, environment
 
@@ -156,7 +159,7 @@ def prepare_folder(folder: Path) -> None:
             )
         names = {name for name in os.listdir(folder) if not name.startswith(".")}
         foreign = sorted(names - _EXPECTED_NAMES)
-        if foreign and not (folder / files.LOCK).exists():
+        if foreign and not (folder / files.LAST_START).exists():
             raise SettingsInvalid(
                 f"the folder {folder} contains other files, such as {foreign[0]!r}; the store "
                 f"needs a folder of its own, such as {folder / 'metastore'}"
@@ -176,14 +179,16 @@ class FolderEnvironment(SocketEnvironment):
         self._close = weakref.finalize(self, attachment.close)  # also for a dropped client
         self._close.atexit = False  # the client still releases its locks then
         super().__init__()
-        self._endpoint = parse_node_address(attachment.address).client
+        endpoint = parse_node_address(attachment.address).client
+        self._own_endpoints = {endpoint}  # a copy of the folder can take a former one
         security = read_security(attachment.secret_file)
-        self.target = Target([self._endpoint], security and _FolderSecurity(attachment))
+        self.target = Target([endpoint], security and _FolderSecurity(attachment))
 
     def connect(self, endpoint: str, curve: CurveClient | None) -> SocketChannel:
         problem = self._attachment.problem()
         present = parse_node_address(self._attachment.address).client
-        if endpoint not in (self._endpoint, present):
+        self._own_endpoints.add(present)
+        if endpoint not in self._own_endpoints and not self._attachment.is_refused:
             return super().connect(endpoint, curve)
         if problem:
             raise CannotConnect(problem)

@@ -1,0 +1,82 @@
+"""What deployments and people do to a folder, and to the files around it."""
+
+import os
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+from node_processes import eventually
+from opened_folders import Programs, next_line, node_of
+
+import metastore
+from metastore.cli.folder import stop_node
+from metastore.embedded import files
+
+
+def test_the_client_of_a_copy_never_reaches_the_original(programs: Programs) -> None:
+    with programs.open() as store:
+        store.put("key", "value")
+    stop_node(programs.folder)
+    shutil.copytree(programs.folder, programs.root / "copy")
+    original, copy = programs.open(), programs.open("copy")
+    for number in range(2):
+        copy.put(f"copy/{number}", "")
+        node_of(programs.root / "copy").kill()
+    assert copy.range("", prefix=True).count == 3
+    assert original.range("", prefix=True).count == 1
+
+
+def test_the_node_outlives_the_release_that_has_started_it(programs: Programs) -> None:
+    release = programs.root / "release"
+    release.mkdir()
+    programs.folder.mkdir()
+    (release / "data").symlink_to(programs.folder)
+    (release / "metastore").symlink_to(Path(metastore.__file__).parent)
+    code = "import metastore; store = metastore.open('release/data'); print(); input()"
+    old = programs.start(code, os.environ | {"PYTHONPATH": str(release)})
+    next_line(old)
+    store, node = programs.open(), node_of(programs.folder)
+    old.communicate("\n")
+    shutil.rmtree(release)
+    code = (
+        "import os, metastore; metastore.open('data').lock('a', ttl_s=3600).acquire(); os._exit(0)"
+    )
+    assert programs.start(code).wait() == 0
+    assert store.lock("a").acquire(timeout_s=30)
+    assert node_of(programs.folder) == node
+
+
+def test_a_project_can_be_renamed_while_its_node_runs(programs: Programs) -> None:
+    old = programs.open("old/data")
+    (programs.root / "old").rename(programs.root / "new")
+    programs.open("new/data").put("key", "value")
+    assert old.get("key").text == "value"
+
+
+def test_users_follow_a_store_that_has_taken_the_place_of_theirs(programs: Programs) -> None:
+    old = programs.open()
+    lock = old.lock("job", ttl_s=3600)
+    lock.acquire()
+    programs.folder.rename(programs.root / "aside")
+    programs.open().put("key", "new")
+    eventually("the old lock is lost", lambda: not lock.is_held)
+    assert old.get("key").text == "new"
+
+
+def test_the_socket_and_the_lock_files_can_be_deleted(programs: Programs) -> None:
+    programs.open().put("key", "value")
+    node = node_of(programs.folder)
+    for name in (files.CONTROL, files.LOCK, f"{files.DATA}/lock"):
+        (programs.folder / name).unlink()
+    assert programs.open().get("key").text == "value"
+    eventually("the data are locked again", (programs.folder / files.DATA / "lock").exists)
+    assert node_of(programs.folder) == node
+
+
+def test_a_frozen_program_gets_a_clear_error(
+    programs: Programs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sys, "frozen", True, raising=False)
+    with pytest.raises(metastore.NodeStopped, match=r"a frozen program.*METASTORE_URL"):
+        programs.open()
