@@ -3,7 +3,8 @@
 driver         sends requests and receives replies, in the threads of the callers
 routing        numbers the writes, and is the only module that decides about retries
 watch_manager  moves a watch to another node if its node fails; watch_state has its position
-discovery      the members and the leader, and the open connections to them
+pool           the open connections, and the choice of one for a request
+discovery      the members, the leader and the history, as the nodes have reported them
 connection     one connection, and the requests that wait on it
 environment    the interfaces to clocks and sockets, which the simulator replaces
 sockets        the real sockets; client_keys.py has their keys

@@ -36,8 +36,9 @@ from metastore.client.connections.connection import (
     unknown_of,
     unknown_write,
 )
-from metastore.client.connections.discovery import ConnectionPool, Discovery
+from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.environment import ClientEnvironment
+from metastore.client.connections.pool import ConnectionPool
 from metastore.client.connections.watch_manager import WatchManager
 from metastore.client.errors import (
     InvalidRequest,

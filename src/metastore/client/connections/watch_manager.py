@@ -9,7 +9,7 @@ import logging
 from collections.abc import Iterator, Sequence
 
 from metastore.client.connections.connection import Connection, PendingRequest, refusal_error
-from metastore.client.connections.discovery import ConnectionPool
+from metastore.client.connections.pool import ConnectionPool
 from metastore.client.connections.watch_state import EventBatch, WatchState
 from metastore.client.errors import Compacted, MetastoreError, Unavailable
 from metastore.transport.protocol import envelope

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from metastore import Client, NotRaftLeader
-from metastore.client.connections import discovery
+from metastore.client.connections import pool
 from metastore.client.tests.fake_node import FakeNode
 from metastore.testing.waiting import eventually
 from metastore.transport.protocol import schema
@@ -61,8 +61,8 @@ def test_a_client_pinned_to_a_node_without_data_learns_the_leader(make_cluster: 
 def test_a_write_to_the_leader_does_not_overtake_a_forwarded_one(
     make_cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(discovery, "REFRESH_S", 0.05)
-    monkeypatch.setattr(discovery, "DIRECT_AGAIN_S", 0.0)
+    monkeypatch.setattr(pool, "REFRESH_S", 0.05)
+    monkeypatch.setattr(pool, "DIRECT_AGAIN_S", 0.0)
     cluster = make_cluster(2, leader_id=2)
     address, cluster[2].client_address = cluster[2].client_address, NOBODY
     # The client sends a greeting only after the node has answered the previous one.
@@ -99,7 +99,7 @@ def read_until(client: Client, condition: Callable[[], bool]) -> None:
 def test_a_client_follows_a_cluster_whose_nodes_change_their_addresses_in_turn(
     make_cluster: Any, monkeypatch: pytest.MonkeyPatch, is_leader_named: bool
 ) -> None:
-    monkeypatch.setattr(discovery, "REFRESH_S", 0.01)
+    monkeypatch.setattr(pool, "REFRESH_S", 0.01)
     cluster = make_cluster(2, leader_id=1)
     old = list(cluster.nodes)
     named = cluster[1 if is_leader_named else 2]

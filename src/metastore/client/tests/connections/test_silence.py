@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from metastore import Client, PutResult
-from metastore.client.connections import connection, discovery, routing
+from metastore.client.connections import connection, pool, routing
 from metastore.client.connections.connection import (
     DOUBT_S_MAX,
     FRAMES_MAX,
@@ -213,7 +213,7 @@ def test_a_late_reply_ends_a_call_that_was_sent_again(cluster: Any) -> None:
 def test_a_watch_moves_to_another_node_if_a_node_stops_answering(
     make_cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(discovery, "REFRESH_S", 0.05)
+    monkeypatch.setattr(pool, "REFRESH_S", 0.05)
     cluster = make_cluster(2, leader_id=1)
     with Client(cluster[1].address) as client, client.watch("a") as watch:
         reader = in_background(lambda: watch.get(timeout_s=WAIT_S))

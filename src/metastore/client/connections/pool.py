@@ -1,0 +1,343 @@
+"""Opens, checks and replaces the connections of a client, and chooses one for each request.
+
+Not thread-safe. No method blocks. All times are in seconds of the driver's `now()`.
+"""
+
+import itertools
+from collections.abc import Callable, Sequence
+
+from metastore.client.connections.client_keys import OTHER_KEY, TOO_SLOW, ClientSecurity
+from metastore.client.connections.connection import Connection, refusal_error
+from metastore.client.connections.discovery import ELECTION_S, Discovery
+from metastore.client.connections.environment import CannotConnect, ClientEnvironment
+from metastore.client.errors import MetastoreError, WrongCluster
+from metastore.transport.encryption.curve_keys import CurveClient
+from metastore.transport.protocol import envelope
+from metastore.transport.protocol.envelope import ErrorCode
+
+QUESTION_S_MIN = 0.05  # seconds between two equal questions about the leader to one node
+REFRESH_S = 1.0  # seconds between two updates of the member list while there are no errors
+QUESTION_S_MAX = 3.0  # seconds after which the client repeats a question without a reply
+NEXT_ENDPOINT_S = 0.1  # seconds for an endpoint to answer before the client tries the next one
+DETOUR_S = 0.3  # seconds for the leader to answer before another node is asked to forward
+DIRECT_AGAIN_S = 5.0  # seconds between two attempts to reach the leader while another node forwards
+OLDER_HISTORY = (
+    "this node has the store from before a restore, and this client has used the restored one. "
+    "Stop the node; if the restore was undone, restart the program"
+)
+OTHER_STORE = "this node belongs to another store than the nodes that this client has used"
+
+
+class ConnectionPool:
+    """The connections of one client, at most one for each endpoint."""
+
+    def __init__(
+        self,
+        environment: ClientEnvironment,
+        discovery: Discovery,
+        security: ClientSecurity | None,
+    ) -> None:
+        self.discovery = discovery
+        self.connections: dict[str, Connection] = {}
+        # The error of a node that refused this client permanently.
+        self.refusal: MetastoreError | None = None
+        self.changes_count = 0  # grows when the set of connections changes
+        # Called with the connection on which the new history was found.
+        self.on_cluster_replaced: Callable[[Connection], None] = lambda connection: None
+        self._environment = environment
+        self._security = security
+        self._with_old_key: set[str] = set()  # endpoints whose next connection uses the old secret
+        self._request_ids = itertools.count(1)
+        self._greeted_at: dict[str, float] = {}
+        self._detour: Connection | None = None  # to the node that forwards to the leader
+        self._avoided = ""  # the endpoint of the last node that could not forward
+        # The endpoint of a leader that could not be reached, and when to try it again.
+        self._unreached_leader = ""
+        self._next_dial_at = 0.0
+
+    def next_id(self) -> int:
+        return next(self._request_ids)
+
+    def ask_everyone(self, now: float) -> None:
+        """Asks every node that the client can reach for the members and a working leader."""
+        other_than = self.discovery.failed_leader_id(now)
+        for endpoint in self.discovery.endpoints():
+            connection = self.connection_or_none(endpoint, now)
+            if connection is not None and connection.is_ready:
+                self.ask_for_leader(connection, other_than, now)
+
+    def ask_for_leader(self, connection: Connection, other_than: int, now: float) -> None:
+        """Asks the node to reply when it knows a leader with another id than `other_than`."""
+        pause_s = QUESTION_S_MAX if connection.question_id else QUESTION_S_MIN
+        if other_than != connection.other_than or now - connection.asked_at >= pause_s:
+            connection.ask_for_leader(self.next_id(), self.discovery.cluster_id, other_than)
+
+    def refresh(self, now: float) -> None:
+        """Sends a HELLO to the connected nodes every REFRESH_S seconds. All nodes can move to new
+        addresses one after the other. The client must receive the new addresses before the last old
+        one stops working."""
+        for endpoint, connection in self.connections.items():
+            is_due = now - self._greeted_at.get(endpoint, 0.0) > REFRESH_S
+            if is_due and connection.is_ready and not connection.greeting_ids:
+                self.greet(connection, now)
+
+    def greet(self, connection: Connection, now: float) -> None:
+        """Queues a HELLO. The client no longer waits for replies to earlier ones."""
+        connection.greeting_ids.clear()
+        self._greeted_at[connection.endpoint] = now
+        connection.greet(self.next_id(), self.discovery.cluster_id)
+
+    def leader_or_none(self, now: float) -> Connection | None:
+        """Returns the connection for requests that need the leader, or None. If the client cannot
+        reach the leader, returns the connection to a node that forwards requests; see
+        `is_detour`."""
+        if now < self.discovery.pause.until:
+            if not self.discovery.leader_id:
+                self.ask_everyone(now)
+            return None
+        endpoint = self.discovery.leader_endpoint_or_none()
+        direct = None if endpoint is None else self._direct_or_none(endpoint, now)
+        if direct is not None and direct.is_ready and not direct.is_silent(now):
+            # New requests must not overtake those that are still being forwarded.
+            if self._detour is not None and self._detour.has_forwarded():
+                return None
+            self._end_detour()
+            return direct
+        if self._is_leader_out_of_reach(endpoint, direct, now):
+            return self._detour_or_none(now)
+        if direct is None or direct.is_silent(now):
+            self.discovery.leader_id = 0
+            self.ask_everyone(now)
+        return None
+
+    def farewell_connection_or_none(self) -> Connection | None:
+        """Returns the existing connection to the leader, or to the node that forwards to it.
+        Returns None if there is none."""
+        endpoint = self.discovery.leader_endpoint_or_none()
+        return self._detour or self.connections.get(endpoint or "")
+
+    def is_detour(self, connection: Connection) -> bool:
+        """Returns whether the node of this connection forwards requests to the leader."""
+        return connection is self._detour
+
+    def _direct_or_none(self, endpoint: str, now: float) -> Connection | None:
+        """Returns the connection to the leader itself. While another node forwards, the client
+        tries to reach the leader only every DIRECT_AGAIN_S seconds. Otherwise a host name that
+        cannot be resolved could delay all connections."""
+        if self._detour is not None and endpoint not in self.connections:
+            if endpoint == self._unreached_leader and now < self._next_dial_at:
+                return None
+            self._unreached_leader, self._next_dial_at = endpoint, now + DIRECT_AGAIN_S
+        return self.connection_or_none(endpoint, now)
+
+    def _is_leader_out_of_reach(
+        self, endpoint: str | None, direct: Connection | None, now: float
+    ) -> bool:
+        if endpoint is None:
+            return self.discovery.is_pinned
+        if self.discovery.is_out_of_reach(endpoint, now):
+            return True
+        if direct is None:
+            return False
+        if not direct.is_ready:
+            return now - direct.made_at > DETOUR_S
+        return direct.is_silent(now - ELECTION_S)  # after a crash, another node would lead by now
+
+    def _detour_or_none(self, now: float) -> Connection | None:
+        detour = self._detour
+        if detour is None or detour.is_silent(now):
+            detour = self.any_or_none(now, [self._avoided])
+        if detour is None:
+            self.discovery.leader_id = 0
+            self.ask_everyone(now)
+            return None
+        self._detour, self.discovery.is_detouring = detour, True
+        return detour
+
+    def on_detour_failed(self, connection: Connection) -> None:
+        """Chooses another node to forward, because this one could not. Does nothing while this node
+        still forwards other requests, because new requests must not overtake them."""
+        if connection is self._detour and not connection.has_forwarded():
+            self._avoided, self._detour = connection.endpoint, None
+
+    def _end_detour(self) -> None:
+        self._detour = None
+        self._avoided = ""
+        self.discovery.is_detouring = False
+
+    def any_or_none(self, now: float, avoided: Sequence[str] = ()) -> Connection | None:
+        """Returns the connection to the first endpoint that answers and has data, in the order
+        given by the program. Tries the `avoided` endpoints last, in their order. A node that
+        serves no keys yet is the last choice."""
+        waiting: Connection | None = None
+        endpoints = list(self.discovery.endpoints())
+        for endpoint in avoided:
+            if endpoint in endpoints:
+                endpoints.remove(endpoint)
+                endpoints.append(endpoint)
+        for endpoint in endpoints:
+            connection = self.connection_or_none(endpoint, now)
+            if connection is None or connection.is_silent(now):
+                continue
+            if connection.is_ready:
+                if connection.not_serving:
+                    waiting = waiting or connection
+                elif self.discovery.holds_data(endpoint, now):
+                    return connection
+                continue
+            if now - connection.made_at < NEXT_ENDPOINT_S:
+                return None  # wait a moment for this endpoint before trying the next one
+        return waiting
+
+    def why_not_serving(self, connection: Connection, now: float) -> str:
+        """Returns the reason of a node that serves no keys yet, and asks for news. The client sends
+        it no such request, because the reply could come from a history that it does not know."""
+        self.ask_for_leader(connection, 0, now)
+        for endpoint in self.discovery.endpoints():
+            self.connection_or_none(endpoint, now)
+        return f"{connection.address}: {connection.not_serving}"
+
+    def connection_or_none(self, endpoint: str, now: float) -> Connection | None:
+        """Returns the connection to the endpoint, and creates it if necessary. Returns None during
+        the pause after a failure."""
+        connection = self.connections.get(endpoint)
+        if connection is None and self.discovery.may_connect(endpoint, now):
+            curve = self._next_curve_or_none(endpoint)
+            try:
+                channel = self._environment.connect(endpoint, curve)
+            except CannotConnect as error:
+                self.discovery.on_lost(endpoint, str(error), now)
+                return None
+            connection = Connection(channel, endpoint, self._environment.now, curve)
+            self.greet(connection, now)
+            self.connections[endpoint] = connection
+            self.changes_count += 1
+        return connection
+
+    def _next_curve_or_none(self, endpoint: str) -> CurveClient | None:
+        if self._security is None:
+            return None
+        curve = self._security.curves()[-1 if endpoint in self._with_old_key else 0]
+        self._with_old_key.discard(endpoint)
+        return curve
+
+    def _has_another_key(self, connection: Connection) -> bool:
+        """Returns whether the node has refused the handshake, and an older key is left to try."""
+        if self._security is None or connection.refusal not in (OTHER_KEY, TOO_SLOW):
+            return False
+        return connection.curve in self._security.curves()[:-1]
+
+    def on_welcome(self, connection: Connection, welcome: envelope.Welcome) -> None:
+        connection.greeting_ids.discard(welcome.request_id)
+        if self.discovery.cluster_id in (0, welcome.cluster_id):
+            connection.refusal = self._follow_history(connection, welcome)
+            if connection.refusal:
+                connection.is_broken, connection.is_ready = True, False
+                return
+        connection.not_serving = welcome.refusal
+        try:
+            self.discovery.on_welcome(
+                connection.endpoint,
+                welcome.cluster_id,
+                welcome.node_id,
+                welcome.leader_id,
+                welcome.members,
+            )
+        except WrongCluster as error:
+            self._on_other_cluster(connection, error)
+            return
+        connection.is_ready = True
+        self.discovery.on_reached(connection.endpoint)
+        if welcome.request_id == connection.question_id:
+            connection.question_id = 0
+            if welcome.leader_id not in (0, connection.other_than):
+                self.discovery.pause.until = 0.0  # the client has waited for this
+
+    def _follow_history(self, connection: Connection, welcome: envelope.Welcome) -> str:
+        """Moves the client to the history of this node if that has replaced the known one. Returns
+        why the client must not use the node, or ""."""
+        known, found = self.discovery.history, welcome.history
+        if welcome.refusal:
+            # The leader of a store that waits must not hide the leader of one that serves.
+            is_leader = welcome.leader_id == welcome.node_id
+            return welcome.refusal if is_leader and self._is_served_beside(connection) else ""
+        if known is not None and found != known:
+            if found.lineage != known.lineage:
+                if not self._has_replaced_all(connection):
+                    return OTHER_STORE
+            elif found.began_us < known.began_us:
+                return OLDER_HISTORY
+            self.discovery.forget_cluster()
+            self.on_cluster_replaced(connection)
+        self.discovery.history = found
+        return ""
+
+    def _has_replaced_all(self, connection: Connection) -> bool:
+        """Returns whether an unrelated store is all that is left at the addresses of the client."""
+        endpoint = connection.endpoint
+        return endpoint in self.discovery.given and self.discovery.have_others_failed(endpoint)
+
+    def _is_served_beside(self, connection: Connection) -> bool:
+        others = (other for other in self.connections.values() if other is not connection)
+        return any(other.is_ready and not other.not_serving for other in others)
+
+    def on_greeting_failed(self, connection: Connection, failure: envelope.Error) -> None:
+        connection.greeting_ids.discard(failure.request_id)
+        text = f"{connection.address}: {failure.message or failure.code}"
+        if failure.code == ErrorCode.WRONG_CLUSTER:
+            self._on_other_cluster(connection, refusal_error(failure.code, text))
+        elif failure.code in (ErrorCode.WRONG_VERSION, ErrorCode.PERMISSION_DENIED):
+            self.refusal = refusal_error(failure.code, text)
+        elif not connection.is_ready:
+            # The handshake succeeded, but the node refuses this client for now. It has too many
+            # clients, or cannot confirm the client's token.
+            connection.refusal = failure.message or failure.code
+            connection.is_broken = True
+
+    def _on_other_cluster(self, connection: Connection, error: MetastoreError) -> None:
+        """Processes the reply of a node that belongs to another cluster. If a cluster restored from
+        a backup has replaced the old one, the client continues with the restored cluster."""
+        now = self._environment.now()
+        if connection.greeted_cluster_id != self.discovery.cluster_id:
+            self.greet(connection, now)  # the HELLO had the id of the replaced cluster
+            return
+        is_old_cluster_alive = any(
+            other.is_ready and not other.check_broken() and not other.is_silent(now)
+            for other in self.connections.values()
+            if other is not connection
+        )
+        if self.discovery.is_given_member(connection.endpoint) and not is_old_cluster_alive:
+            self.discovery.forget_cluster()
+            self.on_cluster_replaced(connection)
+            self.greet(connection, now)
+        elif connection.endpoint in self.discovery.given:
+            self.refusal = error
+        else:  # an address reported by a node, which leads to another cluster from this machine
+            connection.refusal = str(error)
+            connection.is_broken = True
+
+    def forget(self, connection: Connection, reason: str, now: float) -> None:
+        """Closes a connection. The caller must handle the calls that were in flight on it."""
+        if self.connections.get(connection.endpoint) is connection:
+            del self.connections[connection.endpoint]
+            self._greeted_at.pop(connection.endpoint, None)
+        self.changes_count += 1
+        if connection is self._detour:
+            self._detour = None
+        has_another_key = self._has_another_key(connection)
+        if has_another_key:
+            self._with_old_key.add(connection.endpoint)
+        self.discovery.on_lost(
+            connection.endpoint,
+            reason,
+            now,
+            is_refusal=bool(connection.refusal),
+            pauses=not has_another_key,
+        )
+        connection.close()
+
+    def close(self) -> None:
+        for connection in self.connections.values():
+            connection.close()
+        self.connections.clear()
+        self.changes_count += 1
