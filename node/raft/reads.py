@@ -72,9 +72,14 @@ def _holds_lease(raft: RaftState) -> bool:
     # A node that received TimeoutNow can win an election during the lease.
     if not raft.config.check_quorum or raft.timeout_now_sent:
         return False
+    return raft.ticks < lease_end_tick(raft)
+
+
+def lease_end_tick(raft: RaftState) -> int:
+    """Returns the first tick at which this leader can no longer rely on the promises."""
     # The followers can have other settings than this node, for example during a rolling change.
     lease_ticks = min(raft.config.lease_ticks, raft.reads.promise_ms // raft.config.tick_ms)
-    return raft.ticks - raft.reads.lease_tick < lease_ticks
+    return raft.reads.lease_tick + lease_ticks
 
 
 def on_read_index_as_follower(raft: RaftState, request: ReadIndex) -> None:

@@ -13,6 +13,7 @@ from metastore.engines.contract import StorageDamaged, StorageFailed
 from metastore.node.raft.invariants import check_invariants
 from metastore.node.raft.messages import StorageAppend
 from metastore.node.raft.model import Entry, LogLost, RaftFailed, RaftRole
+from metastore.node.raft.reads import lease_end_tick
 from metastore.node.storage.disk import Append
 from metastore.node.storage.identity import LostData, RemovedFromCluster
 from metastore.testing.simulator.machine.node import SimulatedNode
@@ -97,6 +98,8 @@ class StandingCheckers:
             self._check_new_leader(node)
             if self.trusts_clocks:
                 self._check_leases(node)
+        if self.trusts_clocks and core.lease_index_or_none() and real.ticks.is_current():
+            self._check_promises(node)
         if core.commit_index > progress.commit_index:
             self._check_committed(node, progress.commit_index)
         if real.store.last_applied > progress.last_applied:
@@ -148,6 +151,19 @@ class StandingCheckers:
             if node.real.core.lease_index_or_none() is not None and node.real.ticks.is_current():
                 text = f"while node {node.node_id} holds the lease of term {node.real.core.term}"
                 raise Violation(f"node {leader.node_id} leads in term {term} {text}")
+
+    def _check_promises(self, leader: SimulatedNode) -> None:
+        """Checks that no majority may vote before the lease of this leader ends."""
+        raft = leader.real.core.raft
+        lease_ms = (lease_end_tick(raft) - raft.ticks - 1) * leader.settings.tick_ms  # at least
+        voters, free = raft.configuration.voters, []
+        for node_id in sorted(voters - self.emptied - {leader.node_id}):
+            if (node := self._nodes.get(node_id)) and node.loop is not None:
+                other = node.real.core.raft
+                if (other.promised_until - other.ticks) * node.settings.tick_ms <= lease_ms:
+                    free.append(node_id)
+        if 2 * len(free) > len(voters):
+            raise Violation(f"the lease of node {leader.node_id} outlasts the promises of {free}")
 
     def _check_deadlines(self, node: SimulatedNode) -> None:
         """Checks that the node would end no lease of a client early if it became the leader."""

@@ -373,8 +373,6 @@ HARMS: dict[str, Callable[[Harm], Mend]] = {
     "bit rot": _bit_rot,
 }
 
-MOST_LASTING_S = 4.0
-
 
 class Nemesis:
     """Draws faults from `start` until `stop`. `stop` repairs all faults at once."""
@@ -420,7 +418,7 @@ class Nemesis:
         number = self._drawn_count
         self._drawn_count += 1
         kind = self._chance.choice(self._options.kinds)
-        lasting_s = self._chance.random() * MOST_LASTING_S
+        lasting_s = self._chance.random() * self._options.lasting_s
         # Each fault has its own random numbers, so that leaving out a fault does not change the
         # next ones.
         harm = Harm(self._cluster, random.Random(self._chance.getrandbits(64)))

@@ -46,6 +46,7 @@ class Options:
     kinds: tuple[str, ...] = ()
     fault_s: float = 10.0
     pause_s: float = 1.0
+    lasting_s: float = 4.0  # the longest time until a fault is undone
     clients: int = 4
     watchers: int = 2
     recipes: tuple[str, ...] = ()
@@ -105,6 +106,10 @@ def _draw_leases(options: Options, chance: random.Random) -> None:
         options.ttls_s = range(CHECKPOINT_TTL_MIN_S + 1, chance.randint(13, 21))
         options.fault_s += chance.choice((1, 2)) * CHECKPOINT_INTERVAL_S
         options.clients, options.lease_holders = 1, 6
+        # A node must miss renewals and the record after them, and then catch up from the log.
+        options.kinds = tuple(dict.fromkeys((*options.kinds[::4], "lonely node")))
+        options.pause_s, options.lasting_s = 2.5, 1.5 * CHECKPOINT_INTERVAL_S
+        options.settings["snapshot_trailing_entries"] = 1000
 
 
 def draw_node_settings(chance: random.Random) -> dict[str, Any]:
