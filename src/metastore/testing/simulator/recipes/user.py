@@ -274,7 +274,9 @@ class RecipeUser(Agent):
         async def check() -> None:
             # One read, because a job can become a dead job at any time.
             found = await self._steps.range(b"queue/", b"queue0")
-            jobs = [one.text for one in found.items if one.key.split(b"/")[1] in (b"jobs", b"dead")]
+            jobs = [
+                one.text for one in found.items if one.key.split(b"/")[1] in (b"#jobs", b"#dead")
+            ]
             self._ledger.check_jobs(jobs, ATTEMPTS_MAX)
             if "replica" in self.rounds:
                 async with AsyncReplicatedMachine(self._steps, "machine", Commands()) as new:
