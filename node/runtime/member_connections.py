@@ -97,6 +97,7 @@ class Links:
             return
         addresses = self._address_book.snapshot_addresses()
         connected = self._sockets.sender.keep_connected(addresses)
+        self.unreached_snapshots = counted(self.unreached_snapshots, addresses, connected)
         connected = self._sockets.peers.counters()["connected"] if addresses else ()
         self.unreached_peers = counted(self.unreached_peers, addresses, connected)
         self._pause_s = 0.0 if self.unreached_peers or self.unreached_snapshots else PAUSE_S
