@@ -42,14 +42,18 @@ def test_another_thread_can_end_an_acquisition_but_not_release_a_block(store: Lo
     with ThreadPoolExecutor(1) as pool:
         pool.submit(lock.__enter__).result()  # as FastAPI runs a dependency
         lock.check()
-        with pytest.raises(ClientMisused, match="block of another thread"):
+        with pytest.raises(ClientMisused, match="another thread or task holds"):
             lock.release()
         lock.__exit__(None)
         with lock:
             lock.release()
             assert pool.submit(lock.acquire).result()
-        assert lock.is_held, "the end of the block has released the next acquisition"
+        assert not lock.is_held
+        pool.submit(lock.release).result()  # the end of the block has not released it
+    with lock:
         lock.release()
+        lock.acquire()
+    assert not lock.is_held
 
 
 def test_a_thread_that_has_not_got_the_lock_cannot_release_it(store: LocalCluster) -> None:
@@ -73,9 +77,14 @@ def test_tasks_take_turns_and_a_cancelled_one_leaves(store: LocalCluster) -> Non
                     await asyncio.to_thread(lock.check)
                     return lock.fencing_token
 
+            async def give_up() -> bool:
+                with pytest.raises(TimeoutError):
+                    await asyncio.wait_for(lock.acquire(), 0.01)
+                return lock.is_held
+
             assert await asyncio.create_task(lock.acquire())
             tasks = [asyncio.create_task(work()) for _ in range(6)]
-            assert not await asyncio.create_task(lock.acquire(0.01))
+            assert not await asyncio.create_task(give_up())
             tasks[1].cancel()
             await lock.release()
             tasks[0].cancel()  # its turn has just come

@@ -11,7 +11,7 @@ than one it has received before. Tokens only grow.
 
 import math
 from abc import abstractmethod
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import ContextVar
 from functools import partial
 from typing import Self, Unpack
@@ -32,10 +32,22 @@ LONG_WAIT_S = 1.0
 TURN_LOOK_S = 1.0  # until a waiting caller notices `close`, or a release that was interrupted
 
 
+class _Caller:
+    """A thread or a task that has asked for a lock."""
+
+    def __init__(self, thread_or_task: object) -> None:
+        self.thread_or_task = thread_or_task
+
+
+# A variable of the context, so that the tasks of a holder act as the holder, and so that requests
+# which a framework runs in one thread are different callers.
+_CALLER: ContextVar[_Caller | None] = ContextVar("caller", default=None)
+
+
 class _Turn(Contender):
     """One acquisition of a lock object, from the call of `acquire` to the release."""
 
-    caller: object = None
+    caller: _Caller | None = None
     is_acquired = False  # stays True after a loss
     wake: Callable[[], None] | None = None
 
@@ -47,11 +59,6 @@ class _Turn(Contender):
             since = ops.put(entry.key, b"%d" % self._wall_ms(), lease=entry.lease)
             self._keeper.send_later(ops.txn(entry.ownership, [since]))
         return has_won
-
-
-# The turns of others, behind which the last attempt of this thread or task has failed. Not by
-# thread, because a framework can run many requests in one thread, each in a context of its own.
-_FOREIGN_TURNS: ContextVar[Collection[_Turn]] = ContextVar("foreign_turns", default=())
 
 
 class BaseLock(ProcessBound, ForkAware):
@@ -79,6 +86,7 @@ class BaseLock(ProcessBound, ForkAware):
         self._steps = self._idle._steps
         self._name = name
         self._is_blocking = blocking
+        self._callers: WeakSet[_Caller] = WeakSet()  # all that have ever asked for a turn
         self._turns: list[_Turn] = []
         self._blocks: list[_Turn] = []  # of the open `with` blocks, also after an early release
 
@@ -93,8 +101,7 @@ class BaseLock(ProcessBound, ForkAware):
     def is_held(self) -> bool:
         """True from `acquire` to `release`, while the lease is valid by the clock of this machine.
         If the process was paused for too long, the value is False as soon as the process
-        continues. Like `threading.Lock.locked`, it is also True if another thread or task holds
-        this object, unless the caller has just failed to get it."""
+        continues. A thread or task that has never asked for this object sees its present holder."""
         with self._steps.keeper.lock:
             return all(turn._is_valid for turn in self._holders())
 
@@ -125,23 +132,31 @@ class BaseLock(ProcessBound, ForkAware):
             return min(turn.remaining() for turn in self._holders())
 
     def _acquired(self) -> list[_Turn]:
+        """Returns the turns that the caller may see. One that has asked for a turn itself sees no
+        others, so it cannot release them after a failed attempt, or after its own release."""
         self._follow_fork()
-        first, foreign = self._turns[: self._holders_max], _FOREIGN_TURNS.get()
-        return [turn for turn in first if turn.is_acquired and turn not in foreign]
+        turns = [turn for turn in self._turns[: self._holders_max] if turn.is_acquired]
+        return self._of_caller(turns) if _CALLER.get() in self._callers else turns
 
     def _of_caller(self, turns: list[_Turn]) -> list[_Turn]:
-        caller = self._steps.caller()
-        return [turn for turn in turns if turn.caller == caller]
+        return [turn for turn in turns if turn.caller is _CALLER.get()]
+
+    def _note_caller(self) -> _Caller:
+        caller, thread_or_task = _CALLER.get(), self._steps.caller()
+        if caller is None or caller.thread_or_task != thread_or_task:
+            caller = _Caller(thread_or_task)
+            _CALLER.set(caller)
+        self._callers.add(caller)
+        return caller
 
     def _holders(self) -> list[_Turn]:
-        """Returns the acquisitions that the caller can mean. A caller without one of its own works
-        for a holder, as in a thread pool."""
-        acquired = self._acquired()
-        return self._of_caller(acquired) or acquired or [self._idle]
+        """Returns the acquisitions that the caller can mean. One that has never asked for a turn
+        works for a holder, as in a thread pool."""
+        return self._acquired() or [self._idle]
 
     def _holder(self) -> _Turn:
         *others, newest = self._holders()
-        if others and newest.caller != self._steps.caller():
+        if others and newest.caller is not _CALLER.get():
             raise ClientMisused(
                 "several other threads or tasks hold this semaphore; read its key and its token "
                 "in the one that has acquired it"
@@ -149,7 +164,12 @@ class BaseLock(ProcessBound, ForkAware):
         return newest
 
     async def _acquire(
-        self, timeout_s: float | None, blocking: bool | None, *, is_in_block: bool = False
+        self,
+        caller: _Caller,
+        timeout_s: float | None,
+        blocking: bool | None,
+        *,
+        is_in_block: bool = False,
     ) -> bool:
         check_timeout(timeout_s)
         if blocking is not None:
@@ -161,7 +181,7 @@ class BaseLock(ProcessBound, ForkAware):
         self._steps.keeper.check_open()
         turn = self._make_turn()
         turn._role, turn._holders_max = self._role, self._holders_max
-        turn.caller = self._steps.caller()
+        turn.caller = caller
         try:
             self._turns.append(turn)
             if await self._wait_for_turn(turn, deadline):
@@ -178,8 +198,6 @@ class BaseLock(ProcessBound, ForkAware):
                 if turn in self._turns:
                     self._turns.remove(turn)
                 self._wake_next()
-                ahead = self._turns[: self._holders_max + 1]
-                _FOREIGN_TURNS.set(WeakSet(one for one in ahead if one.caller != turn.caller))
         return turn.is_acquired
 
     async def _wait_for_turn(self, turn: _Turn, deadline: float) -> bool:
@@ -215,11 +233,12 @@ class BaseLock(ProcessBound, ForkAware):
         with self._steps.keeper.lock:
             acquired = self._acquired()
             loose = [turn for turn in acquired if turn not in self._blocks]
-            turns = self._of_caller(loose) or self._of_caller(acquired) or loose
-            if acquired and not turns:
+            turns = loose or self._of_caller(acquired)
+            if not turns and any(turn.is_acquired for turn in self._turns.copy()):
                 raise ClientMisused(
-                    f"a `with` block of another thread or task holds {self._name!r}; call "
-                    "release() only after acquire() has returned True"
+                    f"another thread or task holds {self._name!r}; call release() once, after "
+                    "acquire() has returned True. To acquire and release in different threads of "
+                    "a pool, make a new lock object each time"
                 )
             turn = _next_to_end(turns or [self._idle])
             entry, turn._entry = turn._held, None
@@ -230,7 +249,7 @@ class BaseLock(ProcessBound, ForkAware):
             self._wake_next()
 
     async def _begin_block(self) -> None:
-        if not await self._acquire(None, None, is_in_block=True):
+        if not await self._acquire(self._note_caller(), None, None, is_in_block=True):
             raise self._idle._timed_out()
 
     async def _end_block(self, error: object) -> None:
@@ -248,6 +267,9 @@ class BaseLock(ProcessBound, ForkAware):
                     self._turns.remove(turn)
         try:
             await turn._end_block(entry, error)
+            own = self._of_caller(self._acquired()) if entry is None else ()
+            if any(one not in self._blocks for one in own):  # released and acquired in the block
+                await self._release()
         finally:
             self._wake_next()
 
@@ -279,11 +301,11 @@ class Lock(BaseLock):
         If both arguments are None, those of `client.lock` apply. Raises LeaseLost if the lease
         ended during the wait.
         """
-        return run(self._acquire(timeout_s, blocking))
+        return run(self._acquire(self._note_caller(), timeout_s, blocking))
 
     def release(self) -> None:
-        """Releases the lock. Any thread can release what `acquire` has taken. Raises ClientMisused
-        if the object is not held, or only by a `with` block of another thread.
+        """Releases the lock. A thread that has never asked for this object can release it for
+        the holder, except in its `with` block. All others but the holder get ClientMisused.
 
         Raises LeaseLost if the lock was lost before. Another client may then have worked on the
         protected data at the same time. If this call raises Unavailable or OutcomeUnknown, the
@@ -311,10 +333,11 @@ class AsyncLock(BaseLock):
     """The lock of the asyncio client, which has the methods of Lock as coroutines. If a waiting
     coroutine is cancelled, it leaves the queue of the lock."""
 
-    async def acquire(
+    def acquire(
         self, timeout_s: float | None = None, *, blocking: bool | None = None
-    ) -> bool:
-        return await self._acquire(timeout_s, blocking)
+    ) -> Coroutine[None, None, bool]:
+        # The caller is noted now, because `asyncio.wait_for` can run the coroutine in another task.
+        return self._acquire(self._note_caller(), timeout_s, blocking)
 
     async def release(self) -> None:
         await self._release()
