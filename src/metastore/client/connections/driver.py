@@ -236,12 +236,6 @@ class Driver(ForkAware):
 
         self._router.discovery.on_new_history = call
 
-    def has_lost_a_node(self) -> bool:
-        """Returns whether a connection has ended while no thread drives. Sends nothing."""
-        with self._lock:
-            connections = () if self._is_driven else self._router.nodes.connections.values()
-            return any(one.is_ready and one.check_broken() for one in connections)
-
     # Watches
 
     @property

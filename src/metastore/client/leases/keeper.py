@@ -50,7 +50,7 @@ from metastore.transport.protocol.schema import Code, Flag, Op, Operation
 
 LOG = logging.getLogger("metastore.client")
 RETRY_S = 0.1  # after a failed keep-alive, until the next one
-CONNECTION_LOOK_S = 1.0  # a restore ends the connections, long before a long lease is due
+KEYS_LOOK_S = 4.0  # between two checks of the keys of a lease whose keep-alives are rarer
 RELEASE_S = 1.0  # the longest time that `close` waits for the cluster
 CLOSING_LOOK_S = 0.01  # between two looks of `close` at work that must stop
 LEASES_PER_WRITE = 3  # that are tried in turn if each is lost before the reply arrives
@@ -233,10 +233,13 @@ class Keeper(ForkAware):
             await self._revoke_after(held, lease)
 
     async def _rest(self, lease: LeaseState, until: float) -> None:
-        """Pauses at most until this time. Has the lease renewed early if a node has gone."""
-        await pause(min(until, self.now() + CONNECTION_LOOK_S))
-        if lease.entries and self._driver.has_lost_a_node():
-            lease.is_due = True
+        """Pauses at most until this time. After a restore, a long lease protects nothing, so an
+        idle holder must not wait for its next keep-alive to learn of that."""
+        look_at = self.now() + KEYS_LOOK_S
+        await pause(min(until, look_at))
+        if look_at <= self.now() < until and lease.entries and lease.is_granted:
+            with suppress(Unavailable, OutcomeUnknown):
+                await self._sweep(lease, min(until, self.now() + KEYS_LOOK_S))
 
     async def _revoke_after(self, held: Sequence[LeaseEntry], lease: LeaseState) -> None:
         """Ends a lease that the new history may have, as soon as no work relies on it. Its keys
@@ -284,6 +287,7 @@ class Keeper(ForkAware):
         await self._send_endings(lease, deadline)
         if not lease.has_keys:
             return
+        newest = max((entry.revision for entry in list(lease.entries)), default=0)
         try:
             listing = [ops.lease_time_to_live(lease.id, keys=True)]
             listed = decode_only(await self.perform(listing, deadline), TimeToLive)
@@ -297,6 +301,8 @@ class Keeper(ForkAware):
             return
         if listed.ttl_s < 0:
             lease.lose(ENDED)
+        elif listed.revision < newest:  # somebody has put back older copies of the disks
+            lease.lose(NEW_HISTORY)
         # The key of an ending that has been added meanwhile is no stray: the ending needs it.
         elif (deletions := _compare(lease, listed)) and not lease.endings:
             await self._background.perform([[deletion] for deletion in deletions], deadline)

@@ -25,7 +25,7 @@ from metastore.testing.simulator.machine.node import SimulatedNode, open_engine
 from metastore.testing.simulator.simulation import SimulatedProcess, Violation
 
 Backup = tuple[SnapshotMeta, bytes]
-NOTICE_S_MAX = 3.0  # for an idle program, after the new history has served another one
+NOTICE_S_MAX = 7.0  # for an idle program, after the new history has served another one
 _SOURCE, _NEW_STATE = Path("/backup/source"), Path("/backup/new")
 
 
@@ -102,7 +102,7 @@ class Disasters:
 
     def play(self) -> None:
         """Raises Violation."""
-        deployment, ttl_s = self._deployment, self._chance.choice((30, 120))
+        deployment, ttl_s = self._deployment, self._chance.choice((30, 120, 600))
         with self.client() as program, program.mirror("config/") as config:
             self._work(program, ttl_s)  # the backup has the lease of the program
             backup = self.back_up(source := self._chance.choice(deployment.listed))
