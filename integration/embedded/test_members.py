@@ -156,8 +156,11 @@ def test_a_user_starts_an_emptied_member_with_its_settings(
 
 
 def test_a_refused_node_stays_out_until_its_folder_is_emptied(
-    programs: Programs, members: list[str], secret_file: Path
+    programs: Programs, members: list[str], secret_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    (programs.root / "settings.toml").touch()  # could name members, but does not
+    monkeypatch.setenv("METASTORE_CONFIG", str(programs.root / "settings.toml"))
+
     def open_member(number: int) -> metastore.Client:
         options = {"members": members, "address": members[number], "secret_file": secret_file}
         return programs.open(f"m{number}", **options)
@@ -168,7 +171,11 @@ def test_a_refused_node_stays_out_until_its_folder_is_emptied(
     first = open_member(0)
     eventually("it says for whom it waits", lambda: members[2] in error_of(first))
     assert open_member(2).get("owner").text == "m0"
+    old_worker = programs.open("m1")
+    lock = old_worker.lock("job", ttl_s=3600)
+    lock.acquire()
     second = open_member(1)
+    eventually("the lock of the refused store is lost", lambda: not lock.is_held)
     eventually("calls raise the cause", lambda: "has data of its own" in error_of(second))
     with pytest.raises(metastore.NodeStopped, match="has data of its own"):
         open_member(1)
@@ -197,4 +204,28 @@ def test_a_restored_folder_grows(programs: Programs, members: list[str], secret_
     for number in (0, 1):
         options = {"members": members, "address": members[number], "secret_file": secret_file}
         store = programs.open(f"m{number}", **options)
+    assert store.get("key").text == "value"
+
+
+def test_the_copy_of_a_stopped_member_does_not_take_its_place(
+    programs: Programs, members: list[str], secret_file: Path
+) -> None:
+    programs.open(members=members, address=members[0], secret_file=secret_file).close()
+    stop_node(programs.folder)
+    shutil.copytree(programs.folder, programs.root / "copy")
+    with pytest.raises(metastore.NodeStopped, match="is a copy of the member in"):
+        programs.open("copy")
+    programs.folder.rename(programs.root / "old")
+    programs.open("copy")
+
+
+def test_a_folder_is_recovered_while_its_program_runs(
+    programs: Programs, members: list[str], secret_file: Path
+) -> None:
+    options = {"members": members[:2], "secret_file": secret_file}
+    store = programs.open(address=members[0], **options)
+    programs.open("lost", address=members[1], **options).close()
+    store.put("key", "value")
+    stop_node(programs.root / "lost")
+    assert programs.command("recover", "--node-id", "1", "--yes").returncode == 0
     assert store.get("key").text == "value"

@@ -1,5 +1,6 @@
 """The option `--dir`, with which commands work on a folder of `metastore.open`, and `stop`."""
 
+import fcntl
 import os
 import socket
 import time
@@ -120,6 +121,20 @@ def stop(ctx: click.Context) -> None:
         fail(text)
     else:
         click.echo(f"the node of {folder} has stopped")
+
+
+def keep_stopped(ctx: click.Context, folder: Path) -> None:
+    """Stops the node. Until the command ends, the programs that use the folder cannot start it."""
+    lock = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    ctx.call_on_close(lambda: os.close(lock))
+    while True:
+        try:
+            return fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            if stop_node(folder) is None:
+                time.sleep(LOOK_S)
+            else:
+                warn("the node was stopped; the programs that use the folder start it again later")
 
 
 def stop_node(folder: Path) -> list[int] | None:

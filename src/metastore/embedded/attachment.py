@@ -54,9 +54,7 @@ class Attachment(ForkAware):
         # Resolved now, because the working directory can change or be deleted before a restart.
         self._start = files.Start({}, __version__, _python(), _import_path(), {})
         self._reset()
-        link = self._attach(settings)
-        self._opened_with = self._start.known
-        self._keep_attached(link)
+        self._keep_attached(self._attach(settings))
 
     def _reset(self) -> None:
         self._lock = threading.RLock()  # reentrant, for `close` in a signal handler
@@ -121,6 +119,9 @@ class Attachment(ForkAware):
             text = f"the node of {self.folder} did not answer within {START_S_MAX:g} s"
             raise NodeStopped(f"{text}; see {log}") from None
         except OSError as error:
+            if not os.path.lexists(self.folder) and isinstance(error, FileNotFoundError):
+                text = f"the folder {self.folder} was moved or deleted; restart the program"
+                raise NodeStopped(f"{text}, or put a folder there") from None
             raise NodeStopped(f"cannot use the folder {self.folder}: {error}") from None
         text = f"the node of {self.folder} ends at each start; see {log}"
         with suppress(OSError, IndexError):
@@ -199,8 +200,10 @@ class Attachment(ForkAware):
                     problem = str(self._error_of(message))
                     LOG.error("%s", problem)
                     self.is_refused = message.get("is_refused", False)
-                    if message.get("is_forgotten"):  # they may have come from another user
-                        self._start = self._start._replace(known=self._opened_with)
+        if self.is_refused:  # the store of this folder protects nothing any more
+            with self._lock:
+                for lease in self._leases:
+                    lease.lose(problem)
         return problem
 
 

@@ -8,7 +8,7 @@ A message is one line with a JSON object. Its key "kind" says what the other key
     ready     from the node: its `address`, its `secret_file` and its `settings`
     stopping  from the node, after `stop`: the process ids of the `users`
     failed    from the node: the name of an `error` of errors.py, and its `text`; `is_refused` if
-              it must not be started again, and `is_forgotten` if the folder has its former settings
+              it must not be started again
 
 A release must understand `attach` and Start of all other releases, so that it can take over. This
 module imports little, because a new node must listen before the other users try to start it.
@@ -62,13 +62,15 @@ class LastStart(NamedTuple):
     """The last start that has succeeded. `others` has the addresses of the other nodes that the
     settings name. `secret_file` is "" if the node has none. It is stored relative to the folder,
     which can be renamed. `former` has the settings and the address from before the last change of
-    `members` or `join`."""
+    `members` or `join`, and `forgotten` those that were refused. `folder` is the path."""
 
     settings: dict[str, str]
     address: str
     secret_file: str
     others: list[str]
     former: tuple[dict[str, str], str] | None = None
+    forgotten: dict[str, str] | None = None
+    folder: str = ""
 
 
 def secret_in(folder: Path, secret_file: str) -> str:

@@ -20,6 +20,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
+from metastore.base.private_files import DIRECTORY_MODE
 from metastore.embedded import files
 
 if TYPE_CHECKING:
@@ -51,6 +52,7 @@ def main(folder: Path, inherited: list[int]) -> NoReturn:
     else:
         try:
             os.chdir(folder)
+            os.chmod(".", DIRECTORY_MODE)
             lock, listener = _lock(), files.listen()
             _detach()
         except OSError as error:
@@ -98,6 +100,7 @@ class Host:
     def __init__(self, folder: Path, start: files.Start, listener: socket.socket) -> None:
         from metastore.embedded.control import Control
 
+        self._folder = folder
         self._start = start
         self._last = files.LastStart({}, "", "", [])
         self._given: dict[str, str] = {}
@@ -108,7 +111,8 @@ class Host:
         """Returns the start of the user whose version or settings must take over, or None."""
         try:
             self._last = files.read_last_start(Path())
-            self._given = _merged(self._last.settings, self._start)
+            self._given = _merged(self._last, self._start)
+            _check_not_copy_of_member(self._last, self._given)
             _check_not_refused(self._given)
             self._run_node()
         except Exception as error:
@@ -140,8 +144,10 @@ class Host:
             if self._last.former is not None and self._is_unaccepted():
                 settings, address = self._last.former
                 secret_file = settings.get("secret_file", files.SECRET)
-                files.write_last_start(Path(), files.LastStart(settings, address, secret_file, []))
-                news["is_forgotten"] = True
+                former = files.LastStart(settings, address, secret_file, [])
+                files.write_last_start(
+                    Path(), former._replace(forgotten=_only(_PLACING, self._given))
+                )
         return news
 
     def _run_node(self) -> None:
@@ -169,16 +175,20 @@ class Host:
         settings, board = loop.node.settings, loop.node.status_board
         others = [str(m.addresses) for m in settings.members if m.node_id != settings.node_id]
         others += map(address_for_client, settings.join)
-        node, last, former = loop.node, self._last, self._last.former
+        node, last = loop.node, self._last
+        former, forgotten = last.former, last.forgotten
         self._is_unaccepted = lambda: node.is_enrolling or bool(node.split_guard.waits_for)
         if last.address and _only(_OF_CLUSTER, last.settings) != _only(_OF_CLUSTER, self._given):
-            former = (_without_empty(last.settings), last.address)
+            former, forgotten = (_without_empty(last.settings), last.address), None
+            Path(files.REFUSAL).unlink(missing_ok=True)
         started = files.LastStart(
             self._given,
             str(NodeAddress(*map(_seen_from_here, loop.node.sockets.with_ports(settings.binds)))),
             str(settings.secret_file or ""),
             others,
             former,
+            forgotten,
+            str(self._folder),
         )
         if started != self._last:
             files.write_last_start(Path(), started)
@@ -190,7 +200,7 @@ class Host:
         they are wrong, so that a mistake does not stop a node that runs."""
         from metastore.node.opening import check_start
 
-        merged = _merged(self._given, start)
+        merged = _merged(self._last, start)
         differs = _without_empty(merged) != _without_empty(self._given)
         try:
             if differs:
@@ -203,13 +213,15 @@ class Host:
         return differs
 
 
-def _merged(remembered: dict[str, str], start: files.Start) -> dict[str, str]:
+def _merged(last: files.LastStart, start: files.Start) -> dict[str, str]:
     """Returns the settings for this start. Empty values stay, as a record of a deliberate reset."""
     from metastore.node.settings.schema import schema
 
     # The user of a member must never get a store of its own because the folder has lost its list.
+    remembered = last.settings
+    is_forgotten = _only(_PLACING, start.known) == last.forgotten
     has_lost_list = _only(_OF_CLUSTER, start.known) and remembered.keys().isdisjoint(_OF_CLUSTER)
-    if has_lost_list or not Path(files.LAST_START).exists():
+    if is_forgotten or has_lost_list or not Path(files.LAST_START).exists():
         remembered = remembered | start.known
     names = {"config", *(entry.name for entry in schema())} - {"data_dir"}
     return {name: value for name, value in (remembered | start.settings).items() if name in names}
@@ -221,6 +233,23 @@ def _without_empty(settings: dict[str, str]) -> dict[str, str]:
 
 def _only(names: Sequence[str], settings: dict[str, str]) -> dict[str, str]:
     return {name: settings[name] for name in names if settings.get(name)}
+
+
+def _check_not_copy_of_member(last: files.LastStart, settings: dict[str, str]) -> None:
+    """Raises DataDirectoryForeign if this folder would take the place of a member whose own folder
+    is still there. While that member is stopped, the cluster could not tell them apart."""
+    from metastore.node.storage.identity import IDENTITY_FILE, DataDirectoryForeign, read_identity
+
+    if not last.others or _only(_PLACING, settings) != _only(_PLACING, last.settings):
+        return
+    own, original = (Path(folder, files.DATA, IDENTITY_FILE) for folder in ("", last.folder))
+    with suppress(OSError):
+        is_same = read_identity(own).directory_id == read_identity(original).directory_id
+        if is_same and not Path(last.folder).samefile("."):
+            raise DataDirectoryForeign(
+                f"it is a copy of the member in {last.folder}, and would write to its cluster. To "
+                "look at the data, restore a backup. To move the member, rename the old folder"
+            )
 
 
 def _check_not_refused(settings: dict[str, str]) -> None:

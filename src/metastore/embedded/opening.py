@@ -6,7 +6,6 @@ aio.py has the same function for asyncio.
 import filecmp
 import os
 import re
-import stat
 import warnings
 import weakref
 from collections.abc import Sequence
@@ -146,7 +145,7 @@ def _addresses_of_other_machines(folder: Path, settings: dict[str, str]) -> list
 
 
 def prepare_folder(folder: Path) -> None:
-    """Creates the folder, or makes it private. Raises SettingsInvalid."""
+    """Creates or checks the folder. Its node makes it private. Raises SettingsInvalid."""
     try:
         folder.parent.mkdir(parents=True, exist_ok=True)
         with suppress(FileExistsError):
@@ -164,8 +163,6 @@ def prepare_folder(folder: Path) -> None:
                 f"the folder {folder} contains other files, such as {foreign[0]!r}; the store "
                 f"needs a folder of its own, such as {folder / 'metastore'}"
             )
-        if stat.S_IMODE(status.st_mode) != DIRECTORY_MODE:
-            folder.chmod(DIRECTORY_MODE)
     except OSError as error:
         raise SettingsInvalid(f"cannot use the folder {folder}: {error.strerror}") from None
 

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 import click
 
 from metastore.cli.exit_codes import ExitCode, fail, warn
-from metastore.cli.folder import remember
+from metastore.cli.folder import keep_stopped, remember
 from metastore.cli.terminal.outputs import InputPath
 from metastore.cli.terminal.printing import progress_bar
 
@@ -148,6 +148,8 @@ def restore(
             result = restore(file, target.data_dir, identity, initial_members, show, **options)
     except (*NOT_READ, *BAD, RestoreRefused) as error:
         warn(f"nothing was restored: {text_of(error)}")
+        if ctx.obj["folder"] is not None and (target.data_dir / "identity").exists():
+            warn("restore into a new folder, and then give it the name of the old one with `mv`")
         is_refused = isinstance(error, RestoreRefused) or is_damage(error)
         ctx.exit(ExitCode.FAILED if is_refused else ExitCode.UNAVAILABLE)
     member = f"node {target.node_id} of cluster '{target.cluster_id}'"
@@ -259,7 +261,8 @@ def _check_bump(
     help="Recover even if other members answer or if this node is a learner.",
 )
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-def recover(data_dir: Path, node_id: int, force: bool, yes: bool) -> None:
+@click.pass_context
+def recover(ctx: click.Context, data_dir: Path, node_id: int, force: bool, yes: bool) -> None:
     """Make the node of DATA_DIR the only member of its cluster. This is the last resort when a
     majority of the disks is lost.
 
@@ -272,6 +275,8 @@ def recover(data_dir: Path, node_id: int, force: bool, yes: bool) -> None:
     from metastore.node.offline.directory import BAD, NOT_READ
     from metastore.node.offline.recover import RecoveryRefused, RecoveryUnfinished, open_recovery
 
+    if ctx.obj["folder"] is not None:
+        keep_stopped(ctx, ctx.obj["folder"])
     try:
         with (
             progress_bar() as show,
