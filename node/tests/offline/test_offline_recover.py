@@ -105,7 +105,7 @@ def test_recover_makes_the_node_the_only_member_and_removes_all_others_permanent
         )
         bootstrap, kept = found.membership.bootstrap, found.membership.recovered_from
         assert found.membership == replace(expected, bootstrap=bootstrap, recovered_from=kept)
-        assert kept[1] == AFTER_INDEX - 1_000_000
+        assert kept[1] == AFTER_INDEX - 1
 
 
 def test_two_recoveries_of_the_same_data_create_two_different_clusters(tmp_path: Path) -> None:

@@ -127,7 +127,12 @@ def test_a_directory_that_is_deleted_while_its_node_runs_is_noticed(tmp_path: Pa
     directory = open_data_directory(tmp_path / "data", CLUSTER, 1, "memory")
     directory.check_exists()
     (tmp_path / "data" / "lock").unlink()
-    with pytest.raises(DataDirectoryUnusable, match="start the node again"):
+    directory.check_exists()  # takes a new lock
+    with pytest.raises(DataDirectoryLocked):
+        open_data_directory(tmp_path / "data", CLUSTER, 1, "memory")
+    (tmp_path / "data" / "lock").unlink()
+    open_data_directory(tmp_path / "data", CLUSTER, 1, "memory").close()
+    with pytest.raises(DataDirectoryUnusable):
         directory.check_exists()
     shutil.rmtree(tmp_path / "data")
     with pytest.raises(DataDirectoryUnusable, match="deleted while the node was running"):
