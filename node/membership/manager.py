@@ -91,6 +91,7 @@ class MembershipManager:
         election_timeout_ticks: int,
         own_peer: str,
         answer_probe: Callable[[Probe], ProbeAnswer],
+        why_not_admit: Callable[[], str] = lambda: "",
         unfit: Callable[[], Collection[int]] = lambda: (),
         logger: logs.Logger | None = None,
     ) -> None:
@@ -102,6 +103,7 @@ class MembershipManager:
         self._core = core
         self._node_id = core.id
         self._own_peer = own_peer
+        self._why_not_admit = why_not_admit
         self._answer_probe = answer_probe
         self._replies = replies
         self._connections = connections
@@ -265,6 +267,8 @@ class MembershipManager:
             self._replies.refuse_not_leader([waiter])
         elif self._is_busy:
             self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, BUSY)
+        elif reason := self._why_not_admit():
+            self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, reason)
         else:
             self._maybe_reserve(applicant._replace(node_id=id_for(applicant, membership)))
             self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, ENROLLING)

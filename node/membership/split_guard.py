@@ -37,6 +37,7 @@ from metastore.transport.protocol.member_ops import (
 PROBE_PAUSE_MS = 500  # between two rounds of probes
 LAST_MESSAGES_MS = 3_000  # for which messages of a process can still arrive after its end
 NEW_HISTORY = "a leader, which begins the new history after the restore"
+FIRST_ANSWERS = "the answer whether another store runs at the addresses in its settings"
 CHECK_OF_MOVE = (
     "another member, to make sure that this node has moved and is no copy of one that still runs"
 )
@@ -91,6 +92,7 @@ class SplitGuard:
         self._is_confirmed = not has_list or identity.confirmed_list == _own_digest(settings)
         self._former_address = self._find_former_address()
         self._answers: Mapping[str, ProbeAnswer] = {}  # of the last round, by client address
+        self._must_probe = self._has_probed = False
         self._was_asked = False  # by a probe of another member
         self._uptime_ms = self._probed_ms = 0
         self._next_probe_ms: int | None = 0  # None during a round
@@ -129,19 +131,20 @@ class SplitGuard:
         if not self._is_confirmed and not self.may_be_copy and self._has_majority():
             self._note_confirmed(_own_digest(self._settings))
             self._is_confirmed = True
+        lacks_majority = not self._is_confirmed and bool(self._book.newest.index)
+        self._must_probe = self.may_be_copy or lacks_majority or self._is_recovered_minority
         before, self.waits_for = self.waits_for, self._describe_wait()
         if self.waits_for != before:
             event = f"waiting for {self.waits_for}" if self.waits_for else "serving clients"
             self._log.info(event)
 
-    @property
-    def _must_ask(self) -> bool:
-        return self.may_be_copy or (not self._is_confirmed and bool(self._book.newest.index))
-
     def on_tick(self) -> None:
         self._uptime_ms += self._settings.tick_ms
-        is_due = self._next_probe_ms is not None and self._uptime_ms >= self._next_probe_ms
-        if not (is_due and (self._must_ask or self._is_recovered_minority)):
+        if (
+            not self._must_probe
+            or self._next_probe_ms is None
+            or self._uptime_ms < self._next_probe_ms
+        ):
             return
         self._probed_ms, self._next_probe_ms = self._uptime_ms, None
         probe = Probe(
@@ -152,7 +155,7 @@ class SplitGuard:
             self._book.store or NO_BOOTSTRAP,
             self._list_digest,
         )
-        addresses = [member.client for member in self._others]
+        addresses = [*(member.client for member in self._others), *self._settings.join]
         if self.may_be_copy:
             addresses = [self._former_address, *self._book.client_addresses(), *self._settings.join]
         self._send_probe(probe, list(dict.fromkeys(addresses)))
@@ -162,7 +165,7 @@ class SplitGuard:
         self._next_probe_ms = self._uptime_ms + PROBE_PAUSE_MS
         if probe.bootstrap != self._book.store:
             return  # the store has grown meanwhile, and its new member took it for another one
-        self._answers = answers
+        self._answers, self._has_probed = answers, True
         if self.may_be_copy:
             self._check_move()
         elif not self._is_confirmed:
@@ -182,7 +185,7 @@ class SplitGuard:
             node_id=self._settings.node_id,
             peers=tuple(member.peer for member in membership.members if member.node_id in active),
             has_confirmed=self._is_confirmed and probe.list_digest == self._list_digest,
-            recovery=self._recovery_or_none(),
+            began_us=self.history.began_us,
             heard_ms=None if silent_ticks is None else silent_ticks * self._settings.tick_ms,
         )
 
@@ -227,6 +230,16 @@ class SplitGuard:
     def _answers_of(self, *relations: Relation) -> dict[str, ProbeAnswer]:
         return {at: one for at, one in self._answers.items() if one.relation in relations}
 
+    def why_not_admit(self) -> str:
+        """Returns why an empty node must not get a place here now, or "". That node would decide
+        by chance which of two stores continues. Only a restore is a person's choice already."""
+        if self._is_confirmed:
+            return ""
+        rivals = self._answers_of(Relation.OTHER_STORE, Relation.COPY).values()
+        if not self._has_probed or any(one.began_us >= self.history.began_us for one in rivals):
+            return f"a store waits for {self.waits_for}; it answers"
+        return ""
+
     def _is_majority(self, peers: Iterable[str]) -> bool:
         listed = {member.peer for member in self._settings.initial_members}
         return len(listed.intersection(peers)) >= self._majority
@@ -245,7 +258,9 @@ class SplitGuard:
         if self.may_be_copy:
             return CHECK_OF_MOVE
         if self._is_confirmed or not self._book.newest.index:
-            return NEW_HISTORY if self._store.current_history.is_pending else ""
+            if self._store.current_history.is_pending:
+                return NEW_HISTORY
+            return FIRST_ANSWERS if self._is_recovered_minority and not self._has_probed else ""
         fellows = self._counted_ids() - {self._settings.node_id}
         missing = [member for member in self._others if self._id_at(member) not in fellows]
         text = f"a majority of the setting `members` ({self._majority} of {len(self._others) + 1})"
@@ -261,26 +276,27 @@ class SplitGuard:
             )
         return text + "Start them with an empty folder (data_dir), or correct `members`"
 
-    # `metastore recover` on several nodes, each of which keeps the majority of the old cluster
-
-    def _recovery_or_none(self) -> tuple[int, int] | None:
-        source, history = self._book.newest.recovered_from, self._store.current_history
-        return None if source is None or history.is_pending else (source[0], history.began_us)
+    # A recovered store serves without a majority, so a second store can get one
 
     @property
     def _is_recovered_minority(self) -> bool:
-        return bool(self._recovery_or_none()) and len(self._counted_ids()) < self._majority
+        if self._book.newest.recovered_from is None or self._store.current_history.is_pending:
+            return False
+        return len(self._counted_ids()) < (2 if self._settings.join else self._majority)
 
     def _check_other_recoveries(self) -> None:
-        """The later recovery wins, as it does for clients, unless the other has grown."""
-        own = self._recovery_or_none()
+        """The larger store continues, or else the later one, as it does for clients. The cluster
+        from before the recovery still lists this node, and stops when it reaches this node."""
+        own_count, began_us = len(self._book.newest.active_ids), self.history.began_us
         for address, answer in self._answers_of(Relation.OTHER_STORE).items():
-            if own is None or answer.recovery is None or answer.recovery[0] != own[0]:
+            lists_this_node = self._settings.own_member.peer in answer.peers
+            if not answer.has_confirmed or (lists_this_node and answer.began_us < began_us):
                 continue
-            if answer.recovery >= own or self._is_majority(answer.peers):
+            if (len(answer.peers), answer.began_us) >= (own_count, began_us):
                 raise OtherBootstrap(
-                    f"`metastore recover` was also run on the node at {_shown(address)}, and only "
-                    "one node can continue the cluster. Start one of the two with an empty data_dir"
+                    f"this node was recovered, but another store at {_shown(address)} serves the "
+                    "same members. Choose one, and start the nodes of the other with an empty "
+                    "data_dir"
                 )
 
     # A move or a copy
@@ -304,7 +320,7 @@ def _own_digest(settings: Settings) -> int:
     """Identifies the list of this node, and its place in it. So the copy of a directory at
     another place does not inherit the majority of the original."""
     if settings.join:
-        return _digest(["join", *sorted(settings.join)])
+        return _digest(["join", settings.own_member.peer, *sorted(settings.join)])
     own = [member.peer for member in settings.members if member.node_id == settings.node_id]
     return _digest([*own, *sorted(member.peer for member in settings.members)])
 

@@ -208,6 +208,7 @@ class Node:
             election_timeout_ticks=settings.election_timeout_ticks,
             own_peer=self._addresses.peer,
             answer_probe=lambda probe: self.split_guard.answer(probe),
+            why_not_admit=lambda: self.split_guard.why_not_admit(),
             unfit=self._unfit,
             logger=self.log,
         )

@@ -168,7 +168,7 @@ class ProbeAnswer(NamedTuple):
     node_id: Unsigned
     peers: tuple[_Text, ...]  # the peer addresses of its members; empty without a leader
     has_confirmed: bool  # whether its store has had the majority of the sender's `members`
-    recovery: tuple[Unsigned, Unsigned] | None  # the origin that it continues, and since when
+    began_us: Unsigned  # of its history
     heard_ms: Unsigned | None  # since a peer with the sender's id last sent; None if long ago
 
 

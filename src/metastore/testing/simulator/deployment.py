@@ -33,7 +33,7 @@ from metastore.transport.protocol import envelope, schema
 
 SPARE, IMAGE, NOWHERE = 10, 11, 12  # machines outside the list
 WRITE_S = 0.1  # for the reply to a write
-CHOICE_S = 6.0  # after which every empty machine has joined a store
+CHOICE_S = 6.0  # after which no empty machine is about to join a store
 WAIT_S_MAX = 60.0
 
 

@@ -1,12 +1,14 @@
 """After a restore or a recovery, tokens keep growing, and running programs notice the change."""
 
 import logging
+from dataclasses import replace
 
 import pytest
 
 from metastore import LeaseLost, Unavailable
 from metastore.node.storage.identity import OtherBootstrap
-from metastore.testing.simulator.deployment import Deployment
+from metastore.testing.simulator.cluster import member_of
+from metastore.testing.simulator.deployment import IMAGE, Deployment
 from metastore.testing.simulator.disasters import Disasters
 from metastore.testing.simulator.simulation import Simulation
 
@@ -72,14 +74,51 @@ def test_a_lock_in_the_backup_is_free_when_its_holder_has_given_it_up() -> None:
         assert not other.admin.leases()
 
 
-def test_only_one_of_two_recovered_nodes_continues() -> None:
+@pytest.mark.parametrize("uses_join", [False, True])
+def test_only_one_of_two_recovered_nodes_continues(uses_join: bool) -> None:
     deployment, disasters = running()
+    join = tuple(member_of(number).client for number in deployment.listed if uses_join)
+
+    def start(number: int) -> None:
+        machine = deployment.start(number)
+        machine.settings = replace(machine.settings, join=join)
+        deployment.simulation.run_for(5.0)
+
+    start(1)
+    start(2)
     deployment.machines[3].wipe()
     for number in (1, 2):
         deployment.machines[number].kill()
     for number in (1, 2):
         disasters.recover(number)
-        deployment.start(number)
-        deployment.simulation.run_for(5.0)
+        start(number)
     assert isinstance(deployment.machines[1].ended_by, OtherBootstrap)
     assert deployment.write() == [2]
+
+
+def test_a_recovered_node_does_not_serve_beside_a_store_that_has_grown_meanwhile() -> None:
+    deployment, disasters = running()
+    backup = disasters.back_up(2)
+    deployment.machines[3].wipe()
+    disasters.recover(1)
+    disasters.restore(backup, [2])
+    for number in (2, 3):
+        deployment.start(number)
+    deployment.wait("they serve", lambda: deployment.write() == [2])
+    recovered = deployment.start(1)
+    assert all(deployment.write() == [2] for _ in range(50))
+    assert isinstance(recovered.ended_by, OtherBootstrap)
+
+
+def test_a_holder_notices_that_older_copies_have_replaced_the_disks() -> None:
+    deployment = Deployment(Simulation(1), 1)
+    deployment.start(1)
+    with Disasters(deployment).client() as client:
+        client.lock("earlier").acquire()
+        deployment.copy(1, IMAGE)
+        lock = client.lock("later")
+        lock.acquire()
+        deployment.copy(IMAGE, 1)
+        deployment.start(1)
+        deployment.simulation.run_for(8.0)
+        assert not lock.is_held

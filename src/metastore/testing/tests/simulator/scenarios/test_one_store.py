@@ -75,8 +75,12 @@ def test_copies_of_one_image_say_which_folders_to_empty_and_one_of_them_continue
     assert "store at each of 10.0.0.1:7001, 10.0.0.2:7001, 10.0.0.3" in second.real.waits_for()
     third.wipe()
     deployment.start(3)
-    assert len(serving_after(10.0, deployment)) == 1
-    assert {type(first.ended_by), type(second.ended_by)} == {OtherBootstrap, type(None)}
+    assert not serving_after(10.0, deployment), "only a person chooses among the other two"
+    first.kill()
+    assert serving_after(10.0, deployment) == [2]
+    deployment.start(1)
+    assert serving_after(10.0, deployment) == [2]
+    assert isinstance(first.ended_by, OtherBootstrap)
 
 
 def test_an_empty_node_that_has_accepted_a_place_joins_no_other_store() -> None:
@@ -110,7 +114,7 @@ def test_a_new_member_of_a_store_that_has_shrunk_does_not_wait_for_the_majority(
     deployment.wait("it is ready", lambda: second.loop is not None and not second.real.waits_for())
 
 
-def test_a_member_without_a_quorum_does_not_stop_the_store_that_replaces_its_own() -> None:
+def test_a_member_without_a_quorum_keeps_another_store_from_taking_its_machines() -> None:
     deployment = one_cluster()
     for number in (1, 2):
         deployment.machines[number].wipe()
@@ -118,6 +122,8 @@ def test_a_member_without_a_quorum_does_not_stop_the_store_that_replaces_its_own
     deployment.start(1)
     assert not serving_after(10.0, deployment)
     deployment.start(2)
+    assert not serving_after(10.0, deployment)
+    deployment.machines[3].kill()
     assert serving_after(10.0, deployment) == [1]
 
 
