@@ -228,8 +228,7 @@ def why_unknown(refusal: str) -> str:
 
 
 class Router:
-    """Assigns calls to connections. `parked` contains the calls that are not assigned to a
-    connection."""
+    """Assigns calls to connections. `parked` contains the calls that have none yet."""
 
     def __init__(
         self,
