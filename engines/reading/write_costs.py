@@ -31,7 +31,7 @@ _COUNT_ONLY = int(Flag.COUNT_ONLY)
 
 
 class WriteBudget(ResponseBudget):
-    """What one request in the log may still read."""
+    """The bytes and keys that one request in the log may still read."""
 
     __slots__ = ()
 

@@ -1,4 +1,4 @@
-"""What deployments and people do to a folder, and to the files around it."""
+"""A folder keeps working when it is copied or renamed, or when files around it are deleted."""
 
 import os
 import shutil

@@ -154,7 +154,7 @@ class Probe(NamedTuple):
 
 
 class Relation(IntEnum):
-    """What the node that answers a probe is to the sender."""
+    """The relation between the node that answers a probe and its sender."""
 
     SELF = 1
     EMPTY = 2  # has no log

@@ -1,4 +1,4 @@
-"""What people do to the machines of one member list: they copy disks, and give wrong lists.
+"""Simulates copied disks and wrong lists on the machines of one member list.
 
 The machines of nemesis.py share one log from the start. Here, each begins empty, with a store of
 its own, or with a copy of an image. The main property is: at most one store of a member list
