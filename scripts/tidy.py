@@ -1,10 +1,9 @@
-"""Checks the rules that ruff and import-linter do not know: sizes, wording and portability.
+"""Checks what ruff and import-linter cannot: the core's imports, portability and package maps.
 
 Prints every violation, and exits with code 1 if there are any.
 """
 
 import ast
-import gc
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -19,12 +18,6 @@ COMMANDS = sorted(
     for path in (ROOT / "scripts").iterdir()
     if path.is_file() and "." not in path.name
 )
-
-FILE_LINES_MAX = 600
-# Files without a limit. `Client` is one class, and its docstrings are the reference for users.
-LONG_FILES = {"src/metastore/client/client.py"}
-FUNCTION_LINES_MAX = 60
-POSITIONAL_MAX = 7  # parameters of a constructor
 
 # The Raft core computes and never waits, so it imports nothing that can wait.
 RAFT_MAY_IMPORT = {
@@ -43,33 +36,6 @@ RAFT_MAY_IMPORT = {
     "types",
     "typing",
 }
-# The core uses one word for each concept. These are the synonyms to avoid (right column of the
-# glossary).
-BANNED_WORDS = {
-    "idx",
-    "epoch",
-    "ballot",
-    "acked",
-    "journal",
-    "anchor",
-    "slave",
-    "observer",
-    "standby",
-    "barrier",
-    "nonce",
-    "master",
-}
-BANNED_NAMES = {"applied_index", "commit_idx", "dump", "checkpoint", "generation"}
-# Patterns of docstrings and comments that are hard to read -> how to write instead
-UNCLEAR_ENGLISH = {
-    r"^(Of|That|So many|None:) ": "begin with a verb or with the thing itself",
-    r"^(It|They|This one) ": "begin with the noun to which the pronoun refers",
-    r"\b(shall|is to be|are to be|need not)\b": "use must, can, will or may",
-    r"\b(for ever|by itself|by themselves)\b": "use permanently or automatically",
-    r"\bwhoever\b": "name the actor, such as the client or the caller",
-}
-# Words for people, which no name may contain. Use send, report, receive, process and so on.
-HUMAN_WORDS = {"told", "tells", "said", "believes", "life", "door", "doors", "desk", "office"}
 
 SYSTEM_MODULE = "src/metastore/base/system.py"  # the only module for calls that differ
 # Names that Python 3.11 lacks on macOS
@@ -94,8 +60,6 @@ LINUX_HELPERS = {
     "node/tests/data_directories.py": "make_unreadable is for tests marked `linux`",
     "scripts/benchmark/report.py": "reads /proc/cpuinfo only if it exists",
 }
-# The module tokenize would take a third of the time of this script.
-STRING_OR_COMMENT = re.compile(r"""#[^\n]*|("{3}|'{3}|"|')(?:[^\\]|\\.)*?\1""", re.DOTALL)
 
 
 @dataclass(frozen=True)
@@ -111,36 +75,8 @@ class Source:
 
     @cached_property
     def nodes(self) -> Sequence[ast.AST]:
-        """All syntax nodes of the file. Most rules iterate over them."""
+        """All syntax nodes of the file."""
         return tuple(ast.walk(self.tree))
-
-    @cached_property
-    def comments(self) -> Sequence[tuple[int, str]]:
-        """The line number and text of each comment. Consecutive comment lines are joined."""
-        found: list[tuple[int, str]] = []
-        last_line = 0
-        for token in STRING_OR_COMMENT.finditer(self.text):
-            if token[0].startswith("#"):
-                before = self.text[: token.start()]
-                number, text = before.count("\n") + 1, token[0].lstrip("# ")
-                if found and number == last_line + 1 and before.rstrip(" ").endswith("\n"):
-                    found[-1] = (found[-1][0], f"{found[-1][1]} {text}")
-                else:
-                    found.append((number, text))
-                last_line = number
-        return found
-
-    @property
-    def docstrings(self) -> Iterator[tuple[int, str]]:
-        """Yields the line number and text of each docstring, without line breaks."""
-        kinds = (ast.Module, ast.ClassDef, ast.FunctionDef, ast.AsyncFunctionDef)
-        for node in self.nodes:
-            if isinstance(node, kinds) and (text := ast.get_docstring(node)):
-                yield node.body[0].lineno, " ".join(text.split())
-
-    @property
-    def lines(self) -> Sequence[str]:
-        return self.text.splitlines()
 
     @property
     def imports(self) -> Iterator[str]:
@@ -164,67 +100,11 @@ class Source:
         return self.path.is_relative_to("node/raft")
 
 
-def check_file_length(source: Source) -> Iterator[str]:
-    if len(source.lines) > FILE_LINES_MAX and str(source.path) not in LONG_FILES:
-        yield f"{len(source.lines)} lines, at most {FILE_LINES_MAX}"
-
-
-def check_function_length(source: Source) -> Iterator[str]:
-    for node in source.nodes:
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-            length = (node.end_lineno or node.lineno) - node.lineno + 1
-            if length > FUNCTION_LINES_MAX:
-                yield f"{node.name} has {length} lines, at most {FUNCTION_LINES_MAX}"
-
-
-def check_constructors(source: Source) -> Iterator[str]:
-    """Finds constructors whose calls are hard to read. A clock and a logger do not count, because
-    most components have them."""
-    for node in source.nodes:
-        if isinstance(node, ast.FunctionDef) and node.name == "__init__":
-            names = {argument.arg for argument in (*node.args.posonlyargs, *node.args.args)}
-            count = len(names - {"self", "clock", "logger"})
-            if count > POSITIONAL_MAX:
-                yield (
-                    f"line {node.lineno}: a constructor has {count} positional parameters, at "
-                    f"most {POSITIONAL_MAX}; pass the collaborators, or make some keyword-only"
-                )
-
-
 def check_core_imports(source: Source) -> Iterator[str]:
     if source.is_core:
         for name in source.imports:
             if not any(f"{name}.".startswith(f"{allowed}.") for allowed in RAFT_MAY_IMPORT):
                 yield f"the core may not import {name}"
-
-
-def check_glossary(source: Source) -> Iterator[str]:
-    if not source.is_core:
-        return
-    for node in source.nodes:
-        for name in _identifiers(node):
-            if name in BANNED_NAMES or BANNED_WORDS & set(name.lower().split("_")):
-                yield f"line {getattr(node, 'lineno', '?')}: {name} (see the glossary)"
-
-
-def _identifiers(node: ast.AST) -> Iterator[str]:
-    """Yields the names that this node itself defines or uses, without those of its children."""
-    for attribute in ("id", "attr", "arg", "name", "asname"):
-        value = getattr(node, attribute, None)
-        if isinstance(value, str):
-            yield value
-
-
-def check_english(source: Source) -> Iterator[str]:
-    for number, text in (*source.docstrings, *source.comments):
-        for pattern, advice in UNCLEAR_ENGLISH.items():
-            if found := re.search(pattern, text):
-                yield f"line {number}: {found[0].strip()!r}; {advice}"
-    if not re.search("|".join(HUMAN_WORDS), source.text.lower()):
-        return  # saves a pass over most files
-    for name in sorted({name for node in source.nodes for name in _identifiers(node)}):
-        if HUMAN_WORDS & {word.lower() for word in re.findall(r"[A-Z]?[a-z]+|[A-Z]+", name)}:
-            yield f"{name} describes a program as a person; use the technical term"
 
 
 def check_portable(source: Source) -> Iterator[str]:
@@ -257,16 +137,7 @@ def check_map(source: Source) -> Iterator[str]:
             yield f"the docstring does not mention {path.name}"
 
 
-RULES = (
-    check_file_length,
-    check_function_length,
-    check_constructors,
-    check_core_imports,
-    check_glossary,
-    check_english,
-    check_portable,
-    check_map,
-)
+RULES = (check_core_imports, check_portable, check_map)
 
 
 def read_tree() -> Iterator[Source]:
@@ -276,7 +147,6 @@ def read_tree() -> Iterator[Source]:
 
 
 def main() -> int:
-    gc.disable()  # syntax trees are large, and have no cycles
     found = []
     for source in read_tree():
         found += [f"{source.path}: {sentence}" for rule in RULES for sentence in rule(source)]

@@ -2,7 +2,9 @@
 
 import ast
 import functools
+import io
 import re
+import tokenize
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -80,7 +82,8 @@ def prose_of(source: tidy.Source) -> str:
     """Returns the comments, the docstrings, and the pages that messages name."""
     documented = (ast.Module, ast.ClassDef, ast.FunctionDef, ast.AsyncFunctionDef)
     texts = [ast.get_docstring(one) or "" for one in source.nodes if isinstance(one, documented)]
-    texts += [text for _, text in source.comments]
+    tokens = tokenize.generate_tokens(io.StringIO(source.text).readline)
+    texts += [token.string for token in tokens if token.type == tokenize.COMMENT]
     return "\n".join(texts + re.findall(r"\bdocs/[\w/-]+\.md", source.text))
 
 
