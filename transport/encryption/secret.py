@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import TypeAlias
 
 from metastore.base import system
-from metastore.base.atomic_files import written_aside
+from metastore.base.atomic_files import atomic_write
 from metastore.base.private_files import opener
 from metastore.transport.encryption.curve_keys import (
     KEY_BYTES,
@@ -171,7 +171,7 @@ def file_content(content: Sequence[Secret]) -> bytes:
 def _replace(path: Path, content: Sequence[Secret]) -> None:
     try:
         status = path.stat()
-        with written_aside(path) as file:
+        with atomic_write(path) as file:
             # Root often changes the file of the user that runs the node.
             with suppress(PermissionError):
                 os.fchown(file.fileno(), status.st_uid, status.st_gid)

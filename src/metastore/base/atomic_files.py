@@ -20,7 +20,7 @@ UNFINISHED = ".unfinished"  # a temporary file is named TARGET.xxxxxxxx.unfinish
 
 
 @contextmanager
-def written_aside(
+def atomic_write(
     target: Path, check: Callable[[Path], object] = lambda path: None
 ) -> Iterator[BinaryIO]:
     """Opens a temporary file for writing and reading, and renames it to `target` after the block.

@@ -92,11 +92,11 @@ def read_last_start(folder: Path) -> LastStart:
 
 def write_last_start(folder: Path, last: LastStart) -> None:
     """Raises OSError."""
-    from metastore.base.atomic_files import written_aside
+    from metastore.base.atomic_files import atomic_write
 
     if last.secret_file == secret_in(folder, SECRET):
         last = last._replace(secret_file=SECRET)
-    with written_aside(folder / LAST_START) as file:
+    with atomic_write(folder / LAST_START) as file:
         file.write(json.dumps(last._asdict(), indent=2).encode())
 
 

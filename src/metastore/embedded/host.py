@@ -125,7 +125,7 @@ class Host:
     def _note_refusal(self, error: Exception) -> files.Message:
         """Records a refusal by the cluster, and forgets the settings that have led to it. Returns
         what the users must know of this."""
-        from metastore.base.atomic_files import written_aside
+        from metastore.base.atomic_files import atomic_write
         from metastore.node.storage.identity import FINAL_REFUSALS, JoinRefused
 
         news: files.Message = {}
@@ -137,7 +137,7 @@ class Host:
                     f"{error}. The data_dir is `{files.DATA}` in this folder. To try the same data "
                     f"again, delete {files.REFUSAL}"
                 )
-                with written_aside(Path(files.REFUSAL)) as file:
+                with atomic_write(Path(files.REFUSAL)) as file:
                     refusal = {"settings": _only(_PLACING, self._given), "text": text}
                     file.write(json.dumps(refusal, indent=2).encode())
                 news |= {"is_refused": True, "text": text}
@@ -283,7 +283,7 @@ def _load(given: dict[str, str], address: str) -> "Settings":
 
 
 def _create_files(settings: "Settings") -> None:
-    from metastore.base.atomic_files import written_aside
+    from metastore.base.atomic_files import atomic_write
     from metastore.node.settings.schema import NodeSettingsInvalid
     from metastore.transport.encryption.secret import file_content, new_secret
 
@@ -293,7 +293,7 @@ def _create_files(settings: "Settings") -> None:
         if len(settings.members) > 1 or settings.join:
             expected = "the same file on all machines (`metastore secret create FILE` makes one)"
             raise NodeSettingsInvalid("setting", "secret_file", None, expected)
-        with written_aside(settings.secret_file) as file:
+        with atomic_write(settings.secret_file) as file:
             file.write(file_content([new_secret()]))
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from metastore.base.atomic_files import written_aside
+from metastore.base.atomic_files import atomic_write
 
 
 @pytest.fixture
@@ -21,7 +21,7 @@ def test_a_file_replaces_its_target_only_after_its_check(target: Path) -> None:
     def check(path: Path) -> None:
         seen.append((path.read_bytes(), target.read_bytes()))
 
-    with written_aside(target, check) as file:
+    with atomic_write(target, check) as file:
         file.write(b"new")
     assert seen == [(b"new", b"before")]
     assert target.read_bytes() == b"new"
@@ -32,7 +32,7 @@ def test_a_failed_check_leaves_the_target_unchanged(target: Path) -> None:
     def fail(path: Path) -> None:
         raise ValueError("not whole")
 
-    with pytest.raises(ValueError, match="not whole"), written_aside(target, fail) as file:
+    with pytest.raises(ValueError, match="not whole"), atomic_write(target, fail) as file:
         file.write(b"half")
     assert target.read_bytes() == b"before"
     assert list(target.parent.iterdir()) == [target]
@@ -41,10 +41,10 @@ def test_a_failed_check_leaves_the_target_unchanged(target: Path) -> None:
 def test_two_concurrent_writers_do_not_overwrite_the_temporary_files_of_each_other(
     target: Path,
 ) -> None:
-    with written_aside(target) as last:
+    with atomic_write(target) as last:
         last.write(b"the l")
         last.flush()
-        with written_aside(target) as first:
+        with atomic_write(target) as first:
             first.write(b"the first")
         last.write(b"ast")
         last.flush()
@@ -58,7 +58,7 @@ def test_only_the_temporary_file_of_a_killed_writer_is_removed(target: Path) -> 
     others = [target.with_name(name) for name in ("file.unfinished", "other.0123abcd.unfinished")]
     for path in (left, *others):
         path.write_bytes(b"x")
-    with written_aside(target) as file:
+    with atomic_write(target) as file:
         file.write(b"new")
     assert sorted(target.parent.iterdir()) == sorted([target, *others])
 
@@ -70,7 +70,7 @@ def test_a_new_file_is_for_its_owner_alone_and_a_replaced_one_keeps_its_mode(
     shared.write_bytes(b"before")
     shared.chmod(0o640)
     for path, mode in ((private, 0o600), (shared, 0o640)):
-        with written_aside(path) as file:
+        with atomic_write(path) as file:
             assert stat.S_IMODE(os.fstat(file.fileno()).st_mode) == mode
         assert stat.S_IMODE(path.stat().st_mode) == mode
 
@@ -79,7 +79,7 @@ def test_a_symbolic_link_stays_and_the_file_behind_it_is_replaced(target: Path) 
     (target.parent / "folder").mkdir()
     link = target.parent / "folder" / "link"
     link.symlink_to("../file")
-    with written_aside(link) as file:
+    with atomic_write(link) as file:
         file.write(b"new")
     assert link.is_symlink()
     assert target.read_bytes() == b"new"

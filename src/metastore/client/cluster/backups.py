@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 import zmq
 
-from metastore.base.atomic_files import written_aside
+from metastore.base.atomic_files import atomic_write
 from metastore.client.connections.client_keys import (
     ClientSecurity,
     why_failed,
@@ -88,7 +88,7 @@ def fetch_backup(
         connection = _BackupRequests(client, endpoint, silence_s)
         deadline = time.monotonic() + patience_s
         ready = _wait_until_ready(connection, is_current, deadline, lambda: progress(0, 0))
-        with written_aside(target, check) as file:
+        with atomic_write(target, check) as file:
             if _fetch(connection, ready, file.write, progress) != ready.sha256:
                 text = "the backup was damaged in transit (SHA-256 differs)"
                 raise Unavailable(f"{connection.address}: {text}")
