@@ -27,9 +27,9 @@ from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.poller import PolledSocket, Poller, Source
 from metastore.transport.sockets import (
     HANDSHAKE_FAILURES,
+    NOBLOCK,
     close_monitor,
     open_monitor,
-    receive,
     set_tcp_limits,
     use_private_id,
 )
@@ -124,7 +124,9 @@ class SocketChannel:
         return True
 
     def receive_or_none(self) -> Sequence[bytes] | None:
-        return receive(self.socket) if self.messages.has_message() else None
+        # Not the faster `receive`: its zmq.Frame runs signal handlers in its destructor, where
+        # Python discards their exceptions. The program would lose a Ctrl-C.
+        return self.socket.recv_multipart(NOBLOCK) if self.messages.has_message() else None
 
     def check_broken(self) -> bool:
         """Processes the events of the monitor. Returns whether the connection is broken."""

@@ -1,11 +1,17 @@
 """The real sockets of a client."""
 
+import signal
+import sys
+from contextlib import suppress
+
+import pytest
 import zmq
 
 from metastore.client.connections.sockets import SocketChannel, SocketPoll
 
 WAIT_S = 20.0
 FRAME = bytes(16_384)
+INTERRUPTS = 30
 
 
 def test_a_wait_ends_when_a_full_channel_accepts_messages_again() -> None:
@@ -28,3 +34,30 @@ def test_a_wait_ends_when_a_full_channel_accepts_messages_again() -> None:
         finally:
             channel.close(0)
             poll.close()
+
+
+def test_an_interrupt_during_a_receive_reaches_the_program(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A signal cannot be aimed at a line of C, so the test sends many."""
+    discarded: list[object] = []
+    monkeypatch.setattr(sys, "unraisablehook", discarded.append)
+    former_handler = signal.signal(signal.SIGVTALRM, signal.default_int_handler)
+    with zmq.Context() as context, context.socket(zmq.ROUTER) as node:
+        node.linger, node.rcvtimeo = 0, int(WAIT_S * 1000)
+        port = node.bind_to_random_port("tcp://127.0.0.1")
+        channel = SocketChannel(context, f"tcp://127.0.0.1:{port}", None)
+        try:
+            channel.send([b"hello"])
+            client_id, _ = node.recv_multipart()
+            for _ in range(INTERRUPTS):
+                node.send_multipart([client_id, *[b"reply"] * 5000])
+                assert channel.socket.poll(WAIT_S * 1000)
+                with suppress(KeyboardInterrupt):
+                    signal.setitimer(signal.ITIMER_VIRTUAL, 0.0001)
+                    channel.receive_or_none()
+                    signal.setitimer(signal.ITIMER_VIRTUAL, 0)
+                while channel.socket.poll(0):
+                    channel.socket.recv_multipart()
+        finally:
+            signal.signal(signal.SIGVTALRM, former_handler)
+            channel.close(0)
+    assert not discarded
