@@ -293,10 +293,14 @@ class RecipeUser(Agent):
             await asyncio.sleep(0.5)
 
 
-# With a working majority in reach, each task must complete ROUNDS rounds in this time. The first
-# round may have had its event before.
-PROGRESS_S_MAX = 30.0
+# With a working majority in reach, each task must complete ROUNDS rounds. The first round may have
+# had its event before.
 ROUNDS = 2
+ROUNDS_S_MAX = 20.0
+# In addition, a watch can begin at each of two nodes that are cut off. Such a node ends it after
+# three election timeouts (staleness.py), and later if its leader sends fewer heartbeats than it
+# expects, because its ticks wait for them.
+DETOUR_TIMEOUTS_MAX = 10
 TIDY_S_MAX = 20.0
 
 # Runs the simulation until the condition holds. Returns False after so many seconds.
@@ -311,6 +315,7 @@ class Programs:
     ) -> None:
         ledger = Ledger(trusts_clocks=trusts_clocks)
         self._simulation = cluster.simulation
+        self._cluster = cluster
         self._last_tasks: list[asyncio.Task[None]] = []
         self._users = [
             RecipeUser(cluster, n, recipes, ttl_s, ledger) for n in range(PROCESSES) if recipes
@@ -336,9 +341,11 @@ class Programs:
                 goals.pop()
             return not goals
 
-        if not run_until(have_proceeded, PROGRESS_S_MAX):
+        timeout_ms = max(node.settings.election_timeout_ms for node in self._cluster.nodes.values())
+        limit_s = ROUNDS_S_MAX + DETOUR_TIMEOUTS_MAX * timeout_ms / 1000
+        if not run_until(have_proceeded, limit_s):
             stuck = [f"{name} of {u.name}" for u, name, goal in goals if u.rounds[name] < goal]
-            raise Violation(f"{stuck} did not proceed in {PROGRESS_S_MAX:.0f} s with a majority")
+            raise Violation(f"{stuck} did not proceed in {limit_s:.0f} s with a majority")
 
     def finish(self, run_until: RunUntil) -> None:
         """Stops the tasks, and checks what they have left in the store."""
