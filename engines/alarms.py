@@ -4,8 +4,8 @@ There are two alarms: the space quota is exceeded, or replicas differ. Only log 
 clear alarms, so every replica refuses the same operations. This module never decides whether the
 quota is exceeded or which replica differs.
 
-A replica whose state differs from the others is *fenced*: its node no longer serves clients. The
-fenced replica still applies all entries, like the others.
+A replica whose state differs from the others is *quarantined*: its node no longer serves clients.
+The quarantined replica still applies all entries, like the others.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -51,21 +51,24 @@ _GROWING = tuple(map(int, (Op.PUT, Op.LEASE_GRANT, Op.TXN, Op.EXTENDED_PUT, Op.A
 
 
 class Alarms:
-    """The `active` alarms, and the `fenced` replicas as (node id, directory id), both ascending."""
+    """The `active` alarms, and the `quarantined` replicas as (node id, directory id), both
+    ascending."""
 
-    def __init__(self, active: Iterable[int] = (), fenced: Iterable[tuple[int, int]] = ()) -> None:
+    def __init__(
+        self, active: Iterable[int] = (), quarantined: Iterable[tuple[int, int]] = ()
+    ) -> None:
         self.active = tuple(active)
-        self.fenced = tuple(fenced)
+        self.quarantined = tuple(quarantined)
 
     def change(self, alarm: int, is_on: bool) -> None:
         self.active = _switched(self.active, alarm, is_on)
 
-    def fence(self, node_id: int, directory_id: int, is_on: bool) -> None:
-        self.fenced = _switched(self.fenced, (node_id, directory_id), is_on)
+    def quarantine(self, node_id: int, directory_id: int, is_on: bool) -> None:
+        self.quarantined = _switched(self.quarantined, (node_id, directory_id), is_on)
 
-    def unfence(self, node_id: int) -> None:
-        """Removes the fences of a node, for all its data directories."""
-        self.fenced = tuple(replica for replica in self.fenced if replica[0] != node_id)
+    def unquarantine(self, node_id: int) -> None:
+        """Removes the quarantines of a node, for all its data directories."""
+        self.quarantined = tuple(replica for replica in self.quarantined if replica[0] != node_id)
 
 
 def _switched(items: tuple[Any, ...], item: object, is_on: bool) -> tuple[Any, ...]:

@@ -2,7 +2,7 @@
 
 auth/...                       auth/tables.py
 lease/ID  leased/ID KEY        leases.py
-scalars                        revisions, sizes, alarms, fenced replicas and the history
+scalars                        revisions, sizes, alarms, quarantined replicas and the history
 session/ID  reply/ID SEQUENCE  sessions.py
 """
 
@@ -32,7 +32,7 @@ class Scalars(NamedTuple):
     size_bytes: int = 0
     live_bytes: int = 0
     alarms: tuple[int, ...] = ()
-    fenced: tuple[tuple[int, int], ...] = ()  # (node id, directory id), ascending
+    quarantined: tuple[tuple[int, int], ...] = ()  # (node id, directory id), ascending
     history: History = History()
 
     def encode(self) -> bytes:

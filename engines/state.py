@@ -76,7 +76,7 @@ class State:
         self.auth = AuthTables()
         self.remaining_s: Callable[[int], int] | None = None
         scalars = self._load(meta_rows)
-        self.alarms = Alarms(scalars.alarms, scalars.fenced)
+        self.alarms = Alarms(scalars.alarms, scalars.quarantined)
         self.history = scalars.history
         self.leases.salt = self.history.began_us
         self.keys = KeySpace(records, self.leases, scalars)
@@ -258,7 +258,7 @@ class State:
             int(Op.HASH): _refuse_hash,
             int(Op.ALARMS): self._list_alarms,
             int(Op.ALARM_CHANGE): self._change_alarm,
-            int(Op.UNFENCE): self._unfence,
+            int(Op.UNQUARANTINE): self._unquarantine,
             int(Op.SESSION_OPEN): self._open_session,
             int(Op.SESSION_CLOSE): self._close_session,
         }
@@ -270,7 +270,7 @@ class State:
             int(Op.LEASE_STAMP): self._lease_operations.stamp,
             int(Op.LEASE_RESUME): self._lease_operations.resume,
             int(Op.ALARM): self._change_alarm,
-            int(Op.FENCE): lambda operation: self.alarms.fence(*operation[1:]),
+            int(Op.QUARANTINE): lambda operation: self.alarms.quarantine(*operation[1:]),
             int(Op.NEW_HISTORY): self._begin_history,
             int(Op.CHECK): self._ask_for_digest,
             int(Op.COMPACT): self.keys.compact,
@@ -289,15 +289,15 @@ class State:
         return self._within_budget(self._lease_operations.time_to_live(operation, remaining_s))
 
     def _list_alarms(self, _: Operation) -> Result:
-        return (_OK, self.keys.revision, self.alarms.active, self.alarms.fenced)
+        return (_OK, self.keys.revision, self.alarms.active, self.alarms.quarantined)
 
     def _change_alarm(self, operation: Operation) -> Result:
         self.alarms.change(*operation[1:])
         self._choose_tables()
         return (_OK, self.keys.revision)
 
-    def _unfence(self, operation: Operation) -> Result:
-        self.alarms.unfence(*operation[1:])
+    def _unquarantine(self, operation: Operation) -> Result:
+        self.alarms.unquarantine(*operation[1:])
         return (_OK, self.keys.revision)
 
     def _begin_history(self, operation: Operation) -> None:
@@ -379,7 +379,7 @@ class State:
             keys.size_bytes,
             keys.live_bytes,
             alarms.active,
-            alarms.fenced,
+            alarms.quarantined,
             self.history,
         )
 

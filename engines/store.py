@@ -132,9 +132,9 @@ class Store(ABC):
         return self._state.alarms.active
 
     @property
-    def fenced(self) -> Sequence[tuple[int, int]]:
+    def quarantined(self) -> Sequence[tuple[int, int]]:
         """The replicas whose state differs from the others, as pairs (node id, directory id)."""
-        return self._state.alarms.fenced
+        return self._state.alarms.quarantined
 
     @property
     def current_history(self) -> History:

@@ -91,30 +91,28 @@ def loaded(state: State, rows: Sequence[tuple[bytes, bytes]]) -> State:
 
 def random_entries(seed: int, count: int) -> Iterator[tuple[int, bytes]]:
     """Yields (term, data) of random entries with every possible content."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     for number in range(count):
-        if chance.random() < 0.15:
-            proposed_in = chance.choice((TERM, TERM, TERM - 1))
-            yield TERM, schema.encode_internal(proposed_in, [_internal(chance, number)])
-        elif chance.random() < 0.05:
+        if rng.random() < 0.15:
+            proposed_in = rng.choice((TERM, TERM, TERM - 1))
+            yield TERM, schema.encode_internal(proposed_in, [_internal(rng, number)])
+        elif rng.random() < 0.05:
             yield TERM, b""
         else:
-            requests = [_request(chance) for _ in range(chance.randint(1, 4))]
+            requests = [_request(rng) for _ in range(rng.randint(1, 4))]
             yield TERM, schema.encode_batch(requests)
 
 
-def _request(chance: random.Random) -> bytes:
-    operations = [_operation(chance) for _ in range(chance.randint(1, 3))]
-    if chance.random() < 0.2 and not any(map(_is_secret, operations)):
-        operations.insert(
-            0, as_user(chance.choice(("", "root", "u1", "u2")), chance.randint(1, 90))
-        )
-    if chance.random() < 0.4:
-        sequence = chance.randint(1, 30)
-        answered_below = sequence - chance.randint(0, 20)
-        operations.insert(0, (Op.SESSION, chance.randint(1, 4), sequence, answered_below))
-    if chance.random() < 0.1 and not any(_is_secret(op) or op[0] == Op.AS for op in operations):
-        operations.insert(0, as_token(chance.choice("abc") * 40))
+def _request(rng: random.Random) -> bytes:
+    operations = [_operation(rng) for _ in range(rng.randint(1, 3))]
+    if rng.random() < 0.2 and not any(map(_is_secret, operations)):
+        operations.insert(0, as_user(rng.choice(("", "root", "u1", "u2")), rng.randint(1, 90)))
+    if rng.random() < 0.4:
+        sequence = rng.randint(1, 30)
+        answered_below = sequence - rng.randint(0, 20)
+        operations.insert(0, (Op.SESSION, rng.randint(1, 4), sequence, answered_below))
+    if rng.random() < 0.1 and not any(_is_secret(op) or op[0] == Op.AS for op in operations):
+        operations.insert(0, as_token(rng.choice("abc") * 40))
     return schema.encode_request(operations)
 
 
@@ -123,83 +121,83 @@ def _is_secret(operation: Operation) -> bool:
     return operation[:2] == (Op.AUTH, AuthAction.CREDENTIALS)
 
 
-def _internal(chance: random.Random, number: int) -> Operation:
-    lease, renewed_at = chance.randint(1, 6), number + 1 - chance.randint(0, 9)
-    return chance.choice(
+def _internal(rng: random.Random, number: int) -> Operation:
+    lease, renewed_at = rng.randint(1, 6), number + 1 - rng.randint(0, 9)
+    return rng.choice(
         (
             (Op.LEASE_EXPIRE, lease, renewed_at),
-            (Op.LEASE_CHECKPOINT, lease, renewed_at, chance.randint(-1, 50)),
+            (Op.LEASE_CHECKPOINT, lease, renewed_at, rng.randint(-1, 50)),
             (Op.LEASE_STAMP, 1, number * 300, number * 300),
-            (Op.LEASE_RESUME, chance.randint(1, 2), number * 300, number * 400),
-            (Op.ALARM, chance.choice((1, 1, 2)), chance.random() < 0.3),
-            (Op.COMPACT, chance.randint(1, 60), False),
-            (Op.FENCE, chance.randint(1, 2), chance.randint(1, 2), chance.random() < 0.5),
+            (Op.LEASE_RESUME, rng.randint(1, 2), number * 300, number * 400),
+            (Op.ALARM, rng.choice((1, 1, 2)), rng.random() < 0.3),
+            (Op.COMPACT, rng.randint(1, 60), False),
+            (Op.QUARANTINE, rng.randint(1, 2), rng.randint(1, 2), rng.random() < 0.5),
         )
     )
 
 
-def _operation(chance: random.Random) -> Operation:
-    lease = chance.randint(0, 6)
-    drawn = chance.random()
+def _operation(rng: random.Random) -> Operation:
+    lease = rng.randint(0, 6)
+    drawn = rng.random()
     if drawn < 0.15:
-        return _of_auth(chance)
+        return _of_auth(rng)
     if drawn < 0.6:
-        return _of_keys(chance, lease if chance.random() < 0.5 else 0)
-    return chance.choice(
+        return _of_keys(rng, lease if rng.random() < 0.5 else 0)
+    return rng.choice(
         (
-            (Op.LEASE_GRANT, lease, chance.randint(-5, 99)),
-            (Op.LEASE_GRANT, lease, chance.randint(-5, 99)),
+            (Op.LEASE_GRANT, lease, rng.randint(-5, 99)),
+            (Op.LEASE_GRANT, lease, rng.randint(-5, 99)),
             (Op.LEASE_REVOKE, lease),
             (Op.LEASE_KEEP_ALIVE, lease),
             (Op.LEASE_TIME_TO_LIVE, lease, True),
             (Op.LEASES,),
             (Op.HASH, 0),
             (Op.ALARMS,),
-            (Op.UNFENCE, chance.randint(1, 2)),
-            (Op.SESSION_OPEN, chance.randint(1, 5)),
-            (Op.SESSION_OPEN, chance.randint(1, 5)),
-            (Op.SESSION_CLOSE, chance.randint(1, 5)),
-            (Op.COMPACT, chance.randint(1, 60), chance.random() < 0.5),
+            (Op.UNQUARANTINE, rng.randint(1, 2)),
+            (Op.SESSION_OPEN, rng.randint(1, 5)),
+            (Op.SESSION_OPEN, rng.randint(1, 5)),
+            (Op.SESSION_CLOSE, rng.randint(1, 5)),
+            (Op.COMPACT, rng.randint(1, 60), rng.random() < 0.5),
         )
     )
 
 
-def _of_auth(chance: random.Random) -> Operation:
-    user, role = chance.choice(("root", "u1", "u2")), chance.choice(("root", "r1", "r2"))
-    key = b"%02d" % chance.randint(0, 20)
+def _of_auth(rng: random.Random) -> Operation:
+    user, role = rng.choice(("root", "u1", "u2")), rng.choice(("root", "r1", "r2"))
+    key = b"%02d" % rng.randint(0, 20)
     return auth(
-        *chance.choice(
+        *rng.choice(
             (
-                (AuthAction.USER_ADD, user, chance.randbytes(2)),
+                (AuthAction.USER_ADD, user, rng.randbytes(2)),
                 (AuthAction.ROLE_ADD, role),
                 (AuthAction.USER_GRANT, user, role),
                 (AuthAction.USER_GRANT, "root", "root"),
-                (AuthAction.ROLE_GRANT, role, chance.randint(0, 2), key, b"30"),
+                (AuthAction.ROLE_GRANT, role, rng.randint(0, 2), key, b"30"),
                 (AuthAction.ROLE_REVOKE, role, key, b"30"),
                 (AuthAction.USER_REVOKE, user, role),
                 (AuthAction.USER_DELETE, user),
                 (AuthAction.ROLE_DELETE, role),
-                (AuthAction.USER_CHANGE_PASSWORD, user, chance.randbytes(2)),
-                (AuthAction.ENABLE, chance.randbytes(SECRET_BYTES)),
-                (AuthAction.ENABLE, chance.randbytes(SECRET_BYTES)),
+                (AuthAction.USER_CHANGE_PASSWORD, user, rng.randbytes(2)),
+                (AuthAction.ENABLE, rng.randbytes(SECRET_BYTES)),
+                (AuthAction.ENABLE, rng.randbytes(SECRET_BYTES)),
                 (AuthAction.DISABLE,),
                 (AuthAction.CREDENTIALS, user),
                 (AuthAction.ROLE_GET, role),
-                (AuthAction.TOKEN_ADD, user, chance.choice("abc") * 40, ((2, key, b"30"),)),
+                (AuthAction.TOKEN_ADD, user, rng.choice("abc") * 40, ((2, key, b"30"),)),
                 (AuthAction.TOKEN_REVOKE, user, 0),
             )
         )
     )
 
 
-def _of_keys(chance: random.Random, lease: int) -> Operation:
-    key, end = sorted((b"%02d" % chance.randint(0, 20), b"%02d" % chance.randint(0, 20)))
-    put = schema.put(key, chance.randbytes(3), lease=lease, prev_kv=chance.random() < 0.5)
+def _of_keys(rng: random.Random, lease: int) -> Operation:
+    key, end = sorted((b"%02d" % rng.randint(0, 20), b"%02d" % rng.randint(0, 20)))
+    put = schema.put(key, rng.randbytes(3), lease=lease, prev_kv=rng.random() < 0.5)
     delete = schema.delete_range(key, end, prev_kv=True)
-    compare = schema.compare(0, chance.randint(0, 3), key, chance.randint(0, 2))
+    compare = schema.compare(0, rng.randint(0, 3), key, rng.randint(0, 2))
     nested = schema.txn([compare], [schema.range_(*ALL)], [delete])
     other = schema.put(key + b"x", b"", lease=lease)
-    return chance.choice(
+    return rng.choice(
         (
             put,
             put,
@@ -207,7 +205,7 @@ def _of_keys(chance: random.Random, lease: int) -> Operation:
             put,
             delete,
             schema.range_(key, end, limit=2),
-            schema.range_(*ALL, revision=chance.randint(0, 40)),
+            schema.range_(*ALL, revision=rng.randint(0, 40)),
             schema.txn([compare], [put, other], [nested]),
         )
     )

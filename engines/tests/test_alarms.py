@@ -1,4 +1,4 @@
-"""The alarms NOSPACE and CORRUPT, with the operations that they refuse, and fenced replicas."""
+"""The alarms NOSPACE and CORRUPT, the operations that they refuse, and quarantined replicas."""
 
 from typing import Any
 
@@ -121,7 +121,7 @@ def test_a_corrupt_cluster_carries_out_no_write(corrupt: Machine, operation: Any
         (Op.ALARMS,),
         (Op.SESSION_OPEN, 2),
         (Op.SESSION_CLOSE, 1),
-        (Op.UNFENCE, 3),
+        (Op.UNQUARANTINE, 3),
     ],
 )
 def test_a_corrupt_cluster_allows_reads_lease_renewals_and_session_changes(
@@ -149,8 +149,8 @@ def test_an_operation_that_an_alarm_allows_is_listed_here() -> None:
     harmless = {
         Op.RANGE, Op.FILTERED_RANGE, Op.HASH, Op.LEASES, Op.LEASE_TIME_TO_LIVE, Op.ALARMS,
         Op.LEASE_KEEP_ALIVE, Op.LEASE_CHECKPOINT, Op.SESSION, Op.SESSION_OPEN, Op.SESSION_CLOSE,
-        Op.AS, Op.AUTH, Op.ALARM, Op.ALARM_CHANGE, Op.FENCE, Op.UNFENCE, Op.CHECK, Op.AS_TOKEN,
-        Op.LEASE_STAMP, Op.NEW_HISTORY,
+        Op.AS, Op.AUTH, Op.ALARM, Op.ALARM_CHANGE, Op.QUARANTINE, Op.UNQUARANTINE, Op.CHECK,
+        Op.AS_TOKEN, Op.LEASE_STAMP, Op.NEW_HISTORY,
     }  # fmt: skip
     freeing_space = {Op.DELETE_RANGE, Op.COMPACT, Op.LEASE_REVOKE, Op.LEASE_EXPIRE}
     freeing_space |= {Op.CLAIM, Op.SHARED_LEASE_GRANT, Op.LEASE_RESUME}
@@ -160,46 +160,50 @@ def test_an_operation_that_an_alarm_allows_is_listed_here() -> None:
         assert {op for op in Op if during_alarm[op] is repr} == expected
 
 
-# Fenced replicas
+# Quarantined replicas
 
 
-def test_fences_are_stored_by_node_id_and_directory_id_and_kept_after_a_reload() -> None:
+def test_quarantines_are_stored_by_node_id_and_directory_id_and_kept_after_a_reload() -> None:
     machine = Machine()
-    machine.lead((Op.FENCE, 3, 33, True), (Op.FENCE, 2, 22, True), (Op.FENCE, 3, 34, True))
+    machine.lead(
+        (Op.QUARANTINE, 3, 33, True), (Op.QUARANTINE, 2, 22, True), (Op.QUARANTINE, 3, 34, True)
+    )
     machine.reload()
-    assert machine.state.alarms.fenced == ((2, 22), (3, 33), (3, 34))
+    assert machine.state.alarms.quarantined == ((2, 22), (3, 33), (3, 34))
     assert machine.read(Op.ALARMS) == (0, 1, (), ((2, 22), (3, 33), (3, 34)))
-    machine.lead((Op.FENCE, 3, 34, False), (Op.FENCE, 9, 9, False))
-    assert machine.state.alarms.fenced == ((2, 22), (3, 33))
+    machine.lead((Op.QUARANTINE, 3, 34, False), (Op.QUARANTINE, 9, 9, False))
+    assert machine.state.alarms.quarantined == ((2, 22), (3, 33))
 
 
-def test_fences_accept_64_bit_node_ids_but_no_negative_ones() -> None:
+def test_quarantines_accept_64_bit_node_ids_but_no_negative_ones() -> None:
     machine, largest = Machine(), (1 << 64) - 1
-    machine.lead((Op.FENCE, largest, largest, True))
+    machine.lead((Op.QUARANTINE, largest, largest, True))
     machine.reload()
-    assert machine.state.alarms.fenced == ((largest, largest),)
-    assert machine.one(Op.UNFENCE, largest)[0] == Code.OK
-    assert machine.state.alarms.fenced == ()
+    assert machine.state.alarms.quarantined == ((largest, largest),)
+    assert machine.one(Op.UNQUARANTINE, largest)[0] == Code.OK
+    assert machine.state.alarms.quarantined == ()
     with pytest.raises(schema.MalformedRequest):
-        schema.decode_request(schema.encode_request([(Op.UNFENCE, -1)]))
+        schema.decode_request(schema.encode_request([(Op.UNQUARANTINE, -1)]))
 
 
-def test_puts_are_accepted_while_a_replica_is_fenced() -> None:
+def test_puts_are_accepted_while_a_replica_is_quarantined() -> None:
     machine = Machine()
-    machine.lead((Op.FENCE, 3, 33, True))
+    machine.lead((Op.QUARANTINE, 3, 33, True))
     assert machine.one(*A_PUT)[0] == Code.OK
 
 
-def test_unfencing_a_node_removes_the_fences_of_all_its_directories() -> None:
+def test_lifting_the_quarantine_of_a_node_covers_all_its_directories() -> None:
     machine = Machine()
-    machine.lead((Op.FENCE, 3, 33, True), (Op.FENCE, 3, 34, True), (Op.FENCE, 2, 22, True))
-    assert machine.one(Op.UNFENCE, 3) == (Code.OK, 1)
-    assert machine.state.alarms.fenced == ((2, 22),)
+    machine.lead(
+        (Op.QUARANTINE, 3, 33, True), (Op.QUARANTINE, 3, 34, True), (Op.QUARANTINE, 2, 22, True)
+    )
+    assert machine.one(Op.UNQUARANTINE, 3) == (Code.OK, 1)
+    assert machine.state.alarms.quarantined == ((2, 22),)
 
 
-def test_no_client_can_fence() -> None:
+def test_no_client_can_quarantine() -> None:
     with pytest.raises(schema.MalformedRequest):
-        schema.decode_request(schema.encode_request([(Op.FENCE, 3, 33, True)]))
+        schema.decode_request(schema.encode_request([(Op.QUARANTINE, 3, 33, True)]))
 
 
 def test_an_unknown_alarm_is_an_error_and_not_ignored(full: Machine) -> None:  # I3

@@ -137,14 +137,14 @@ def test_cursors_never_change_the_result_of_a_claim(
 ) -> None:
     """A replica that has just started has no cursors, and must still agree with the others."""
     monkeypatch.setattr(transactions, "CURSOR_SKIPS_MIN", 0)
-    chance, restarted = random.Random(seed), Machine()
+    rng, restarted = random.Random(seed), Machine()
     for index in range(1, 600):
-        name = chance.randrange(40)
+        name = rng.randrange(40)
         job, claim = ops.delete(f"jobs/{name}"), ops.delete(f"taken/{name}")
         choices = [CLAIM, CLAIM, CLAIM, ops.put(f"jobs/{name}", ""), job, claim]
         choices += [ops.txn([], [job, claim]), ops.txn([], [CLAIM, CLAIM, ops.add("jobs/1")])]
         choices += [ops.compact(restarted.state.keys.revision, physical=True)]
-        data = schema.encode_batch([schema.encode_request([chance.choice(choices)])])
+        data = schema.encode_batch([schema.encode_request([rng.choice(choices)])])
         restarted.state.keys.cursors.clear()
         assert store.apply([LogRecord(1, index, 0, data)])[0].replies == restarted.apply(data)
 

@@ -102,18 +102,18 @@ def test_watch_filters_remove_only_puts_or_deletes(view: View, left: bytes) -> N
 
 @given(st.integers(0, 1 << 30))
 def test_all_pieces_together_contain_every_event_once(seed: int) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     events: list[Event] = []
-    for revision in range(2, chance.randint(3, 12)):
-        for number in range(chance.choice((1, 1, 2, 6))):
-            events.append(event(b"%d" % number, revision, bytes(chance.choice((0, 50, 400)))))
+    for revision in range(2, rng.randint(3, 12)):
+        for number in range(rng.choice((1, 1, 2, 6))):
+            events.append(event(b"%d" % number, revision, bytes(rng.choice((0, 50, 400)))))
     view = View()
     seen: list[Event] = []
-    start = position = Position(chance.randint(1, 4))
+    start = position = Position(rng.randint(1, 4))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(watches, "FRAME_BYTES", 500)
         while pieces := cut(events, view, position, Position(20))[0]:
-            for piece in pieces[: chance.randint(1, 2)]:
+            for piece in pieces[: rng.randint(1, 2)]:
                 seen += piece.events
                 assert piece.end > position
                 position = piece.end

@@ -57,7 +57,7 @@ def test_every_acknowledged_put_is_applied_once_although_all_nodes_are_killed(
     make_cluster: Callable[..., NodeProcesses], count: int
 ) -> None:
     cluster = make_cluster(count, ("--snapshot-entries", "100"))
-    chance = random.Random(SEED)
+    rng = random.Random(SEED)
     for number in range(ROUNDS):
         cluster.start()
         cluster.leader()
@@ -66,7 +66,7 @@ def test_every_acknowledged_put_is_applied_once_although_all_nodes_are_killed(
             for counter in counters:
                 counter.start()
             wait_until_counted(counters)
-            time.sleep(chance.uniform(0.2, 0.8))
+            time.sleep(rng.uniform(0.2, 0.8))
             cluster.kill(*cluster.node_ids)
             for counter in counters:
                 counter.stopping.set()

@@ -107,9 +107,9 @@ def test_saved_states_replace_the_commands(
     monkeypatch.setattr(command_log, "PART_BYTES", 64)
     client = simulated.client()
     copies = [simulated.client().state_machine("journal", Journal()) for _ in range(3)]
-    chance = random.Random(1)
+    rng = random.Random(1)
     for number in range(200):
-        assert chance.choice(copies).apply(number) == number + 1
+        assert rng.choice(copies).apply(number) == number + 1
     assert len(client.range("journal/#log/commands/", prefix=True).items) <= 10
     assert len(client.range("journal/#parts/", prefix=True).items) <= 5  # only the last state
     late = simulated.client().state_machine("journal", Journal())

@@ -32,7 +32,7 @@ def watchers(cluster: NodeProcesses, seed: int) -> Iterator[list[Reader]]:
     """Opens watchers over several connections to each node. A tenth of them read slowly: they start
     only after all writes. A client switches to another node if its own node fails.
     """
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     with ExitStack() as stack:
         clients = []
         for node_id in cluster.node_ids * CLIENTS_PER_NODE:
@@ -40,7 +40,7 @@ def watchers(cluster: NodeProcesses, seed: int) -> Iterator[list[Reader]]:
             endpoints = [cluster.endpoint(each) for each in order]
             clients.append(stack.enter_context(Client(endpoints, timeout_s=20)))
         yield [
-            Reader.drawn(clients[number % len(clients)], chance, is_slow=number % 10 == 0)
+            Reader.drawn(clients[number % len(clients)], rng, is_slow=number % 10 == 0)
             for number in range(WATCHERS)
         ]
 

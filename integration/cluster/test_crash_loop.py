@@ -26,7 +26,7 @@ def test_acknowledged_writes_and_terms_survive_repeated_kills_of_all_nodes(
     make_cluster: Callable[..., NodeProcesses],
 ) -> None:
     cluster = make_cluster(3, ("--snapshot-entries", "200"))
-    chance = random.Random(SEED)
+    rng = random.Random(SEED)
     written = Written()
     before = dict.fromkeys(cluster.node_ids, 0)
     for number in range(ROUNDS + 1):
@@ -39,7 +39,7 @@ def test_acknowledged_writes_and_terms_survive_repeated_kills_of_all_nodes(
                 written.check(client, f"round {number}, again with {AGAIN}")
             writers = start_writers(client, str(number))
             wait_until_acknowledged(writers)
-            time.sleep(chance.uniform(0.2, 1.0))
+            time.sleep(rng.uniform(0.2, 1.0))
             before = terms(cluster)
             cluster.kill(*cluster.node_ids)
             written.stop(writers)

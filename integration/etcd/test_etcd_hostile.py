@@ -150,7 +150,7 @@ def test_every_method_refuses_a_request_that_cannot_be_decoded(target: Target) -
 
 
 def rubbish() -> Iterator[bytes]:
-    chance = random.Random(SEED)
+    rng = random.Random(SEED)
     yield from (b"\0", b"\x16\x03\x01\x02\x00\x01\x00", b"GET", b"POST /v3/kv/range HTTP/1.1\r\n")
     yield from (b"A" * 200_000, b"GET / HTTP/9.9\r\n\r\n", b"POST / HTTP/1.1\r\nHost: \0\r\n\r\n")
     length = b"POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nContent-Length: "
@@ -167,8 +167,8 @@ def rubbish() -> Iterator[bytes]:
     yield h2.GREETING + h2.frame(h2.WINDOW_UPDATE, 0, 0, struct.pack(">I", 0))
     yield h2.GREETING + h2.frame(h2.WINDOW_UPDATE, 0, 0, struct.pack(">I", (1 << 31) - 1)) * 3
     for _ in range(60):
-        yield chance.randbytes(chance.randrange(1, 2000))
-        yield h2.GREETING + chance.randbytes(chance.randrange(1, 2000))
+        yield rng.randbytes(rng.randrange(1, 2000))
+        yield h2.GREETING + rng.randbytes(rng.randrange(1, 2000))
 
 
 def test_connections_with_invalid_data_do_not_disturb_other_clients(target: Target) -> None:

@@ -59,7 +59,7 @@ class Planner(Worker):
     def _work(self, leadership: Leadership) -> None:
         surely_from = surely_to = 0.0
         try:
-            for _ in range(self.chance.randint(2, 10)):
+            for _ in range(self.rng.randint(2, 10)):
                 before = time.monotonic()
                 leadership.check()
                 surely_from = surely_from or time.monotonic()
@@ -81,7 +81,7 @@ class JobWorker(Worker):
 
     def step(self) -> None:
         try:
-            if self.chance.random() < 0.4:  # failed jobs return, and the queue must not grow
+            if self.rng.random() < 0.4:  # failed jobs return, and the queue must not grow
                 self._add()
             else:
                 self._do()
@@ -103,8 +103,8 @@ class JobWorker(Worker):
         outcome = DOUBTFUL  # another worker may do the job as well
         try:
             with job:
-                self.shared.stopping.wait(self.chance.uniform(0, 0.5))
-                if self.chance.random() < 0.2:
+                self.shared.stopping.wait(self.rng.uniform(0, 0.5))
+                if self.rng.random() < 0.2:
                     raise GivenUp
             outcome = DONE
             self.shared.counts["jobs done"] += 1
@@ -193,12 +193,12 @@ class MachineUser(Worker):
         self._replica = self.client.state_machine(MACHINE, Tally())
 
     def step(self) -> None:
-        if self.chance.random() < 0.02:
+        if self.rng.random() < 0.02:
             self._replica.close()
             self._replica = self.client.state_machine(MACHINE, Tally())
         command, outcome, place = None, Outcome.OK, None
         try:
-            if self.chance.random() < 0.6:
+            if self.rng.random() < 0.6:
                 self._count += 1
                 command = (self.name, self._count)
                 place = self._replica.apply(command)
@@ -286,9 +286,9 @@ class Leases(Worker):
 
     def step(self) -> None:
         key = LEASES + self.unique()
-        keeps = self.chance.random() < 0.7
+        keeps = self.rng.random() < 0.7
         try:
-            lease = self.client.lease(self.chance.randint(3, 6), keep_alive=keeps, timeout_s=3)
+            lease = self.client.lease(self.rng.randint(3, 6), keep_alive=keeps, timeout_s=3)
         except MetastoreError as error:
             self._count_error("grant", error)
             return
@@ -301,7 +301,7 @@ class Leases(Worker):
             self._end(lease)
 
     def _look_at(self, lease: Lease, key: str) -> None:
-        until = time.monotonic() + self.chance.uniform(0.5, 8.0)
+        until = time.monotonic() + self.rng.uniform(0.5, 8.0)
         while time.monotonic() < until and lease.is_alive and not self.shared.stopping.is_set():
             try:
                 found = self.client.get(key, timeout_s=2)
@@ -317,7 +317,7 @@ class Leases(Worker):
 
     def _end(self, lease: Lease) -> None:
         self.shared.counts["leases"] += 1
-        if self.chance.random() < 0.5 and not self.shared.stopping.is_set():
+        if self.rng.random() < 0.5 and not self.shared.stopping.is_set():
             lease.stop_keep_alive()
             return
         try:
@@ -372,7 +372,7 @@ class LockHolder(Worker):
         """
         token, surely_from, surely_to = lock.fencing_token, 0.0, 0.0
         try:
-            for _ in range(self.chance.randint(1, ACCESSES_MAX)):
+            for _ in range(self.rng.randint(1, ACCESSES_MAX)):
                 before = time.monotonic()
                 lock.check()
                 surely_from = surely_from or time.monotonic()
@@ -384,7 +384,7 @@ class LockHolder(Worker):
 
     def _increment(self, token: int) -> None:
         found = self._register.access(token)
-        self.shared.stopping.wait(self.chance.uniform(0, 0.2))
+        self.shared.stopping.wait(self.rng.uniform(0, 0.2))
         self._register.access(token, found + 1)
         self.shared.counts["register increments"] += 1
 

@@ -78,32 +78,32 @@ def storms(seed: int, pause_s_max: float = 10.0) -> Iterator[Storm]:
     """Yields storms without end. `pause_s_max` limits the length of pauses, partitions and other
     faults in seconds.
     """
-    chance = random.Random(f"schedule {seed}")
+    rng = random.Random(f"schedule {seed}")
     number = 0
     while True:
         number += 1
-        first = _fault(chance, 0.0, pause_s_max)
+        first = _fault(rng, 0.0, pause_s_max)
         faults = [first]
         if first.kind not in ALONE:
-            for _ in range(chance.choices((0, 1, 2), (5, 3, 2))[0]):
-                another = _fault(chance, chance.uniform(0.0, first.seconds), pause_s_max)
+            for _ in range(rng.choices((0, 1, 2), (5, 3, 2))[0]):
+                another = _fault(rng, rng.uniform(0.0, first.seconds), pause_s_max)
                 if another.kind not in ALONE:
                     faults.append(another)
-        waits = first.kind in ALONE or chance.random() < 0.7
-        yield Storm(number, tuple(faults), waits, chance.uniform(0.5, 4.0))
+        waits = first.kind in ALONE or rng.random() < 0.7
+        yield Storm(number, tuple(faults), waits, rng.uniform(0.5, 4.0))
 
 
-def _fault(chance: random.Random, delay_s: float, seconds_max: float) -> Fault:
-    kind = _weighted(chance, WEIGHTS)
-    target = _weighted(chance, TARGETS[kind]) if kind in TARGETS else ""
+def _fault(rng: random.Random, delay_s: float, seconds_max: float) -> Fault:
+    kind = _weighted(rng, WEIGHTS)
+    target = _weighted(rng, TARGETS[kind]) if kind in TARGETS else ""
     low, high = SECONDS.get(kind, SECONDS_OTHERWISE)
     # Short faults are more frequent than long ones.
-    seconds = min(low * (high / low) ** chance.random(), max(low, seconds_max))
-    return Fault(kind, target, delay_s, seconds, chance.random(), chance.choice(JUMPS_S))
+    seconds = min(low * (high / low) ** rng.random(), max(low, seconds_max))
+    return Fault(kind, target, delay_s, seconds, rng.random(), rng.choice(JUMPS_S))
 
 
-def _weighted(chance: random.Random, weights: dict[str, int]) -> str:
-    return chance.choices(list(weights), list(weights.values()))[0]
+def _weighted(rng: random.Random, weights: dict[str, int]) -> str:
+    return rng.choices(list(weights), list(weights.values()))[0]
 
 
 Pair = tuple[int, int]

@@ -136,7 +136,7 @@ class Worker(threading.Thread):
         self.client = client
         self.number = 0
         self._count = 0  # for unique values
-        self.chance = random.Random(f"{shared.plan.seed} {self.name}")
+        self.rng = random.Random(f"{shared.plan.seed} {self.name}")
 
     @abstractmethod
     def step(self) -> None: ...
@@ -147,7 +147,7 @@ class Worker(threading.Thread):
                 self.number = self.shared.plan.round_now()
                 self.shared.log.enter(self.name, self.number)
                 self.step()
-                self.shared.stopping.wait(self.chance.uniform(0, 2 * self.shared.plan.pace_s))
+                self.shared.stopping.wait(self.rng.uniform(0, 2 * self.shared.plan.pace_s))
         except Exception:
             self.shared.problems.append(f"{self.name} ended:\n{traceback.format_exc()}")
         finally:
@@ -187,7 +187,7 @@ class Registers(Worker):
     def step(self) -> None:
         own = prefix_of(self.number)
         self._known = {key: seen for key, seen in self._known.items() if key.startswith(own)}
-        key, pair = own + self.chance.choice(REGISTERS), [own + name for name in PAIR]
+        key, pair = own + self.rng.choice(REGISTERS), [own + name for name in PAIR]
         requests = [  # (weight, kind, request)
             (3, "put", ops.put(key, self.unique())),
             (3, "read", ops.get(key)),
@@ -197,7 +197,7 @@ class Registers(Worker):
             (2, "read pair", ops.txn((), [ops.get(one) for one in pair])),
             (2, "write pair", self._swap(pair, self._known.get(pair[0]))),
         ]
-        _, kind, request = self.chance.choices(requests, [one[0] for one in requests])[0]
+        _, kind, request = self.rng.choices(requests, [one[0] for one in requests])[0]
         done = self.perform(kind, request, "lease" if kind == "lease read" else "linearizable")
         if done.result is not None:
             steps = done_steps(done.call, done.result)

@@ -51,11 +51,11 @@ def input_of(target: Target, seed: int, number: int) -> Parts:
     """
     if number < len(target.seeds):
         return target.seeds[number]
-    chance = random.Random(f"{seed}/{target.name}/{number}")
-    mutator = Mutator(chance)
-    if chance.random() < 0.03:
+    rng = random.Random(f"{seed}/{target.name}/{number}")
+    mutator = Mutator(rng)
+    if rng.random() < 0.03:
         return mutator.noise()
-    return mutator.mutate(chance.choice(target.seeds))
+    return mutator.mutate(rng.choice(target.seeds))
 
 
 def write_input(folder: Path, target: Target, seed: int, number: int) -> Path:

@@ -35,17 +35,17 @@ class EntryFinding(Finding):
     """A finding of this part of the fuzzer."""
 
 
-def _write(chance: random.Random) -> Operation:
-    key, lease = chance.choice(KEYS), chance.choice((0, LEASE))
-    if chance.random() < 0.15:
+def _write(rng: random.Random) -> Operation:
+    key, lease = rng.choice(KEYS), rng.choice((0, LEASE))
+    if rng.random() < 0.15:
         return schema.delete_range(key)
-    return schema.put(key, bytes(chance.choice((0, 60_000, 1_000_000, 1_000_000))), lease=lease)
+    return schema.put(key, bytes(rng.choice((0, 60_000, 1_000_000, 1_000_000))), lease=lease)
 
 
-def _use(chance: random.Random, revision: int) -> Callable[[int], Operation]:
+def _use(rng: random.Random, revision: int) -> Callable[[int], Operation]:
     """Returns a function that makes the nth of many small operations, which can each read much."""
-    key, end = chance.choice(KEYS[:3]), chance.choice((b"", b"l"))
-    plain = schema.range_(key, end, limit=chance.randrange(3))
+    key, end = rng.choice(KEYS[:3]), rng.choice((b"", b"l"))
+    plain = schema.range_(key, end, limit=rng.randrange(3))
     flags = int(Flag.PREV_KV | Flag.IF_ABSENT)
     uses: list[Callable[[int], Operation]] = [
         lambda _: plain,
@@ -57,14 +57,14 @@ def _use(chance: random.Random, revision: int) -> Callable[[int], Operation]:
         lambda n: schema.claim(b"k/", b"c/%d/" % n, lease=LEASE),
         lambda _: schema.txn([schema.compare(0, 0, key, 1, end)], [plain], [plain]),
     ]
-    return chance.choice(uses)
+    return rng.choice(uses)
 
 
-def _requests(chance: random.Random, index: int) -> Iterator[list[Operation]]:
+def _requests(rng: random.Random, index: int) -> Iterator[list[Operation]]:
     """Yields the requests of one entry: a write, and many uses of what it may have written."""
-    write, use = _write(chance), _use(chance, chance.randint(1, 3 * index))
-    uses = [use(number) for number in range(chance.choice((1, 10, 500)))]
-    shape = chance.randrange(6)
+    write, use = _write(rng), _use(rng, rng.randint(1, 3 * index))
+    uses = [use(number) for number in range(rng.choice((1, 10, 500)))]
+    shape = rng.randrange(6)
     if shape == 0:
         yield [write, *uses]
     elif shape == 1:
@@ -103,15 +103,15 @@ def _apply_group(store: Store, entries: Sequence[LogRecord]) -> list[int]:
 
 def play_round(seed: str, folder: Path) -> None:
     """Applies a random log to two new stores in the folder. Raises Finding."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     log: list[list[list[Operation]]] = [[[(Op.LEASE_GRANT, LEASE, 60), (Op.SESSION_OPEN, SESSION)]]]
-    log += [list(_requests(chance, index)) for index in range(2, ENTRIES + 1)]
+    log += [list(_requests(rng, index)) for index in range(2, ENTRIES + 1)]
     entries = [
         LogRecord(1, index, 0, schema.encode_batch(list(map(schema.encode_request, requests))))
         for index, requests in enumerate(log, 1)
     ]
     outcomes = []
-    group_sizes = chance.sample((1, ENTRIES), 2)
+    group_sizes = rng.sample((1, ENTRIES), 2)
     for engine, group_size in zip((MemoryStore, RocksStore), group_sizes, strict=True):
         with closing(engine(folder / engine.__name__, node_id=1)) as store:
             store.collect_events(True)

@@ -51,7 +51,7 @@ class Hostility:
         self,
         context: Context,
         addresses: Mapping[str, str],
-        chance: random.Random,
+        rng: random.Random,
         *,
         cluster_id: int,
         member: Header | None = None,
@@ -59,8 +59,8 @@ class Hostility:
     ) -> None:
         self._context = context
         self._addresses = dict(addresses)
-        self._chance = chance
-        self._mutator = Mutator(chance)
+        self._rng = rng
+        self._mutator = Mutator(rng)
         self._curve = curve
         self._member = None if member is None else encode_header(member)
         self._strangers = [
@@ -74,8 +74,8 @@ class Hostility:
 
     def act(self) -> None:
         """Sends one random message or raw byte stream to one random socket."""
-        name = self._chance.choice(sorted(self._addresses))
-        if self._chance.random() < 0.7:
+        name = self._rng.choice(sorted(self._addresses))
+        if self._rng.random() < 0.7:
             self._send(name)
         else:
             self._come_raw(name)
@@ -94,12 +94,12 @@ class Hostility:
 
     def _send(self, name: str) -> None:
         dealers = self._open[name]
-        if len(dealers) < CONNECTIONS or self._chance.random() < 0.1:
+        if len(dealers) < CONNECTIONS or self._rng.random() < 0.1:
             dealers.append(self._dealer(name))
         if len(dealers) > CONNECTIONS:
             dealers.pop(0).close(0)
-        dealer = self._chance.choice(dealers)
-        for _ in range(self._chance.randrange(1, 8)):
+        dealer = self._rng.choice(dealers)
+        for _ in range(self._rng.randrange(1, 8)):
             with suppress(zmq.Again):
                 dealer.send_multipart(self._message(name), zmq.NOBLOCK)
         # Reads replies only now and then. A client that never reads is not simulated here.
@@ -113,23 +113,23 @@ class Hostility:
         dealer = self._context.socket(zmq.DEALER)
         dealer.linger = 0
         dealer.sndhwm = dealer.rcvhwm = 100
-        if self._curve is not None and self._chance.random() < 0.5:
+        if self._curve is not None and self._rng.random() < 0.5:
             set_curve(dealer, self._curve)
-        if self._chance.random() < 0.3:
+        if self._rng.random() < 0.3:
             # Each connection needs its own id. If two connections have the same id, libzmq never
             # closes the one that it does not read (transport/sockets.py). This leak would hide
             # every other growth of memory.
-            dealer.setsockopt(zmq.IDENTITY, b"x" + self._chance.randbytes(8))
+            dealer.setsockopt(zmq.IDENTITY, b"x" + self._rng.randbytes(8))
         dealer.connect(self._addresses[name])
         return dealer
 
     def _message(self, name: str) -> Sequence[bytes]:
-        kind = self._chance.random()
+        kind = self._rng.random()
         if kind < 0.1:
             return self._mutator.noise()
         if kind < 0.15:
-            frame = self._chance.choice((b"", b"\xc0", *QUESTIONS))
-            return [frame] * self._chance.randrange(1, _FRAMES_MAX)
+            frame = self._rng.choice((b"", b"\xc0", *QUESTIONS))
+            return [frame] * self._rng.randrange(1, _FRAMES_MAX)
         make: dict[str, Callable[[], Parts]] = {
             "client": self._of_client,
             "peer": self._of_peer,
@@ -139,25 +139,25 @@ class Hostility:
         return make[name]()
 
     def _changed(self, *valid: Parts) -> Parts:
-        made = self._chance.choice(valid)
-        return self._mutator.mutate(made) if self._chance.random() < 0.9 else made
+        made = self._rng.choice(valid)
+        return self._mutator.mutate(made) if self._rng.random() < 0.9 else made
 
     def _of_client(self) -> Parts:
         made = self._changed(*((frame,) for frame in CLIENT_FRAMES), CLIENT_FRAMES)
         return tuple(frame for frame in made if _is_harmless(frame)) or (b"",)
 
     def _of_peer(self) -> Parts:
-        if self._member is not None and self._chance.random() < 0.5:
+        if self._member is not None and self._rng.random() < 0.5:
             payload = b"".join(self._changed(*((payload,) for payload in PAYLOADS)))
             try:
                 decode_messages(payload, 1)
             except MalformedMessage:
                 return (self._member, payload)
-        header = self._chance.choice(self._strangers)
-        return self._changed((header, self._chance.choice(PAYLOADS)), (header, b"malformed"))
+        header = self._rng.choice(self._strangers)
+        return self._changed((header, self._rng.choice(PAYLOADS)), (header, b"malformed"))
 
     def _of_snapshot(self) -> Parts:
-        header = self._chance.choice(self._strangers)
+        header = self._rng.choice(self._strangers)
         return self._changed((header, OFFER), (header, *CHUNK), (header, RECEIVER_FRAMES[0]))
 
     def _of_status(self) -> Parts:
@@ -173,7 +173,7 @@ class Hostility:
             return  # The kernel's queue is full. If the node has exited, the checks notice it.
         with suppress(OSError):
             raw.sendall(self._stream(name))
-        kind = self._chance.random()
+        kind = self._rng.random()
         if kind < 0.3:
             self._held.append(raw)
             if len(self._held) > HELD:
@@ -184,16 +184,16 @@ class Hostility:
         raw.close()
 
     def _stream(self, name: str) -> bytes:
-        kind = self._chance.randrange(6)
-        start = self._chance.choice((_PLAIN, _CURVE))
+        kind = self._rng.randrange(6)
+        start = self._rng.choice((_PLAIN, _CURVE))
         if kind == 0:
             return b""
         if kind == 1:
-            return start[: self._chance.randrange(len(start))]
+            return start[: self._rng.randrange(len(start))]
         if kind == 2:
             return b"".join(self._mutator.noise())
         if kind == 3:  # announces a frame of up to 2^63 bytes, sends 1000
-            size = struct.pack(">Q", self._chance.choice((1 << 63, 1 << 40, 1 << 31, 9 << 20)))
+            size = struct.pack(">Q", self._rng.choice((1 << 63, 1 << 40, 1 << 31, 9 << 20)))
             return _PLAIN + b"\x02" + size + b"x" * 1000
         frames = b"".join(_zmtp(part) for part in self._message(name))
         if kind == 4:

@@ -87,10 +87,10 @@ _NESTS = (b"\x91", b"\x81\xa1a", b"[", b'{"a":', b"a = [")
 
 
 class Mutator:
-    """Creates inputs. All random decisions come from `chance`."""
+    """Creates inputs. All random decisions come from `rng`."""
 
-    def __init__(self, chance: random.Random) -> None:
-        self._chance = chance
+    def __init__(self, rng: random.Random) -> None:
+        self._rng = rng
         self._of_bytes: Sequence[Callable[[bytes], bytes]] = (
             self._flip,
             self._set_byte,
@@ -109,10 +109,10 @@ class Mutator:
         unchanged.
         """
         made = list(parts) or [b""]
-        for _ in range(1 + int(self._chance.expovariate(0.7))):
-            if self._chance.random() < 0.06:
+        for _ in range(1 + int(self._rng.expovariate(0.7))):
+            if self._rng.random() < 0.06:
                 made = self._rearranged(made)
-            place = self._chance.randrange(len(made))
+            place = self._rng.randrange(len(made))
             made[place] = self._mutated(made[place])
         size = 0
         for place, part in enumerate(made):
@@ -122,93 +122,91 @@ class Mutator:
 
     def noise(self) -> Parts:
         """Returns random frames."""
-        chance = self._chance
-        return tuple(
-            chance.randbytes(int(chance.expovariate(0.02))) for _ in range(chance.randrange(1, 6))
-        )
+        rng = self._rng
+        return tuple(rng.randbytes(int(rng.expovariate(0.02))) for _ in range(rng.randrange(1, 6)))
 
     def _mutated(self, part: bytes) -> bytes:
-        if self._chance.random() < 0.6:
+        if self._rng.random() < 0.6:
             changed = self._with_other_values(part)
             if changed is not None:
                 return changed
-        return self._chance.choice(self._of_bytes)(part)
+        return self._rng.choice(self._of_bytes)(part)
 
     def _rearranged(self, parts: list[bytes]) -> list[bytes]:
-        chance, made = self._chance, list(parts)
-        kind = chance.randrange(4)
+        rng, made = self._rng, list(parts)
+        kind = rng.randrange(4)
         if kind == 0 and len(made) > 1:
-            del made[chance.randrange(len(made))]
+            del made[rng.randrange(len(made))]
         elif kind == 1:
-            chance.shuffle(made)
+            rng.shuffle(made)
         elif kind == 2:
-            made.insert(chance.randrange(len(made) + 1), chance.choice((b"", b"\0", *made)))
+            made.insert(rng.randrange(len(made) + 1), rng.choice((b"", b"\0", *made)))
         else:
-            made.extend(made * chance.randrange(1, 4))
+            made.extend(made * rng.randrange(1, 4))
         return made[:PARTS_MAX]
 
     # --- bytes
 
     def _place(self, data: bytes) -> int:
-        return self._chance.randrange(len(data) + 1)
+        return self._rng.randrange(len(data) + 1)
 
     def _flip(self, data: bytes) -> bytes:
         if not data:
             return b"\x01"
         made = bytearray(data)
-        made[self._chance.randrange(len(made))] ^= 1 << self._chance.randrange(8)
+        made[self._rng.randrange(len(made))] ^= 1 << self._rng.randrange(8)
         return bytes(made)
 
     def _set_byte(self, data: bytes) -> bytes:
         place = self._place(data)
-        return data[:place] + bytes((self._chance.randrange(256),)) + data[place + 1 :]
+        return data[:place] + bytes((self._rng.randrange(256),)) + data[place + 1 :]
 
     def _cut(self, data: bytes) -> bytes:
         place = self._place(data)
-        return data[:place] if self._chance.random() < 0.7 else data[place:]
+        return data[:place] if self._rng.random() < 0.7 else data[place:]
 
     def _drop(self, data: bytes) -> bytes:
         place = self._place(data)
-        return data[:place] + data[place + self._chance.randrange(1, 9) :]
+        return data[:place] + data[place + self._rng.randrange(1, 9) :]
 
     def _double(self, data: bytes) -> bytes:
         low, high = sorted((self._place(data), self._place(data)))
-        return data[:high] + data[low:high] * self._chance.randrange(1, 4) + data[high:]
+        return data[:high] + data[low:high] * self._rng.randrange(1, 4) + data[high:]
 
     def _insert(self, data: bytes) -> bytes:
         place = self._place(data)
-        made = self._chance.choice(_WORDS)
-        if self._chance.random() < 0.5:
-            made = self._chance.randbytes(self._chance.randrange(1, 17))
+        made = self._rng.choice(_WORDS)
+        if self._rng.random() < 0.5:
+            made = self._rng.randbytes(self._rng.randrange(1, 17))
         return data[:place] + made + data[place:]
 
     def _number(self, data: bytes) -> bytes:
         """Overwrites some bytes with a boundary value of an integer type, in either byte order."""
-        kind = self._chance.choice(("<H", ">H", "<I", ">I", "<Q", ">Q"))
+        kind = self._rng.choice(("<H", ">H", "<I", ">I", "<Q", ">Q"))
         size = struct.calcsize(kind)
-        number = self._chance.choice(_EDGES) & ((1 << 8 * size) - 1)
+        number = self._rng.choice(_EDGES) & ((1 << 8 * size) - 1)
         place = self._place(data)
         return data[:place] + struct.pack(kind, number) + data[place + size :]
 
     def _promise(self, data: bytes) -> bytes:
         place = self._place(data)
-        return data[:place] + self._chance.choice(_PROMISES) + data[place:]
+        return data[:place] + self._rng.choice(_PROMISES) + data[place:]
 
     def _nested(self, data: bytes) -> bytes:
         """Returns data that is nested too deeply. Some of it consists of nested arrays that each
         declare as many elements as there are bytes.
         """
-        count = self._chance.choice((3, 30, 300, 510, 1000, 5000))
-        if self._chance.random() < 0.7:
-            place = self._chance.choice((0, self._place(data)))
-            return data[:place] + self._chance.choice(_NESTS) * count
-        size = self._chance.choice((3_000, 3_000, 30_000, 300_000))
+        count = self._rng.choice((3, 30, 300, 510, 1000, 5000))
+        if self._rng.random() < 0.7:
+            place = self._rng.choice((0, self._place(data)))
+            return data[:place] + self._rng.choice(_NESTS) * count
+        size = self._rng.choice((3_000, 3_000, 30_000, 300_000))
         head = b"\xdd" + struct.pack(">I", size - 1)
         return (head * min(count, 510)).ljust(size, b"\xc0")
 
     def _pad(self, data: bytes) -> bytes:
-        size = 1 << self._chance.randrange(1, 16 if self._chance.random() < 0.98 else 21)
-        return data + bytes((self._chance.choice((0, 0x91, 0xC0, 0xFF)),)) * size
+        size = 1 << self._rng.randrange(1, 16 if self._rng.random() < 0.98 else 21)
+        return data + bytes((self._rng.choice((0, 0x91, 0xC0, 0xFF)),)) * size
 
     # --- values inside msgpack
 
@@ -224,50 +222,50 @@ class Mutator:
             return None
 
     def _other(self, value: Any, depth: int) -> Any:
-        chance = self._chance
-        if depth < _DEPTH_MAX and value and chance.random() < 0.8:
+        rng = self._rng
+        if depth < _DEPTH_MAX and value and rng.random() < 0.8:
             if isinstance(value, tuple):
                 return self._other_array(value, depth)
             if isinstance(value, dict):
                 return self._other_map(value, depth)
-        if isinstance(value, bytes) and value and chance.random() < 0.5:
+        if isinstance(value, bytes) and value and rng.random() < 0.5:
             return self._mutated(value) if depth < _DEPTH_MAX else self._flip(value)
         if isinstance(value, bool):
-            return chance.choice((not value, 0, 1))
-        if isinstance(value, int) and chance.random() < 0.8:
+            return rng.choice((not value, 0, 1))
+        if isinstance(value, int) and rng.random() < 0.8:
             return self._other_number(value)
-        return chance.choice((*_VALUES, *_NUMBERS))
+        return rng.choice((*_VALUES, *_NUMBERS))
 
     def _other_number(self, value: int) -> int:
-        if self._chance.random() < 0.4:
-            return max(-(1 << 63), min(value + self._chance.randrange(-3, 4), (1 << 64) - 1))
-        return self._chance.choice(_NUMBERS)
+        if self._rng.random() < 0.4:
+            return max(-(1 << 63), min(value + self._rng.randrange(-3, 4), (1 << 64) - 1))
+        return self._rng.choice(_NUMBERS)
 
     def _other_array(self, value: tuple[Any, ...], depth: int) -> tuple[Any, ...]:
-        chance, made = self._chance, list(value)
-        place, kind = chance.randrange(len(made)), chance.random()
+        rng, made = self._rng, list(value)
+        place, kind = rng.randrange(len(made)), rng.random()
         if kind < 0.7:
             made[place] = self._other(made[place], depth + 1)
         elif kind < 0.78:
             del made[place]
         elif kind < 0.86:
-            made.insert(place, chance.choice((*_VALUES, *_NUMBERS, made[place])))
+            made.insert(place, rng.choice((*_VALUES, *_NUMBERS, made[place])))
         elif kind < 0.92:
-            made[place:place] = [made[place]] * chance.randrange(1, _GROWN_MAX)
+            made[place:place] = [made[place]] * rng.randrange(1, _GROWN_MAX)
         elif kind < 0.96:
-            chance.shuffle(made)
+            rng.shuffle(made)
         else:
             made[place] = tuple(made)
         return tuple(made)
 
     def _other_map(self, value: dict[Any, Any], depth: int) -> dict[Any, Any]:
         made = dict(value)
-        name = self._chance.choice(sorted(made, key=repr))
-        kind = self._chance.random()
+        name = self._rng.choice(sorted(made, key=repr))
+        kind = self._rng.random()
         if kind < 0.7:
             made[name] = self._other(made[name], depth + 1)
         elif kind < 0.85:
             del made[name]
         else:
-            made[self._chance.choice(("", "x", b"x", 1, None))] = made[name]
+            made[self._rng.choice(("", "x", b"x", 1, None))] = made[name]
         return made

@@ -71,15 +71,15 @@ class Fault(NamedTuple):
 
 def schedule(seed: int, mixed_count: int) -> list[list[Fault]]:
     """Returns a round for each kind of fault alone, and rounds with several faults."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
 
     def draw() -> Fault:
-        offset = chance.choice((0, chance.randrange(WORKERS)))
-        then_s = chance.choice((0, chance.uniform(0, 1), chance.uniform(0, TTL_S + 2)))
-        return Fault(chance.choice((*KINDS, "cut")), offset, round(then_s, 2))
+        offset = rng.choice((0, rng.randrange(WORKERS)))
+        then_s = rng.choice((0, rng.uniform(0, 1), rng.uniform(0, TTL_S + 2)))
+        return Fault(rng.choice((*KINDS, "cut")), offset, round(then_s, 2))
 
-    alone = [[Fault(kind)] for kind in chance.sample(KINDS, len(KINDS))]
-    return alone + [[draw() for _ in range(chance.randint(2, 4))] for _ in range(mixed_count)]
+    alone = [[Fault(kind)] for kind in rng.sample(KINDS, len(KINDS))]
+    return alone + [[draw() for _ in range(rng.randint(2, 4))] for _ in range(mixed_count)]
 
 
 class Deployment:

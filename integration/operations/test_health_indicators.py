@@ -120,8 +120,9 @@ def closed_port(lab: Lab, victims: Sequence[int]) -> None:
         lab.relays.block(lab.fronts[n, "snapshot"])
 
 
-def fenced(lab: Lab, victims: Sequence[int]) -> None:
-    """Two victims get different data. Then no replica is fenced, but all writes are refused."""
+def quarantined(lab: Lab, victims: Sequence[int]) -> None:
+    """Two victims get different data. Then no replica is quarantined, but all writes are
+    refused."""
     leader = lab.leader()
     with lab.client(timeout_s=20) as client:
         for number in range(150):
@@ -144,7 +145,7 @@ def slow_link(lab: Lab, victims: Sequence[int]) -> None:
             relay.delay_s = DELAY_S
 
 
-FAULTS = (dead, paused, hanging_disk, full_disk, one_way_link, closed_port, fenced, slow_link)
+FAULTS = (dead, paused, hanging_disk, full_disk, one_way_link, closed_port, quarantined, slow_link)
 
 
 def indicators(lab: Lab, running: Sequence[int]) -> Iterator[tuple[Any, Any]]:
@@ -192,7 +193,7 @@ def test_every_indicator_agrees_with_a_real_write(
             return not code or set(victims) <= value
         if isinstance(name, str):
             return bool(value == expected.get(name, 200))
-        if name[1] == "ready" and fault is fenced:
+        if name[1] == "ready" and fault is quarantined:
             return bool(value)  # an alarm does not stop a rolling restart
         return bool(value == (writes and (is_harmless or name[0] not in victims)))
 

@@ -58,7 +58,7 @@ OPERATIONS: dict[int, Rule] = {
     Op.SESSION_CLOSE: Rule((Op.SESSION_CLOSE, SESSION), OWNER),
     Op.ALARMS: Rule((Op.ALARMS,), USERS),
     Op.ALARM_CHANGE: Rule((Op.ALARM_CHANGE, 1, True), NOBODY),
-    Op.UNFENCE: Rule((Op.UNFENCE, 1), NOBODY),
+    Op.UNQUARANTINE: Rule((Op.UNQUARANTINE, 1), NOBODY),
     Op.AS: Rule(as_user("root", 1 << 40), NOBODY),
     Op.AS_TOKEN: Rule(as_token("k" * 40), NOBODY),
     member_ops.MEMBERS: Rule(member_ops.members(), USERS),

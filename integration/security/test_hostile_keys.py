@@ -49,13 +49,13 @@ def ask(dealer: Any, *frames: bytes) -> bytes:
 
 
 def test_strangers_are_refused_and_counted_on_every_socket(ring: Keyring, context: Any) -> None:
-    chance = random.Random(1)
+    rng = random.Random(1)
     strangers = [ring.dial(context, name, None) for name in SOCKETS]
     strangers += [ring.dial(context, name, new_keys()) for name in ("peer", "snapshot")]
     for name in SOCKETS:
         for _ in range(5):
             with socket.create_connection((LOOPBACK, ring.cluster.ports[1][name])) as raw:
-                raw.sendall(chance.randbytes(chance.randrange(1, 2000)))
+                raw.sendall(rng.randbytes(rng.randrange(1, 2000)))
     for name in SOCKETS:
         ring.wait_counted(f"keys.{name}.it does not use a key")
     for name in ("peer", "snapshot"):

@@ -1,4 +1,4 @@
-"""A replica whose stored data was changed on disk is found by comparison, fenced and replaced (I5).
+"""A replica whose data was changed on disk is found by comparison, quarantined and replaced (I5).
 
 The checksums of the changed data are valid, so a single node cannot detect the change.
 """
@@ -60,18 +60,18 @@ def checked(client: Client, *away: int) -> dict[int, str]:
     return eventually("every replica has answered", all_answered)
 
 
-def fenced(cluster: NodeProcesses, node_id: int) -> list[int]:
-    """Returns the fenced nodes as reported by this node."""
-    return list(details(cluster, node_id).get("fenced", ()))
+def quarantined(cluster: NodeProcesses, node_id: int) -> list[int]:
+    """Returns the quarantined nodes as reported by this node."""
+    return list(details(cluster, node_id).get("quarantined", ()))
 
 
 def is_known_to_all(cluster: NodeProcesses, *node_ids: int) -> bool:
-    return all(fenced(cluster, node_id) == list(node_ids) for node_id in cluster.node_ids)
+    return all(quarantined(cluster, node_id) == list(node_ids) for node_id in cluster.node_ids)
 
 
 @pytest.mark.long
 @BOTH_ENGINES
-def test_a_replica_whose_data_was_changed_on_disk_is_fenced_until_replaced(
+def test_a_replica_whose_data_was_changed_on_disk_is_quarantined_until_replaced(
     make_cluster: Callable[..., NodeProcesses],
 ) -> None:
     cluster = make_cluster(3, OPTIONS)
@@ -88,7 +88,7 @@ def test_a_replica_whose_data_was_changed_on_disk_is_fenced_until_replaced(
         }
         eventually("all know", lambda: is_known_to_all(cluster, victim))
 
-        check_the_fence(cluster, victim)
+        check_the_quarantine(cluster, victim)
         # A leader with wrong data detects this itself and transfers the leadership.
         client.admin.disarm()
         cluster.move_leader(client, victim)
@@ -101,12 +101,12 @@ def test_a_replica_whose_data_was_changed_on_disk_is_fenced_until_replaced(
 
         replace(cluster, client, victim)
         assert set(checked(client).values()) == {"agrees"}
-        assert client.admin.alarms().fenced == ()
+        assert client.admin.alarms().quarantined == ()
         with at_node(cluster, victim) as pinned:
             assert pinned.get(ALTERED, level="local").value == TRUE
 
 
-def check_the_fence(cluster: NodeProcesses, victim: int) -> None:
+def check_the_quarantine(cluster: NodeProcesses, victim: int) -> None:
     with at_node(cluster, victim) as pinned:
         for level in ("local", "linearizable"):
             with pytest.raises(ReplicaCorrupt, match="an empty data_dir"):
@@ -117,11 +117,11 @@ def check_the_fence(cluster: NodeProcesses, victim: int) -> None:
     endpoints = [cluster.endpoint(victim), *cluster.endpoints]
     with Client(endpoints, timeout_s=20) as roaming:
         assert roaming.get(ALTERED, level="local").value == TRUE, "by another one"
-        with roaming.watch("fence") as watch:
-            roaming.put("fence", "seen")
+        with roaming.watch("quarantine") as watch:
+            roaming.put("quarantine", "seen")
             assert next(iter(watch)).item.value == b"seen"
-    assert f"node {victim} is fenced" in findings_of(cluster, victim)
-    assert "this replica is fenced" in cluster.log(victim)
+    assert f"node {victim} is quarantined" in findings_of(cluster, victim)
+    assert "this replica is quarantined" in cluster.log(victim)
 
 
 def replace(cluster: NodeProcesses, client: Client, victim: int) -> None:
@@ -135,7 +135,7 @@ def replace(cluster: NodeProcesses, client: Client, victim: int) -> None:
         return own.state == "member" and own.directory_id != old
 
     eventually("it is a member again", is_back)
-    eventually("nobody is fenced", lambda: is_known_to_all(cluster))
+    eventually("nobody is quarantined", lambda: is_known_to_all(cluster))
 
 
 def test_etcd_clients_receive_the_alarm_of_a_corrupt_replica_and_data_of_the_others(
@@ -163,7 +163,7 @@ def test_etcd_clients_receive_the_alarm_of_a_corrupt_replica_and_data_of_the_oth
 
         off = {"action": "DEACTIVATE", "memberID": str(victim), "alarm": "CORRUPT"}
         assert post(url, "/v3/maintenance/alarm", off)["alarms"] == alarms
-        eventually("nobody is fenced", lambda: is_known_to_all(cluster))
+        eventually("nobody is quarantined", lambda: is_known_to_all(cluster))
 
         by_hand = {"action": "ACTIVATE", "memberID": "1", "alarm": "CORRUPT"}
         post(url, "/v3/maintenance/alarm", by_hand)

@@ -34,9 +34,9 @@ def compacting(make_cluster: Callable[..., NodeProcesses]) -> NodeProcesses:
 
 
 def write_big_values(client: Client) -> None:
-    chance = random.Random(1)  # random bytes, so that the file cannot be compressed
+    rng = random.Random(1)  # random bytes, so that the file cannot be compressed
     for number in range(BIG_KEYS):
-        client.put(f"big/{number}", chance.randbytes(BIG_BYTES))
+        client.put(f"big/{number}", rng.randbytes(BIG_BYTES))
 
 
 def start_until_gone_or_level(cluster: NodeProcesses, follower: int) -> bool:

@@ -77,13 +77,18 @@ class HeldFrames:
     off continues to serve local reads. `identities` are the connections of the held frames."""
 
     def __init__(
-        self, core: RaftCore, store: Store, asker: bytes, is_fenced: Callable[[], bool]
+        self,
+        core: RaftCore,
+        store: Store,
+        context_prefix: bytes,
+        is_quarantined: Callable[[], bool],
     ) -> None:
-        """`asker` is unique to this start of this node, and to this user of read indexes."""
+        """`context_prefix` is unique to this start of this node, and to this user of read
+        indexes."""
         self._core = core
         self._store = store
-        self._asker = asker
-        self._is_fenced = is_fenced
+        self._context_prefix = context_prefix
+        self._is_quarantined = is_quarantined
         self.identities: set[bytes] = set()
         self.has_work = False
         self._messages: list[ClientMessage] = []
@@ -100,7 +105,7 @@ class HeldFrames:
             size_bytes += len(frame.request)
         elif isinstance(frame, WatchRequest):
             size_bytes += len(frame.key) + len(frame.range_end)
-        can_confirm = self._core.hears_leader and not self._is_fenced()
+        can_confirm = self._core.hears_leader and not self._is_quarantined()
         if size_bytes > HELD_BYTES_MAX or not can_confirm:
             return False
         self._size_bytes = size_bytes
@@ -115,10 +120,10 @@ class HeldFrames:
             self._round += 1
             self._covered, self._read_index = len(self._messages), None
             self._ticks_left = self._core.raft.config.election_timeout_ticks
-            self._core.read_index(self._asker + b"%d" % self._round)
+            self._core.read_index(self._context_prefix + b"%d" % self._round)
 
     def confirm(self, context: bytes, read_index: int) -> None:
-        if context == self._asker + b"%d" % self._round:
+        if context == self._context_prefix + b"%d" % self._round:
             self._read_index = read_index
 
     def on_tick(self) -> None:

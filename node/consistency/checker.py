@@ -79,10 +79,10 @@ class ConsistencyChecker:
         self._is_requested = False
         self._waiters: list[Waiter] = []  # clients that wait for this comparison
         self._next_waiters: list[Waiter] = []  # for the next one, which begins after their request
-        self._to_fence: dict[int, int] = {}  # directory id by node id
-        # Nodes that this comparison has fenced. The comparison does not fence a node again after an
-        # operator has lifted the fence.
-        self._fenced_once: set[int] = set()
+        self._to_quarantine: dict[int, int] = {}  # directory id by node id
+        # Nodes that this comparison has quarantined. The comparison does not quarantine a node
+        # again after an operator has lifted the quarantine.
+        self._quarantined_once: set[int] = set()
         self._must_raise_alarm = False
         self._proposals = LeaderProposals(core, store)
         self._counts = {
@@ -111,7 +111,7 @@ class ConsistencyChecker:
         """Ends the comparison because this node no longer leads or is stopping. Waiting clients are
         refused and can send their request to the next leader."""
         self._comparison, self._is_settled = None, True
-        self._to_fence.clear()
+        self._to_quarantine.clear()
         self._must_raise_alarm = self._is_requested = False
         waiters = [*self._waiters, *self._next_waiters]
         self._waiters, self._next_waiters = [], []
@@ -211,7 +211,7 @@ class ConsistencyChecker:
         self._comparison = ReplicaComparison(core.last_index, core.term, replicas, voters)
         self._is_settled = self._was_skipped = self._is_requested = False
         self._proposed_tick, self._own_digest_ticks = self._tick, None
-        self._fenced_once = set()
+        self._quarantined_once = set()
         self._waiters, self._next_waiters = self._next_waiters, []
         self._counts["compared"] += 1
 
@@ -240,13 +240,13 @@ class ConsistencyChecker:
 
     def _on_divergent_replica(self, comparison: ReplicaComparison, node_id: int) -> None:
         member = self._members.membership.get(node_id)
-        if node_id in self._fenced_once or member is None or not member.directory_id:
+        if node_id in self._quarantined_once or member is None or not member.directory_id:
             return  # already handled, removed in the meantime, or not registered yet
-        self._fenced_once.add(node_id)
+        self._quarantined_once.add(node_id)
         if comparison.replicas[node_id] not in (0, member.directory_id):
             return  # replaced in the meantime
         self._counts["divergent"] += 1
-        self._to_fence[node_id] = member.directory_id
+        self._to_quarantine[node_id] = member.directory_id
         self._log.error("replica differs", node=node_id, index=comparison.index)
 
     def _on_split(self, comparison: ReplicaComparison) -> None:
@@ -258,28 +258,30 @@ class ConsistencyChecker:
     # Proposing the results
 
     def _propose_findings(self) -> None:
-        fenced = frozenset(self._store.fenced)
-        for node_id, directory_id in list(self._to_fence.items()):
-            if (node_id, directory_id) in fenced:
-                del self._to_fence[node_id]
+        quarantined = frozenset(self._store.quarantined)
+        for node_id, directory_id in list(self._to_quarantine.items()):
+            if (node_id, directory_id) in quarantined:
+                del self._to_quarantine[node_id]
         if Alarm.CORRUPT in self._store.alarms:
             self._must_raise_alarm = False
         operations: list[Operation] = [
-            (int(Op.FENCE), node_id, directory_id, True)
-            for node_id, directory_id in self._to_fence.items()
+            (int(Op.QUARANTINE), node_id, directory_id, True)
+            for node_id, directory_id in self._to_quarantine.items()
         ]
-        operations += [(int(Op.FENCE), *replica, False) for replica in self._outdated(fenced)]
+        operations += [
+            (int(Op.QUARANTINE), *replica, False) for replica in self._outdated(quarantined)
+        ]
         if self._must_raise_alarm:
             operations.append((int(Op.ALARM), int(Alarm.CORRUPT), True))
         if operations:
             self._proposals.propose(operations)
 
-    def _outdated(self, fenced: Collection[tuple[int, int]]) -> list[tuple[int, int]]:
-        """Returns fenced replicas that no longer exist, because the node was removed or has a new
-        data directory."""
+    def _outdated(self, quarantined: Collection[tuple[int, int]]) -> list[tuple[int, int]]:
+        """Returns quarantined replicas that no longer exist, because the node was removed or has a
+        new data directory."""
         membership = self._members.membership
         outdated = []
-        for node_id, directory_id in sorted(fenced):
+        for node_id, directory_id in sorted(quarantined):
             member = membership.get(node_id)
             if member is None or member.directory_id not in (0, directory_id):
                 outdated.append((node_id, directory_id))

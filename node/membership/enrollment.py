@@ -26,7 +26,7 @@ from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol.member_ops import Enrollment
 
 # An applicant asks several times in this time. After it, the applicant may have joined a cluster.
-APPLICATION_S = 10.0
+REQUEST_VALID_S = 10.0
 HAS_NO_DATA = "a node without data answers"
 OTHER_LIST = "a node without data and with another setting `members` answers"
 
@@ -113,7 +113,7 @@ class InitialMembers:
         self._digest = list_digest(listed)
         self._clock = clock
         self._on_complete = on_complete
-        self._applications: dict[int, tuple[int, float]] = {}  # directory and time, by place
+        self._requests: dict[int, tuple[int, float]] = {}  # directory and time, by place
 
     def on_applicant(self, applicant: Enrollment) -> str:
         """Returns why the applicant must wait."""
@@ -124,11 +124,11 @@ class InitialMembers:
         own, now = self._own, self._clock()
         if own.node_id != self._listed[0].node_id:
             return HAS_NO_DATA
-        self._applications[applicant.place] = (applicant.directory_id, now)
+        self._requests[applicant.place] = (applicant.directory_id, now)
         directories = {
             place: directory_id
-            for place, (directory_id, applied_s) in self._applications.items()
-            if now - applied_s < APPLICATION_S
+            for place, (directory_id, applied_s) in self._requests.items()
+            if now - applied_s < REQUEST_VALID_S
         }
         directories[own.node_id] = own.directory_id
         initial_members = with_directories(self._listed, directories)

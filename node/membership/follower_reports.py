@@ -73,10 +73,10 @@ class FollowerReports:
     def _set_listeners(self) -> None:
         """Sets which nodes the leader informs of each new commit index at once.
 
-        Fenced nodes are included. When a fence is lifted, the node must know this before it can
-        become leader."""
-        fenced_ids = [node_id for node_id, _ in self._store.fenced]
-        self._core.set_commit_listeners(self._recent(WATCHES).union(fenced_ids))
+        Quarantined nodes are included. When a quarantine is lifted, the node must know this before
+        it can become leader."""
+        quarantined_ids = [node_id for node_id, _ in self._store.quarantined]
+        self._core.set_commit_listeners(self._recent(WATCHES).union(quarantined_ids))
 
     def nodes_with_backlog(self) -> Collection[int]:
         """Returns the nodes that have reported a backlog within the last election timeout."""

@@ -30,7 +30,7 @@ class LeadershipTransfer:
         self._requested_target = NO_NODE
         self._deadline = 0
         self._movers: Sequence[Waiter] = ()
-        self._askers: Sequence[Waiter] = ()
+        self._requesters: Sequence[Waiter] = ()
 
     @property
     def is_running(self) -> bool:
@@ -43,15 +43,15 @@ class LeadershipTransfer:
         *,
         wanted: int = NO_NODE,
         movers: Sequence[Waiter] = (),
-        askers: Sequence[Waiter] = (),
+        requesters: Sequence[Waiter] = (),
     ) -> None:
         """Starts a transfer to `target`.
 
         `movers` are clients that requested the transfer. `wanted` is the new leader that they
-        requested, or NO_NODE for any other member. `askers` are clients whose request only the next
-        leader can carry out."""
+        requested, or NO_NODE for any other member. `requesters` are clients whose request only the
+        next leader can carry out."""
         self._target, self._requested_target = target, wanted
-        self._movers, self._askers = movers, askers
+        self._movers, self._requesters = movers, requesters
         self._deadline = tick + self._timeout_ticks
         self._core.transfer_leadership(target)
 
@@ -71,35 +71,35 @@ class LeadershipTransfer:
 
     def give_up(self, reason: str) -> None:
         """Refuses the waiting clients because this node is stopping."""
-        movers, askers = self._end()
-        self._replies.refuse([*movers, *askers], ErrorCode.UNAVAILABLE, reason)
+        movers, requesters = self._end()
+        self._replies.refuse([*movers, *requesters], ErrorCode.UNAVAILABLE, reason)
 
     def _end(self) -> tuple[Sequence[Waiter], Sequence[Waiter]]:
-        waiters = self._movers, self._askers
-        self._target, self._movers, self._askers = NO_NODE, (), ()
+        waiters = self._movers, self._requesters
+        self._target, self._movers, self._requesters = NO_NODE, (), ()
         return waiters
 
     def _on_failed(self) -> None:
         sentence = (
             f"node {self._target} did not take over the leadership within an election timeout"
         )
-        movers, askers = self._end()
+        movers, requesters = self._end()
         message = f"metastore: {sentence}; check that it runs and can be reached, then try again"
         self._replies.answer(movers, [ChangeDenied(message).encode()] * len(movers))
-        self._replies.refuse(askers, ErrorCode.UNAVAILABLE, sentence)
+        self._replies.refuse(requesters, ErrorCode.UNAVAILABLE, sentence)
 
     def _on_new_leader(self, leader: int) -> None:
-        movers, askers = self._end()
+        movers, requesters = self._end()
         self._replies.answer(movers, [moved_reply(leader)] * len(movers))
-        self._replies.refuse(askers, ErrorCode.NOT_LEADER, f"node {leader} leads now")
+        self._replies.refuse(requesters, ErrorCode.NOT_LEADER, f"node {leader} leads now")
 
     def _on_no_leader(self) -> None:
         accepts_any = self._requested_target == NO_NODE
-        movers, askers = self._end()
+        movers, requesters = self._end()
         if accepts_any:  # a repeated request would transfer the leadership again
             self._replies.answer(movers, [moved_reply(NO_NODE)] * len(movers))
             movers = ()
-        self._replies.refuse([*movers, *askers], ErrorCode.NOT_LEADER, "no leader is known yet")
+        self._replies.refuse([*movers, *requesters], ErrorCode.NOT_LEADER, "no leader is known yet")
 
 
 def moved_reply(leader_id: int) -> bytes:

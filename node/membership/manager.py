@@ -234,13 +234,13 @@ class MembershipManager:
         try:
             planned = self._plan(changes, is_forced=is_forced)
         except ChangeDenied as refusal:
-            self._log_other_bootstrap(refusal, asker=changes[0].node_id)
+            self._log_other_bootstrap(refusal, sender=changes[0].node_id)
             raise
         if planned is None:
             self._replies.answer([waiter], [self.list_reply()])
         elif self._node_id in planned.leaves:
             # A leader never removes itself. The next leader handles the request.
-            self._transfer.start(self._successor(planned.leaves), self._tick, askers=[waiter])
+            self._transfer.start(self._successor(planned.leaves), self._tick, requesters=[waiter])
         else:
             self._propose(planned, [waiter])
 
@@ -290,16 +290,16 @@ class MembershipManager:
                     check_addresses(change.node_id, (change.peer,))
                     self._connections.on_join(change.node_id, change.directory_id, change.peer)
 
-    def _log_other_bootstrap(self, refused: ChangeDenied, *, asker: int) -> None:
+    def _log_other_bootstrap(self, refused: ChangeDenied, *, sender: int) -> None:
         """Logs each node of another bootstrap once. The text of the refusal is advice for the
         operator of that node. On this node, the same advice could make an operator delete the data
         of the majority."""
         logged = self._logged_foreign_nodes
-        is_first = asker not in logged and len(logged) < MEMBERS_MAX
+        is_first = sender not in logged and len(logged) < MEMBERS_MAX
         if is_first and refused.message.startswith(OTHER_BOOTSTRAP):
-            logged.add(asker)
+            logged.add(sender)
             self._log.warning(
-                "another bootstrap of this cluster exists", asker=asker, advice=_TWO_BOOTSTRAPS
+                "another bootstrap of this cluster exists", sender=sender, advice=_TWO_BOOTSTRAPS
             )
 
     def _plan(

@@ -79,7 +79,7 @@ class Registered:
     index: int = 0  # log index of the last change of the member list
 
 
-class Application:
+class RegistrationRequest:
     """Encodes the request of a node to the cluster, and interprets the answers.
 
     `listed` is None for a node that has its place. Otherwise, the node asks for a place, and
@@ -285,21 +285,21 @@ class Registrar:
         self,
         context: Context,
         cluster_id: int,
-        application: Application,
+        registration: RegistrationRequest,
         addresses: Callable[[], Sequence[str]],
         report: Callable[[Report], None],
         died: Callable[[BaseException], None],
         *,
         curves: Callable[[], Sequence[CurveClient]] | None = None,
     ) -> None:
-        """`application` contains the directory_id of this node, and the addresses that other nodes
+        """`registration` contains the directory_id of this node, and the addresses that other nodes
         must use.
 
         `curves` returns one client configuration for each key that a node may have. `curves` is
         None if nothing is encrypted."""
         self._context = context
         self._cluster_id = cluster_id
-        self._application = application
+        self._registration = registration
         self._addresses = addresses
         self._report = report
         self._died = died
@@ -313,14 +313,14 @@ class Registrar:
         self._accepted_curve: CurveClient | None = None  # the last one that a node accepted
         self._logged_reasons: set[str] = set()
         self._other_bootstrap: OtherBootstrap | None = None  # refusal in this round
-        self._log = logs.get_logger(node_id=application.own.node_id or application.place)
+        self._log = logs.get_logger(node_id=registration.own.node_id or registration.place)
         self._inbox: WakeQueue[_Task] = WakeQueue()
         self._thread = threading.Thread(target=self._run, name="registration", daemon=True)
 
     def ask(self, bootstrap: BootstrapId | None = None) -> None:
         """Starts a registration. One that already runs continues with the new `bootstrap`, which
         identifies the store of this node, or is None if the node has no place yet."""
-        self._request = self._application.encode(bootstrap)
+        self._request = self._registration.encode(bootstrap)
         # The seal comes with the first registration.
         self._was_member = bootstrap is not None and bool(bootstrap.seal)
         self._leader_id = 0  # the leader of the last registration is not asked first
@@ -365,7 +365,7 @@ class Registrar:
     def _register(self) -> Final:
         self._logged_reasons.clear()
         pause_s, timeout_s, began_s = PAUSE_S, TIMEOUT_S, time.monotonic()
-        pause_s_max = ENROLLMENT_PAUSE_S_MAX if self._application.is_enrollment else PAUSE_S_MAX
+        pause_s_max = ENROLLMENT_PAUSE_S_MAX if self._registration.is_enrollment else PAUSE_S_MAX
         while True:
             self._other_bootstrap = None
             outcome = self._round(timeout_s)
@@ -469,8 +469,8 @@ class Registrar:
         self._leader_id = welcome.leader_id
         if welcome.leader_id not in (0, welcome.node_id) and welcome.leader_id in self._clients:
             return self._redirect(welcome.leader_id)
-        is_own = self._application.own.node_id == welcome.node_id != welcome.leader_id
-        if is_own and not self._application.is_enrollment:
+        is_own = self._registration.own.node_id == welcome.node_id != welcome.leader_id
+        if is_own and not self._registration.is_enrollment:
             return _OwnAddress()
         answer = client.request(self._request, DECISION_S_MAX)
         if answer is None:
@@ -491,7 +491,7 @@ class Registrar:
         return _Redirect(self._clients.get(leader_id, ""), reason)
 
     def _on_results(self, results: Results) -> Outcome:
-        answer = self._application.understand(results.results)
+        answer = self._registration.understand(results.results)
         if isinstance(answer, OtherBootstrap):
             return _NotAccepted(str(answer), is_foreign=True, apart=answer)
         if isinstance(answer, Exception):

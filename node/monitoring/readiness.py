@@ -31,14 +31,15 @@ class Readiness:
         core: RaftCore,
         store: Store,
         members: MembershipManager,
-        asker: bytes,
+        context_prefix: bytes,
         limit_ticks: int,
     ) -> None:
-        """`asker` is unique to this start of this node, and to this user of read indexes."""
+        """`context_prefix` is unique to this start of this node, and to this user of read
+        indexes."""
         self._core = core
         self._store = store
         self._members = members
-        self._asker = asker
+        self._context_prefix = context_prefix
         self._limit_ticks = limit_ticks
         self._is_registered = False
         self.refused_for = ""  # why the last attempt to register has failed
@@ -86,7 +87,7 @@ class Readiness:
             self._has_caught_up = not self._is_joining()
 
     def _context(self) -> bytes:
-        return self._asker + str(self._requests).encode()
+        return self._context_prefix + str(self._requests).encode()
 
     def _is_joining(self) -> bool:
         """Returns whether the node will vote, but does not yet. Until then, the other voters need

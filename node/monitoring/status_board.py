@@ -27,7 +27,7 @@ FRESH_WAIT_S = 0.25  # for new details; a hanging loop publishes none
 METHOD_SHOWN_MAX = 64  # characters of an unknown method that are repeated in the error
 _POSITIONS = ("first_index", "last_index", "snapshot_index", "bytes")
 _SIZES = ("size_bytes", "used_bytes", "quota_bytes", "key_count", "leases", "watches")
-_LISTS = ("bootstrap", "alive", "silent", "progress", "secrets", "fenced", "alarms")
+_LISTS = ("bootstrap", "alive", "silent", "progress", "secrets", "quarantined", "alarms")
 # The details until the loop runs. runtime/status.py describes the fields.
 STARTING: Mapping[str, Any] = {
     "waits_for": "the end of its start",

@@ -126,7 +126,7 @@ def _state_pieces(stored: StoredState, selection: Selection) -> Iterator[Listed]
             "size_bytes": keys.size_bytes,
             "keys": len(keys.records),
             "alarms": list(state.alarms.active),
-            "fenced": [list(replica) for replica in state.alarms.fenced],
+            "quarantined": [list(replica) for replica in state.alarms.quarantined],
         },
     )
     for token in sorted(state.auth.tokens.values()):
@@ -383,9 +383,9 @@ _WORDS: dict[int, Callable[..., str]] = {
     Op.LEASE_RESUME: lambda *stamp: f"count the time of leases until {_moment(*stamp)}",
     Op.ALARM: _alarm,
     Op.ALARM_CHANGE: _alarm,
-    Op.FENCE: lambda node_id, directory_id, is_on: (
-        f"{'fence' if is_on else 'unfence'} node {node_id} with directory {directory_id}"
+    Op.QUARANTINE: lambda node_id, directory_id, is_on: (
+        f"{'quarantine' if is_on else 'unquarantine'} node {node_id} with directory {directory_id}"
     ),
-    Op.UNFENCE: lambda node_id: f"unfence node {node_id}",
+    Op.UNQUARANTINE: lambda node_id: f"unquarantine node {node_id}",
     Op.CHECK: lambda: "compare the replicas as of here",
 }

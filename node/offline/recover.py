@@ -45,8 +45,8 @@ class RecoveryPlan:
 
     `before` is the member list at the last index that is certainly committed. `others` are all
     other voters. `gone` is the highest commit index that this node ever stored if its log ends
-    before that index, else 0. `is_fenced` is true if the other replicas found that the data of this
-    node differ from theirs.
+    before that index, else 0. `is_quarantined` is true if the other replicas found that the data of
+    this node differ from theirs.
     """
 
     identity: Identity
@@ -57,7 +57,7 @@ class RecoveryPlan:
     commit_index: int
     gone: int
     after: SnapshotMeta
-    is_fenced: bool
+    is_quarantined: bool
 
     @property
     def removed(self) -> tuple[int, ...]:
@@ -73,11 +73,11 @@ class RecoveryPlan:
             f"its log goes to index {self.last_index} of term {self.last_term}; committed for "
             f"certain: up to index {self.commit_index}",
         ]
-        if self.is_fenced:
+        if self.is_quarantined:
             sentences.append(
-                f"WARNING: node {self.identity.node_id} is fenced: its data differ from those of "
-                "the other replicas, and would be the only ones from now on; rather use another "
-                "voter's disk if one is left"
+                f"WARNING: node {self.identity.node_id} is quarantined: its data differ from "
+                "those of the other replicas, and would be the only ones from now on; rather use "
+                "another voter's disk if one is left"
             )
         if beyond := self.last_index - self.commit_index:
             sentences.append(
@@ -110,7 +110,7 @@ def make_plan(
         log, (applied, state) = contents.log(), contents.stored()
         start = max(applied, log.snapshot, key=lambda meta: meta.index)
         entries = [entry for entry in log.entries if entry.index > start.index]
-        is_fenced = _is_fenced(identity, state, entries)
+        is_quarantined = _is_quarantined(identity, state, entries)
     if not start.index:
         if identity.has_log and not identity.joined:
             raise RecoveryRefused("this node has lost its log and its data; use another disk")
@@ -133,16 +133,16 @@ def make_plan(
         commit,
         log.durable_commit_index if log.durable_commit_index > last.index else 0,
         recovered_meta(identity, log, (last.index, last.term), (before, latest), origin),
-        is_fenced,
+        is_quarantined,
     )
 
 
-def _is_fenced(identity: Identity, state: State, entries: Sequence[LogRecord]) -> bool:
-    """Applies all entries in memory first, because the fence may be only in the log."""
+def _is_quarantined(identity: Identity, state: State, entries: Sequence[LogRecord]) -> bool:
+    """Applies all entries in memory first, because the quarantine may be only in the log."""
     for entry in entries:
         if entry.type == EntryType.NORMAL:
             state.apply(entry)
-    return (identity.node_id, identity.directory_id) in state.alarms.fenced
+    return (identity.node_id, identity.directory_id) in state.alarms.quarantined
 
 
 def _membership(start: SnapshotMeta, entries: list[LogRecord]) -> Membership:

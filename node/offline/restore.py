@@ -206,8 +206,8 @@ def _restored_rows(
             details.remaining_s, details.stamp = 0, None
     for alarm in state.alarms.active:
         state.alarms.change(alarm, False)  # the new leader raises the alarm again if necessary
-    for node_id, _ in state.alarms.fenced:
-        state.alarms.unfence(node_id)  # none of these replicas is a member of the new cluster
+    for node_id, _ in state.alarms.quarantined:
+        state.alarms.unquarantine(node_id)  # none of these replicas is a member of the new cluster
     yield from state.meta_rows()
 
 

@@ -1,6 +1,6 @@
 """Handles the requests of clients.
 
-request_handler    decides whether a request is a read, a write or about members; has the fence
+request_handler    decides whether a request is a read, a write or about members; has the quarantine
 write_requests     proposes the writes; early_renewals.py replies to keep-alives during a delete
 read_requests      serves the reads, and stores those that wait for a read index
 backups            sends a backup of the running node to a client, piece by piece

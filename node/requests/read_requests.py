@@ -98,12 +98,12 @@ class PendingReads:
     is in progress. Later reads wait for the next one, because an earlier confirmation proves
     nothing for them.
 
-    The loop calls `to_ask` after every turn, and `confirm` for each ReadState of a Ready. `asker`
-    is the prefix of every context and is unique to this start of this node. A former leader can
-    forward the request of another node to the new leader. The reply then goes to the former leader,
-    which must not use the reply for its own reads."""
+    The loop calls `to_ask` after every turn, and `confirm` for each ReadState of a Ready.
+    `context_prefix` is the prefix of every context and is unique to this start of this node. A
+    former leader can forward the request of another node to the new leader. The reply then goes to
+    the former leader, which must not use the reply for its own reads."""
 
-    asker: bytes
+    context_prefix: bytes
     _waiting: list[tuple[int, DecodedRequest]] = field(
         default_factory=list
     )  # (tick of arrival, read)
@@ -187,7 +187,7 @@ class PendingReads:
 
     def _next_context(self) -> bytes:
         self._sequence += 1
-        return self.asker + self._sequence.to_bytes(8, "big")
+        return self.context_prefix + self._sequence.to_bytes(8, "big")
 
     def confirm(self, context: bytes, read_index: int) -> bool:
         """Returns whether reads have waited for this read index."""
@@ -249,14 +249,14 @@ class ReadRequests:
         replies: Replies,
         times: RequestTimes,
         *,
-        asker: bytes,
+        context_prefix: bytes,
         unsent_bytes: Callable[[], int],
         is_held: Callable[[], bool],
         report: Callable[[Hashed], None],
     ) -> None:
-        """`asker` is described in PendingReads. `unsent_bytes` returns the size of the large
-        replies that clients have not read yet. No read is served while `is_held` returns True.
-        Another thread calls `report`."""
+        """`context_prefix` is described in PendingReads. `unsent_bytes` returns the size of the
+        large replies that clients have not read yet. No read is served while `is_held` returns
+        True. Another thread calls `report`."""
         self._core = core
         self._store = store
         self._members = members
@@ -266,7 +266,7 @@ class ReadRequests:
         self._unsent_bytes = unsent_bytes
         self._is_held = is_held
         self._report = report
-        self.pending = PendingReads(asker)
+        self.pending = PendingReads(context_prefix)
         self.has_work = False
         self._hashing: dict[Question, list[Waiter]] = {}
         self._served: list[tuple[int, float]] = []  # in this turn; for RequestTimes

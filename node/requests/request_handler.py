@@ -168,11 +168,11 @@ class RequestHandler:
         self.writes.give_up(reason, is_stopping=self.is_stopping)
 
 
-class Fence:
+class Quarantine:
     """Refuses clients while the replicated state lists this replica as differing from the others.
 
-    Raft continues on a fenced node, because its log is as good as that of any other member, and its
-    vote may be needed. The caller must call `update` after every change of the state."""
+    Raft continues on a quarantined node, because its log is as good as that of any other member,
+    and its vote may be needed. The caller must call `update` after every change of the state."""
 
     def __init__(
         self,
@@ -187,27 +187,27 @@ class Fence:
         self._replies = replies
         self._log = logger
         self._own_replica = (core.id, directory_id)
-        self.is_fenced = False
+        self.is_quarantined = False
         self.refused_count = 0
 
     def update(self) -> bool:
-        """Updates `is_fenced` from the state. Returns whether the value has changed. While the
-        replica is fenced, the node starts no elections."""
-        is_fenced = self._own_replica in self._store.fenced
-        if is_fenced == self.is_fenced:
+        """Updates `is_quarantined` from the state. Returns whether the value has changed. While the
+        replica is quarantined, the node starts no elections."""
+        is_quarantined = self._own_replica in self._store.quarantined
+        if is_quarantined == self.is_quarantined:
             return False
-        self.is_fenced = is_fenced
-        self._core.set_may_lead(not is_fenced)
-        if is_fenced:
-            self._log.error("this replica is fenced", reason=self.reason)
+        self.is_quarantined = is_quarantined
+        self._core.set_may_lead(not is_quarantined)
+        if is_quarantined:
+            self._log.error("this replica is quarantined", reason=self.reason)
         else:
-            self._log.warning("fence lifted")
+            self._log.warning("quarantine lifted")
         return True
 
     @property
     def reason(self) -> str:
-        """Returns why this replica is fenced, or "" if it is not fenced."""
-        if not self.is_fenced:
+        """Returns why this replica is quarantined, or "" if it is not quarantined."""
+        if not self.is_quarantined:
             return ""
         node_id = self._own_replica[0]
         return (
@@ -217,7 +217,7 @@ class Fence:
 
     def refuses(self, identity: bytes, frame: ClientFrame | TokenRequest) -> bool:
         """Returns whether the frame is refused. In this case, the client also gets an error. Call
-        this method only while `is_fenced` is true.
+        this method only while `is_quarantined` is true.
 
         Requests about the members and for the alarms are allowed. Frames for watches also pass,
         because the watches are closed separately."""

@@ -14,7 +14,7 @@ from metastore.node.raft.model import Entry, ProposalDropped, RaftRole
 from metastore.node.raft.node import RaftCore
 from metastore.node.replies import ANSWERED, STOPPING, DecodedRequest, Replies, RequestTimes, Waiter
 from metastore.node.services.lease_clock import Downtime
-from metastore.node.services.space import Space
+from metastore.node.services.quota import Quota
 from metastore.node.storage.disk import Disk
 from metastore.transport.protocol import schema, versions
 from metastore.transport.protocol.envelope import ErrorCode
@@ -52,13 +52,13 @@ class WriteRequests:
         replies: Replies,
         *,
         times: RequestTimes,
-        space: Space,
+        quota: Quota,
         downtime: Downtime,
     ) -> None:
         # Returns whether large writes must wait for a compaction.
         self.is_overflowing: Callable[[], bool] = bool
         self._downtime = downtime
-        self._space = space
+        self._quota = quota
         self._core = core
         self._raft = core.raft
         self._store = store
@@ -90,7 +90,7 @@ class WriteRequests:
             self.waiting_bytes += len(request.data)
         elif len(request.data) > LARGE_WRITE_BYTES and self.is_overflowing():
             self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, OVERFLOWING)
-        elif not self._space.has_reserve and _may_use_reserve(operations):
+        elif not self._quota.has_reserve and _may_use_reserve(operations):
             self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, NO_RESERVE)
         elif is_upgrading and (text := self._why_too_new(operations)):
             self._replies.refuse([request.waiter], ErrorCode.INVALID, text)

@@ -12,7 +12,7 @@ from typing import Any, Protocol, TypeAlias
 from metastore.engines.durable_log import DurableLog
 from metastore.engines.files import Files
 from metastore.node.access.node_keys import NodeSecurity
-from metastore.node.membership.registration import Application
+from metastore.node.membership.registration import RegistrationRequest
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.raft.config import RandomSource
 from metastore.node.settings.schema import Settings
@@ -128,7 +128,7 @@ class AllSockets(Protocol):
 class Environment(Protocol):
     """The environment of one node, from its construction until it has stopped."""
 
-    chance: RandomSource
+    rng: RandomSource
     files: Files  # for all files that do not belong to the engine
 
     def clock(self) -> float:
@@ -162,7 +162,7 @@ class Environment(Protocol):
     def make_registrar(
         self,
         cluster_id: int,
-        application: Application,
+        registration: RegistrationRequest,
         addresses: Callable[[], Sequence[str]],
         inbox: Inbox,
         security: NodeSecurity | None,

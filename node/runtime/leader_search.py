@@ -16,7 +16,7 @@ from metastore.node.member_record import MemberRecord
 from metastore.node.membership.address_book import AddressBook, own_record, to_record
 from metastore.node.membership.enrollment import InitialMembers
 from metastore.node.membership.manager import MembershipManager
-from metastore.node.membership.registration import Application
+from metastore.node.membership.registration import RegistrationRequest
 from metastore.node.raft.messages import AppendEntries, Heartbeat
 from metastore.node.raft.node import RaftCore
 from metastore.node.runtime.environment import AllSockets, Environment, Inbox, Registrations
@@ -45,12 +45,14 @@ def make_registrar(
     """Returns the registrar of a node. Without a place in a cluster, it asks for one."""
     own_addresses = sockets.with_ports(settings.own_member.addresses)
     own = own_record(settings, own_addresses, identity.directory_id)
-    application = Application(own)
+    registration = RegistrationRequest(own)
     # A node that leads or is the only member registers with itself, so this address comes last.
     last = [str(parse_bind_address(sockets.clients.address).seen_from_here)]
     if not identity.joined and not members.membership.index:
         listed, last = [to_record(member) for member in settings.initial_members], []
-        application = Application(replace(own, node_id=identity.node_id), listed, own.node_id)
+        registration = RegistrationRequest(
+            replace(own, node_id=identity.node_id), listed, own.node_id
+        )
         initial_members = InitialMembers(own, listed, environment.clock, inbox.put)
         members.on_applicant = initial_members.on_applicant
 
@@ -59,7 +61,7 @@ def make_registrar(
             return last  # any other node that answers belongs to another store
         return [*book.asked_first, *settings.join, *book.client_addresses(), *last]
 
-    return environment.make_registrar(settings.cluster_id, application, addresses, inbox, security)
+    return environment.make_registrar(settings.cluster_id, registration, addresses, inbox, security)
 
 
 class LeaderSearch:

@@ -442,12 +442,12 @@ class NodeLoop:
         node = self.node
         self._had_requests = True
         node.times.arrival_s = node.times.clock()
-        admit, fence, raft = node.admission.admit, node.fence, node.core.raft
+        admit, quarantine, raft = node.admission.admit, node.quarantine, node.core.raft
         refusal = node.split_guard.refusal
         for message in messages:
             identity, received, key = message
             frame = admit(message, is_confirmed)
-            if frame is None or (fence.is_fenced and fence.refuses(identity, frame)):
+            if frame is None or (quarantine.is_quarantined and quarantine.refuses(identity, frame)):
                 continue
             if refusal and uses_keys(frame):
                 node.replies.refuse([(identity, frame.request_id)], ErrorCode.UNAVAILABLE, refusal)

@@ -34,7 +34,7 @@ from metastore.node.replies import Replies, RequestTimes
 from metastore.node.requests.backups import Backups
 from metastore.node.requests.early_renewals import EarlyRenewals
 from metastore.node.requests.read_requests import ReadRequests
-from metastore.node.requests.request_handler import Fence, RequestHandler
+from metastore.node.requests.request_handler import Quarantine, RequestHandler
 from metastore.node.requests.write_requests import WriteRequests
 from metastore.node.runtime.effects import Effects, Outbox
 from metastore.node.runtime.environment import Environment
@@ -47,7 +47,7 @@ from metastore.node.runtime.voting_rules import (
 )
 from metastore.node.services.leader_tasks import LeaderTasks
 from metastore.node.services.lease_clock import Downtime, LeaseClock
-from metastore.node.services.space import Space
+from metastore.node.services.quota import Quota
 from metastore.node.services.staleness import Staleness
 from metastore.node.services.watch_service import WatchService
 from metastore.node.settings.schema import Settings
@@ -168,7 +168,7 @@ class Node:
                 tick_ms=settings.tick_ms,
                 promised_ticks=self._promise.former_ticks,
                 storage=recovered.mirror,
-                random=self.environment.chance,
+                random=self.environment.rng,
                 applied=recovered.last_applied,
                 async_storage_writes=True,
                 max_append_bytes=APPEND_BYTES_MAX,
@@ -225,9 +225,9 @@ class Node:
         )
 
     def _unfit(self) -> Collection[int]:
-        """Returns the nodes that must not lead: fenced ones, those that still apply old entries,
-        and this one if its disk hangs."""
-        unfit = [node_id for node_id, _ in self.store.fenced]
+        """Returns the nodes that must not lead: quarantined ones, those that still apply old
+        entries, and this one if its disk hangs."""
+        unfit = [node_id for node_id, _ in self.store.quarantined]
         unfit += self.follower_reports.nodes_with_backlog()
         if self.probe.is_disk_hanging():
             unfit.append(self.settings.node_id)
@@ -236,7 +236,7 @@ class Node:
     def _make_state_services(self, identity: Identity) -> None:
         """Creates the components that depend on the applied state."""
         settings, core, store = self.settings, self.core, self.store
-        self.space = Space(
+        self.quota = Quota(
             store,
             quota_bytes=settings.quota_bytes,
             auto_compact_revisions=settings.auto_compact_revisions,
@@ -251,7 +251,7 @@ class Node:
             self.members,
             self.replies,
             times=self.times,
-            space=self.space,
+            quota=self.quota,
             downtime=self._downtime,
         )
         self._renewals = EarlyRenewals(core, store, self.writes.reply_early)
@@ -262,7 +262,7 @@ class Node:
             core,
             store,
             self.leases,
-            self.space,
+            self.quota,
             propose_waiting=self.writes.propose_waiting,
             stamp=self.environment.stamp,
         )
@@ -284,13 +284,13 @@ class Node:
             report=self.inbox.put,
             logger=self.log,
         )
-        self.fence = Fence(core, store, identity.directory_id, self.replies, self.log)
-        self.fence.update()
+        self.quarantine = Quarantine(core, store, identity.directory_id, self.replies, self.log)
+        self.quarantine.update()
         self._update_duties()
 
     def _make_request_handling(self, identity: Identity) -> None:
         settings, core, sockets = self.settings, self.core, self.sockets
-        asker = b"%x/%d/" % (identity.directory_id, identity.incarnation)
+        context_prefix = b"%x/%d/" % (identity.directory_id, identity.incarnation)
         self.reads = ReadRequests(
             core,
             self.store,
@@ -298,15 +298,19 @@ class Node:
             self.ticks,
             self.replies,
             self.times,
-            asker=asker,
+            context_prefix=context_prefix,
             unsent_bytes=sockets.clients.unsent_bytes,
             is_held=self._downtime.is_uncounted,
             report=self.inbox.put,
         )
         self.readiness = Readiness(
-            core, self.store, self.members, asker + b"start/", settings.election_timeout_ticks
+            core,
+            self.store,
+            self.members,
+            context_prefix + b"start/",
+            settings.election_timeout_ticks,
         )
-        self.staleness = Staleness(core, self.store, self.watches, asker + b"w/")
+        self.staleness = Staleness(core, self.store, self.watches, context_prefix + b"w/")
         self.requests = RequestHandler(
             core,
             self.reads,
@@ -331,7 +335,9 @@ class Node:
         self.admission = RequestAdmission(
             None if self.security is None else self.security.is_node,
             self.store,
-            HeldFrames(core, self.store, asker + b"held/", lambda: self.fence.is_fenced),
+            HeldFrames(
+                core, self.store, context_prefix + b"held/", lambda: self.quarantine.is_quarantined
+            ),
             self.replies,
             connections_max=settings.connections_max,
             tick_ms=self._ticks_per_check * settings.tick_ms,
@@ -407,7 +413,7 @@ class Node:
         self._downtime.on_applied(has_leases=bool(self.leases))
         if self.watches.table.count:
             self._publish()
-        if self.fence.update():
+        if self.quarantine.update():
             self._update_duties()
 
     def on_paused(self) -> None:
@@ -422,7 +428,7 @@ class Node:
         self.leader_tasks.on_installed()
         self._update_guard()
         self._publish()
-        if self.fence.update():
+        if self.quarantine.update():
             self._update_duties()
 
     def _publish(self) -> None:
@@ -453,9 +459,9 @@ class Node:
 
     def _update_duties(self) -> None:
         """Passes on whether this node may lead, and whether it may serve watches."""
-        is_fit = not (self.fence.is_fenced or self.address_book.is_before_own_entry)
+        is_fit = not (self.quarantine.is_quarantined or self.address_book.is_before_own_entry)
         self.core.set_may_lead(is_fit)
-        self.watches.refuse_all(self.fence.reason or self.split_guard.refusal)
+        self.watches.refuse_all(self.quarantine.reason or self.split_guard.refusal)
 
     # The loop calls these methods.
 

@@ -166,7 +166,7 @@ def details_of(node: Node) -> dict[str, Any]:
             "revision": store.revision,
             "compacted_revision": store.compacted_revision,
             "size_bytes": store.size_bytes,
-            "used_bytes": node.space.used_bytes,  # the part that counts against the quota
+            "used_bytes": node.quota.used_bytes,  # the part that counts against the quota
             "quota_bytes": node.settings.quota_bytes,
             "leases": len(node.leases),
             "watches": node.watches.count,
@@ -174,7 +174,7 @@ def details_of(node: Node) -> dict[str, Any]:
         "engine_limits": list(getattr(store, "limits", ())),  # guarantees that RocksDB cannot give
         "sync_latency_ms": node.disk.latencies.summary(),
         "secrets": [] if security is None else [one.fingerprint for one in security.file.secrets],
-        "fenced": sorted({node_id for node_id, _ in store.fenced}),
+        "quarantined": sorted({node_id for node_id, _ in store.quarantined}),
         "alarms": list(map(alarm_name, store.alarms)),
         "symptoms": _symptoms(node, need_snapshot).as_dict(),
         "counters": _counters(node),
@@ -220,7 +220,7 @@ def _symptoms(node: Node, need_snapshot: Container[int]) -> Symptoms:
         listed_count=listed_count if listed_count < len(membership.configuration.voters) else 0,
         refuses_clients=bool(node.split_guard.waits_for),
         has_no_data=not membership.index,
-        keeps_history=not node.space.is_compacted_automatically,
+        keeps_history=not node.quota.is_compacted_automatically,
         snapshot_error=health.snapshot_error,
         gateway_error=health.gateway_problem(),
         secret_error="" if node.security is None else node.security.problem,
@@ -240,7 +240,7 @@ def _counters(node: Node) -> dict[str, int]:
         "reads.pending": len(node.reads.pending),
         "appends.outstanding": node.disk.outstanding,
         "backups.sent": node.backups.sent_count,
-        "checks.clients_refused": node.fence.refused_count,
+        "checks.clients_refused": node.quarantine.refused_count,
     }
     if node.health.free_bytes is not None:
         counters["disk.free_bytes"] = node.health.free_bytes

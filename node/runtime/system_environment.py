@@ -21,7 +21,7 @@ from metastore.engines.durable_log import DurableLog
 from metastore.engines.files import Files
 from metastore.node import gc_tuning
 from metastore.node.access.node_keys import HandshakeAuthenticator, NodeSecurity
-from metastore.node.membership.registration import Application, Registrar
+from metastore.node.membership.registration import Registrar, RegistrationRequest
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.raft.config import RandomSource
 from metastore.node.runtime.environment import Inbox, Prepare
@@ -204,7 +204,7 @@ class SystemEnvironment:
     """Implements environment.Environment for one node."""
 
     def __init__(self) -> None:
-        self.chance: RandomSource = SystemRandom()
+        self.rng: RandomSource = SystemRandom()
         self.files = Files()
         self.clock = time.monotonic
         self.boottime_clock = clock.now
@@ -253,7 +253,7 @@ class SystemEnvironment:
     def make_registrar(
         self,
         cluster_id: int,
-        application: Application,
+        registration: RegistrationRequest,
         addresses: Callable[[], Sequence[str]],
         inbox: Inbox,
         security: NodeSecurity | None,
@@ -261,7 +261,7 @@ class SystemEnvironment:
         return Registrar(
             self._context,
             cluster_id,
-            application,
+            registration,
             addresses,
             inbox.put,
             lambda error: inbox.put(ThreadDied("registration", error)),

@@ -1,7 +1,7 @@
 """Proposes what a leader does without a client: lease expiry, the quota alarm and compaction.
 
 On every node, this module also deletes compacted revisions physically. Read lease_clock.py and
-space.py first. If another leader was elected in the meantime, the store
+quota.py first. If another leader was elected in the meantime, the store
 refuses the entry.
 """
 
@@ -11,7 +11,7 @@ from metastore.engines.store import Store
 from metastore.node.raft.model import ProposalDropped, RaftRole
 from metastore.node.raft.node import RaftCore
 from metastore.node.services.lease_clock import LeaseClock
-from metastore.node.services.space import Space
+from metastore.node.services.quota import Quota
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.schema import Alarm, Op, Operation, Stamp
 
@@ -70,7 +70,7 @@ class LeaderTasks:
         core: RaftCore,
         store: Store,
         leases: LeaseClock,
-        space: Space,
+        quota: Quota,
         *,
         propose_waiting: Callable[[], None],
         stamp: Callable[[], Stamp],
@@ -80,7 +80,7 @@ class LeaderTasks:
         self._proposals = LeaderProposals(core, store)
         self._store = store
         self._leases = leases
-        self._space = space
+        self._quota = quota
         self._stamp = stamp
         self._propose_waiting = propose_waiting
         self._compacted_to = -1  # up to this revision, old versions are physically deleted
@@ -101,7 +101,7 @@ class LeaderTasks:
         # up even if the writes never pause.
         self._budget = COMPACT_SLICE_CHANGES + 2 * new_revisions
         self._idle_slices = IDLE_SLICES_MAX
-        self._space.on_tick()
+        self._quota.on_tick()
         if not is_stopping and self._proposals.may_propose():
             self._maybe_propose()
 
@@ -109,8 +109,8 @@ class LeaderTasks:
         if self._store.current_history.is_pending:
             self._proposals.propose([(int(Op.NEW_HISTORY), self._stamp().wall_ms)])
             return
-        compaction = self._space.compaction(is_deleting=self.is_behind)
-        operations = [*self._lease_operations(), *self._space.alarm(), *compaction]
+        compaction = self._quota.compaction(is_deleting=self.is_behind)
+        operations = [*self._lease_operations(), *self._quota.alarm(), *compaction]
         if not operations:
             return
         self._propose_waiting()
@@ -132,7 +132,7 @@ class LeaderTasks:
 
     def is_overflowing(self) -> bool:
         """Returns whether large writes must wait until the history is compacted."""
-        return self._space.is_overflowing(is_deleting=self.is_behind)
+        return self._quota.is_overflowing(is_deleting=self.is_behind)
 
     @property
     def has_more(self) -> bool:

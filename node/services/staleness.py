@@ -19,13 +19,16 @@ VALID_TIMEOUTS = 3
 class Staleness:
     """The loop calls `on_tick` once per tick, and `confirm` for each read index."""
 
-    def __init__(self, core: RaftCore, store: Store, watches: WatchService, asker: bytes) -> None:
-        """`asker` is unique to this start of this node, and to this user of read indexes."""
+    def __init__(
+        self, core: RaftCore, store: Store, watches: WatchService, context_prefix: bytes
+    ) -> None:
+        """`context_prefix` is unique to this start of this node, and to this user of read
+        indexes."""
         self._core = core
         self._store = store
         self._watches = watches
         self._is_stale = False
-        self._asker = asker
+        self._context_prefix = context_prefix
         self._timeout_ticks = core.raft.config.election_timeout_ticks
         self._valid_ticks = VALID_TIMEOUTS * self._timeout_ticks
         self._tick = self._asked_at = 0
@@ -56,12 +59,12 @@ class Staleness:
         """Requests a read index, at most once per heartbeat."""
         if self._tick - self._asked_at >= self._core.raft.config.heartbeat_ticks:
             self._asked_at = self._tick
-            self._core.read_index(self._asker + b"%d" % self._tick)
+            self._core.read_index(self._context_prefix + b"%d" % self._tick)
 
     def confirm(self, context: bytes, read_index: int) -> None:
         """Handles a read index that is not for the reads of clients."""
-        if context.startswith(self._asker):
-            self._unapplied[int(context.removeprefix(self._asker))] = read_index
+        if context.startswith(self._context_prefix):
+            self._unapplied[int(context.removeprefix(self._context_prefix))] = read_index
             self._take_applied()
 
     def _take_applied(self) -> None:

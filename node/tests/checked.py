@@ -10,7 +10,7 @@ from metastore.engines.snapshots.digests import DIGEST_FORMAT, Digest
 from metastore.node.codec import CaughtUp, DigestReport, decode_notice, encode_notice
 from metastore.node.consistency.checker import ConsistencyChecker
 from metastore.node.raft.model import RaftRole
-from metastore.node.requests.request_handler import Fence
+from metastore.node.requests.request_handler import Quarantine
 from metastore.node.settings.schema import Settings
 from metastore.node.tests.driven_node import Runtime
 from metastore.transport.protocol import envelope, schema
@@ -48,7 +48,7 @@ class Checked:
             report=self.digests.put,
             logger=self.log,
         )
-        self.fence = Fence(node.core, node.store, OWN_DIRECTORY, node.replies, self.log)
+        self.quarantine = Quarantine(node.core, node.store, OWN_DIRECTORY, node.replies, self.log)
         self.register()
 
     def register(self, **directories: int) -> None:
@@ -78,7 +78,7 @@ class Checked:
         self.node.settle()
         if self.node.core.role is RaftRole.LEADER and len(self.node.membership.members) > 1:
             self.node.acknowledge()
-        self.fence.update()
+        self.quarantine.update()
 
     def own(self) -> Digest:
         """Processes and returns the digest of the last CHECK."""
@@ -105,8 +105,8 @@ class Checked:
         self.node.loop.turn()
 
     @property
-    def fenced(self) -> Sequence[tuple[int, int]]:
-        return self.node.store.fenced
+    def quarantined(self) -> Sequence[tuple[int, int]]:
+        return self.node.store.quarantined
 
     def rows(self) -> list[tuple[int, str]]:
         """Returns (node, verdict) of each row in the reply to a client."""

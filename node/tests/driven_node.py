@@ -113,7 +113,7 @@ class ManualEnvironment:
     """An environment.Environment in which the test sets the time, `now_s`."""
 
     def __init__(self) -> None:
-        self.chance = random.Random(1)
+        self.rng = random.Random(1)
         self.files = Files()
         self.now_s = 0.0
 

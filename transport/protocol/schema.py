@@ -24,7 +24,7 @@ the other elements:
     [LEASE_REVOKE, lease]  [LEASE_KEEP_ALIVE, lease]  [LEASE_TIME_TO_LIVE, lease, keys]  [LEASES]
     [HASH, revision]  [ALARMS]
     [ALARM_CHANGE, alarm, is_on]                  a cleared alarm returns if its cause remains
-    [UNFENCE, node_id]                            the node's replica may serve clients again
+    [UNQUARANTINE, node_id]                       the node's replica may serve clients again
     [SESSION, session, sequence, answered_below]               optional header
     [SESSION_OPEN, session]  [SESSION_CLOSE, session]
     [AS, ...]  [AS_TOKEN, key]  [AUTH, action, ...]            users, roles, tokens: auth_ops.py
@@ -43,8 +43,8 @@ A result is an array that begins with its status (OK or an error code):
     LEASE_TIME_TO_LIVE  [OK, revision, ttl_s, granted_ttl_s, [key, ...]]   ttl_s -1: no such lease
     LEASES              [OK, revision, [lease, ...]]
     HASH                [OK, revision, hash, compact_revision, hash_revision]
-    ALARMS              [OK, revision, [alarm, ...], [[node_id, directory_id], ...]]   last: fenced
-    LEASE_REVOKE, COMPACT, ALARM_CHANGE, UNFENCE, SESSION_OPEN and _CLOSE  [OK, revision]
+    ALARMS              [OK, revision, [alarm, ...], [[node_id, directory_id], ...]]   quarantined
+    LEASE_REVOKE, COMPACT, ALARM_CHANGE, UNQUARANTINE, SESSION_OPEN and _CLOSE  [OK, revision]
     error               [code, message]
 
 A header (SESSION, AS, AS_TOKEN) has no result. A kv is [key, value, create_revision, mod_revision,
@@ -87,7 +87,7 @@ class Op(IntEnum):
     SESSION_CLOSE = validation.SESSION_CLOSE
     ALARMS = validation.ALARMS
     ALARM_CHANGE = validation.ALARM_CHANGE
-    UNFENCE = validation.UNFENCE
+    UNQUARANTINE = validation.UNQUARANTINE
     EXTENDED_PUT = validation.EXTENDED_PUT
     ADD = validation.ADD
     CLAIM = validation.CLAIM
@@ -107,8 +107,8 @@ class Op(IntEnum):
     # [NEW_HISTORY, wall_ms]: the first operation after a restore; see engines/history.py.
     NEW_HISTORY = validation.NEW_HISTORY
     ALARM = validation.ALARM  # [ALARM, alarm, is_on]
-    # [FENCE, node_id, directory_id, is_on]: for a replica whose data differ.
-    FENCE = validation.FENCE
+    # [QUARANTINE, node_id, directory_id, is_on]: for a replica whose data differ.
+    QUARANTINE = validation.QUARANTINE
     CHECK = validation.CHECK  # [CHECK]: each replica computes the digest of its state at this entry
 
 

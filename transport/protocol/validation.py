@@ -59,9 +59,9 @@ COMPACT, LEASE_GRANT, LEASE_REVOKE, LEASE_KEEP_ALIVE, LEASE_TIME_TO_LIVE = 6, 7,
 LEASES, HASH, SESSION, SESSION_OPEN, SESSION_CLOSE, ALARMS = 11, 12, 13, 14, 15, 16
 AS, AS_TOKEN = auth_ops.AS, auth_ops.AS_TOKEN
 AUTH = auth_ops.AUTH  # see _ARGUMENTS
-ALARM_CHANGE, UNFENCE = 19, 20
+ALARM_CHANGE, UNQUARANTINE = 19, 20
 EXTENDED_PUT, ADD, CLAIM, SHARED_LEASE_GRANT = 21, 22, 23, 24
-LEASE_EXPIRE, LEASE_CHECKPOINT, ALARM, FENCE, CHECK = 32, 33, 34, 35, 36
+LEASE_EXPIRE, LEASE_CHECKPOINT, ALARM, QUARANTINE, CHECK = 32, 33, 34, 35, 36
 LEASE_STAMP, LEASE_RESUME, NEW_HISTORY = 37, 38, 39
 
 SHAPES: dict[int, tuple[type, ...]] = {
@@ -82,7 +82,7 @@ SHAPES: dict[int, tuple[type, ...]] = {
     SESSION_CLOSE: (int, int),
     ALARMS: (int,),
     ALARM_CHANGE: (int, int, bool),
-    UNFENCE: (int, int),
+    UNQUARANTINE: (int, int),
     AS: (int, str, int),
     AS_TOKEN: (int, str),
     EXTENDED_PUT: (int, bytes, bytes, int, int, int),
@@ -99,7 +99,7 @@ INTERNAL_SHAPES: dict[int, tuple[type, ...]] = {
     LEASE_RESUME: (int, int, int, int),
     NEW_HISTORY: (int, int),
     ALARM: (int, int, bool),
-    FENCE: (int, int, int, bool),
+    QUARANTINE: (int, int, int, bool),
     CHECK: (int,),
     COMPACT: SHAPES[COMPACT],
 }
@@ -110,7 +110,7 @@ _FLAGS_END = 1 << 9
 _IN_TXN = (PUT, DELETE_RANGE, RANGE, FILTERED_RANGE, TXN, EXTENDED_PUT, ADD, CLAIM)
 _HEADERS = (SESSION, AS, AS_TOKEN)
 _HEADER_PAIRS = ((SESSION, AS), (SESSION, AS_TOKEN), (AS_TOKEN, SESSION))
-_WITH_IDS = (UNFENCE, FENCE)
+_WITH_IDS = (UNQUARANTINE, QUARANTINE)
 _ALARM_CHANGES, _ALARM_MAX = (ALARM, ALARM_CHANGE), 2
 _COMPARE = (int, int, bytes, bytes)  # the operand follows
 _RESULT_MAX, _TARGET_MAX, _VALUE_TARGET = 3, 4, 3

@@ -124,7 +124,7 @@ DENIED_TO_U: dict[str, Operation] = {
     "keys of a lease, one of them unreadable": (Op.LEASE_TIME_TO_LIVE, OWN, True),
     "hash": (Op.HASH, 0),
     "change an alarm": (Op.ALARM_CHANGE, 1, True),
-    "lift a fence": (Op.UNFENCE, 3),
+    "lift a quarantine": (Op.UNQUARANTINE, 3),
     "status": auth(AuthAction.STATUS),
     "enable": ENABLE,
     "disable": DISABLE,

@@ -377,8 +377,8 @@ def test_a_check_entry_without_a_digest_callback_is_ignored(store: Any) -> None:
 def test_a_check_entry_is_ignored_while_another_digest_is_computed(store: Any) -> None:
     """Otherwise, a log with many CHECK entries would start a thread for each of them."""
     reported: queue.Queue[Any] = queue.Queue()
-    chance = random.Random(5)
-    run_each(store, *(put(chance.randbytes(8), b"") for _ in range(3000)))
+    rng = random.Random(5)
+    run_each(store, *(put(rng.randbytes(8), b"") for _ in range(3000)))
     store.report_digests(reported.put)
     first = store.last_applied + 1
     store.apply([LogRecord(TERM, first + place, 0, CHECK) for place in range(20)])

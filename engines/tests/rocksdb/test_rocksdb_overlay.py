@@ -35,22 +35,22 @@ def test_a_family_reads_like_a_sorted_dictionary(
 ) -> None:
     monkeypatch.setattr(rocksdict_binding, "SKIPPED_MAX", 2)
     monkeypatch.setattr(rocksdict_binding, "LAST_SKIPPED_MAX", 2)
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     expected: dict[bytes, bytes] = {}
 
     def key() -> bytes:
-        return b"%03d" % chance.randrange(300)
+        return b"%03d" % rng.randrange(300)
 
     with opened(tmp_path) as binding:
         family = OverlaidFamily(binding, LOG)
         for _ in range(600):
             start, end = sorted((key(), key()))
             rows = [(one, expected[one]) for one in sorted(expected) if start <= one < end]
-            match chance.randrange(10):
+            match rng.randrange(10):
                 case 0 | 1:
                     binding.write(family.take())
                 case 2 | 3:
-                    value = chance.randbytes(2)
+                    value = rng.randbytes(2)
                     family.set(start, value)
                     expected[start] = value
                 case 4 | 5:

@@ -130,7 +130,7 @@ def test_the_digest_depends_on_all_scalars_except_the_size() -> None:
         first._replace(revision=6),
         first._replace(compacted_revision=3),
         first._replace(alarms=()),
-        first._replace(fenced=((3, 34),)),
+        first._replace(quarantined=((3, 34),)),
     ]
     assert len({value(scalars) for scalars in [first, *others]}) == 5
 

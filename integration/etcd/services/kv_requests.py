@@ -46,8 +46,8 @@ class Drawing:
             return kind, self._txn(0)
         return kind, make[kind](maybe_empty=True)
 
-    def _coin(self, chance: float = 0.5) -> bool:
-        return self._random.random() < chance
+    def _coin(self, rng: float = 0.5) -> bool:
+        return self._random.random() < rng
 
     def _key(self, maybe_empty: bool) -> bytes:
         if maybe_empty and self._coin(0.04):

@@ -148,12 +148,12 @@ def starved(pids: Sequence[int]) -> Iterator[None]:
     stopping = threading.Event()
 
     def starve(pid: int) -> None:
-        chance = random.Random(f"{SEED} {pids.index(pid)}")
+        rng = random.Random(f"{SEED} {pids.index(pid)}")
         while not stopping.is_set():
             os.kill(pid, signal.SIGSTOP)
-            stopping.wait(chance.uniform(0.2, 0.6))
+            stopping.wait(rng.uniform(0.2, 0.6))
             os.kill(pid, signal.SIGCONT)
-            time.sleep(chance.uniform(0.01, 0.05))
+            time.sleep(rng.uniform(0.01, 0.05))
 
     threads = [threading.Thread(target=starve, args=(pid,), daemon=True) for pid in pids]
     for thread in threads:

@@ -34,23 +34,23 @@ class Written:
         self.seed = seed
         self.revision = 1
         self.changes: dict[int, list[Change]] = {}
-        self._chance = random.Random(seed)
+        self._rng = random.Random(seed)
         self._held: dict[bytes, bytes] = {}
         self._count = 0
 
     def write(self, client: Client, count: int) -> None:
         """Sends random puts, deletes, range deletes and transactions on several keys."""
         for _ in range(count):
-            chosen = self._chance.random()
-            key = self._chance.choice(KEYS)
+            chosen = self._rng.random()
+            key = self._rng.choice(KEYS)
             if chosen < 0.5:
                 self.put_all(client, [key])
             elif chosen < 0.7:
                 self.delete(client, key)
             elif chosen < 0.8:
-                self.delete(client, key, self._chance.choice(KEYS))
+                self.delete(client, key, self._rng.choice(KEYS))
             else:
-                self.put_all(client, self._chance.sample(KEYS, self._chance.randint(2, 12)))
+                self.put_all(client, self._rng.sample(KEYS, self._rng.randint(2, 12)))
 
     def touch_everything(self, client: Client) -> None:
         """Puts and deletes every key, so that every watcher receives an event."""
@@ -125,16 +125,16 @@ class Reader:
         return cls(watch, key.encode(), end, start_revision, with_previous, filters, is_slow)
 
     @classmethod
-    def drawn(cls, client: Client, chance: random.Random, *, is_slow: bool) -> "Reader":
-        first, last = sorted(chance.sample(KEYS, 2))
-        key, range_end = chance.choice([(first, ""), (first, last), (KEYS[0], KEYS_END)])
+    def drawn(cls, client: Client, rng: random.Random, *, is_slow: bool) -> "Reader":
+        first, last = sorted(rng.sample(KEYS, 2))
+        key, range_end = rng.choice([(first, ""), (first, last), (KEYS[0], KEYS_END)])
         return cls.open(
             client,
             key,
             range_end,
-            start_revision=chance.choice([0, 1, 2]),
-            with_previous=chance.random() < 0.5,
-            filters=chance.choice([(), (), ("put",), ("delete",)]),
+            start_revision=rng.choice([0, 1, 2]),
+            with_previous=rng.random() < 0.5,
+            filters=rng.choice([(), (), ("put",), ("delete",)]),
             is_slow=is_slow,
         )
 

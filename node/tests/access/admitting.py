@@ -50,12 +50,12 @@ class Admitter:
         self.answers: list[tuple[bytes, Error]] = []
         self.watching: set[bytes] = set()
         self.asked: list[bytes] = []
-        self.is_fenced = False
+        self.is_quarantined = False
         self.store = MemoryStore(folder, node_id=1)
         self.apply(token_add("web", WEB, 0), token_add("job", JOB, 2))
         raft = SimpleNamespace(config=SimpleNamespace(election_timeout_ticks=ELECTION_TICKS))
         self.core: Any = SimpleNamespace(hears_leader=True, read_index=self.asked.append, raft=raft)
-        self.held = HeldFrames(self.core, self.store, b"held/", lambda: self.is_fenced)
+        self.held = HeldFrames(self.core, self.store, b"held/", lambda: self.is_quarantined)
         self.replies = Replies(self.core, self, self)
         self.admission = RequestAdmission(
             NODE.__eq__ if has_secret else None,

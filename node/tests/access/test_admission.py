@@ -111,7 +111,7 @@ def test_without_a_confirmation_the_error_allows_a_retry(keyed: Admitter) -> Non
 def test_a_node_without_a_leader_or_reliable_data_refuses_nothing_finally(
     keyed: Admitter, is_cut_off: bool
 ) -> None:
-    keyed.core.hears_leader = keyed.is_fenced = not is_cut_off
+    keyed.core.hears_leader = keyed.is_quarantined = not is_cut_off
     assert keyed.comes(A, PUT, WEB)[0] == UNAVAILABLE
     assert keyed.admit(A, GET, WEB) is not None
 

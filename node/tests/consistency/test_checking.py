@@ -112,17 +112,17 @@ def test_the_requests_of_several_started_nodes_cause_only_one_replica_check(
 # Results of a check
 
 
-def test_a_replica_that_differs_from_the_majority_is_fenced(one: Checked) -> None:
+def test_a_replica_that_differs_from_the_majority_is_quarantined(one: Checked) -> None:
     report = one.begin()
     one.hears(2, report)
     one.hears(3, divergent(report))
     one.tick(2)
-    assert one.fenced == ((3, 103),)
+    assert one.quarantined == ((3, 103),)
     assert ("error", "replica differs") in one.log.events
-    assert not one.fence.is_fenced
+    assert not one.quarantine.is_quarantined
 
 
-def test_a_differing_replica_is_fenced_even_if_it_reports_after_the_timeout(
+def test_a_differing_replica_is_quarantined_even_if_it_reports_after_the_timeout(
     leader: Runtime, settings: Settings
 ) -> None:
     one = Checked(leader, settings, corruption_check_ms=0)
@@ -133,16 +133,16 @@ def test_a_differing_replica_is_fenced_even_if_it_reports_after_the_timeout(
     one.tick(timeout_ticks(settings))
     one.hears(3, divergent(report))
     one.tick(2)
-    assert one.fenced == ((3, 103),)
+    assert one.quarantined == ((3, 103),)
 
 
-def test_a_leader_that_differs_from_the_majority_fences_itself(one: Checked) -> None:
+def test_a_leader_that_differs_from_the_majority_quarantines_itself(one: Checked) -> None:
     report = one.begin()
     for peer in (2, 3):
         one.hears(peer, divergent(report))
     one.tick(2)
-    assert one.fenced == ((1, OWN_DIRECTORY),)
-    assert one.fence.is_fenced
+    assert one.quarantined == ((1, OWN_DIRECTORY),)
+    assert one.quarantine.is_quarantined
 
 
 def test_the_cluster_refuses_writes_if_no_majority_of_the_replicas_agrees(one: Checked) -> None:
@@ -151,7 +151,7 @@ def test_the_cluster_refuses_writes_if_no_majority_of_the_replicas_agrees(one: C
     one.hears(3, report._replace(value=b"p" * 16))
     one.tick(2)
     assert one.node.store.alarms == (Alarm.CORRUPT,)
-    assert one.fenced == ()
+    assert one.quarantined == ()
     ask(one.node, 7, put(1))
     one.settle()
     (answer,) = one.node.answers()
@@ -170,11 +170,13 @@ def test_the_corrupt_alarm_waits_for_the_report_of_the_third_replica_until_a_tim
     assert one.node.store.alarms == (Alarm.CORRUPT,)
 
 
-def test_a_missing_report_causes_no_fence_and_no_alarm(one: Checked, settings: Settings) -> None:
+def test_a_missing_report_causes_no_quarantine_and_no_alarm(
+    one: Checked, settings: Settings
+) -> None:
     report = one.begin()
     one.hears(2, report)
     one.tick(timeout_ticks(settings) + 5)
-    assert (one.node.store.alarms, one.fenced) == ((), ())
+    assert (one.node.store.alarms, one.quarantined) == ((), ())
 
 
 def test_reports_about_other_checks_or_from_unknown_nodes_are_ignored(one: Checked) -> None:
@@ -184,36 +186,36 @@ def test_reports_about_other_checks_or_from_unknown_nodes_are_ignored(one: Check
     one.hears(3, divergent(report)._replace(term=report.term + 1))
     one.hears(9, divergent(report))
     one.tick(2)
-    assert one.fenced == ()
+    assert one.quarantined == ()
     assert one.checking.counters()["reports_refused"] == 3
 
 
-def test_a_lifted_fence_is_not_set_again_before_the_next_replica_check(one: Checked) -> None:
+def test_a_lifted_quarantine_is_not_set_again_before_the_next_replica_check(one: Checked) -> None:
     report = one.begin()
     one.hears(2, report)
     one.hears(3, divergent(report))
     one.tick(2)
-    ask(one.node, 7, schema.encode_request([(int(Op.UNFENCE), 3)]))
+    ask(one.node, 7, schema.encode_request([(int(Op.UNQUARANTINE), 3)]))
     one.settle()
     one.tick(20)
-    assert one.fenced == ()
+    assert one.quarantined == ()
     again = one.begin()
     one.hears(2, again)
     one.hears(3, divergent(again))
     one.tick(2)
-    assert one.fenced == ((3, 103),)
+    assert one.quarantined == ((3, 103),)
 
 
-def test_a_replica_that_was_replaced_during_the_check_is_not_fenced(one: Checked) -> None:
+def test_a_replica_that_was_replaced_during_the_check_is_not_quarantined(one: Checked) -> None:
     report = one.begin()
     one.register(n3=777)
     one.hears(2, report)
     one.hears(3, divergent(report))
     one.tick(3)
-    assert one.fenced == ()
+    assert one.quarantined == ()
 
 
-def test_the_fence_of_a_replica_is_removed_after_its_data_directory_was_replaced(
+def test_the_quarantine_of_a_replica_is_removed_after_its_data_directory_was_replaced(
     one: Checked,
 ) -> None:
     report = one.begin()
@@ -222,10 +224,10 @@ def test_the_fence_of_a_replica_is_removed_after_its_data_directory_was_replaced
     one.tick(2)
     one.register(n3=0)
     one.tick(2)
-    assert one.fenced == ((3, 103),), "it may come back as it is"
+    assert one.quarantined == ((3, 103),), "it may come back as it is"
     one.register(n3=777)
     one.tick(2)
-    assert one.fenced == ()
+    assert one.quarantined == ()
 
 
 # Clients that request a check
@@ -287,11 +289,11 @@ def test_a_check_request_is_refused_if_too_many_clients_wait(one: Checked) -> No
     assert (answer.code, answer.request_id) == (ErrorCode.UNAVAILABLE, WAITING_MAX)
 
 
-# The fence
+# The quarantine
 
 
-def fence(one: Checked, is_on: bool = True) -> None:
-    operation = (int(Op.FENCE), 1, OWN_DIRECTORY, is_on)
+def quarantine(one: Checked, is_on: bool = True) -> None:
+    operation = (int(Op.QUARANTINE), 1, OWN_DIRECTORY, is_on)
     one.node.core.propose(schema.encode_internal(one.node.core.term, [operation]))
     one.settle()
 
@@ -300,51 +302,51 @@ def fence(one: Checked, is_on: bool = True) -> None:
     "request_",
     [put(1), schema.encode_request([schema.range_(b"k")]), b"", b"\xc1", b"\x91"],
 )
-def test_a_fenced_replica_refuses_reads_and_writes(one: Checked, request_: bytes) -> None:
-    fence(one)
-    assert one.fence.is_fenced
+def test_a_quarantined_replica_refuses_reads_and_writes(one: Checked, request_: bytes) -> None:
+    quarantine(one)
+    assert one.quarantine.is_quarantined
     frame = envelope.Request(7, envelope.ReadLevel.LOCAL, request_)
-    assert one.fence.refuses(CLIENT, frame)
+    assert one.quarantine.refuses(CLIENT, frame)
     (answer,) = one.node.answers()
     assert isinstance(answer, envelope.Error)
     assert answer.code == ErrorCode.CORRUPT
     assert "an empty data_dir" in answer.message
 
 
-def test_a_fenced_replica_makes_no_backup(one: Checked) -> None:
-    fence(one)
-    assert one.fence.refuses(CLIENT, envelope.decode_client_frame(envelope.pack((1, 7, 7))))
+def test_a_quarantined_replica_makes_no_backup(one: Checked) -> None:
+    quarantine(one)
+    assert one.quarantine.refuses(CLIENT, envelope.decode_client_frame(envelope.pack((1, 7, 7))))
 
 
 @pytest.mark.parametrize("operation", [(int(Op.ALARMS),), members(), check_replicas()])
-def test_a_fenced_replica_still_accepts_requests_about_members_and_alarms(
+def test_a_quarantined_replica_still_accepts_requests_about_members_and_alarms(
     one: Checked, operation: schema.Operation
 ) -> None:
-    fence(one)
+    quarantine(one)
     request = schema.encode_request([operation])
-    assert not one.fence.refuses(CLIENT, envelope.Request(7, 0, request))
-    assert not one.fence.refuses(CLIENT, envelope.Hello(7, 0))
+    assert not one.quarantine.refuses(CLIENT, envelope.Request(7, 0, request))
+    assert not one.quarantine.refuses(CLIENT, envelope.Hello(7, 0))
 
 
-def test_a_replica_starts_no_elections_while_it_is_fenced(
+def test_a_replica_starts_no_elections_while_it_is_quarantined(
     one: Checked,
 ) -> None:
-    fence(one)
+    quarantine(one)
     assert not one.node.core.raft.is_promotable
     assert one.node.core.role is RaftRole.LEADER, "until somebody else leads"
-    fence(one, is_on=False)
+    quarantine(one, is_on=False)
     assert one.node.core.raft.is_promotable
-    assert [event for event in one.log.events if "fence" in event[1]] == [
-        ("error", "this replica is fenced"),
-        ("warning", "fence lifted"),
+    assert [event for event in one.log.events if "quarantine" in event[1]] == [
+        ("error", "this replica is quarantined"),
+        ("warning", "quarantine lifted"),
     ]
 
 
-def test_a_fence_for_another_data_directory_does_not_affect_this_replica(one: Checked) -> None:
-    operation = (int(Op.FENCE), 1, OWN_DIRECTORY + 1, True)
+def test_a_quarantine_for_another_data_directory_does_not_affect_this_replica(one: Checked) -> None:
+    operation = (int(Op.QUARANTINE), 1, OWN_DIRECTORY + 1, True)
     one.node.core.propose(schema.encode_internal(one.node.core.term, [operation]))
     one.settle()
-    assert not one.fence.is_fenced
+    assert not one.quarantine.is_quarantined
 
 
 # Actions of a follower
@@ -378,7 +380,7 @@ def follow(one: Checked, data: bytes, commits: int = 0) -> int:
         )
     )
     one.node.settle()
-    one.fence.update()
+    one.quarantine.update()
     return index
 
 

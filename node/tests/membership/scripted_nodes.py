@@ -9,7 +9,7 @@ from typing import Any
 import zmq
 
 from metastore.node.member_record import MemberRecord
-from metastore.node.membership.registration import Application, Asked, Registrar, Report
+from metastore.node.membership.registration import Asked, Registrar, RegistrationRequest, Report
 from metastore.transport.encryption.curve_keys import CurveServer
 from metastore.transport.handshakes import ZapHandler
 from metastore.transport.protocol import envelope, schema
@@ -134,7 +134,7 @@ class Asking:
         self.registrar = Registrar(
             self.context,
             CLUSTER,
-            Application(OWN),
+            RegistrationRequest(OWN),
             lambda: self.addresses,
             self._report,
             self.deaths.put,

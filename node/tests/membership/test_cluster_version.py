@@ -3,7 +3,7 @@
 import pytest
 
 from metastore.node.member_record import Membership
-from metastore.node.membership.registration import Application
+from metastore.node.membership.registration import RegistrationRequest
 from metastore.node.tests.membership.member_plans import made, refusal
 from metastore.node.tests.membership.member_records import (
     awaiting,
@@ -42,7 +42,7 @@ def test_the_versions_survive_a_snapshot() -> None:
 @pytest.mark.parametrize("has_log", [False, True])
 def test_the_registration_of_an_upgraded_member_raises_its_version(has_log: bool) -> None:
     upgraded = record(3, version_max=2)
-    request = Application(upgraded).encode(three().bootstrap if has_log else None)
+    request = RegistrationRequest(upgraded).encode(three().bootstrap if has_log else None)
     _, put = made(three(), *decode_member_request(request).changes)
     assert put == [upgraded]
 

@@ -4,9 +4,9 @@ import pytest
 
 from metastore.node.member_record import decode_edits
 from metastore.node.membership.enrollment import (
-    APPLICATION_S,
     HAS_NO_DATA,
     OTHER_LIST,
+    REQUEST_VALID_S,
     Enrolled,
     InitialMembers,
     id_for,
@@ -83,10 +83,10 @@ def test_a_node_with_another_list_or_with_join_is_no_initial_member(
     assert (first.hears(3, list_digest=digest), first.enrolled) == (reason, [])
 
 
-def test_an_old_application_does_not_count() -> None:
+def test_an_old_request_does_not_count() -> None:
     first = Waiting(1)
     first.hears(2)
-    first.now_s += APPLICATION_S
+    first.now_s += REQUEST_VALID_S
     first.hears(3)
     assert not first.enrolled
 

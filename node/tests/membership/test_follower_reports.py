@@ -58,13 +58,13 @@ def test_a_follower_with_watches_reports_them_to_the_leader_it_has(
     assert sent == [(2, WATCHES)]
 
 
-def test_the_leader_sends_the_commit_index_at_once_to_nodes_with_watches_and_fenced_ones(
+def test_the_leader_sends_the_commit_index_at_once_to_nodes_with_watches_and_quarantined_ones(
     make_runtime: MakeRuntime, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = make_runtime((1, 2, 3))
     reports = reports_of(node, [])
     assert node.core.raft.commit_listeners == frozenset()
-    monkeypatch.setattr(type(node.store), "fenced", [(2, 77)])
+    monkeypatch.setattr(type(node.store), "quarantined", [(2, 77)])
     reports.on_report(3, WATCHES)
     assert node.core.raft.commit_listeners == {2, 3}
 

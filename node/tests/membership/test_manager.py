@@ -256,7 +256,7 @@ def test_a_join_from_another_bootstrap_is_logged_once_without_the_advice_for_the
             refused = cluster.ask(member_change([join(2)._replace(bootstrap=(5, 6))]))
             assert "start node 2 with an empty data_dir" in refused.fields[0]
     (line,) = logged
-    assert (line["event"], line["asker"]) == ("another bootstrap of this cluster exists", 2)
+    assert (line["event"], line["sender"]) == ("another bootstrap of this cluster exists", 2)
     assert "keep the one that has the majority" in line["advice"]
     assert "empty data_dir" not in str(line)
 

@@ -171,7 +171,7 @@ def test_the_recovery_plan_describes_the_existing_data_and_the_possible_losses(
     assert f"all after index {LAST_INDEX + 2}, if anything" in message
     assert "removed permanently: 2, 3, 9" in message
     assert "are gone from this disk" not in message
-    assert "fenced" not in message
+    assert "quarantined" not in message
 
 
 def test_the_recovery_plan_names_lost_entries_and_their_indexes_are_not_used_again(
@@ -208,18 +208,18 @@ def test_a_recovered_cluster_that_loses_its_quorum_can_be_recovered_again(tmp_pa
 
 
 @engines
-def test_the_recovery_plan_names_a_fenced_node_and_recover_removes_the_fence(
+def test_the_recovery_plan_names_a_quarantined_node_and_recover_removes_the_quarantine(
     tmp_path: Path, engine: str
 ) -> None:
     path = make(tmp_path / "data", engine)
     replica = (NODE_ID, read_identity(path / "identity").directory_id)
-    fences = [(int(Op.FENCE), *fenced, True) for fenced in (replica, (2, 7))]
-    entry = LogRecord(TERM + 1, LAST_INDEX + 3, 0, encode_internal(TERM + 1, fences))
+    quarantines = [(int(Op.QUARANTINE), *quarantined, True) for quarantined in (replica, (2, 7))]
+    entry = LogRecord(TERM + 1, LAST_INDEX + 3, 0, encode_internal(TERM + 1, quarantines))
     append(path, [entry], commit=LAST_INDEX + 3)
     plan, _ = run(path)
-    assert any("node 1 is fenced" in sentence for sentence in plan.sentences())
+    assert any("node 1 is quarantined" in sentence for sentence in plan.sentences())
     with started(path, engine) as (store, _):
-        assert not store.fenced
+        assert not store.quarantined
 
 
 # --- refusals

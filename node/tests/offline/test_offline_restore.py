@@ -269,16 +269,16 @@ def test_a_failed_restore_leaves_an_empty_directory(
     make(backup, tmp_path / "new", engine)
 
 
-def test_alarms_and_fences_are_not_restored(backup: Path, tmp_path: Path) -> None:
+def test_alarms_and_quarantines_are_not_restored(backup: Path, tmp_path: Path) -> None:
     def full(name: bytes, value: bytes) -> bytes:
         is_alarms = name == SCALARS_ROW
         if not is_alarms:
             return value
-        return decode_scalars(value)._replace(alarms=(1,), fenced=((3, 33),)).encode()
+        return decode_scalars(value)._replace(alarms=(1,), quarantined=((3, 33),)).encode()
 
     make(with_facts(backup, tmp_path / "full", full), tmp_path / "new")
     with started(tmp_path / "new", "memory") as (store, _):
-        assert (store.alarms, store.fenced) == ((), ())
+        assert (store.alarms, store.quarantined) == ((), ())
 
 
 def test_the_log_is_durable_before_the_directory_has_an_identity(

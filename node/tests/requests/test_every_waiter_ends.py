@@ -163,7 +163,7 @@ class Fate:
 
     def __init__(self, node: Runtime, seed: int) -> None:
         self.node, self.client = node, Client(node)
-        self.chance = random.Random(seed)
+        self.rng = random.Random(seed)
 
     def run(self) -> None:
         happenings = (
@@ -178,9 +178,9 @@ class Fate:
             (self.lead, 4),
         )
         kinds, weights = zip(*happenings, strict=True)
-        for happening in self.chance.choices(kinds, weights, k=60):
+        for happening in self.rng.choices(kinds, weights, k=60):
             happening()
-            self.client.turn(ticks=self.chance.choice((0, 0, 1, 3)))
+            self.client.turn(ticks=self.rng.choice((0, 0, 1, 3)))
         # From now on, no other node replies, but the disk still works.
         for _ in range(ENDS_WITHIN_TICKS):
             self.client.turn(ticks=1)
@@ -200,7 +200,7 @@ class Fate:
 
     def acknowledge(self) -> None:
         core = self.node.core
-        index = self.chance.randint(1, core.last_index)
+        index = self.rng.randint(1, core.last_index)
         self.step(AppendEntriesReply(sender=2, to=1, term=core.term, index=index))
 
     def confirm(self) -> None:
@@ -220,7 +220,7 @@ class Fate:
                 prev_log_index=index,
                 prev_log_term=core.raft.log.term(index),
                 entries=(normal(index + 1, term=term),),
-                commit_index=index + self.chance.randint(0, 1),
+                commit_index=index + self.rng.randint(0, 1),
             )
         )
 

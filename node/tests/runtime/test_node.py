@@ -1,4 +1,4 @@
-"""A real node and its applied state: leases, watches, compaction and the fence."""
+"""A real node and its applied state: leases, watches, compaction and the quarantine."""
 
 import gc
 import weakref
@@ -80,16 +80,16 @@ def test_old_revisions_are_compacted_and_then_physically_deleted(bench: Bench) -
     bench.run_until(lambda: store.size_bytes < before / 2)
 
 
-def test_a_fenced_node_cancels_its_watches_and_refuses_new_ones_until_the_fence_is_lifted(
+def test_a_quarantined_node_cancels_its_watches_and_refuses_new_ones_until_the_quarantine_is_lifted(
     bench: Bench,
 ) -> None:
     bench.send(WatchRequest(1, b"k", b"", 0, 0, 10))
-    bench.propose((int(schema.Op.FENCE), 1, DIRECTORY, True))
+    bench.propose((int(schema.Op.QUARANTINE), 1, DIRECTORY, True))
     bench.send(WatchRequest(2, b"k", b"", 0, 0, 10))
     ended = [frame for frame in bench.environment.replies if isinstance(frame, Canceled)]
     assert [frame.request_id for frame in ended] == [1, 2]
     assert all("an empty data_dir" in frame.reason for frame in ended)
-    bench.propose((int(schema.Op.FENCE), 1, DIRECTORY, False))
+    bench.propose((int(schema.Op.QUARANTINE), 1, DIRECTORY, False))
     bench.send(WatchRequest(3, b"k", b"", 0, 0, 10))
     assert isinstance(bench.environment.replies[-1], Watched)
 

@@ -15,7 +15,7 @@ from metastore.node.services.leader_tasks import (
     IDLE_SLICES_MAX,
     LeaderTasks,
 )
-from metastore.node.services.space import AGE_MIN_S, Space
+from metastore.node.services.quota import AGE_MIN_S, Quota
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.schema import Alarm, Op
 
@@ -81,7 +81,7 @@ class Bench:
             self.core,  # type: ignore[arg-type]
             self.store,  # type: ignore[arg-type]
             self.leases,  # type: ignore[arg-type]
-            Space(
+            Quota(
                 self.store,  # type: ignore[arg-type]
                 quota_bytes=quota_bytes,
                 auto_compact_revisions=kept_revisions,

@@ -104,7 +104,7 @@ class Viewer:
 
 class World:
     def __init__(self, seed: int, directory: Path) -> None:
-        self.chance = random.Random(seed)
+        self.rng = random.Random(seed)
         self.directory = directory
         self.bench = Bench(directory / "store")
         self.wire = self.bench.wire
@@ -114,44 +114,44 @@ class World:
         self.events_seen = self.fragments_seen = self.canceled = 0
 
     def operation(self) -> Operation:
-        chance = self.chance
-        key = chance.choice(KEYS)
-        value = bytes(chance.choice((0, 10, 150)))
-        match chance.randrange(6):
+        rng = self.rng
+        key = rng.choice(KEYS)
+        value = bytes(rng.choice((0, 10, 150)))
+        match rng.randrange(6):
             case 0:
                 return delete_range(key)
             case 1:
-                return delete_range(*chance.choice(RANGES))
+                return delete_range(*rng.choice(RANGES))
             case 2:
-                keys = chance.sample(KEYS, chance.randint(1, 4))
+                keys = rng.sample(KEYS, rng.randint(1, 4))
                 return txn(
                     [],
-                    [put(it, value) if chance.random() < 0.7 else delete_range(it) for it in keys],
+                    [put(it, value) if rng.random() < 0.7 else delete_range(it) for it in keys],
                 )
         return put(key, value)
 
     def step(self) -> None:
-        chance, watching_ = self.chance, self.bench.watching
-        match chance.randrange(16):
+        rng, watching_ = self.rng, self.bench.watching
+        match rng.randrange(16):
             case 0 | 1 if len(self.viewers) < VIEWERS_MAX:
                 self.begin()
             case 2 if self.viewers:
-                self.reconnect(chance.choice(self.viewers))
+                self.reconnect(rng.choice(self.viewers))
             case 3 | 4 if self.viewers:
-                self.give_credit(chance.choice(self.viewers), chance.randint(1, 3))
+                self.give_credit(rng.choice(self.viewers), rng.randint(1, 3))
             case 5 if self.viewers:
-                self.wire.slow ^= {chance.choice(self.viewers).identity}
+                self.wire.slow ^= {rng.choice(self.viewers).identity}
             case 6:
                 watching_.tick()
             case 7 | 8:
                 watching_.flush()
-            case 9 if self.model.revision > self.model.compacted + 1 and chance.random() < 0.15:
-                self.model.compacted = chance.randint(self.model.compacted + 1, self.model.revision)
-                is_physical = chance.random() < 0.5
+            case 9 if self.model.revision > self.model.compacted + 1 and rng.random() < 0.15:
+                self.model.compacted = rng.randint(self.model.compacted + 1, self.model.revision)
+                is_physical = rng.random() < 0.5
                 self.bench.commit((Op.COMPACT, self.model.compacted, is_physical))
             case 11:
                 self.bench.store.compact_step(2)
-            case 10 if chance.random() < 0.15:
+            case 10 if rng.random() < 0.15:
                 self.install_from_one_ahead()
             case _:
                 operation = self.operation()
@@ -160,17 +160,17 @@ class World:
         self.check_arrivals()
 
     def begin(self) -> None:
-        chance = self.chance
+        rng = self.rng
         self.clients += 1
-        start = chance.choice((0, chance.randint(1, self.model.revision + 5)))
-        flags = chance.choice((0, 1, 2, 4, 6))
-        key, range_end = chance.choice(RANGES)
+        start = rng.choice((0, rng.randint(1, self.model.revision + 5)))
+        flags = rng.choice((0, 1, 2, 4, 6))
+        key, range_end = rng.choice(RANGES)
         viewer = Viewer(b"%d" % self.clients, key, range_end, flags, start, 0)
         self.viewers.append(viewer)
         self.open(viewer, viewer.identity)
 
     def open(self, viewer: Viewer, identity: bytes) -> None:
-        frame = viewer.reconnect(identity, self.chance.choice((0, 1, 3, 30)))
+        frame = viewer.reconnect(identity, self.rng.choice((0, 1, 3, 30)))
         if not viewer.next_revision:
             viewer.next_revision = self.model.revision + 1
         self.bench.ask(frame, identity)
@@ -181,7 +181,7 @@ class World:
         """
         self.wire.take(viewer.identity)
         self.clients += 1
-        if self.chance.random() < 0.5:
+        if self.rng.random() < 0.5:
             self.wire.gone.add(viewer.identity)
             self.wire.slow.discard(viewer.identity)
         elif viewer.identity not in self.wire.slow:
@@ -198,7 +198,7 @@ class World:
         directory = self.directory / f"ahead-{self.model.revision}-{self.clients}"
         ahead = MemoryStore(directory, node_id=2)
         install(self.bench.store, ahead, directory / "down")
-        for _ in range(self.chance.randint(0, 8)):
+        for _ in range(self.rng.randint(0, 8)):
             operation = self.operation()
             self.model.apply(operation)
             commit(ahead, operation)

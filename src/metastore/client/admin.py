@@ -259,19 +259,20 @@ class AsyncAdmin(ProcessBound):
     async def alarms(
         self, *, level: Level = "linearizable", timeout_s: float | None = None
     ) -> AlarmList:
-        """Returns the active alarms and the fenced replicas. The result is false if there are none.
-        A fenced replica serves no clients, because its data differ from those of the others."""
+        """Returns the active alarms and the quarantined replicas. The result is false if there are
+        none. A quarantined replica serves no clients, because its data differ from those of the
+        others."""
         return await self._call(ops.alarms(), AlarmList, timeout_s, level)
 
     async def disarm(self, *, timeout_s: float | None = None) -> AlarmList:
-        """Clears all alarms and fences, and returns those that were active.
+        """Clears all alarms and quarantines, and returns those that were active.
 
-        If the cause still exists, the alarm or fence returns. NOSPACE returns at once, and the
-        fence of a replica that differs returns at the next comparison of all replicas.
+        If the cause still exists, the alarm or quarantine returns. NOSPACE returns at once, and the
+        quarantine of a replica that differs returns at the next comparison of all replicas.
         """
         deadline = self._steps.now() + self._limit(timeout_s)
         if found := await self.alarms(timeout_s=timeout_s):
-            operations = ops.clearing(found.alarms, found.fenced)
+            operations = ops.clearing(found.alarms, found.quarantined)
             results = await self._steps.perform(operations, deadline - self._steps.now())
             check_batch(operations, results)
         return found

@@ -289,16 +289,16 @@ def hash(revision: int = 0) -> Operation:
 
 
 def alarms() -> Operation:
-    """Reads the active alarms and the fenced replicas."""
+    """Reads the active alarms and the quarantined replicas."""
     return (int(Op.ALARMS),)
 
 
-def clearing(alarms: Sequence[int], fenced: Sequence[tuple[int, int]]) -> list[Operation]:
-    """Returns the operations that clear these alarms and the fences of these replicas, which are
-    given as (node id, directory id)."""
+def clearing(alarms: Sequence[int], quarantined: Sequence[tuple[int, int]]) -> list[Operation]:
+    """Returns the operations that clear these alarms and the quarantines of these replicas, which
+    are given as (node id, directory id)."""
     cleared = [(int(Op.ALARM_CHANGE), int(alarm), False) for alarm in alarms]
-    nodes = sorted({node_id for node_id, _ in fenced})
-    return [*cleared, *((int(Op.UNFENCE), node_id) for node_id in nodes)]
+    nodes = sorted({node_id for node_id, _ in quarantined})
+    return [*cleared, *((int(Op.UNQUARANTINE), node_id) for node_id in nodes)]
 
 
 def _choose(choices: type[Choice], name: str, argument: str) -> Choice:

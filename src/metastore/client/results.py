@@ -251,16 +251,16 @@ class AlarmList:
     """The active alarms of the whole cluster. The `name` of an alarm is "NOSPACE" if the store is
     full, and "CORRUPT" if the replicas differ.
 
-    `fenced` contains (node id, directory id) of each replica that serves no clients because its
-    data differ from those of the other replicas. The result is false if both are empty.
+    `quarantined` contains (node id, directory id) of each replica that serves no clients because
+    its data differ from those of the other replicas. The result is false if both are empty.
     """
 
     revision: int
     alarms: tuple[Alarm, ...]
-    fenced: tuple[tuple[int, int], ...] = ()
+    quarantined: tuple[tuple[int, int], ...] = ()
 
     def __bool__(self) -> bool:
-        return bool(self.alarms or self.fenced)
+        return bool(self.alarms or self.quarantined)
 
 
 @dataclass(frozen=True, slots=True)
@@ -339,8 +339,8 @@ class ReplicaState:
 
 @dataclass(frozen=True, slots=True)
 class ReplicaCheck:
-    """The replicas, compared at the log entry `index`. The cluster automatically fences a replica
-    that differs."""
+    """The replicas, compared at the log entry `index`. The cluster automatically quarantines a
+    replica that differs."""
 
     leader_id: int
     index: int
@@ -450,7 +450,7 @@ _DECODERS: dict[int, Callable[[Operation, Sequence[Any]], BatchResult]] = {
     Op.HASH: lambda _, result: HashResult(*result[1:]),
     Op.ALARMS: lambda _, result: AlarmList(result[1], tuple(map(Alarm, result[2])), *result[3:]),
     Op.ALARM_CHANGE: _done,
-    Op.UNFENCE: _done,
+    Op.UNQUARANTINE: _done,
     Op.SESSION_OPEN: _done,
     Op.SESSION_CLOSE: _done,
     Op.AUTH: lambda operation, result: (

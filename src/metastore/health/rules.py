@@ -157,10 +157,12 @@ def replicas_differ(cluster: Statuses) -> Findings:
     if nodes := tuple(n for n, one in running.items() if "CORRUPT" in one.get("alarms", ())):
         text = "CORRUPT: the replicas differ without a majority, and writes are refused"
         yield Finding(cluster.severity(nodes), text, "see `metastore check`", nodes)
-    fenced = sorted({n for status in running.values() for n in status.get("fenced", ())})
-    for n in fenced:
-        text = f"node {n} is fenced: its data differ from those of the other replicas"
-        yield Finding(cluster.severity(fenced) if n in running else WARNING, text, _REPLACE, (n,))
+    quarantined = sorted({n for status in running.values() for n in status.get("quarantined", ())})
+    for n in quarantined:
+        text = f"node {n} is quarantined: its data differ from those of the other replicas"
+        yield Finding(
+            cluster.severity(quarantined) if n in running else WARNING, text, _REPLACE, (n,)
+        )
 
 
 # Whether a write still commits after one failure
@@ -227,7 +229,7 @@ def no_reserve(cluster: Statuses) -> Findings:
     broken = set(map(frozenset, cluster.broken_links("unreached_peers")))
 
     def can_elect(nodes: set[int]) -> bool:
-        candidates = nodes.difference(cluster.leader.get("fenced", ()))
+        candidates = nodes.difference(cluster.leader.get("quarantined", ()))
         votes = ({n for n in nodes if frozenset((n, one)) not in broken} for one in candidates)
         return any(all(2 * len(half & ids) > len(half) for half in halves if half) for ids in votes)
 

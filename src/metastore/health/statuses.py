@@ -52,10 +52,10 @@ def has_leader(status: Status) -> bool:
 
 
 def is_on(alarm: Alarm, status: Status) -> bool:
-    """Returns whether the alarm is active for this node. If a member is fenced, only this member
-    has the alarm CORRUPT, because the other members serve clients correctly."""
-    is_fenced = status["node_id"] in status.get("fenced", ())
-    return alarm.name in status.get("alarms", ()) or (alarm is Alarm.CORRUPT and is_fenced)
+    """Returns whether the alarm is active for this node. If a member is quarantined, only this
+    member has the alarm CORRUPT, because the other members serve clients correctly."""
+    is_quarantined = status["node_id"] in status.get("quarantined", ())
+    return alarm.name in status.get("alarms", ()) or (alarm is Alarm.CORRUPT and is_quarantined)
 
 
 class Statuses:

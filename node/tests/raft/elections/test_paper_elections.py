@@ -188,8 +188,8 @@ def ticks_to_campaign(server: Server) -> int:
     raise AssertionError("no election was started")
 
 
-def server_in(role: RaftRole, node_id: int, chance: random.Random) -> Server:
-    server = Server(node_id, voters=range(1, 6), random=chance)
+def server_in(role: RaftRole, node_id: int, rng: random.Random) -> Server:
+    server = Server(node_id, voters=range(1, 6), random=rng)
     if role is RaftRole.CANDIDATE:
         server.core.campaign()
         server.read()
@@ -199,6 +199,6 @@ def server_in(role: RaftRole, node_id: int, chance: random.Random) -> Server:
 @pytest.mark.parametrize("role", [RaftRole.FOLLOWER, RaftRole.CANDIDATE])
 def test_election_timeouts_are_drawn_from_the_whole_interval(role: RaftRole) -> None:
     # §5.2: Election timeouts are chosen randomly from a fixed interval.
-    chance = random.Random(1)
-    seen = {ticks_to_campaign(server_in(role, 1, chance)) for _ in range(500)}
+    rng = random.Random(1)
+    seen = {ticks_to_campaign(server_in(role, 1, rng)) for _ in range(500)}
     assert seen == set(range(ELECTION_TIMEOUT_TICKS, 2 * ELECTION_TIMEOUT_TICKS))

@@ -126,13 +126,13 @@ def one_way_cuts(seed: int) -> Network:
     """Returns a network in which three nodes are fully connected. Some of the other directions are
     cut.
     """
-    chance = random.Random(seed)
-    leader, *holders = chance.sample(IDS, 3)
+    rng = random.Random(seed)
+    leader, *holders = rng.sample(IDS, 3)
     network = decided_by(leader, holders, seed)
-    quorum, share = set(chance.sample(IDS, 3)), chance.choice((0.2, 0.5, 0.8))
+    quorum, share = set(rng.sample(IDS, 3)), rng.choice((0.2, 0.5, 0.8))
     for sender in IDS:
         for to in IDS:
-            if sender != to and not {sender, to} <= quorum and chance.random() < share:
+            if sender != to and not {sender, to} <= quorum and rng.random() < share:
                 network.drop(sender, to)
     return network
 

@@ -82,11 +82,11 @@ def _disarm(ctx: click.Context) -> None:
     for alarm in found.alarms:
         name = Alarm(alarm).name if alarm in tuple(Alarm) else str(alarm)
         click.echo(f"the alarm {name} is cleared")
-    for node_id in sorted({node_id for node_id, _ in found.fenced}):
+    for node_id in sorted({node_id for node_id, _ in found.quarantined}):
         click.echo(
             f"node {node_id} may serve clients again, unless the next check finds a difference"
         )
-    if not found.alarms and not found.fenced:
+    if not found.alarms and not found.quarantined:
         click.echo("there is no alarm")
 
 

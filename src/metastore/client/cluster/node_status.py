@@ -65,7 +65,7 @@ class StatusReply(TypedDict):
     engine_limits: list[str]
     sync_latency_ms: dict[str, float]
     secrets: list[str]
-    fenced: list[int]
+    quarantined: list[int]
     alarms: list[str]
     symptoms: dict[str, object]
     counters: dict[str, int]

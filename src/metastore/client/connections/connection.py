@@ -80,7 +80,6 @@ class PendingRequest:
         "follows",
         "index",
         "is_done",
-        "is_fenced_off",
         "is_forwarded",
         "is_harmless",
         "is_lost",
@@ -89,6 +88,7 @@ class PendingRequest:
         "is_repeatable",
         "is_sent",
         "level",
+        "met_quarantine",
         "on_done",
         "operations",
         "plain_request",
@@ -128,7 +128,7 @@ class PendingRequest:
         self.follows = 0
         self.sent_at = 0.0  # at or shortly before the last sending
         self.is_sent = False
-        self.is_fenced_off = False  # a fenced replica has refused the request
+        self.met_quarantine = False  # a quarantined replica has refused the request
         self.is_forwarded = False
         self.is_lost = False
         self.is_done = False

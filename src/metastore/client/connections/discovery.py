@@ -16,7 +16,7 @@ LOG = logging.getLogger("metastore.client")
 PAUSE_S_MIN = 0.02  # seconds of the first pause after a failure
 PAUSE_S_MAX = 0.5  # seconds; the pause doubles up to this value
 NO_LEADER = "the nodes know no leader; is a majority of them running?"
-FENCED_S = 5.0  # seconds until the client tries a fenced replica again
+QUARANTINED_S = 5.0  # seconds until the client tries a quarantined replica again
 ELECTION_S = 1.0  # seconds in which a new leader is expected after the loss of the old one
 # Redirects followed in a row before a pause. Two nodes can redirect to each other for a while.
 REDIRECTS_MAX = 2
@@ -69,7 +69,9 @@ class Discovery:
         self._lost_at: dict[str, float] = {}  # endpoint -> when a working connection broke
         # True while the client cannot reach the leader, and another node forwards requests to it.
         self.is_detouring = False
-        self._fenced: dict[str, float] = {}  # endpoint -> time until which the client avoids it
+        self._quarantined: dict[
+            str, float
+        ] = {}  # endpoint -> time until which the client avoids it
         self._refusing: set[str] = set()  # endpoints that refused this client at the last attempt
         self._silent_leaders: set[str] = set()  # endpoints of leaders that stopped answering
 
@@ -153,7 +155,7 @@ class Discovery:
         self.members.clear()
         self._node_of.clear()
         self._answered.clear()
-        self._fenced.clear()
+        self._quarantined.clear()
         self.is_detouring = False
 
     def on_redirect(self, endpoint: str, leader_id: int, now: float) -> None:
@@ -174,10 +176,10 @@ class Discovery:
     def on_unavailable(self, now: float) -> None:
         self.pause.extend(now)
 
-    def on_fenced(self, endpoint: str, reason: str, now: float) -> None:
-        """Avoids a fenced replica for FENCED_S seconds. Such a replica serves no clients until it
-        is replaced."""
-        self._fenced[endpoint] = now + FENCED_S
+    def on_quarantined(self, endpoint: str, reason: str, now: float) -> None:
+        """Avoids a quarantined replica for QUARANTINED_S seconds. Such a replica serves no clients
+        until it is replaced."""
+        self._quarantined[endpoint] = now + QUARANTINED_S
         self.reason = reason
         if endpoint == self.leader_endpoint_or_none():
             self.leader_id = 0  # the node transfers its leadership, or has already done so
@@ -281,10 +283,10 @@ class Discovery:
         return member.client or None
 
     def holds_data(self, endpoint: str, now: float) -> bool:
-        """Returns whether the node at this endpoint can serve reads and watches. A fenced replica
-        cannot. For a pinned client the result is True, so that the program receives the error of
-        the node."""
-        return self.is_pinned or now >= self._fenced.get(endpoint, now)
+        """Returns whether the node at this endpoint can serve reads and watches. A quarantined
+        replica cannot. For a pinned client the result is True, so that the program receives the
+        error of the node."""
+        return self.is_pinned or now >= self._quarantined.get(endpoint, now)
 
     def _forget_unlisted(self, endpoint: str) -> None:
         """Removes all endpoints that are neither in the new member list of the leader nor given by

@@ -437,7 +437,7 @@ class Router:
             self.discovery.on_unavailable(now)
             self._park(call)
         elif failure.code == ErrorCode.CORRUPT:
-            self._on_fenced(connection.endpoint, call, text, now)
+            self._on_quarantined(connection.endpoint, call, text, now)
         elif failure.code == ErrorCode.OUTCOME_UNKNOWN and call.may_be_sent_again():
             self.discovery.on_unavailable(now)
             self._park(call, is_lost=True)
@@ -456,14 +456,14 @@ class Router:
         hint = f"; the leader is node {leader_id}" + (f" at {address}" if address else "")
         self._refuse(call, NotRaftLeader(text + hint, leader_id, address), is_answered=True)
 
-    def _on_fenced(self, endpoint: str, call: PendingRequest, text: str, now: float) -> None:
+    def _on_quarantined(self, endpoint: str, call: PendingRequest, text: str, now: float) -> None:
         if self.discovery.is_pinned:
             self._refuse(call, ReplicaCorrupt(text), is_answered=True)
             return
-        # A fenced replica must not end the opening of a session with a final error. The client
+        # A quarantined replica must not end the opening of a session with a final error. The client
         # repeats the opening as long as calls wait for the session.
-        call.is_fenced_off = not call.opens_session
-        self.discovery.on_fenced(endpoint, text, now)
+        call.met_quarantine = not call.opens_session
+        self.discovery.on_quarantined(endpoint, text, now)
         self._park(call)
 
     def _park(self, call: PendingRequest, *, is_lost: bool = False) -> None:
@@ -533,7 +533,7 @@ class Router:
         self.watching.on_owing(connection, is_silent=True)
 
     def _give_up(self, call: PendingRequest) -> None:
-        error = ReplicaCorrupt if call.is_fenced_off else Unavailable
+        error = ReplicaCorrupt if call.met_quarantine else Unavailable
         text = f"not served in time; {call.reason}"
         end_call(call, error(text), "no reply arrived in time")
 

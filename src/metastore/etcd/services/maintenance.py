@@ -69,17 +69,17 @@ class MaintenanceService:
 
     async def alarm(self, request: Any, caller: Caller) -> Any:
         """Lists, raises or clears alarms. An alarm belongs to the whole cluster, except CORRUPT for
-        a fenced member. The response must contain a member for each alarm. For an alarm of the
+        a quarantined member. The response must contain a member for each alarm. For an alarm of the
         cluster, this is the member of the request, or else the leader, which checks the quota."""
         alarm, action, member = int(request.alarm), request.action, request.memberID
-        revision, active, fenced = await self._alarms(caller)
+        revision, active, quarantined = await self._alarms(caller)
         cluster_alarms: list[int] = []
         replicas: list[int] = []
         if action == rpc.AlarmRequest.GET:
             cluster_alarms = [code for code in active if alarm in (rpc.AlarmType_NONE, code)]
-            replicas = fenced if alarm in (rpc.AlarmType_NONE, Alarm.CORRUPT) else []
-        elif action == rpc.AlarmRequest.DEACTIVATE and (member, alarm) in _corrupt(fenced):
-            revision = (await self._link.ask(caller, (int(Op.UNFENCE), member)))[1]
+            replicas = quarantined if alarm in (rpc.AlarmType_NONE, Alarm.CORRUPT) else []
+        elif action == rpc.AlarmRequest.DEACTIVATE and (member, alarm) in _corrupt(quarantined):
+            revision = (await self._link.ask(caller, (int(Op.UNQUARANTINE), member)))[1]
             replicas = [member]
         elif alarm in _ALARMS and action in _SWITCHES:
             is_on = action == rpc.AlarmRequest.ACTIVATE
@@ -157,7 +157,7 @@ class MaintenanceService:
         return rpc.DowngradeResponse(header=self._link.header(), version=self._cluster_version)
 
     async def _alarms(self, caller: Caller) -> tuple[int, list[int], list[int]]:
-        """Returns (revision, alarms of the cluster, fenced members)."""
+        """Returns (revision, alarms of the cluster, quarantined members)."""
         _, revision, alarms, replicas = await self._link.ask(caller, (int(Op.ALARMS),))
         return revision, list(alarms), sorted({node_id for node_id, _ in replicas})
 
@@ -188,7 +188,7 @@ def _errors(status: dict[str, Any]) -> list[str]:
     member = status["leader_id"] or status["node_id"]
     active = [alarm for alarm in Alarm if alarm.name in status["alarms"]]
     alarms = [(member, alarm) for alarm in active]
-    alarms += [(node_id, Alarm.CORRUPT) for node_id in status.get("fenced", ())]
+    alarms += [(node_id, Alarm.CORRUPT) for node_id in status.get("quarantined", ())]
     return errors + [f"memberID:{node_id} alarm:{alarm.name} " for node_id, alarm in alarms]
 
 

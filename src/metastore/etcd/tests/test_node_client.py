@@ -179,7 +179,7 @@ async def test_a_delete_of_a_range_has_no_short_time_limit_while_there_is_a_lead
             await deleting
 
 
-async def test_a_local_read_is_sent_to_another_node_if_the_own_replica_is_fenced() -> None:
+async def test_a_local_read_is_sent_to_another_node_if_the_own_replica_is_quarantined() -> None:
     async with linked(2, leader_id=2) as (cluster, link):
         cluster[1].default_act = "corrupt"
         assert (await link.ask(CALLER, READ, level=ReadLevel.LOCAL))[0] == 0

@@ -123,9 +123,9 @@ def test_the_verdict_needs_only_the_six_basic_status_fields() -> None:
             "CORRUPT: the replicas differ without a majority, and writes are refused",
         ),
         (
-            {f"n{n}": {"fenced": [3]} for n in (1, 2, 3)},
+            {f"n{n}": {"quarantined": [3]} for n in (1, 2, 3)},
             Health.DEGRADED,
-            "node 3 is fenced: its data differ from those of the other replicas",
+            "node 3 is quarantined: its data differ from those of the other replicas",
         ),
         (
             {"n2": {"version": "1.3"}},
@@ -249,7 +249,7 @@ def test_a_leader_that_refuses_clients_is_not_healthy_and_says_for_whom_it_waits
 def test_only_a_hanging_loop_is_a_reason_for_a_restart() -> None:
     symptoms = {"stalled_s": 60.0, "sync_running_s": 60.0}
     status = cluster(
-        n2={"leader_id": 0, "alarms": ["NOSPACE"], "fenced": [2], "symptoms": symptoms}
+        n2={"leader_id": 0, "alarms": ["NOSPACE"], "quarantined": [2], "symptoms": symptoms}
     )[2]
     assert not why_not_alive(status)
     assert why_not_alive(status | {"age_s": 60.0})

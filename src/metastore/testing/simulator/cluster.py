@@ -119,11 +119,11 @@ class SimulatedNodes:
         """Starts the nodes one after the other, at random moments within a tick. Otherwise all
         nodes would always tick at the same moment. Real machines do not do this, and errors that
         depend on the order would stay hidden."""
-        chance = self.simulation.chance("starts")
+        rng = self.simulation.rng("starts")
         for node in self.nodes.values():
             if not node.is_running:
                 node.start()
-                self.simulation.run_for(chance.uniform(0.0, node.settings.tick_ms / 1000))
+                self.simulation.run_for(rng.uniform(0.0, node.settings.tick_ms / 1000))
 
     def join(self, node_id: int, role: str = "voter") -> SimulatedNode:
         """Starts a node that is not an initial member. The node asks the existing members to admit

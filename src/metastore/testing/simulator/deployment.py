@@ -53,7 +53,7 @@ class Deployment:
         self.links = Links()
         self._engine = engine
         self.trace = trace
-        self._chance = simulation.chance("deployment")
+        self._rng = simulation.rng("deployment")
         conditions = NetworkConditions()
         self.networks = Networks(
             PeerNetwork(simulation, conditions, self.links),
@@ -166,10 +166,10 @@ class Deployment:
     def play(self) -> None:
         """Raises Violation."""
         self._prepare_disks()
-        for number in self._chance.sample(self.listed, len(self.listed)):
+        for number in self._rng.sample(self.listed, len(self.listed)):
             self.start(number)
             self._pass_time()
-        for _ in range(self._chance.randint(2, 10)):
+        for _ in range(self._rng.randint(2, 10)):
             self._disturb()
             self._pass_time()
         self._repair()
@@ -179,31 +179,31 @@ class Deployment:
     def _prepare_disks(self) -> None:
         self.run_alone(IMAGE)
         for number in self.listed:
-            past = self._chance.choice(("empty", "empty", "alone", "image", "image, then alone"))
+            past = self._rng.choice(("empty", "empty", "alone", "image", "image, then alone"))
             if "image" in past:
                 self.copy(IMAGE, number)
             if "alone" in past:
                 self.run_alone(number)
 
     def _pass_time(self) -> None:
-        self.simulation.run_for(self._chance.choice((0.0, 0.3, 2.0)) * self._chance.random())
+        self.simulation.run_for(self._rng.choice((0.0, 0.3, 2.0)) * self._rng.random())
         self.write()
 
     def _disturb(self) -> None:
-        number = self._chance.choice(self.listed)
-        what = self._chance.choice(("restart", "power", "partition", "heal", "wrong list"))
+        number = self._rng.choice(self.listed)
+        what = self._rng.choice(("restart", "power", "partition", "heal", "wrong list"))
         self.trace(f"{what}, machine {number}")
         if what == "restart":
             self.start(number)
         elif what == "power":
             self.machines[number].lose_power()
         elif what == "partition":
-            side = self._chance.sample(self.listed, len(self.listed) // 2)
+            side = self._rng.sample(self.listed, len(self.listed) // 2)
             self.links.partition(side, set(self.listed).difference(side))
         elif what == "heal":
             self.links.heal()
         else:
-            mistyped = self._chance.choice([n for n in self.listed if n != number])
+            mistyped = self._rng.choice([n for n in self.listed if n != number])
             self.start(number, [NOWHERE if n == mistyped else n for n in self.listed])
 
     def _repair(self) -> None:
@@ -225,10 +225,10 @@ class Deployment:
 
     def _copy_a_member(self) -> None:
         """The copy may reach only the original, or only the other members."""
-        original = self._chance.choice(self.listed)
+        original = self._rng.choice(self.listed)
         others = [number for number in self.listed if number != original]
         self.copy(original, SPARE)
-        self.links.partition([SPARE], self._chance.choice(([], [original], others)))
+        self.links.partition([SPARE], self._rng.choice(([], [original], others)))
         copy = self.start(SPARE, [SPARE if n == original else n for n in self.listed])
         self.wait("a copy stops", lambda: isinstance(copy.ended_by, CopiedDirectory))
         self.links.heal()
@@ -236,7 +236,7 @@ class Deployment:
 
     def _put_back_the_image(self) -> None:
         """As when a container is created again, and its folder is not on a volume."""
-        number = self._chance.choice(self.listed)
+        number = self._rng.choice(self.listed)
         self.copy(IMAGE, number)
         machine = self.start(number)
         self.wait("an old copy stops", lambda: bool(self.write()) and not machine.is_running)

@@ -35,7 +35,7 @@ class Disasters:
     def __init__(self, deployment: Deployment) -> None:
         self._deployment = deployment
         self._simulation = deployment.simulation
-        self._chance = self._simulation.chance("disasters")
+        self._rng = self._simulation.rng("disasters")
         self._clients_count = 0
         self._token = 0  # the highest one so far
         self._lease_ids: set[int] = set()
@@ -65,7 +65,7 @@ class Disasters:
             machine.wipe()
             machine.identity = replace(machine.identity, node_id=number, has_log=True)
             self._install(machine, data, restore.restored_meta(old_meta, members, b""))
-            self._simulation.run_for(self._chance.random())
+            self._simulation.run_for(self._rng.random())
 
     def recover(self, number: int) -> None:
         machine = self._deployment.machines[number]
@@ -73,7 +73,7 @@ class Disasters:
         with self._engine_of(machine) as (_, log):
             recovered = log.recover()
         lists = (membership_of(last), membership_of(last))
-        origin = 1 + self._chance.getrandbits(63)
+        origin = 1 + self._rng.getrandbits(63)
         entry = (last.index, last.term)
         meta = recover.recovered_meta(machine.identity, recovered, entry, lists, origin)
         self._install(machine, data, meta)
@@ -102,19 +102,19 @@ class Disasters:
 
     def play(self) -> None:
         """Raises Violation."""
-        deployment, ttl_s = self._deployment, self._chance.choice((30, 120, 600))
+        deployment, ttl_s = self._deployment, self._rng.choice((30, 120, 600))
         with self.client() as program, program.mirror("config/") as config:
             self._work(program, ttl_s)  # the backup has the lease of the program
-            backup = self.back_up(source := self._chance.choice(deployment.listed))
+            backup = self.back_up(source := self._rng.choice(deployment.listed))
             deployment.start(source)
-            for _ in range(self._chance.randint(2, 3)):
+            for _ in range(self._rng.randint(2, 3)):
                 deployment.wait("all machines are one cluster", deployment.is_one_cluster)
                 self._play_one(program, backup, ttl_s)
                 if [*config.values()] != [*program.range("config/", prefix=True).items]:
                     raise Violation("a mirror differs from the new history")
 
     def _play_one(self, program: Client, backup: Backup, ttl_s: int) -> None:
-        lagging = self._chance.choice(self._deployment.listed)
+        lagging = self._rng.choice(self._deployment.listed)
         self._deployment.machines[lagging].kill()
         self._work(program, ttl_s)
         lock = program.lock("held", ttl_s=ttl_s)
@@ -140,7 +140,7 @@ class Disasters:
         for number in deployment.listed:
             if number != survivor:
                 deployment.machines[number].wipe()
-        how = self._chance.choice(("recover", "restore on one machine", "restore on all"))
+        how = self._rng.choice(("recover", "restore on one machine", "restore on all"))
         deployment.trace(f"{how}; machine {survivor} has its disk")
         if how == "recover":
             self.recover(survivor)
@@ -150,10 +150,10 @@ class Disasters:
             deployment.start(number)
 
     def _work(self, client: Client, ttl_s: int) -> None:
-        for _ in range(self._chance.randint(3, 8)):
+        for _ in range(self._rng.randint(3, 8)):
             with client.lock("work", ttl_s=ttl_s) as lock:
                 self._check_token(lock.fencing_token)
-            client.put(f"config/{self._chance.randrange(20)}", str(self._token))
+            client.put(f"config/{self._rng.randrange(20)}", str(self._token))
             for _ in range(3):
                 lease_id = client.lease(ttl_s, keep_alive=False).id
                 if lease_id in self._lease_ids:

@@ -33,9 +33,9 @@ class MistakenNode:
     `meet` starts the node among the real members, and `end` removes it. The steps of the node raise
     Violation if the real members accept the node."""
 
-    def __init__(self, cluster: SimulatedNodes, node_id: int, chance: random.Random) -> None:
+    def __init__(self, cluster: SimulatedNodes, node_id: int, rng: random.Random) -> None:
         self._cluster = cluster
-        self._chance = chance
+        self._rng = rng
         self._has_ended = False
         simulation = cluster.simulation
         conditions = cluster.network
@@ -52,8 +52,8 @@ class MistakenNode:
             simulation, settings, self._separate_networks, cluster.processor, MistakenNodeWatcher()
         )
         # Separate from the random numbers of the real node.
-        self.node.chance = random.Random(chance.getrandbits(64))
-        self.node.disk = self.node.disk.__class__(random.Random(chance.getrandbits(64)))
+        self.node.rng = random.Random(rng.getrandbits(64))
+        self.node.disk = self.node.disk.__class__(random.Random(rng.getrandbits(64)))
 
     def bootstrap(self) -> None:
         """Starts the node with a member list that names only itself."""
@@ -65,7 +65,7 @@ class MistakenNode:
         """Adds entries to the log of the node, so that its indexes and terms overlap with those of
         the real log."""
         if self.node.loop is not None:
-            for number in range(self._chance.randrange(1, WRITES_MAX)):
+            for number in range(self._rng.randrange(1, WRITES_MAX)):
                 request = schema.encode_request([ops.put(f"mistaken/{number}", "lost")])
                 frame = envelope.encode_request_frame(1, int(ReadLevel.LINEARIZABLE), request)
                 clients: Any = self.node.real.sockets.clients

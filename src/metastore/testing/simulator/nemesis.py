@@ -28,18 +28,18 @@ Mend: TypeAlias = Callable[[], None] | None
 class Harm:
     """One fault. `what` describes the fault, and stays "" until a node was hit."""
 
-    def __init__(self, cluster: SimulatedNodes, chance: random.Random) -> None:
+    def __init__(self, cluster: SimulatedNodes, rng: random.Random) -> None:
         self.cluster = cluster
-        self.chance = chance
+        self.rng = rng
         self.what = ""
 
     def any_running(self) -> SimulatedNode | None:
         running = self.cluster.running()
-        return self.chance.choice(running) if running else None
+        return self.rng.choice(running) if running else None
 
     def shuffled(self) -> list[int]:
         nodes = list(self.cluster.nodes)
-        self.chance.shuffle(nodes)
+        self.rng.shuffle(nodes)
         return nodes
 
     def end(
@@ -94,7 +94,7 @@ def ask_leader(harm: Harm, operation: tuple[object, ...]) -> bool:
 
 
 def _transfer(harm: Harm) -> Mend:
-    target = harm.chance.choice((0, *harm.cluster.nodes))
+    target = harm.rng.choice((0, *harm.cluster.nodes))
     if ask_leader(harm, move_leader(target)):
         harm.what = f"leadership transfer to {target or 'anybody'}"
     return None
@@ -141,7 +141,7 @@ def _other_bootstrap(harm: Harm) -> Mend:
     if restart_node is None:
         return None
     node_id = harm.cluster.lost_disk
-    mistaken = MistakenNode(harm.cluster, node_id, harm.chance)
+    mistaken = MistakenNode(harm.cluster, node_id, harm.rng)
     mistaken.bootstrap()
     harm.what = f"node {node_id} gets a new disk and bootstraps a cluster of its own"
     simulation = harm.cluster.simulation
@@ -212,7 +212,7 @@ def _power_at_an_operation(harm: Harm) -> Mend:
     node = harm.any_running()
     if node is None:
         return None
-    count = harm.chance.randrange(1, 30)
+    count = harm.rng.randrange(1, 30)
     node.disk.cut_power_after(count)
     harm.what = f"node {node.node_id} loses power at its operation {count} from now"
     return lambda: harm.start_again(node)
@@ -222,7 +222,7 @@ def _partition(harm: Harm) -> Mend:
     nodes = harm.shuffled()
     if len(nodes) < 2:
         return None
-    cut = harm.chance.randrange(1, len(nodes))
+    cut = harm.rng.randrange(1, len(nodes))
     return harm.cut_between(nodes[:cut], nodes[cut:])
 
 
@@ -256,7 +256,7 @@ def _one_way_cut(harm: Harm) -> Mend:
     nodes = harm.shuffled()
     if len(nodes) < 2:
         return None
-    source, targets = nodes[0], nodes[1 : harm.chance.randrange(2, len(nodes) + 1)]
+    source, targets = nodes[0], nodes[1 : harm.rng.randrange(2, len(nodes) + 1)]
     links = harm.cluster.links
     for target in targets:
         links.cut(source, target)
@@ -271,10 +271,10 @@ def _reset(harm: Harm) -> Mend:
     others = [node_id for node_id in harm.shuffled() if leader and node_id != leader.node_id]
     if leader is None or not others:
         return None
-    sources = others[: harm.chance.choice((1, len(others), len(others)))]
+    sources = others[: harm.rng.choice((1, len(others), len(others)))]
     for source in sources:
         harm.cluster.networks.peers.reset(source, leader.node_id)
-    mend = harm.cut_between([leader.node_id], sources) if harm.chance.random() < 0.5 else None
+    mend = harm.cut_between([leader.node_id], sources) if harm.rng.random() < 0.5 else None
     harm.what = f"of {sorted(sources)} to {leader.node_id}" + (", and a cut" if mend else "")
     return mend
 
@@ -298,7 +298,7 @@ def _put_to_sleep(harm: Harm, node: SimulatedNode | None) -> Mend:
 def _clock_jump(harm: Harm) -> Mend:
     node = harm.any_running()
     if node is not None:
-        seconds = harm.chance.choice((0.5, 3.0, 30.0))
+        seconds = harm.rng.choice((0.5, 3.0, 30.0))
         node.jump(seconds)
         harm.what = f"the clock of node {node.node_id} jumps {seconds} s"
     return None
@@ -309,7 +309,7 @@ def _slow_disk(harm: Harm) -> Mend:
     if node is None:
         return None
     disk = node.disk
-    disk.slowness_s = harm.chance.choice((0.05, 0.5, 2.5))
+    disk.slowness_s = harm.rng.choice((0.05, 0.5, 2.5))
     harm.what = f"the disk of node {node.node_id} takes {disk.slowness_s} s"
 
     def mend() -> None:
@@ -322,7 +322,7 @@ def _failing_sync(harm: Harm) -> Mend:
     node = harm.any_running()
     if node is None:
         return None
-    keeps_pages = harm.chance.random() < 0.5  # ext4 and XFS keep the pages, btrfs does not
+    keeps_pages = harm.rng.random() < 0.5  # ext4 and XFS keep the pages, btrfs does not
     error = OSError(errno.EIO, "the disk cannot write")
     node.disk.fail_next("sync", error, keeps_pages=keeps_pages)
     harm.what = f"the next sync of node {node.node_id} fails"
@@ -334,7 +334,7 @@ def _full_disk(harm: Harm) -> Mend:
     if node is None:
         return None
     disk = node.disk
-    disk.free_bytes = harm.chance.randrange(0, 2000)
+    disk.free_bytes = harm.rng.randrange(0, 2000)
     harm.what = f"the disk of node {node.node_id} has {disk.free_bytes} bytes left"
 
     def mend() -> None:
@@ -391,7 +391,7 @@ class Nemesis:
         self._simulation = simulation
         self._cluster = cluster
         self._options = options
-        self._chance = simulation.chance("nemesis")
+        self._rng = simulation.rng("nemesis")
         self._skip = frozenset(skip)
         self._report = report
         self._drawn_count = 0
@@ -409,7 +409,7 @@ class Nemesis:
             self._mend(number)
 
     def _later(self) -> None:
-        pause_s = self._chance.expovariate(1.0 / self._options.pause_s)
+        pause_s = self._rng.expovariate(1.0 / self._options.pause_s)
         self._simulation.after(pause_s, self._act, "nemesis")
 
     def _act(self) -> None:
@@ -417,11 +417,11 @@ class Nemesis:
             return
         number = self._drawn_count
         self._drawn_count += 1
-        kind = self._chance.choice(self._options.kinds)
-        lasting_s = self._chance.random() * self._options.lasting_s
+        kind = self._rng.choice(self._options.kinds)
+        lasting_s = self._rng.random() * self._options.lasting_s
         # Each fault has its own random numbers, so that leaving out a fault does not change the
         # next ones.
-        harm = Harm(self._cluster, random.Random(self._chance.getrandbits(64)))
+        harm = Harm(self._cluster, random.Random(self._rng.getrandbits(64)))
         if number not in self._skip:
             mend = HARMS[kind](harm)
             if harm.what:

@@ -267,8 +267,8 @@ class PeerNetwork:
     def __init__(self, simulation: Simulation, conditions: NetworkConditions, links: Links) -> None:
         self._listening: dict[str, SimulatedPeers] = {}
         self._simulation = simulation
-        self._chance = simulation.chance("network")
-        self._resets = simulation.chance("resets")
+        self._rng = simulation.rng("network")
+        self._resets = simulation.rng("resets")
         self._conditions = conditions
         self._links = links
         # The latest arrival time, if the order is kept.
@@ -291,8 +291,8 @@ class PeerNetwork:
     def copies(self, source: str, target: str) -> int:
         """Returns how often the message arrives: 0, 1 or 2 times. Always draws two random numbers,
         so that a cut does not change the draws of later messages."""
-        is_lost = self._chance.random() < self._conditions.loss
-        is_doubled = self._chance.random() < self._conditions.duplication
+        is_lost = self._rng.random() < self._conditions.loss
+        is_doubled = self._rng.random() < self._conditions.duplication
         if is_lost or self._links.is_cut(machine_of(source), machine_of(target)):
             return 0
         return 2 if is_doubled else 1
@@ -332,10 +332,10 @@ class PeerNetwork:
                 self.reset(source, target)
 
     def _delay_s(self, source: str, target: str) -> float:
-        conditions, chance = self._conditions, self._chance
-        delay_s = chance.uniform(conditions.delay_s_min, conditions.delay_s_max)
-        if chance.random() < conditions.straggling:
-            delay_s += chance.random() * conditions.straggler_s
+        conditions, rng = self._conditions, self._rng
+        delay_s = rng.uniform(conditions.delay_s_min, conditions.delay_s_max)
+        if rng.random() < conditions.straggling:
+            delay_s += rng.random() * conditions.straggler_s
         if conditions.keeps_order:
             arrival_s = max(
                 self._simulation.now + delay_s, self._arrivals.get((source, target), 0.0)
@@ -468,7 +468,7 @@ class ClientNetwork:
         self._simulation = simulation
         self._conditions = conditions
         self._links = links
-        self._chance = simulation.chance("client network")
+        self._rng = simulation.rng("client network")
         self._listening: dict[str, SimulatedClients] = {}
         self._connected_count = 0
 
@@ -545,7 +545,7 @@ class ClientNetwork:
         self._simulation.after(arrival_s - now, attempt, f"{label} of {channel.name.decode()}")
 
     def _delay_s(self) -> float:
-        return self._chance.uniform(self._conditions.delay_s_min, self._conditions.delay_s_max)
+        return self._rng.uniform(self._conditions.delay_s_min, self._conditions.delay_s_max)
 
     def listen(self, server: SimulatedClients) -> None:
         self._listening[server.address] = server

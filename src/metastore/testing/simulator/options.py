@@ -70,41 +70,39 @@ class Options:
 def draw(seed: int | str, *, engine: str | None = None) -> Options:
     """Draws the options of this seed. `engine` replaces the drawn engine."""
     simulation = Simulation(seed)
-    chance = simulation.chance("options")
-    drawn_engine = simulation.chance("engine").choice(("memory", "memory", "rocksdb"))
-    size = chance.choice((3, 3, 3, 3, 3, 5, 5, 4, 2, 1))
-    bootstrap_kinds = (
-        BOOTSTRAPS if simulation.chance("bootstraps").random() < BOOTSTRAPS_SHARE else ()
-    )
-    recipes = _recipes(simulation.chance("recipes"))
+    rng = simulation.rng("options")
+    drawn_engine = simulation.rng("engine").choice(("memory", "memory", "rocksdb"))
+    size = rng.choice((3, 3, 3, 3, 3, 5, 5, 4, 2, 1))
+    bootstrap_kinds = BOOTSTRAPS if simulation.rng("bootstraps").random() < BOOTSTRAPS_SHARE else ()
+    recipes = _recipes(simulation.rng("recipes"))
     options = Options(
         size=size,
         engine=engine or drawn_engine,
-        network=_network(chance),
+        network=_network(rng),
         processor=ProcessorConditions(
-            wake_s_max=chance.choice((0.0001, 0.0005, 0.02)),
-            drift_max=chance.choice((0.0, 0.0, 0.01, 0.05)),
+            wake_s_max=rng.choice((0.0001, 0.0005, 0.02)),
+            drift_max=rng.choice((0.0, 0.0, 0.01, 0.05)),
         ),
-        settings=_settings(chance),
-        kinds=_kinds(chance) + bootstrap_kinds + _reach(simulation.chance("reach")),
-        fault_s=chance.uniform(1.0, 6.0),
-        pause_s=chance.choice((0.3, 0.6, 1.2, 2.5)),
-        clients=1 if recipes else chance.choice((1, 1, 2, 3, 5)),
-        watchers=chance.choice((0, 1, 2, 3)),
+        settings=_settings(rng),
+        kinds=_kinds(rng) + bootstrap_kinds + _reach(simulation.rng("reach")),
+        fault_s=rng.uniform(1.0, 6.0),
+        pause_s=rng.choice((0.3, 0.6, 1.2, 2.5)),
+        clients=1 if recipes else rng.choice((1, 1, 2, 3, 5)),
+        watchers=rng.choice((0, 1, 2, 3)),
         recipes=recipes,
-        deployment_size=_deployment_size(simulation.chance("deployment size")),
+        deployment_size=_deployment_size(simulation.rng("deployment size")),
     )
-    options.mixed_settings = simulation.chance("mixed").random() < MIXED_SHARE
-    _draw_leases(options, simulation.chance("leases"))
+    options.mixed_settings = simulation.rng("mixed").random() < MIXED_SHARE
+    _draw_leases(options, simulation.rng("leases"))
     return options
 
 
-def _draw_leases(options: Options, chance: random.Random) -> None:
-    options.recipe_ttl_s = chance.choice((2, 2, 3, 4))
-    options.ttls_s = range(1, chance.randint(3, 7))
-    if chance.random() < LONG_LEASES_SHARE and not options.recipes:
-        options.ttls_s = range(CHECKPOINT_TTL_MIN_S + 1, chance.randint(13, 21))
-        options.fault_s += chance.choice((1, 2)) * CHECKPOINT_INTERVAL_S
+def _draw_leases(options: Options, rng: random.Random) -> None:
+    options.recipe_ttl_s = rng.choice((2, 2, 3, 4))
+    options.ttls_s = range(1, rng.randint(3, 7))
+    if rng.random() < LONG_LEASES_SHARE and not options.recipes:
+        options.ttls_s = range(CHECKPOINT_TTL_MIN_S + 1, rng.randint(13, 21))
+        options.fault_s += rng.choice((1, 2)) * CHECKPOINT_INTERVAL_S
         options.clients, options.lease_holders = 1, 6
         # A node must miss renewals and the record after them, and then catch up from the log.
         options.kinds = tuple(dict.fromkeys((*options.kinds[::4], "lonely node")))
@@ -112,59 +110,57 @@ def _draw_leases(options: Options, chance: random.Random) -> None:
         options.settings["snapshot_trailing_entries"] = 1000
 
 
-def draw_node_settings(chance: random.Random) -> dict[str, Any]:
+def draw_node_settings(rng: random.Random) -> dict[str, Any]:
     """Draws the settings for one start of one node, as in a rolling change. The longest interval
     between heartbeats is well below the shortest timeout."""
-    timeout_ms = chance.choice((600, 1000, 1000, 2000, 4000))
-    heartbeat_ms = chance.choice((100, 200)) if timeout_ms >= 1000 else 100
-    return _settings(chance) | {
+    timeout_ms = rng.choice((600, 1000, 1000, 2000, 4000))
+    heartbeat_ms = rng.choice((100, 200)) if timeout_ms >= 1000 else 100
+    return _settings(rng) | {
         "election_timeout_ms": timeout_ms,
         "heartbeat_ms": heartbeat_ms,
-        "tick_ms": chance.choice((50, 70, 100, heartbeat_ms)),
+        "tick_ms": rng.choice((50, 70, 100, heartbeat_ms)),
     }
 
 
-def _network(chance: random.Random) -> NetworkConditions:
-    slow = chance.random() < 0.3
+def _network(rng: random.Random) -> NetworkConditions:
+    slow = rng.random() < 0.3
     return NetworkConditions(
         delay_s_min=0.0002,
-        delay_s_max=chance.choice((0.05, 0.2)) if slow else chance.choice((0.001, 0.005)),
-        loss=chance.choice((0.0, 0.0, 0.01, 0.05, 0.2)),
-        duplication=chance.choice((0.0, 0.0, 0.02, 0.2)),
-        straggling=chance.choice((0.0, 0.0, 0.01, 0.05)),
-        straggler_s=chance.choice((0.5, 3.0)),
-        keeps_order=chance.random() < 0.6,
-        snapshot_bytes_per_s=chance.choice((1e4, 1e5, 50e6)),
-        snapshot_loss=chance.choice((0.0, 0.0, 0.3)),
+        delay_s_max=rng.choice((0.05, 0.2)) if slow else rng.choice((0.001, 0.005)),
+        loss=rng.choice((0.0, 0.0, 0.01, 0.05, 0.2)),
+        duplication=rng.choice((0.0, 0.0, 0.02, 0.2)),
+        straggling=rng.choice((0.0, 0.0, 0.01, 0.05)),
+        straggler_s=rng.choice((0.5, 3.0)),
+        keeps_order=rng.random() < 0.6,
+        snapshot_bytes_per_s=rng.choice((1e4, 1e5, 50e6)),
+        snapshot_loss=rng.choice((0.0, 0.0, 0.3)),
     )
 
 
-def _settings(chance: random.Random) -> dict[str, Any]:
+def _settings(rng: random.Random) -> dict[str, Any]:
     """Draws the settings of the nodes. Logs and histories are short, so that even a short run
     contains snapshots and compactions."""
     return {
-        "snapshot_entries": chance.choice((5, 20, 100, 10_000)),
-        "snapshot_trailing_entries": chance.choice((0, 3, 20, 1000)),
-        "auto_compact_revisions": chance.choice((0, 10, 50, 1000)),
-        "quota_bytes": chance.choice((0, 0, 0, 20_000)),
+        "snapshot_entries": rng.choice((5, 20, 100, 10_000)),
+        "snapshot_trailing_entries": rng.choice((0, 3, 20, 1000)),
+        "auto_compact_revisions": rng.choice((0, 10, 50, 1000)),
+        "quota_bytes": rng.choice((0, 0, 0, 20_000)),
     }
 
 
-def _kinds(chance: random.Random) -> tuple[str, ...]:
-    share = chance.choice((0.15, 0.3, 0.5, 0.9))
-    return tuple(kind for kind in KINDS if chance.random() < share)
+def _kinds(rng: random.Random) -> tuple[str, ...]:
+    share = rng.choice((0.15, 0.3, 0.5, 0.9))
+    return tuple(kind for kind in KINDS if rng.random() < share)
 
 
-def _reach(chance: random.Random) -> tuple[str, ...]:
-    return tuple(
-        kind for kind, share in ((ONE_REACHED, 0.2), (RESET, 0.4)) if chance.random() < share
-    )
+def _reach(rng: random.Random) -> tuple[str, ...]:
+    return tuple(kind for kind, share in ((ONE_REACHED, 0.2), (RESET, 0.4)) if rng.random() < share)
 
 
-def _recipes(chance: random.Random) -> tuple[str, ...]:
-    count = chance.randint(1, 4) if chance.random() < RECIPES_SHARE else 0
-    return tuple(chance.sample(RECIPES, count))
+def _recipes(rng: random.Random) -> tuple[str, ...]:
+    count = rng.randint(1, 4) if rng.random() < RECIPES_SHARE else 0
+    return tuple(rng.sample(RECIPES, count))
 
 
-def _deployment_size(chance: random.Random) -> int:
-    return chance.choice((3, 3, 4, 5)) if chance.random() < DEPLOYMENTS_SHARE else 0
+def _deployment_size(rng: random.Random) -> int:
+    return rng.choice((3, 3, 4, 5)) if rng.random() < DEPLOYMENTS_SHARE else 0

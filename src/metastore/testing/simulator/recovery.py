@@ -28,14 +28,14 @@ class Recovery:
     def __init__(self, simulation: Simulation, cluster: SimulatedNodes) -> None:
         self._simulation = simulation
         self._cluster = cluster
-        self._chance = simulation.chance("recovery")
+        self._rng = simulation.rng("recovery")
 
     def demand_progress_of_a_majority(self) -> None:
         """Requires that a majority of the initial members commits new entries. The initial members
         must still be the voters. The other nodes stay as they are and are cut off."""
         cluster = self._cluster
         voters = list(cluster.initial_members)
-        self._chance.shuffle(voters)
+        self._rng.shuffle(voters)
         chosen = voters[: len(voters) // 2 + 1]
         cluster.links.heal()
         cluster.links.partition(chosen, [other for other in cluster.nodes if other not in chosen])
@@ -68,7 +68,7 @@ class Recovery:
     def cut_off_a_minority(self) -> None:
         """Cuts a minority of the voters off from their peers, often with the leader. Clients still
         reach all nodes. The cluster must have settled."""
-        cluster, chance = self._cluster, self._chance
+        cluster, rng = self._cluster, self._rng
         leader = cluster.leader_or_none()
         if leader is None:
             raise Violation("a cluster that has settled has no leader")
@@ -78,13 +78,11 @@ class Recovery:
         voters = sorted(configuration.voters)
         if configuration.voters_outgoing:
             return
-        chance.shuffle(voters)
-        if chance.random() < 0.5:
+        rng.shuffle(voters)
+        if rng.random() < 0.5:
             voters.sort(key=lambda voter: voter != leader.node_id)
         minority = voters[: (len(voters) - 1) // 2]
-        sends, receives = chance.choice(
-            ((False, False), (False, False), (True, False), (False, True))
-        )
+        sends, receives = rng.choice(((False, False), (False, False), (True, False), (False, True)))
         for node_id, other in product(minority, cluster.nodes.keys() - minority):
             if not sends:
                 cluster.links.cut(node_id, other)

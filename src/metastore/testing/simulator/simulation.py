@@ -35,7 +35,7 @@ class Simulation:
         self._queue: list[tuple[float, int, Event]] = []
         self._scheduled = 0
 
-    def chance(self, name: str) -> random.Random:
+    def rng(self, name: str) -> random.Random:
         """Returns the random numbers of the part with this name. Each part has its own stream, so
         its draws do not change the draws of other parts. Therefore a run without one fault stays
         nearly the same run."""

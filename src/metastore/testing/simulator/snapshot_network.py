@@ -39,7 +39,7 @@ class SnapshotNetwork:
         self.simulation = simulation
         self.conditions = conditions
         self.links = links
-        self.chance = simulation.chance("snapshots")
+        self.rng = simulation.rng("snapshots")
         self.receivers: dict[str, SimulatedReceiver] = {}
         # By (from, to): the number of complete transfers.
         self.sent: dict[tuple[int, int], int] = {}
@@ -112,7 +112,7 @@ class SimulatedReceiver:
     def _receive(
         self, sender: int, meta: dict[str, Any], data: bytes, done: Callable[[bool, str], None]
     ) -> None:
-        path = self._folder / f"whole-{self._network.chance.getrandbits(48):012x}"
+        path = self._folder / f"whole-{self._network.rng.getrandbits(48):012x}"
         try:
             self._disk.write_file(path, data)
         except OSError as error:  # a full disk ends this transfer, not the node
@@ -134,7 +134,7 @@ class SimulatedReceiver:
             self._on_received(sender, meta, path)
             done(True, "")
 
-        delay_s = self._network.chance.uniform(0.001, 0.05)
+        delay_s = self._network.rng.uniform(0.001, 0.05)
         self._process.after(delay_s, prepare, "snapshot is prepared")
 
     def _count(self, event: str) -> None:
@@ -199,7 +199,7 @@ class SimulatedSender:
                 return
             self._travel(peer_id, address, meta, data, finish)
 
-        self._process.after(self._network.chance.uniform(0.0001, 0.005), read, "snapshot is read")
+        self._process.after(self._network.rng.uniform(0.0001, 0.005), read, "snapshot is read")
 
     def _travel(
         self,
@@ -217,7 +217,7 @@ class SimulatedSender:
             # A receiver that has ended or is paused does not respond.
             self._process.after(STALL_S, lambda: finish(False, "stalled"), "snapshot stalls")
             receiver = network.receivers.get(address)
-            is_lost = network.chance.random() < network.conditions.snapshot_loss
+            is_lost = network.rng.random() < network.conditions.snapshot_loss
             if receiver is None or is_lost or network.is_cut(self._machine, machine):
                 return
             key = (self._machine, machine)
@@ -226,5 +226,5 @@ class SimulatedSender:
             receiver.offer(header, meta, data, finish)
 
         transfer_s = len(data) / network.conditions.snapshot_bytes_per_s
-        delay_s = transfer_s + network.chance.uniform(0.001, 0.02)
+        delay_s = transfer_s + network.rng.uniform(0.001, 0.02)
         network.simulation.after(delay_s, arrive, f"snapshot arrives at {peer_id}")

@@ -16,7 +16,7 @@ from metastore import (
     Unavailable,
     aio,
 )
-from metastore.client.connections.discovery import FENCED_S, Discovery
+from metastore.client.connections.discovery import QUARANTINED_S, Discovery
 from metastore.client.errors import WrongVersion
 from metastore.client.results import ReplicaCheck, ReplicaState, decode_result
 from metastore.client.tests.fake_node import ARRIVES_S, WAIT_S
@@ -26,7 +26,7 @@ from metastore.transport.protocol.member_ops import CHECK_REPLICAS
 from metastore.transport.protocol.schema import Alarm, Code, Op
 
 Run = Callable[..., Result]
-ALARMS, ALARM_CHANGE, UNFENCE = int(Op.ALARMS), int(Op.ALARM_CHANGE), int(Op.UNFENCE)
+ALARMS, ALARM_CHANGE, UNQUARANTINE = int(Op.ALARMS), int(Op.ALARM_CHANGE), int(Op.UNQUARANTINE)
 ONE, OTHER = b"\x01" * 16, b"\x02" * 16
 
 
@@ -86,10 +86,10 @@ def test_a_corrupt_replica_is_tried_again_after_a_pause() -> None:
     discovery = Discovery(["tcp://n1:1"], is_pinned=False)
     members = [MemberAddresses(1, "tcp://n1:1", ""), MemberAddresses(2, "tcp://n2:1", "")]
     discovery.on_welcome("tcp://n1:1", 5, 1, 1, members)
-    discovery.on_fenced("tcp://n1:1", "it differs", 100.0)
+    discovery.on_quarantined("tcp://n1:1", "it differs", 100.0)
     assert not discovery.holds_data("tcp://n1:1", 100.0)
     assert discovery.holds_data("tcp://n2:1", 100.0)
-    assert discovery.holds_data("tcp://n1:1", 100.0 + FENCED_S)
+    assert discovery.holds_data("tcp://n1:1", 100.0 + QUARANTINED_S)
     assert discovery.leader_id == 0, "it will not lead any more"
     assert discovery.reason == "it differs"
 
@@ -106,7 +106,7 @@ def test_a_write_to_a_corrupt_cluster_raises_cluster_corrupt(
     assert caught.value.code == Code.DATA_LOSS
 
 
-def alarmed(cluster: Any, *alarms: int, fenced: Any = ()) -> list[Any]:
+def alarmed(cluster: Any, *alarms: int, quarantined: Any = ()) -> list[Any]:
     """Sets the alarms of the cluster. Returns a list that records how they are cleared."""
     cleared: list[Any] = []
 
@@ -114,23 +114,33 @@ def alarmed(cluster: Any, *alarms: int, fenced: Any = ()) -> list[Any]:
         cleared.append(tuple(operation))
         return [0, 5]
 
-    cluster.answers[ALARMS] = [0, 5, list(alarms), *([list(map(list, fenced))] if fenced else [])]
-    cluster.answers[ALARM_CHANGE] = cluster.answers[UNFENCE] = clear
+    cluster.answers[ALARMS] = [
+        0,
+        5,
+        list(alarms),
+        *([list(map(list, quarantined))] if quarantined else []),
+    ]
+    cluster.answers[ALARM_CHANGE] = cluster.answers[UNQUARANTINE] = clear
     return cleared
 
 
-def test_alarms_and_fenced_replicas_are_listed_and_cleared_together(cluster: Any) -> None:
-    cleared = alarmed(cluster, 1, 2, fenced=((3, 33), (3, 34), (2, 22)))
+def test_alarms_and_quarantined_replicas_are_listed_and_cleared_together(cluster: Any) -> None:
+    cleared = alarmed(cluster, 1, 2, quarantined=((3, 33), (3, 34), (2, 22)))
     with Client(cluster.leader.address) as client:
         assert client.admin.alarms().alarms == (1, 2)
-        assert client.admin.alarms().fenced == ((3, 33), (3, 34), (2, 22))
+        assert client.admin.alarms().quarantined == ((3, 33), (3, 34), (2, 22))
         assert client.admin.disarm().alarms == (1, 2)
-    expected = [(ALARM_CHANGE, 1, False), (ALARM_CHANGE, 2, False), (UNFENCE, 2), (UNFENCE, 3)]
+    expected = [
+        (ALARM_CHANGE, 1, False),
+        (ALARM_CHANGE, 2, False),
+        (UNQUARANTINE, 2),
+        (UNQUARANTINE, 3),
+    ]
     assert cleared == expected
     alarmed(cluster)
     before = len(cluster.leader.requests)
     with Client(cluster.leader.address) as client:
-        assert client.admin.disarm().fenced == ()
+        assert client.admin.disarm().quarantined == ()
     assert len(cluster.leader.requests) == before + 1, "there is nothing to clear"
 
 
@@ -151,17 +161,17 @@ def test_a_replica_check_is_repeated_until_the_leader_answers(make_cluster: Any)
 def test_the_asyncio_client_supports_replica_checks_and_alarms(make_cluster: Any) -> None:
     cluster = make_cluster(1, leader_id=1)
     compared(cluster, (1, "agrees", ONE))
-    cleared = alarmed(cluster, fenced=((3, 33),))
+    cleared = alarmed(cluster, quarantined=((3, 33),))
 
     async def main() -> None:
         async with aio.Client(cluster[1].address) as client:
             assert (await client.admin.check_replicas()).is_alike
-            assert (await client.admin.alarms()).fenced == ((3, 33),)
+            assert (await client.admin.alarms()).quarantined == ((3, 33),)
             assert (await client.admin.alarms()).alarms == ()
             await client.admin.disarm()
 
     asyncio.run(main())
-    assert cleared == [(UNFENCE, 3)]
+    assert cleared == [(UNQUARANTINE, 3)]
 
 
 @pytest.mark.parametrize(
@@ -237,10 +247,10 @@ def test_the_check_command_prints_the_comparison_as_json(cluster: Any, run: Run)
     }
 
 
-def test_the_check_command_clears_alarms_and_lets_fenced_replicas_serve_again(
+def test_the_check_command_clears_alarms_and_lets_quarantined_replicas_serve_again(
     cluster: Any, run: Run
 ) -> None:
-    alarmed(cluster, int(Alarm.CORRUPT), int(Alarm.NOSPACE), fenced=((3, 33),))
+    alarmed(cluster, int(Alarm.CORRUPT), int(Alarm.NOSPACE), quarantined=((3, 33),))
     assert run("check", "--disarm").stdout.splitlines() == [
         "the alarm CORRUPT is cleared",
         "the alarm NOSPACE is cleared",

@@ -13,17 +13,17 @@ PLENTY = 1 << 20
 
 @pytest.mark.parametrize("seed", range(10))
 def test_fields_of_another_hpack_encoder_are_decoded_with_any_table_size(seed: int) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     encoder, reader = Encoder(), FieldReader()
     names = [b":path", b"accept", b"token", b"grpc-timeout", b"x-long-name-of-a-field"]
     for _ in range(200):
-        if chance.random() < 0.1:
-            encoder.header_table_size = chance.choice((0, 60, 300, 4096))
+        if rng.random() < 0.1:
+            encoder.header_table_size = rng.choice((0, 60, 300, 4096))
         fields = [
-            (chance.choice(names), chance.randbytes(chance.choice((0, 3, 200))))
-            for _ in range(chance.randrange(8))
+            (rng.choice(names), rng.randbytes(rng.choice((0, 3, 200))))
+            for _ in range(rng.randrange(8))
         ]
-        block = encoder.encode(fields, huffman=chance.random() < 0.7)
+        block = encoder.encode(fields, huffman=rng.random() < 0.7)
         assert reader.read(block, PLENTY) == fields
 
 

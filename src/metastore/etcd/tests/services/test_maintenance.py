@@ -40,7 +40,7 @@ class Link:
     def __init__(self, **reported: Any) -> None:
         self.reported = {**REPORTED, **reported}
         self.alarms: list[int] = []
-        self.fenced: list[tuple[int, int]] = []
+        self.quarantined: list[tuple[int, int]] = []
         self.hashed: Sequence[int] | ApiError = (0, 12, 0, -1, 12)
         self.refusal: ApiError | None = None  # for callers who need a permission
         self.node_id = 1
@@ -59,7 +59,7 @@ class Link:
     async def ask(self, caller: Caller, operation: Sequence[Any]) -> Sequence[Any]:
         assert caller is CALLER
         if operation[0] == Op.ALARMS:
-            return (0, 12, tuple(self.alarms), tuple(self.fenced))
+            return (0, 12, tuple(self.alarms), tuple(self.quarantined))
         self.changes.append(operation)
         return (0, 13)
 
@@ -157,22 +157,24 @@ def test_an_unknown_alarm_or_action_changes_nothing(action: int, alarm: int) -> 
     ("alarm", "shown"),
     [(NONE, [(2, NOSPACE), (3, CORRUPT)]), (CORRUPT, [(3, CORRUPT)]), (NOSPACE, [(2, NOSPACE)])],
 )
-def test_a_fenced_member_has_the_alarm_corrupt(alarm: int, shown: list[tuple[int, int]]) -> None:
-    link = Link(fenced=[3])
-    link.alarms, link.fenced = [NOSPACE], [(3, 33), (3, 34)]
+def test_a_quarantined_member_has_the_alarm_corrupt(
+    alarm: int, shown: list[tuple[int, int]]
+) -> None:
+    link = Link(quarantined=[3])
+    link.alarms, link.quarantined = [NOSPACE], [(3, 33), (3, 34)]
     reply = ask(link, "alarm", rpc.AlarmRequest(action=GET, alarm=alarm))
     assert [(one.memberID, one.alarm) for one in reply.alarms] == shown
     status = ask(link, "status", rpc.StatusRequest())
     assert list(status.errors) == ["memberID:3 alarm:CORRUPT "]
 
 
-def test_disarming_the_alarm_of_a_fenced_member_removes_only_its_fence() -> None:
+def test_disarming_the_alarm_of_a_quarantined_member_removes_only_its_quarantine() -> None:
     link = Link()
-    link.alarms, link.fenced = [CORRUPT], [(3, 33)]
+    link.alarms, link.quarantined = [CORRUPT], [(3, 33)]
     off = rpc.AlarmRequest(action=DEACTIVATE, alarm=CORRUPT, memberID=3)
     reply = ask(link, "alarm", off)
     assert [(one.memberID, one.alarm) for one in reply.alarms] == [(3, CORRUPT)]
-    assert (link.changes, reply.header.revision) == ([(Op.UNFENCE, 3)], 13)
+    assert (link.changes, reply.header.revision) == ([(Op.UNQUARANTINE, 3)], 13)
     link.changes.clear()
     reply = ask(link, "alarm", rpc.AlarmRequest(action=DEACTIVATE, alarm=CORRUPT, memberID=2))
     assert link.changes == [(Op.ALARM_CHANGE, CORRUPT, False)], "that of the cluster"

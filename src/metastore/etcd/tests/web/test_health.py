@@ -64,11 +64,11 @@ async def test_an_alarm_makes_the_node_unhealthy_unless_it_is_excluded(
     assert found == reason
 
 
-@pytest.mark.parametrize(("fenced", "reason"), [([255], "ALARM CORRUPT"), ([7], "")])
-async def test_only_the_fenced_member_itself_is_unhealthy(
-    one: Served, fenced: list[int], reason: str
+@pytest.mark.parametrize(("quarantined", "reason"), [([255], "ALARM CORRUPT"), ([7], "")])
+async def test_only_the_quarantined_member_itself_is_unhealthy(
+    one: Served, quarantined: list[int], reason: str
 ) -> None:
-    reported(one)["fenced"] = fenced
+    reported(one)["quarantined"] = quarantined
     assert (await health_of(one))[2] == reason
     assert (await one.get("/readyz")).status == (503 if reason else 200)
     assert (await health_of(one, "/health?exclude=CORRUPT"))[2] == ""

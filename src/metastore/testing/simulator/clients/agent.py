@@ -41,7 +41,7 @@ class Agent:
     ) -> None:
         self.simulation = simulation
         self.name = name
-        self.chance = simulation.chance(f"load {name}")
+        self.rng = simulation.rng(f"load {name}")
         self.under_way = 0  # operations that have not ended
         self._network = network
         self._endpoints = list(endpoints)
@@ -51,7 +51,7 @@ class Agent:
     def _start_process(self) -> None:
         self._starts += 1
         endpoints = self._endpoints
-        self.chance.shuffle(endpoints)
+        self.rng.shuffle(endpoints)
         environment = ClientEnvironment(
             self.simulation, self._network, f"{self.name}.{self._starts}"
         )

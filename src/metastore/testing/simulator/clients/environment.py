@@ -196,12 +196,12 @@ class ClientEnvironment:
     has_threads = False
 
     def __init__(self, simulation: Simulation, network: Network, name: str) -> None:
-        chance = simulation.chance(f"client {name}")
-        offset_s = chance.uniform(0.0, CLOCK_S_MAX)
+        rng = simulation.rng(f"client {name}")
+        offset_s = rng.uniform(0.0, CLOCK_S_MAX)
         self.name = name
         self.simulation = simulation
         self.now: Callable[[], float] = lambda: offset_s + simulation.now
-        self.randbelow: Callable[[int], int] = chance.randrange
+        self.randbelow: Callable[[int], int] = rng.randrange
         # Called when messages have arrived. Set by the code that drives the client with events.
         self.on_news: Callable[[], None] = lambda: None
         self._network = network

@@ -65,7 +65,7 @@ class LeaseHolder(Agent):
             self._lease.is_renewed = False
 
     def _schedule(self, step: Step) -> None:
-        self.simulation.after(LOOK_S * self.chance.random() * 2, step, "lease holder's next step")
+        self.simulation.after(LOOK_S * self.rng.random() * 2, step, "lease holder's next step")
 
     def _ask(self, operation: Operation, then: Then) -> None:
         def end(answer: CallResult) -> None:
@@ -82,7 +82,7 @@ class LeaseHolder(Agent):
             return
         self.has_finished = False
         requested_at = self.driver.now()
-        operation = ops.lease_grant(self.chance.choice(self._ttls_s))
+        operation = ops.lease_grant(self.rng.choice(self._ttls_s))
         self._ask(operation, partial(self._on_granted, requested_at))
 
     def _on_granted(self, requested_at: float, answer: CallResult) -> None:
@@ -93,10 +93,10 @@ class LeaseHolder(Agent):
         self._leases_count += 1
         self._key = self.prefix + b"%d" % self._leases_count
         self._is_key_stored = False
-        self._looks_left = self.chance.randint(1, 3 * self._ttls_s[-1])
+        self._looks_left = self.rng.randint(1, 3 * self._ttls_s[-1])
         self._lease = lease = LeaseState(granted.lease, granted.ttl_s, self.driver.now)
         lease.confirm(granted.ttl_s, requested_at, granted.revision)
-        if self.chance.random() < 0.7:
+        if self.rng.random() < 0.7:
             lease.is_renewed = True
             self.keeper.keep(lease)
         self._ask(ops.put(self._key, b"held", lease=lease), self._on_put)
@@ -130,7 +130,7 @@ class LeaseHolder(Agent):
             self._schedule(self._grant)
             return
         lease.is_renewed = False
-        if self.chance.random() < 0.5:
+        if self.rng.random() < 0.5:
             self._schedule(self._grant)  # the lease expires
             return
         self._ask(ops.lease_revoke(lease), self._on_revoked)

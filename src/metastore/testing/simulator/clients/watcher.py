@@ -25,7 +25,7 @@ class Watcher(Agent):
         self, simulation: Simulation, network: Network, endpoints: Sequence[str], name: str
     ) -> None:
         super().__init__(simulation, network, endpoints, name)
-        self.records = [self._record_from(self.chance.choice((0, 1)))]
+        self.records = [self._record_from(self.rng.choice((0, 1)))]
         self._stream: WatchState | None = None
 
     @property
@@ -57,7 +57,7 @@ class Watcher(Agent):
         self.simulation.after(0.0, self.turning.turn, "watch begins")
 
     def _plan_change(self) -> None:
-        stay_s = self.chance.uniform(0.2, STAY_S_MAX)
+        stay_s = self.rng.uniform(0.2, STAY_S_MAX)
         self.simulation.after(stay_s, self._change, "watcher changes the node")
 
     def _change(self) -> None:

@@ -47,12 +47,12 @@ class Drawing:
     """Draws the operations of one client. `saw` passes the client's read results, for later
     comparisons."""
 
-    def __init__(self, chance: random.Random, name: str) -> None:
-        self._chance = chance
+    def __init__(self, rng: random.Random, name: str) -> None:
+        self._rng = rng
         self._name = name.encode()
         self._written_count = 0
         self._last_read: dict[bytes, KeyValue] = {}
-        self._uses_sessions = chance.random() < 0.8
+        self._uses_sessions = rng.random() < 0.8
         self._kinds: list[Callable[[], Drawn]] = [
             self._put,
             self._get,
@@ -67,18 +67,18 @@ class Drawing:
             self._count,
             self._read_counter,
         ]
-        self._weights = [chance.choice(WEIGHTS) for _ in self._kinds]
+        self._weights = [rng.choice(WEIGHTS) for _ in self._kinds]
         self._weights[0] += 1  # at least some clients must write
 
     def next(self) -> Drawn:
-        (draw,) = self._chance.choices(self._kinds, self._weights)
+        (draw,) = self._rng.choices(self._kinds, self._weights)
         return draw()
 
     def saw(self, item: KeyValue) -> None:
         self._last_read[item.key] = item
 
     def _key(self) -> bytes:
-        return self._chance.choice(KEYS)
+        return self._rng.choice(KEYS)
 
     def _new_value(self) -> bytes:
         self._written_count += 1
@@ -136,15 +136,15 @@ class Drawing:
         return self._write(ops.txn(expected, success, [ops.get(key) for key in keys]))
 
     def _some_keys(self) -> list[bytes]:
-        start = self._chance.randrange(0, len(KEYS), GROUP)
+        start = self._rng.randrange(0, len(KEYS), GROUP)
         group = KEYS[start : start + GROUP]
-        return self._chance.sample(group, self._chance.randint(min(2, len(group)), len(group)))
+        return self._rng.sample(group, self._rng.randint(min(2, len(group)), len(group)))
 
     def _count(self) -> Drawn:
-        return self._write(ops.put(self._chance.choice(COUNTERS), b""))
+        return self._write(ops.put(self._rng.choice(COUNTERS), b""))
 
     def _read_counter(self) -> Drawn:
-        return Drawn(ops.get(self._chance.choice(COUNTERS)))
+        return Drawn(ops.get(self._rng.choice(COUNTERS)))
 
 
 TIMEOUTS_S = (0.3, 1.0, 1.0, 3.0)  # possible timeouts in seconds of one operation
@@ -208,27 +208,27 @@ class Worker(Agent):
         records: Records,
     ) -> None:
         super().__init__(simulation, network, endpoints, name)
-        self._drawing = Drawing(self.chance, name)
+        self._drawing = Drawing(self.rng, name)
         self._records = records
         self._is_stopping = False
 
     def start(self) -> None:
-        for number in range(self.chance.choice(LANES)):
+        for number in range(self.rng.choice(LANES)):
             self._pause(f"{self.name}/{number}")
 
     def stop(self) -> None:
         self._is_stopping = True
 
     def _pause(self, lane: str) -> None:
-        pause_s = self.chance.expovariate(1.0 / PAUSE_S)
+        pause_s = self.rng.expovariate(1.0 / PAUSE_S)
         self.simulation.after(pause_s, lambda: self._next(lane), "client's next operation")
 
     def _next(self, lane: str) -> None:
         if self._is_stopping:
             return
-        if self.chance.random() < RESTARTS:
+        if self.rng.random() < RESTARTS:
             self.restart()
-        timeout_s = self.chance.choice(TIMEOUTS_S)
+        timeout_s = self.rng.choice(TIMEOUTS_S)
         self.do(lane, self._drawing.next(), timeout_s, lambda answer: self._pause(lane))
 
     def do(

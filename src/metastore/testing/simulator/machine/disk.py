@@ -34,8 +34,8 @@ class SimulatedDisk:
     """`files` is for the engines, and `binding` is for the RocksDB engine. `slowness_s` is the
     additional time in seconds that the slowest group of operations takes."""
 
-    def __init__(self, chance: random.Random) -> None:
-        self._chance = chance
+    def __init__(self, rng: random.Random) -> None:
+        self._rng = rng
         self._faults = DiskFaults()
         self._tree = FileTree()
         self._bindings: list[SimulatedBinding] = []
@@ -58,9 +58,9 @@ class SimulatedDisk:
         self._bindings.append(binding)
         return binding
 
-    def copy(self, chance: random.Random) -> "SimulatedDisk":
+    def copy(self, rng: random.Random) -> "SimulatedDisk":
         """Returns a disk with the files that a kill would leave now."""
-        copied = deepcopy(self, {id(self._chance): chance})
+        copied = deepcopy(self, {id(self._rng): rng})
         copied.kill()
         return copied
 
@@ -106,7 +106,7 @@ class SimulatedDisk:
         """Simulates a loss of power. A random part of the unsynced data survives, or nothing if
         `keeps_nothing` is set."""
         self.kill()
-        self._tree.lose_power(None if keeps_nothing else self._chance)
+        self._tree.lose_power(None if keeps_nothing else self._rng)
 
     # Faults
 
@@ -152,21 +152,21 @@ class SimulatedDisk:
                 files.append((path, node))
             elif type(node) is Directory and node.database is not None:
                 databases.append((path, node.database))
-        if databases and (not files or self._chance.random() < 0.7):
-            path, database = self._chance.choice(databases)
-            return f"{path}: {database.rot(self._chance)}"
+        if databases and (not files or self._rng.random() < 0.7):
+            path, database = self._rng.choice(databases)
+            return f"{path}: {database.rot(self._rng)}"
         if not files:
             return ""
-        path, file = self._chance.choice(files)
-        return f"{path}: byte {file.rot(self._chance)}"
+        path, file = self._rng.choice(files)
+        return f"{path}: byte {file.rot(self._rng)}"
 
     def latency_s(self) -> float:
         """Returns a random duration in seconds for the next group of operations."""
-        chance = self._chance
-        latency_s = chance.uniform(*LATENCY_S)
-        if chance.random() < HICCUP_SHARE:
-            latency_s += chance.random() * HICCUP_S
-        return latency_s + self.slowness_s * chance.random()
+        rng = self._rng
+        latency_s = rng.uniform(*LATENCY_S)
+        if rng.random() < HICCUP_SHARE:
+            latency_s += rng.random() * HICCUP_S
+        return latency_s + self.slowness_s * rng.random()
 
     def _database(self, path: Path, *, makes: bool) -> RocksDatabase:
         if makes:

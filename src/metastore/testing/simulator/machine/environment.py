@@ -17,11 +17,11 @@ from metastore.node.access.node_keys import NodeSecurity
 from metastore.node.membership.registration import (
     NO_NODE_ANSWERS,
     PROBE_S,
-    Application,
     Asked,
     Final,
     PermanentRefusal,
     Probed,
+    RegistrationRequest,
     Report,
     decode_probe_answer_or_none,
     encode_probe,
@@ -76,7 +76,7 @@ class SimulatedRegistrar:
     def __init__(
         self,
         cluster_id: int,
-        application: Application,
+        registration: RegistrationRequest,
         addresses: Callable[[], Sequence[str]],
         report: Callable[[Report], None],
         network: ClientNetwork,
@@ -84,7 +84,7 @@ class SimulatedRegistrar:
         machine: int,
     ) -> None:
         self._cluster_id = cluster_id
-        self._application = application
+        self._registration = registration
         self._addresses = addresses
         self._report = report
         self._network = network
@@ -99,7 +99,7 @@ class SimulatedRegistrar:
         self._reason = NO_NODE_ANSWERS  # of the last refusal
 
     def ask(self, bootstrap: BootstrapId | None = None) -> None:
-        self._request = self._application.encode(bootstrap)
+        self._request = self._registration.encode(bootstrap)
         if not self._is_asking:
             self._is_asking = True
             self._process.after(0.0, self._next, "registers")
@@ -195,7 +195,7 @@ class SimulatedRegistrar:
             self._reported_addresses = list(dict.fromkeys(addresses))
         if not isinstance(frame, envelope.Results | envelope.Error) or frame.request_id != _JOIN:
             return False
-        understand = self._application.understand
+        understand = self._registration.understand
         answer = frame.message if isinstance(frame, envelope.Error) else understand(frame.results)
         if isinstance(answer, str | OtherBootstrap):
             self._reason = str(answer)
@@ -385,13 +385,13 @@ class SimulatedEnvironment:
         disk: Disk,
         process: SimulatedProcess,
         clock: Callable[[], float],
-        chance: RandomSource,
+        rng: RandomSource,
         *,
         on_arrival: Callable[[], None],
         on_appending: Callable[[Append], None],
         on_durable: Callable[[Sequence[StorageAppend]], None],
     ) -> None:
-        self.chance: RandomSource = chance
+        self.rng: RandomSource = rng
         self.clock = self.boottime_clock = clock
         self.files: Files = disk.files
         self._node_id = node_id
@@ -457,14 +457,14 @@ class SimulatedEnvironment:
     def make_registrar(
         self,
         cluster_id: int,
-        application: Application,
+        registration: RegistrationRequest,
         addresses: Callable[[], Sequence[str]],
         inbox: Inbox,
         security: NodeSecurity | None,
     ) -> SimulatedRegistrar:
         return SimulatedRegistrar(
             cluster_id,
-            application,
+            registration,
             addresses,
             inbox.put,
             self._networks.clients,
@@ -488,9 +488,9 @@ WORK_S_MAX = 0.2
 class SimulatedWork:
     """The background work of one process of one node."""
 
-    def __init__(self, process: SimulatedProcess, chance: random.Random) -> None:
+    def __init__(self, process: SimulatedProcess, rng: random.Random) -> None:
         self._process = process
-        self._chance = chance
+        self._rng = rng
         self._running: Counter[str] = Counter()
         self._is_closing = False
 
@@ -502,7 +502,7 @@ class SimulatedWork:
             self._running[name] -= 1
             done(result)
 
-        self._process.after(self._chance.random() * WORK_S_MAX, run, name)
+        self._process.after(self._rng.random() * WORK_S_MAX, run, name)
 
     def count(self, name: str) -> int:
         return self._running[name]

@@ -172,19 +172,19 @@ class SimulatedFile:
         pages that it could not write."""
         self._become(self.durable)
 
-    def lose_power(self, chance: random.Random) -> None:
+    def lose_power(self, rng: random.Random) -> None:
         """Simulates a loss of power for the unsynced bytes. Either none survive, or all up to some
         byte, or any of the pages. In the last case the file has a length that it had at some
         moment."""
         if self._synced == len(self.data) and not self._cut_off and not self._missing[1]:
             return
-        fate = chance.random()
+        fate = rng.random()
         if fate < 0.25 or self._missing[1]:
             self.lose_unsynced()
         elif fate < 0.5 and not self._cut_off:
-            self.truncate(chance.randint(self._synced, len(self.data)))
+            self.truncate(rng.randint(self._synced, len(self.data)))
         else:
-            self._become(self._mixture(chance))
+            self._become(self._mixture(rng))
         self.sync()
 
     @property
@@ -193,21 +193,21 @@ class SimulatedFile:
         unless it is the only one. Damage in the last write looks like an interrupted write."""
         return min(self._synced, (self._starts and self._starts[-1]) or len(self.data))
 
-    def rot(self, chance: random.Random) -> int:
+    def rot(self, rng: random.Random) -> int:
         """Flips one bit. Returns the offset of its byte."""
-        place = chance.randrange(self.bytes_that_rot)
-        self.data[place] ^= 1 << chance.randrange(8)
+        place = rng.randrange(self.bytes_that_rot)
+        self.data[place] ^= 1 << rng.randrange(8)
         return place
 
-    def _mixture(self, chance: random.Random) -> bytes:
+    def _mixture(self, rng: random.Random) -> bytes:
         old, new = self.durable, bytes(self.data)
         ends = [start for start in self._starts if start > self._synced]
-        size = chance.choice((len(old), len(new), *ends))
-        page_bytes = chance.choice(PAGE_BYTES)
-        old_share = chance.choice((0.1, 0.5, 0.9))
+        size = rng.choice((len(old), len(new), *ends))
+        page_bytes = rng.choice(PAGE_BYTES)
+        old_share = rng.choice((0.1, 0.5, 0.9))
         mixed = bytearray(size)
         for start in range(0, size, page_bytes):
-            source = old if chance.random() < old_share else new
+            source = old if rng.random() < old_share else new
             page = source[start : min(start + page_bytes, size)]
             mixed[start : start + len(page)] = page
         return bytes(mixed)
@@ -283,15 +283,15 @@ class Directory:
                 directory, arrival = change.other
                 directory.sync_change(arrival)
 
-    def draw_survivors(self, chance: random.Random) -> None:
+    def draw_survivors(self, rng: random.Random) -> None:
         """Chooses which unsynced changes survive a loss of power: none, the first few, or any."""
-        fate, changes = chance.random(), self._unsynced
+        fate, changes = rng.random(), self._unsynced
         if fate < 0.25:
             return
-        share = chance.choice((0.1, 0.5, 0.9))
-        first = chance.randint(0, len(changes))
+        share = rng.choice((0.1, 0.5, 0.9))
+        first = rng.randint(0, len(changes))
         for place, change in enumerate(changes):
-            if place < first if fate < 0.5 else chance.random() < share:
+            if place < first if fate < 0.5 else rng.random() < share:
                 change.survives = True
                 if change.other is not None:
                     change.other[1].survives = True
@@ -406,24 +406,24 @@ class FileTree:
             if type(node) is Directory:
                 waiting += node.children
 
-    def lose_power(self, chance: random.Random | None) -> None:
-        """Drops data that was not synced. `chance` decides which part of it survives. Without
-        `chance`, nothing of it survives."""
+    def lose_power(self, rng: random.Random | None) -> None:
+        """Drops data that was not synced. `rng` decides which part of it survives. Without
+        `rng`, nothing of it survives."""
         nodes = list(self.all())
         directories = [node for node in nodes if type(node) is Directory]
-        if chance is not None:
+        if rng is not None:
             for directory in directories:
-                directory.draw_survivors(chance)
+                directory.draw_survivors(rng)
         for node in nodes:
             if type(node) is SimulatedFile:
-                if chance is None:
+                if rng is None:
                     node.lose_unsynced()
                 else:
-                    node.lose_power(chance)
+                    node.lose_power(rng)
             elif type(node) is Directory:
                 node.lose_power()
                 if node.database is not None:
-                    node.database.lose_power(chance)
+                    node.database.lose_power(rng)
 
 
 class SimulatedFiles(Files):

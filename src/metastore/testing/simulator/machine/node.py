@@ -65,7 +65,7 @@ class Watchers(Protocol):
 def open_engine(node: "SimulatedNode", process: SimulatedProcess) -> tuple[Store, DurableLog]:
     """Opens the engine as node/process.py does, but on the simulated disk of the machine."""
     disk, path = node.disk, node.settings.data_dir
-    work = SimulatedWork(process, node.chance)
+    work = SimulatedWork(process, node.rng)
     if node.settings.engine == "rocksdb":
         database = disk.binding(path / "rocksdb" / "database")
         rocks = RocksStore(
@@ -97,8 +97,8 @@ class SimulatedNode:
         self.simulation = simulation
         self.node_id = settings.node_id
         self.settings = settings
-        self.chance = simulation.chance(f"node {self.node_id}")
-        self.disk = SimulatedDisk(simulation.chance(f"disk {self.node_id}"))
+        self.rng = simulation.rng(f"node {self.node_id}")
+        self.disk = SimulatedDisk(simulation.rng(f"disk {self.node_id}"))
         self.loop: NodeLoop | None = None
         self.process: SimulatedProcess | None = None
         self.starts = 0
@@ -111,8 +111,8 @@ class SimulatedNode:
         self._watchers = watchers
         self._open_engine = open_engine
         self._logger = logger if logger is not None else QuietLogger()
-        self._rate = 1.0 + self.chance.uniform(-1.0, 1.0) * processor.drift_max
-        self._offset_s = self.chance.uniform(0.0, 1000.0)
+        self._rate = 1.0 + self.rng.uniform(-1.0, 1.0) * processor.drift_max
+        self._offset_s = self.rng.uniform(0.0, 1000.0)
         self._turn_is_due = False
         self._next_turn_s = -1.0
 
@@ -122,7 +122,7 @@ class SimulatedNode:
             settings.cluster_id,
             settings.demanded_id,
             settings.engine,
-            directory_id=1 + self.chance.getrandbits(62),
+            directory_id=1 + self.rng.getrandbits(62),
         )
 
     def forget_identity(self) -> None:
@@ -171,8 +171,8 @@ class SimulatedNode:
             raise RuntimeError(f"node {self.node_id} runs already")
         self.starts += 1
         if self.has_mixed_settings:
-            chance = self.simulation.chance(f"settings {self.node_id}/{self.starts}")
-            self.settings = replace(self.settings, **draw_node_settings(chance))
+            rng = self.simulation.rng(f"settings {self.node_id}/{self.starts}")
+            self.settings = replace(self.settings, **draw_node_settings(rng))
         self.ended_by = None
         self.identity = replace(self.identity, incarnation=self._copied_starts + self.starts)
         self._start_process(self._begin)
@@ -200,7 +200,7 @@ class SimulatedNode:
             self.disk,
             process,
             self.clock,
-            random.Random(self.chance.getrandbits(64)),
+            random.Random(self.rng.getrandbits(64)),
             on_arrival=self._wake_loop,
             on_appending=lambda job: self._watchers.on_appending(self, job),
             on_durable=lambda done: self._watchers.on_durable(self, done),
@@ -220,8 +220,8 @@ class SimulatedNode:
                 note_confirmed=self._note_confirmed,
             )
         )
-        chance = self.simulation.chance(f"slow store {self.node_id}/{self.starts}")
-        if chance.random() < SLOW_STORES:
+        rng = self.simulation.rng(f"slow store {self.node_id}/{self.starts}")
+        if rng.random() < SLOW_STORES:
             # A turn takes no simulated time, so the node would never stop in the middle of a
             # backlog. Without any time, it applies one group of entries per turn, or
             # deletes one key.
@@ -239,7 +239,7 @@ class SimulatedNode:
     def _wake_loop(self) -> None:
         if self.process is not None and self.loop is not None and not self._turn_is_due:
             self._turn_is_due = True
-            delay_s = self.chance.random() * self._processor.wake_s_max
+            delay_s = self.rng.random() * self._processor.wake_s_max
             self.process.after(delay_s, self._turn, "turns")
 
     def _turn(self) -> None:
@@ -292,15 +292,15 @@ class SimulatedNode:
         """Replaces the disk with an empty one. The node gets another directory id and keeps its
         node id."""
         self._die()
-        self.disk = SimulatedDisk(self.simulation.chance(f"disk {self.node_id}/{self.starts}"))
+        self.disk = SimulatedDisk(self.simulation.rng(f"disk {self.node_id}/{self.starts}"))
         self.identity = self._new_identity()
 
     def copy_disk_of(self, other: "SimulatedNode") -> None:
         """Replaces the disk with a copy of that of another machine, which may be running."""
         self.kill()
-        self.disk = other.disk.copy(random.Random(self.chance.getrandbits(64)))
+        self.disk = other.disk.copy(random.Random(self.rng.getrandbits(64)))
         self.identity = other.identity
-        self._copied_starts = other.identity.incarnation + self.chance.getrandbits(28)
+        self._copied_starts = other.identity.incarnation + self.rng.getrandbits(28)
 
     def sleep(self) -> None:
         if self.process is not None:

@@ -231,31 +231,31 @@ class RocksDatabase:
         if any(batch.unkept for batch in self._batches):
             self._reapply(self._batches)
 
-    def lose_power(self, chance: random.Random | None) -> None:
-        """Simulates a loss of power. `chance` decides how many unsynced batches survive. Without
-        `chance`, all unsynced batches are lost."""
+    def lose_power(self, rng: random.Random | None) -> None:
+        """Simulates a loss of power. `rng` decides how many unsynced batches survive. Without
+        `rng`, all unsynced batches are lost."""
         self.kill()
         synced = sum(batch.is_synced for batch in self._batches)
         kept = synced
-        if chance is not None:
-            kept = chance.choice((synced, len(self._batches), self._random_count(chance, synced)))
+        if rng is not None:
+            kept = rng.choice((synced, len(self._batches), self._random_count(rng, synced)))
         for batch in self._batches[kept:]:
             batch.unkept = {family for family, _, _ in batch.changes}
         self._reapply(self._batches)
         self.sync()
 
-    def rot(self, chance: random.Random) -> str:
+    def rot(self, rng: random.Random) -> str:
         """Damages the log, or the block of one row. Returns which."""
         families = [family for family in self.families.values() if family.data]
-        if not families or chance.random() < 0.5:
+        if not families or rng.random() < 0.5:
             self.damage = "a record in the middle of the log has a wrong checksum"
             return "log"
-        family = chance.choice(families)
-        family.rotten.add(chance.choice(list(family.data)))
+        family = rng.choice(families)
+        family.rotten.add(rng.choice(list(family.data)))
         return family.name
 
-    def _random_count(self, chance: random.Random, synced: int) -> int:
-        return chance.randint(synced, len(self._batches))
+    def _random_count(self, rng: random.Random, synced: int) -> int:
+        return rng.randint(synced, len(self._batches))
 
     def _reapply(self, batches: Sequence[_Batch]) -> None:
         for batch in reversed(batches):

@@ -85,7 +85,7 @@ class RecipeUser(Agent):
 
     def start(self) -> None:
         self._steps = steps = SimulatedSteps(self.turning, self.keeper, self._on_request)
-        delay_s = self.chance.choice((0, 2))
+        delay_s = self.rng.choice((0, 2))
         self._jobs = AsyncQueue(
             steps, "queue", ttl_s=self._ttl_s, max_attempts=ATTEMPTS_MAX, retry_delay_s=delay_s
         )
@@ -125,16 +125,16 @@ class RecipeUser(Agent):
 
     def _on_request(self) -> None:
         task = asyncio.current_task()
-        if task in self._cancellable and self.chance.random() < TROUBLE_SHARE:
-            delay_s = self.chance.choice((0.0, 0.005, 0.3)) * self.chance.random()
+        if task in self._cancellable and self.rng.random() < TROUBLE_SHARE:
+            delay_s = self.rng.choice((0.0, 0.005, 0.3)) * self.rng.random()
             self._loop.call_later(delay_s, self._harm, task)
 
     def _harm(self, task: "asyncio.Task[None]") -> None:
-        drawn = self.chance.random()
+        drawn = self.rng.random()
         if self._is_calm or drawn > 0.3:
             task.cancel()
         elif drawn > 0.1:
-            self._machine.cut_off(self.chance.uniform(0.0, 2 * self._ttl_s))
+            self._machine.cut_off(self.rng.uniform(0.0, 2 * self._ttl_s))
         elif not self.driver.is_closed:
             self.close()
             self.run(self._begin_again())
@@ -174,7 +174,7 @@ class RecipeUser(Agent):
             self.rounds[name] += 1
 
     async def _pause(self, longest_s: float) -> None:
-        await asyncio.sleep(self.chance.uniform(0.0, longest_s))
+        await asyncio.sleep(self.rng.uniform(0.0, longest_s))
 
     # The rounds
 
@@ -214,7 +214,7 @@ class RecipeUser(Agent):
         async with job:
             self._ledger.on_held(f"the job {job.text}", job.fencing_token, lambda: job.is_held)
             await self._pause(0.5)
-            attempt.ending = self.chance.choice(("done", "done", "done", "fail", "give_back"))
+            attempt.ending = self.rng.choice(("done", "done", "done", "fail", "give_back"))
             await getattr(job, attempt.ending)()
             attempt.is_confirmed = True
 
@@ -245,7 +245,7 @@ class RecipeUser(Agent):
 
     async def _replica(self) -> None:
         ledger = self._ledger
-        if self.chance.random() < 0.6:
+        if self.rng.random() < 0.6:
             command = next(self._ids)
             ledger.places[command] = await self._copy.apply(command)
         acknowledged = dict(ledger.places)

@@ -112,7 +112,7 @@ class Shape:
     joins: bool = False
 
 
-def drawn_history(chance: random.Random, shape: Shape) -> list[Operation]:
+def drawn_history(rng: random.Random, shape: Shape) -> list[Operation]:
     """Returns a random valid history. The order in which its operations were drawn explains all
     results.
     """
@@ -123,17 +123,17 @@ def drawn_history(chance: random.Random, shape: Shape) -> list[Operation]:
         for at, call in [one for one in late if one[0] <= number]:
             store.do(call)
             late.remove((at, call))
-        call = drawn_call(chance, shape, store, number)
-        invoked = number - chance.uniform(0, shape.window)
-        returned = number + chance.uniform(0, shape.window)
-        draw = chance.random()
+        call = drawn_call(rng, shape, store, number)
+        invoked = number - rng.uniform(0, shape.window)
+        returned = number + rng.uniform(0, shape.window)
+        draw = rng.random()
         outcome, result = Outcome.OK, None
         if draw < shape.failed:
             outcome = Outcome.FAILED
         elif draw < shape.failed + shape.unknown:
             outcome = Outcome.UNKNOWN
-            if chance.random() < 0.5:
-                late.append((number + chance.uniform(0, 4 * shape.window), call))
+            if rng.random() < 0.5:
+                late.append((number + rng.uniform(0, 4 * shape.window), call))
         else:
             result = reported(store.do(call), shape.reported)
         client = f"c{number}"
@@ -150,14 +150,14 @@ def drawn_history(chance: random.Random, shape: Shape) -> list[Operation]:
     return operations
 
 
-def drawn_call(chance: random.Random, shape: Shape, store: SequentialStore, number: int) -> Call:
-    key = chance.choice(shape.keys)
-    value = str(chance.randrange(shape.values)) if shape.values else f"v{number}"
+def drawn_call(rng: random.Random, shape: Shape, store: SequentialStore, number: int) -> Call:
+    key = rng.choice(shape.keys)
+    value = str(rng.randrange(shape.values)) if shape.values else f"v{number}"
     kinds = ["get"] * 4 + ["put"] * 4 + ["delete", "swap", "swap", "create"]
     kinds += ["version"] if shape.reported != "values" else []
     kinds += ["move", "read all"] * 2 if shape.joins else []
     there = store.keys.get(key)
-    match chance.choice(kinds):
+    match rng.choice(kinds):
         case "get":
             return Get(key)
         case "put":
@@ -174,11 +174,11 @@ def drawn_call(chance: random.Random, shape: Shape, store: SequentialStore, numb
             return Txn((), tuple(map(Get, shape.keys)))
         case "version":
             operand = there[3] if there else 0
-            relation = chance.choice([Relation.EQUAL, Relation.LESS, Relation.NOT_EQUAL])
+            relation = rng.choice([Relation.EQUAL, Relation.LESS, Relation.NOT_EQUAL])
             compare = Compare(key, Target.VERSION, relation, operand)
             return Txn((compare,), (Put(key, value),), (Get(key),))
         case _:
-            expected = there[0] if there and chance.random() < 0.8 else "nothing"
+            expected = there[0] if there and rng.random() < 0.8 else "nothing"
             compare = Compare(key, Target.VALUE, Relation.EQUAL, expected)
             return Txn((compare,), (Put(key, value),), (Get(key),))
 

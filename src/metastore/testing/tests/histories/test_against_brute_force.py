@@ -38,22 +38,22 @@ SHAPES = {
 }
 
 
-def spoilt(operations: list[Operation], chance: random.Random) -> list[Operation]:
+def spoilt(operations: list[Operation], rng: random.Random) -> list[Operation]:
     """Returns the operations with a random change, which may make the history invalid."""
     operations = list(operations)
     done = [n for n, one in enumerate(operations) if one.outcome is Outcome.OK]
     if not done:
         return operations
-    number = chance.choice(done)
+    number = rng.choice(done)
     one = operations[number]
     alike = [n for n in done if n != number and _kinds(operations[n]) == _kinds(one)]
-    match chance.randrange(4):
+    match rng.randrange(4):
         case 0 if alike:  # swaps the results of two operations
-            other = chance.choice(alike)
+            other = rng.choice(alike)
             operations[number] = replace(one, result=operations[other].result)
             operations[other] = replace(operations[other], result=one.result)
         case 1:  # moves the operation in time
-            shift = chance.choice([-4.0, -2.0, 2.0, 4.0])
+            shift = rng.choice([-4.0, -2.0, 2.0, 4.0])
             operations[number] = replace(
                 one, invoked=one.invoked + shift, returned=one.returned + shift
             )
@@ -87,10 +87,10 @@ def _with_another_version(operation: Operation) -> Operation:
 def test_the_search_agrees_with_a_check_of_every_possible_order(name: str) -> None:
     shape, bad = SHAPES[name], 0
     for number in range(COUNT):
-        chance = random.Random(f"{name} {number}")
-        operations = drawn_history(chance, shape)
-        for _ in range(chance.randrange(3)):
-            operations = spoilt(operations, chance)
+        rng = random.Random(f"{name} {number}")
+        operations = drawn_history(rng, shape)
+        for _ in range(rng.randrange(3)):
+            operations = spoilt(operations, rng)
         expected = has_an_order(operations)
         findings = check(history_of(*operations))
         where = f"draw {number} of {name}:\n" + "\n".join(map(str, [*operations, *findings]))
@@ -111,8 +111,8 @@ def _has_unknown(operations: list[Operation]) -> bool:
 
 def test_a_valid_history_is_still_valid_without_its_revisions() -> None:
     for number in range(COUNT // 3):
-        chance = random.Random(f"less {number}")
-        operations = spoilt(drawn_history(chance, SHAPES["revisions"]), chance)
+        rng = random.Random(f"less {number}")
+        operations = spoilt(drawn_history(rng, SHAPES["revisions"]), rng)
         if not any(check_linearizability(history_of(*operations))):
             fewer = [
                 one if one.result is None else replace(one, result=reported(one.result, "values"))

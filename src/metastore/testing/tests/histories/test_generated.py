@@ -66,11 +66,11 @@ def test_the_search_confirms_every_violation_that_the_quick_check_detects() -> N
     """The quick check may report a violation only if the search finds one, too."""
     count = 0
     for number in range(60):
-        chance = random.Random(f"quick {number}")
-        operations = drawn_history(chance, Shape(count=12, reported="values", window=3))
+        rng = random.Random(f"quick {number}")
+        operations = drawn_history(rng, Shape(count=12, reported="values", window=3))
         reads = [n for n, one in enumerate(operations) if isinstance(one.call, Get) and one.result]
         if len(reads) > 1:
-            first, second = chance.sample(reads, 2)
+            first, second = rng.sample(reads, 2)
             operations[first] = replace(operations[first], result=operations[second].result)
         for part in parts_of(operations):
             problem = problem_of(part, {})

@@ -63,7 +63,7 @@ class Machine:
     """A machine. Call `live` repeatedly; it raises Broken if a guarantee is violated."""
 
     def __init__(self, engine: str, seed: object) -> None:
-        self.chance = random.Random(f"machine {seed}")
+        self.rng = random.Random(f"machine {seed}")
         self.disk = SimulatedDisk(random.Random(f"disk {seed}"))
         self.engine = engine
         self.promised: dict[int, int] = {}  # index -> term of synced entries
@@ -81,21 +81,21 @@ class Machine:
         except StorageFailed:
             self.disk.free_bytes = None
         self.ends += 1
-        if self.chance.random() < 0.7:
+        if self.rng.random() < 0.7:
             self.disk.lose_power()
         else:
             self.disk.kill()
 
     def _plan_end(self) -> None:
-        fate = self.chance.random()
+        fate = self.rng.random()
         if fate < 0.7:
-            self.disk.cut_power_after(self.chance.randrange(80))
+            self.disk.cut_power_after(self.rng.randrange(80))
         elif fate < 0.8:
-            keeps_pages = self.chance.random() < 0.5
+            keeps_pages = self.rng.random() < 0.5
             error = OSError(errno.EIO, "Input/output error")
             self.disk.fail_next("sync", error, keeps_pages=keeps_pages)
         elif fate < 0.9:
-            self.disk.free_bytes = self.chance.randrange(20_000)
+            self.disk.free_bytes = self.rng.randrange(20_000)
 
     def _open(self) -> tuple[Any, Any]:
         files, work = self.disk.files, WorkAtOnce()
@@ -113,7 +113,7 @@ class Machine:
         self._check_log(recovered)
         self._check_store(store, recovered)
         session = _Session(self, store, log, recovered)
-        for _ in range(self.chance.randrange(STEPS_MAX)):
+        for _ in range(self.rng.randrange(STEPS_MAX)):
             session.step()
 
     def _check_log(self, recovered: RecoveredLog) -> None:
@@ -142,7 +142,7 @@ class _Session:
 
     def __init__(self, machine: Machine, store: Any, log: Any, recovered: RecoveredLog) -> None:
         self.machine, self.store, self.log = machine, store, log
-        self.chance = machine.chance
+        self.rng = machine.rng
         self.entries: dict[int, LogEntry] = {entry.index: entry for entry in recovered.entries}
         self.last = max(self.entries, default=recovered.snapshot.index)
         self.committed = self.last
@@ -151,7 +151,7 @@ class _Session:
         self.sync()
 
     def step(self) -> None:
-        fate = self.chance.random()
+        fate = self.rng.random()
         if fate < 0.6:
             self.append()
         elif fate < 0.9:
@@ -162,7 +162,7 @@ class _Session:
             self.save()
 
     def append(self) -> None:
-        count = self.chance.randrange(1, 4)
+        count = self.rng.randrange(1, 4)
         added = [self.entry(self.last + 1 + place) for place in range(count)]
         self.log.append(added, (self.term, 1, self.committed), None)
         self.entries |= {entry.index: entry for entry in added}
@@ -171,12 +171,12 @@ class _Session:
     def overwrite(self) -> None:
         """Overwrites uncommitted entries, as the entries of a newer leader do."""
         if self.last > self.committed:
-            self.last = self.chance.randrange(self.committed, self.last)
+            self.last = self.rng.randrange(self.committed, self.last)
             self.term += 1
             self.append()
 
     def entry(self, index: int) -> LogRecord:
-        value = self.chance.randbytes(self.chance.choice((1, 40, 400, 1500)))
+        value = self.rng.randbytes(self.rng.choice((1, 40, 400, 1500)))
         return LogRecord(self.term, index, 0, encode_batch([encode_request([put(COUNTER, value)])]))
 
     def sync(self) -> None:

@@ -22,9 +22,7 @@ def test_a_learner_that_was_removed_while_isolated_detects_its_removal() -> None
     assert simulation.run_until(lambda: 4 in _learners(cluster), 30.0)
     cluster.settle()
     cluster.links.partition([4], [1, 2, 3])
-    ask_leader(
-        Harm(cluster, simulation.chance("test")), member_change([(int(ChangeKind.REMOVE), 4)])
-    )
+    ask_leader(Harm(cluster, simulation.rng("test")), member_change([(int(ChangeKind.REMOVE), 4)]))
     assert simulation.run_until(lambda: 4 not in _learners(cluster), 30.0)
     cluster.links.heal()
     assert simulation.run_until(lambda: not learner.is_running, 60.0)
@@ -57,7 +55,7 @@ def test_a_leader_elected_late_may_lack_entries_that_a_later_term_committed() ->
     assert late.real.core.role is RaftRole.CANDIDATE
     late.sleep()
     assert simulation.run_until(lambda: voter.real.core.leader_id not in (0, late.node_id), 30.0)
-    ask_leader(Harm(cluster, simulation.chance("test")), ops.put("key", "value"))
+    ask_leader(Harm(cluster, simulation.rng("test")), ops.put("key", "value"))
     simulation.run_for(1.0)
     late.real.core.step(RequestVoteReply(sender=voter.node_id, to=late.node_id, term=term))
     late.wake()

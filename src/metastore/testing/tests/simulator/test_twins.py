@@ -55,8 +55,8 @@ def test_the_simulator_detects_a_disk_that_ignores_syncs(
 ) -> None:  # A3
     made = SimulatedDisk.__init__
 
-    def lying(self: SimulatedDisk, chance: Any) -> None:
-        made(self, chance)
+    def lying(self: SimulatedDisk, rng: Any) -> None:
+        made(self, rng)
         self.lie()
 
     monkeypatch.setattr(SimulatedDisk, "__init__", lying)

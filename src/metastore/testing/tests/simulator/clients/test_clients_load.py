@@ -29,8 +29,8 @@ def play(nodes: SingleNodes, load: Load) -> None:
 
 def test_a_lost_reply_without_a_session_is_an_unknown_outcome(tmp_path: Path) -> None:
     nodes = SingleNodes(tmp_path, 1)
-    chance = nodes.simulation.chance("losses")
-    nodes.act = lambda operations: "lose" if chance.random() < 0.05 else ""
+    rng = nodes.simulation.rng("losses")
+    nodes.act = lambda operations: "lose" if rng.random() < 0.05 else ""
     load = load_of(nodes)
     play(nodes, load)
     assert load.counts()["unknown"] > 0
@@ -41,11 +41,11 @@ def test_a_lost_reply_without_a_session_is_an_unknown_outcome(tmp_path: Path) ->
 
 def test_an_acknowledged_put_that_was_not_applied_is_detected(tmp_path: Path) -> None:
     nodes = SingleNodes(tmp_path, 1)
-    apply, chance = nodes.apply, nodes.simulation.chance("sabotage")
+    apply, rng = nodes.apply, nodes.simulation.rng("sabotage")
 
     def forget(data: bytes) -> Any:
         requests = schema.decode_batch(data)
-        if requests and requests[0] is not None and chance.random() < 0.05:
+        if requests and requests[0] is not None and rng.random() < 0.05:
             operations = schema.decode_request(requests[0])
             if operations[-1][0] == schema.Op.PUT:
                 nodes.store.skip(nodes.store.last_applied + 1, 7, b"")
@@ -75,11 +75,11 @@ def test_a_stale_read_is_detected_by_the_final_check(tmp_path: Path) -> None:
 
 def test_a_put_that_is_applied_twice_is_detected(tmp_path: Path) -> None:
     nodes = SingleNodes(tmp_path, 1)
-    apply, chance = nodes.apply, nodes.simulation.chance("sabotage")
+    apply, rng = nodes.apply, nodes.simulation.rng("sabotage")
 
     def repeat(data: bytes) -> Any:
         requests = schema.decode_batch(data)
-        if requests and requests[0] is not None and chance.random() < 0.2:
+        if requests and requests[0] is not None and rng.random() < 0.2:
             operations = schema.decode_request(requests[0])
             if operations[-1][0] == schema.Op.PUT:
                 apply(schema.encode_batch([schema.encode_request(operations[-1:])]))

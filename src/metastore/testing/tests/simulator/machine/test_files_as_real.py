@@ -14,12 +14,12 @@ HERE = Path("/data/here")
 
 @pytest.mark.parametrize("seed", range(20))
 def test_simulated_files_do_what_real_ones_do(seed: int, tmp_path: Path) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     real, simulated = Files(), SimulatedDisk(random.Random(seed)).files
     simulated.make_directory(HERE)
     names = ["a", "b", "folder/c", "folder/deep/d", "e"]
     for _ in range(60):
-        act = drawn_act(chance, names)
+        act = drawn_act(rng, names)
         assert done(real, tmp_path, act) == done(simulated, HERE, act), act
     assert shown(real, tmp_path) == shown(simulated, HERE)
 
@@ -27,10 +27,10 @@ def test_simulated_files_do_what_real_ones_do(seed: int, tmp_path: Path) -> None
 Act = Callable[[Files, Path], object]
 
 
-def drawn_act(chance: random.Random, names: list[str]) -> Act:
-    name, other = chance.choice(names), chance.choice(names)
-    data = chance.randbytes(chance.randrange(2000))
-    size = chance.randrange(2000)
+def drawn_act(rng: random.Random, names: list[str]) -> Act:
+    name, other = rng.choice(names), rng.choice(names)
+    data = rng.randbytes(rng.randrange(2000))
+    size = rng.randrange(2000)
 
     def create(files: Files, root: Path) -> None:
         descriptor = files.create(root / name)
@@ -63,7 +63,7 @@ def drawn_act(chance: random.Random, names: list[str]) -> Act:
         lambda files, root: files.entries((root / name).parent),
         lambda files, root: (files.exists(root / name), files.is_directory(root / name)),
     ]
-    return chance.choice(acts)
+    return rng.choice(acts)
 
 
 def done(files: Files, root: Path, act: Act) -> object:

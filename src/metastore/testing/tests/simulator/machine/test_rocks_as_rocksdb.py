@@ -31,7 +31,7 @@ class Pair:
     """Both databases. `both` calls a method of each, and `same` also compares the results."""
 
     def __init__(self, folder: Path, seed: int) -> None:
-        self.chance = random.Random(seed)
+        self.rng = random.Random(seed)
         self.disk = SimulatedDisk(random.Random(0))
         self.folder = folder
         self.flushes = 0
@@ -49,33 +49,33 @@ class Pair:
         assert one == other, (name, arguments, options)
 
     def key(self) -> bytes:
-        return b"%02d" % self.chance.randrange(60)
+        return b"%02d" % self.rng.randrange(60)
 
     def family(self) -> str:
-        return self.chance.choice(list(self.simulated.families()))
+        return self.rng.choice(list(self.simulated.families()))
 
     # Steps
 
     def write(self) -> None:
-        families = [self.family() for _ in range(self.chance.randrange(1, 6))]
+        families = [self.family() for _ in range(self.rng.randrange(1, 6))]
         batch = [
-            (family, self.key(), self.chance.choice((None, b"", self.chance.randbytes(9))))
+            (family, self.key(), self.rng.choice((None, b"", self.rng.randbytes(9))))
             for family in families
         ]
-        self.both("write", batch, wal=self.chance.random() < 0.8)
+        self.both("write", batch, wal=self.rng.random() < 0.8)
 
     def delete_range(self) -> None:
         self.both("delete_range", self.family(), *sorted((self.key(), self.key())))
 
     def make_durable(self) -> None:
-        if self.flushes < FLUSHES_MAX and self.chance.random() < 0.5:
+        if self.flushes < FLUSHES_MAX and self.rng.random() < 0.5:
             self.flushes += 1
             self.both("flush", [self.family()])
         else:
             self.both("sync")
 
     def change_families(self) -> None:
-        name = self.chance.choice(FAMILIES)
+        name = self.rng.choice(FAMILIES)
         if name not in self.simulated.families():
             self.both("create_family", name)
         elif len(self.simulated.families()) > 1:
@@ -83,7 +83,7 @@ class Pair:
 
     def read(self) -> None:
         family = self.family()
-        end = self.chance.choice((None, self.key()))
+        end = self.rng.choice((None, self.key()))
         self.same("get", family, self.key())
         self.same("count", family, self.key(), end)
         self.same("last", family, self.key(), self.key())
@@ -91,12 +91,12 @@ class Pair:
 
     def walk(self) -> None:
         """Begins a scan that continues while other steps write."""
-        end = self.chance.choice((None, self.key()))
+        end = self.rng.choice((None, self.key()))
         self.walks.append(self.both("iterate", self.family(), self.key(), end))
 
     def go_on(self) -> None:
         for one, other in self.walks:
-            count = self.chance.choice((1, 3, 100))
+            count = self.rng.choice((1, 3, 100))
             assert list(islice(one, count)) == list(islice(other, count))
 
     def compare(self) -> None:
@@ -140,7 +140,7 @@ def test_the_simulated_rocksdb_returns_the_same_results_as_the_real_rocksdb(
     steps += [pair.delete_range, pair.make_durable, pair.change_families]
     for end in (pair.end_process, pair.check_checkpoint):
         for _ in range(STEPS):
-            pair.chance.choice(steps)()
+            pair.rng.choice(steps)()
         pair.compare()
         end()
     pair.walks.clear()

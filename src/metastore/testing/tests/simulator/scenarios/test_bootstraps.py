@@ -33,7 +33,7 @@ def write(cluster: SimulatedNodes, key: str) -> None:
     simulation, before = cluster.simulation, cluster.checkers.last_committed
     assert simulation.run_until(lambda: cluster.leader_or_none() is not None, 30.0)
     simulation.run_until(cluster.has_settled, 30.0)
-    ask_leader(Harm(cluster, simulation.chance(key)), ops.put(key, "value"))
+    ask_leader(Harm(cluster, simulation.rng(key)), ops.put(key, "value"))
     assert simulation.run_until(lambda: cluster.checkers.last_committed > before, 30.0)
 
 
@@ -61,7 +61,7 @@ def test_a_node_that_once_bootstrapped_its_own_cluster_is_refused_and_no_data_is
 ) -> None:
     cluster = cluster_without_the_first(seed)
     simulation = cluster.simulation
-    mistaken = MistakenNode(cluster, MISTAKEN, simulation.chance("mistake"))
+    mistaken = MistakenNode(cluster, MISTAKEN, simulation.rng("mistake"))
     started_alone(mistaken, simulation.run_until)
     mistaken.meet()
     assert simulation.run_until(lambda: not mistaken.node.is_running, 60.0)
@@ -81,7 +81,7 @@ def test_a_node_that_bootstrapped_its_own_cluster_stops_when_the_other_members_s
     for node_id in (2, 3):
         cluster.nodes[node_id].kill()
     simulation = cluster.simulation
-    mistaken = MistakenNode(cluster, MISTAKEN, simulation.chance("mistake"))
+    mistaken = MistakenNode(cluster, MISTAKEN, simulation.rng("mistake"))
     started_alone(mistaken, simulation.run_until)
     mistaken.meet()
     node = mistaken.node
@@ -106,7 +106,7 @@ def test_an_empty_single_node_cluster_stops_if_members_of_the_real_cluster_reach
 ) -> None:
     """Clients of the real cluster know its address, and their writes would be lost."""
     cluster = cluster_without_the_first(seed)
-    mistaken = MistakenNode(cluster, MISTAKEN, cluster.simulation.chance("mistake"))
+    mistaken = MistakenNode(cluster, MISTAKEN, cluster.simulation.rng("mistake"))
     mistaken.node.move_to(cluster.networks)
     mistaken.bootstrap()
     assert cluster.simulation.run_until(lambda: not mistaken.node.is_running, 5.0)

@@ -24,7 +24,7 @@ class Play:
         self.cluster = SimulatedNodes(self.simulation, network=network)
         self.cluster.start()
         self.cluster.settle()
-        self.simulation.run_for(2.0 + self.simulation.chance("phase").random())
+        self.simulation.run_for(2.0 + self.simulation.rng("phase").random())
         self.leader = self.leading()
         self.others = [node for node in self.cluster.nodes.values() if node is not self.leader]
         self.clients: list[Client] = []

@@ -52,18 +52,20 @@ def closed_port(cluster: SimulatedNodes, victims: Sequence[int]) -> None:
         cluster.nodes[node_id].real.sockets.receiver.close()
 
 
-def fenced(cluster: SimulatedNodes, victims: Sequence[int]) -> None:
+def quarantined(cluster: SimulatedNodes, victims: Sequence[int]) -> None:
     leader = cluster.leader_or_none()
     assert leader is not None
-    fences = [(int(schema.Op.FENCE), n, cluster.nodes[n].directory_id, True) for n in victims]
-    leader.real.core.propose(schema.encode_internal(leader.real.core.term, fences))
+    quarantines = [
+        (int(schema.Op.QUARANTINE), n, cluster.nodes[n].directory_id, True) for n in victims
+    ]
+    leader.real.core.propose(schema.encode_internal(leader.real.core.term, quarantines))
 
 
 def slow_link(cluster: SimulatedNodes, victims: Sequence[int]) -> None:
     cluster.network.delay_s_min = cluster.network.delay_s_max = 0.075
 
 
-FAULTS = (dead, paused, hanging_disk, full_disk, one_way_link, closed_port, fenced, slow_link)
+FAULTS = (dead, paused, hanging_disk, full_disk, one_way_link, closed_port, quarantined, slow_link)
 
 
 def can_write(cluster: SimulatedNodes) -> bool:
@@ -101,7 +103,7 @@ def test_the_indicators_agree_with_a_write(fault: Fault, role: str) -> None:
     }
     verdict = judge(dict.fromkeys(cluster.nodes, MISSING) | statuses)
     writes = can_write(cluster)
-    assert writes == (role != "followers" or fault in (closed_port, fenced, slow_link))
+    assert writes == (role != "followers" or fault in (closed_port, quarantined, slow_link))
     if fault is slow_link:
         assert not verdict.findings
     else:

@@ -26,13 +26,13 @@ class Burst:
     """Each client sends one request at a random time within BURST_S. Then there is silence."""
 
     def __init__(
-        self, simulation: Simulation, channels: list[ClientChannel], chance: random.Random
+        self, simulation: Simulation, channels: list[ClientChannel], rng: random.Random
     ) -> None:
         self.latencies_s: list[float] = []
         self._simulation = simulation
         for channel in channels:
-            operation = chance.choice((schema.put(b"key", b"value"), schema.range_(b"key")))
-            delay_s = chance.random() * BURST_S
+            operation = rng.choice((schema.put(b"key", b"value"), schema.range_(b"key")))
+            delay_s = rng.random() * BURST_S
             simulation.after(delay_s, self._sending(channel, operation), "request")
 
     def _sending(self, channel: ClientChannel, operation: schema.Operation) -> Callable[[], None]:
@@ -65,9 +65,9 @@ def test_no_request_waits_for_a_tick(to_leader: bool) -> None:
     assert node is not None
     endpoint, network = address_of(node.node_id, "client"), cluster.networks.clients
     channels = [network.connect(f"client {n}", endpoint) for n in range(CLIENTS)]
-    chance, latencies_s = random.Random(1), list[float]()
+    rng, latencies_s = random.Random(1), list[float]()
     for _ in range(BURSTS):
-        burst = Burst(simulation, channels, chance)
+        burst = Burst(simulation, channels, rng)
         simulation.run_for(0.3)
         assert len(burst.latencies_s) == CLIENTS
         latencies_s += burst.latencies_s

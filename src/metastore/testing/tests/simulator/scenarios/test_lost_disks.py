@@ -16,7 +16,7 @@ SEEDS = [1, 2, 3, *(pytest.param(seed, marks=pytest.mark.long) for seed in range
 def new_cluster(seed: int, size: int = 0) -> tuple[SimulatedNodes, random.Random]:
     cluster = SimulatedNodes(Simulation(seed), size=size or (3, 5)[seed % 2])
     cluster.start()
-    return cluster, cluster.simulation.chance("disks")
+    return cluster, cluster.simulation.rng("disks")
 
 
 def without_data(cluster: SimulatedNodes) -> set[int]:
@@ -48,9 +48,9 @@ def empty(cluster: SimulatedNodes, *node_ids: int) -> None:
         cluster.give_new_disk(node_id).start()
 
 
-def partition_at_random(cluster: SimulatedNodes, chance: random.Random) -> None:
+def partition_at_random(cluster: SimulatedNodes, rng: random.Random) -> None:
     cluster.links.heal()
-    side = chance.sample(list(cluster.nodes), chance.randrange(len(cluster.nodes) // 2 + 1))
+    side = rng.sample(list(cluster.nodes), rng.randrange(len(cluster.nodes) // 2 + 1))
     cluster.links.partition(side, [other for other in cluster.nodes if other not in side])
 
 
@@ -60,7 +60,7 @@ def bootstraps(cluster: SimulatedNodes) -> set[object]:
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_no_acknowledged_write_is_lost_while_a_majority_keeps_its_disks(seed: int) -> None:
-    cluster, chance = new_cluster(seed)
+    cluster, rng = new_cluster(seed)
     simulation = cluster.simulation
     wait_until_whole(cluster)
     first = bootstraps(cluster)
@@ -70,11 +70,11 @@ def test_no_acknowledged_write_is_lost_while_a_majority_keeps_its_disks(seed: in
     for _ in range(12):
         may_lose = (len(cluster.nodes) - 1) // 2
         lost = without_data(cluster)
-        victims = chance.sample(list(cluster.nodes), chance.randint(1, may_lose))
+        victims = rng.sample(list(cluster.nodes), rng.randint(1, may_lose))
         if len(lost.union(victims)) <= may_lose:
             empty(cluster, *victims)
-        partition_at_random(cluster, chance)
-        simulation.run_for(chance.uniform(0.05, 5.0))
+        partition_at_random(cluster, rng)
+        simulation.run_for(rng.uniform(0.05, 5.0))
     cluster.links.heal()
     load.stop()
     assert simulation.run_until(lambda: not load.unfinished(), 120.0)
@@ -87,14 +87,14 @@ def test_no_acknowledged_write_is_lost_while_a_majority_keeps_its_disks(seed: in
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_without_a_majority_of_the_disks_the_cluster_waits_and_says_why(seed: int) -> None:
-    cluster, chance = new_cluster(seed)
+    cluster, rng = new_cluster(seed)
     wait_until_whole(cluster)
     first, size = bootstraps(cluster), len(cluster.nodes)
-    victims = chance.sample(list(cluster.nodes), chance.randint(size // 2 + 1, size - 1))
+    victims = rng.sample(list(cluster.nodes), rng.randint(size // 2 + 1, size - 1))
     empty(cluster, *victims)
     for _ in range(5):
-        partition_at_random(cluster, chance)
-        cluster.simulation.run_for(chance.uniform(0.05, 8.0))
+        partition_at_random(cluster, rng)
+        cluster.simulation.run_for(rng.uniform(0.05, 8.0))
     cluster.links.heal()
     cluster.simulation.run_for(15.0)
     assert cluster.leader_or_none() is None
@@ -106,9 +106,9 @@ def test_without_a_majority_of_the_disks_the_cluster_waits_and_says_why(seed: in
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_disk_that_is_lost_during_the_bootstrap_makes_no_second_cluster(seed: int) -> None:
-    cluster, chance = new_cluster(seed)
-    cluster.simulation.run_for(chance.uniform(0.0, 0.8))
-    empty(cluster, chance.choice((1, *cluster.nodes)))
+    cluster, rng = new_cluster(seed)
+    cluster.simulation.run_for(rng.uniform(0.0, 0.8))
+    empty(cluster, rng.choice((1, *cluster.nodes)))
     wait_until_whole(cluster)
     assert len(bootstraps(cluster)) == 1
 

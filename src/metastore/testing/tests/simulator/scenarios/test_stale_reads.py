@@ -77,10 +77,10 @@ def test_a_reply_to_a_forwarded_read_request_does_not_confirm_another_read(
         is_slow = (machine_of(source), machine_of(target)) == way
         return 0.05 if is_slow else delay_s(source, target)
 
-    writer, asker = (Connection(play.cluster, node) for node in (successor, ignorant))
+    writer, reader = (Connection(play.cluster, node) for node in (successor, ignorant))
     monkeypatch.setattr(network, "_delay_s", slow_on_that_way)
     play.cluster.links.heal()
-    asker.ask(ReadLevel.LINEARIZABLE)
+    reader.ask(ReadLevel.LINEARIZABLE)
     play.simulation.run_for(0.01)
     writer.write("new")
     play.reader.ask(ReadLevel.LINEARIZABLE)

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from metastore.node.services import space
+from metastore.node.services import quota
 from metastore.node.settings.schema import Settings
 from metastore.node.tests.driven_node import Runtime, ask, errors, put, results
 from metastore.transport.protocol import envelope, schema
@@ -44,7 +44,7 @@ def test_the_reserve_of_a_full_store_has_an_end(
     settings: Settings, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise, any client could ignore the quota with the flag RESERVE."""
-    monkeypatch.setattr(space, "RESERVE_BYTES", 6_000)
+    monkeypatch.setattr(quota, "RESERVE_BYTES", 6_000)
     node = Runtime(replace(settings, quota_bytes=1_000), tmp_path)
     node.lead()
 

@@ -8,7 +8,7 @@ import pytest
 from metastore.node.member_record import MemberRecord
 from metastore.node.membership.registration import (
     TEXT_CHARACTERS_MAX,
-    Application,
+    RegistrationRequest,
     decode_answer_or_none,
     final_error_or_none,
 )
@@ -22,7 +22,7 @@ INFO = (4, "learner", "member", *PLACES, 99, 0, *REPORTED)
 
 
 def test_an_encoded_join_request_decodes_to_the_same_fields() -> None:
-    (change,) = decode_member_request(Application(OWN).encode(None)).changes
+    (change,) = decode_member_request(RegistrationRequest(OWN).encode(None)).changes
     assert change[1:] == (4, "learner", *PLACES, 99, *REPORTED, 1, None)
 
 

@@ -45,7 +45,7 @@ class _Aging:
         return self._revisions[0]
 
 
-class Space:
+class Quota:
     """Every node calls `on_tick`, so that a new leader knows the age of the history."""
 
     def __init__(
