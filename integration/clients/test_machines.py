@@ -13,15 +13,15 @@ from shared_cluster import SharedCluster
 
 from metastore import (
     ClientMisused,
+    CommandRejected,
     Compacted,
     InvalidRequest,
     MachineStopped,
     OutcomeUnknown,
-    Rejected,
     Unavailable,
     aio,
 )
-from metastore.client.client import BlockingSteps
+from metastore.client.client import BlockingBackend
 from metastore.client.machines import command_log, follower
 from metastore.testing import SimulatedCluster
 
@@ -34,7 +34,7 @@ class Journal:
 
     def apply(self, command: Any) -> int:
         if command == "refuse":
-            raise Rejected("refused")
+            raise CommandRejected("refused")
         self.lines.append(command)
         return len(self.lines)
 
@@ -92,7 +92,7 @@ def test_a_declared_exception_is_the_result_of_the_command(simulated: SimulatedC
             return super().apply(command if command == "refuse" else 6 // command)
 
     ann, bob = (simulated.client().state_machine("journal", Dividing()) for _ in range(2))
-    with pytest.raises(Rejected, match="refused"):
+    with pytest.raises(CommandRejected, match="refused"):
         ann.apply("refuse")
     with pytest.raises(ZeroDivisionError):
         ann.apply(0)
@@ -142,13 +142,13 @@ def test_a_process_that_was_far_behind_continues_although_each_read_meets_a_comp
     assert slow.apply(0) == 1
     for number in range(1, 90):
         fast.apply(number)
-    read = BlockingSteps.range
+    read = BlockingBackend.range
 
     async def compact_and_read(*arguments: Any, **options: Any) -> Any:
         client.admin.compact(client.put("other", "").revision)
         return await read(*arguments, **options)
 
-    monkeypatch.setattr(BlockingSteps, "range", compact_and_read)
+    monkeypatch.setattr(BlockingBackend, "range", compact_and_read)
     for number in (90, 91):  # with the saved state, and then with its own one
         monkeypatch.setattr(slow._follower._watch, "get", end_as_compacted)
         assert slow.apply(number) == number + 1

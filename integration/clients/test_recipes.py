@@ -34,7 +34,7 @@ def node(running: LocalCluster) -> LocalCluster:
     """Returns a cluster without keys and leases."""
     with running.client() as client:
         revocations = [ops.lease_revoke(lease) for lease in client.admin.leases()]
-        client.batch([*revocations, ops.delete("", prefix=True)], return_refused=True)
+        client.batch([*revocations, ops.delete("", prefix=True)], return_errors=True)
     return running
 
 

@@ -22,7 +22,7 @@ from metastore import Client, MetastoreError
 from metastore.cli.local.status import agreed_leader, ask_all
 
 DISK_FULL = 8  # exit code of a node
-LOOK_S = 0.05
+POLL_INTERVAL_S = 0.05
 RECOVERY_S = 60.0
 ASK_S = 0.3
 FREE_BYTES_MAX = 30_000  # left on a disk that counts as full
@@ -84,7 +84,7 @@ class Nemesis:
             pending.sort(key=lambda one: one[0])
             if time.monotonic() < pending[0][0]:
                 self._look()
-                time.sleep(LOOK_S)
+                time.sleep(POLL_INTERVAL_S)
                 continue
             _, act = pending.pop(0)
             if isinstance(act, Fault):

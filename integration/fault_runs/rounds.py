@@ -32,7 +32,7 @@ from metastore.testing.histories.history import (
 )
 
 NICE = 15
-LOOK_S = 0.5
+POLL_INTERVAL_S = 0.5
 PROBLEMS_KEPT = 5  # for each round, because one fault causes many problems
 VERDICT = "verdict"
 OVER = "over"  # a file that marks the end of all writes
@@ -98,7 +98,7 @@ def judge_as_they_come(history: Path, clients: Sequence[str]) -> None:
         if is_over and not judged:
             return
         if not judged:
-            time.sleep(LOOK_S)
+            time.sleep(POLL_INTERVAL_S)
 
 
 def judge_again(history: Path) -> Iterator[tuple[str, list[str]]]:

@@ -20,7 +20,7 @@ def node(running: LocalCluster) -> Iterator[LocalCluster]:
     """Returns a cluster without keys and leases. Closes its clients after the test."""
     with running.client(timeout_s=WAIT_S) as client:
         revocations = [ops.lease_revoke(lease) for lease in client.admin.leases()]
-        client.batch([*revocations, ops.delete("", prefix=True)], return_refused=True)
+        client.batch([*revocations, ops.delete("", prefix=True)], return_errors=True)
     yield running
     running.close_clients()
 

@@ -55,7 +55,7 @@ def test_locks_shows_the_holders_and_the_waiters_of_each_kind(
         first.semaphore("seats", 2),
         first.semaphore("seats", 2),
     ):
-        pool.submit(first.semaphore("seats", 2).acquire, WAIT_S)
+        pool.submit(first.semaphore("seats", 2).acquire, timeout_s=WAIT_S)
         rows = eventually("one waits", lambda: len(found := rows_of(node, "locks")) == 6 and found)
         assert [row[:4] for row in rows] == [
             ["chief", "election", "holds", PROCESS],
@@ -78,7 +78,7 @@ def test_a_lock_that_was_waited_for_is_held_since_its_acquisition(
     monkeypatch.setattr(lock, "LONG_WAIT_S", 0.01)
     waiting = second.lock("invoice")
     with ThreadPoolExecutor(1) as pool, first.lock("invoice"):
-        pool.submit(waiting.acquire, WAIT_S)
+        pool.submit(waiting.acquire, timeout_s=WAIT_S)
         (waiter,) = eventually("it waits", lambda: read_locks(first)[0].waiters)
         eventually(
             "it has waited", lambda: (datetime.now(UTC) - waiter.since).total_seconds() > 0.3
@@ -91,7 +91,7 @@ def test_locks_are_found_without_a_scan_among_many_leases(
     first: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first.batch([ops.put(f"cache/{number}", "", ttl_s=600) for number in range(700)])
-    monkeypatch.setattr("metastore.client.client.BlockingSteps.range", None)
+    monkeypatch.setattr("metastore.client.client.BlockingBackend.range", None)
     with first.lock("invoice"):
         assert [one.name for one in read_locks(first)] == [b"invoice"]
 

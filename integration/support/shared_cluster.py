@@ -63,7 +63,7 @@ class SharedCluster:
         """Deletes all keys and leases."""
         with self.client(timeout_s=_WAIT_S) as client:
             revocations = [ops.lease_revoke(lease) for lease in client.admin.leases()]
-            client.batch([*revocations, ops.delete(*ALL_KEYS)], return_refused=True)
+            client.batch([*revocations, ops.delete(*ALL_KEYS)], return_errors=True)
 
 
 class ClusterStarter(ProcessStarter):

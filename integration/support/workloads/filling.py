@@ -24,7 +24,7 @@ def value_of(number: int, size_bytes: int) -> bytes:
 
 def fill(client: Client, count: int, value_bytes: int, start: int = 0) -> None:
     """Writes the keys `start` to `start + count - 1`, with several batches in flight. Raises
-    RequestsFailed if a batch fails.
+    BatchError if a batch fails.
     """
     with client.pipeline(window=16, timeout_s=TIMEOUT_S) as pipeline:
         for numbers in _batches(start, count, value_bytes):

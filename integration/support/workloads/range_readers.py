@@ -12,7 +12,7 @@ from typing import NamedTuple
 from workloads.filling import key_of
 from workloads.moving_keys import MARK, Moved
 
-from metastore import AnswerTooLarge, Client, KeyValue
+from metastore import Client, KeyValue, ResponseTooLarge
 from metastore.client.arguments import prefix_range
 
 RANGE = prefix_range(b"large/")
@@ -41,7 +41,7 @@ def read_by_many(endpoints: Sequence[str], clients: int, in_pages: bool) -> list
                 return look_through(client.scan(*RANGE))
             try:
                 return look_through(client.range(*RANGE).items)
-            except AnswerTooLarge:
+            except ResponseTooLarge:
                 return Found(0, {}, is_refused=True)
 
     with ThreadPoolExecutor(clients) as threads:

@@ -24,7 +24,7 @@ from metastore.client.arguments import Level, prefix_range
 from metastore.client.client import Client
 from metastore.client.errors import InvalidRequest, MetastoreError, OutcomeUnknown, Unavailable
 from metastore.client.pipeline import Future, Pipeline
-from metastore.client.results import BatchResult, Refused
+from metastore.client.results import BatchResult, ErrorResult
 from metastore.transport.protocol import schema
 
 BATCH_KEYS_MAX = 128
@@ -117,7 +117,7 @@ class Loader:
     def _send(self, batch: LineBatch) -> None:
         operations = [schema.put(key, value) for key, value in batch.pairs]
         try:
-            future = self._pipeline.batch(operations, return_refused=True)
+            future = self._pipeline.batch(operations, return_errors=True)
         except InvalidRequest as error:
             raise LoadFailed(f"line {batch.first_line}: {error}") from None
         self._pipeline.send()
@@ -135,9 +135,9 @@ class Loader:
                 self._check_deadline(batch, error)
                 self.repeated_count += 1
                 operations = [schema.put(key, value) for key, value in batch.pairs]
-                future = self._pipeline.batch(operations, return_refused=True)
+                future = self._pipeline.batch(operations, return_errors=True)
         for number, result in zip(batch.line_numbers, results, strict=True):
-            if isinstance(result, Refused):
+            if isinstance(result, ErrorResult):
                 raise LoadFailed(f"line {number}: {result.message}", result.code)
         self._stored_at = time.monotonic()
         self.batches_count += 1

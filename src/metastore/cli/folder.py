@@ -13,7 +13,7 @@ from metastore.client.errors import NodeStopped
 from metastore.embedded import files
 
 STOP_S_MAX = 60.0
-LOOK_S = 0.02
+POLL_INTERVAL_S = 0.02
 _RUN_NODES = ("local", "new", "serve", "gateway", "etcd")
 
 
@@ -85,7 +85,7 @@ def _wait_until_ready(started: files.LastStart, limit_s: float) -> None:
             details = (one.details for one in client.admin.status().values())
             if all(one and not one["waits_for"] for one in details):
                 return
-            time.sleep(LOOK_S)
+            time.sleep(POLL_INTERVAL_S)
 
 
 def _existing_folder(ctx: click.Context) -> Path:
@@ -132,7 +132,7 @@ def keep_stopped(ctx: click.Context, folder: Path) -> None:
             return fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             if stop_node(folder) is None:
-                time.sleep(LOOK_S)
+                time.sleep(POLL_INTERVAL_S)
             else:
                 warn("the node was stopped; the programs that use the folder start it again later")
 

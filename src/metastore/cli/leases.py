@@ -155,4 +155,4 @@ def list_(ctx: click.Context, output: str) -> None:
 
 
 def _perform(client: Client, operation: Operation, expected: type[Result]) -> Result:
-    return decode_only(client.batch([operation], return_refused=True), expected)
+    return decode_only(client.batch([operation], return_errors=True), expected)

@@ -18,7 +18,7 @@ from metastore.cli.addresses import open_client
 from metastore.cli.exit_codes import ExitCode, fail, warn
 from metastore.cli.process_tree import guard, stop_tree, tree_of
 from metastore.cli.terminal.interrupts import (
-    LOOK_S_MAX,
+    POLL_INTERVAL_S_MAX,
     hold,
     interrupted_by_sigterm,
     until_interrupted,
@@ -88,7 +88,7 @@ def lock(
         stack.enter_context(interrupted_by_sigterm())
         client = stack.enter_context(open_client(ctx))
         held = client.lock(os.fsencode(name), ttl_s=ttl_s)
-        if not held.acquire(wait_s):
+        if not held.acquire(timeout_s=wait_s):
             fail(f"the lock {name!r} was not free in time", ExitCode.NOT_HELD)
         stack.push(held)
         if not command:
@@ -119,7 +119,7 @@ def _run(command: Sequence[str], held: Lock, ttl_s: int) -> int:
         relay.begin(process)
         while (remaining_s := held.remaining()) > stop_s:
             try:
-                code = process.wait(min(remaining_s - stop_s, LOOK_S_MAX))
+                code = process.wait(min(remaining_s - stop_s, POLL_INTERVAL_S_MAX))
             except subprocess.TimeoutExpired:
                 continue
             # A shell ends at a signal without passing it on, and its children would lose the lock.

@@ -18,7 +18,7 @@ from metastore.client.coroutine_runner import run
 from metastore.client.errors import Unavailable
 from metastore.client.members import Change, MemberRole
 from metastore.client.process_bound import ProcessBound
-from metastore.client.recipes.steps import Steps
+from metastore.client.recipes.backend import Backend
 from metastore.client.results import (
     AlarmList,
     HashResult,
@@ -45,8 +45,8 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-class AdminSteps(Steps, Protocol):
-    """The steps that the threaded and the asyncio client implement for the administration."""
+class AdminBackend(Backend, Protocol):
+    """A backend with the additional calls that the administration needs."""
 
     discovery: Discovery
 
@@ -76,16 +76,16 @@ class AsyncAdmin(ProcessBound):
     or a token of a user with the role root. Client lists the other errors.
     """
 
-    def __init__(self, steps: AdminSteps) -> None:
-        self._steps = steps
+    def __init__(self, backend: AdminBackend) -> None:
+        self._backend = backend
 
     def __repr__(self) -> str:
-        return f"<AsyncAdmin of {self._steps.discovery.addresses}>"
+        return f"<AsyncAdmin of {self._backend.discovery.addresses}>"
 
     @property
     def cluster_id(self) -> int:
         """The id of the cluster, or 0 if the client has not reached a node yet."""
-        return self._steps.discovery.cluster_id
+        return self._backend.discovery.cluster_id
 
     async def known_nodes(self, *, timeout_s: float | None = None) -> tuple[MemberAddresses, ...]:
         """Returns the nodes of the cluster, sorted by node id, as last reported by a node.
@@ -93,8 +93,8 @@ class AsyncAdmin(ProcessBound):
         This call needs no Raft leader, and the list can be outdated. `client` is "" for a restored
         member that has not started yet. Raises Unavailable if no node answers in time.
         """
-        discovery = self._steps.discovery
-        if not await self._steps.greet_nodes(
+        discovery = self._backend.discovery
+        if not await self._backend.greet_nodes(
             lambda: bool(discovery.members), self._limit(timeout_s)
         ):
             raise Unavailable(f"no node answered; {discovery.reason}")
@@ -106,10 +106,12 @@ class AsyncAdmin(ProcessBound):
         The status of a node that does not answer in time has an `error`. Raises Unavailable if the
         client has no member list and no node answers.
         """
-        deadline = self._steps.now() + self._limit(timeout_s)
+        deadline = self._backend.now() + self._limit(timeout_s)
         nodes = await self.known_nodes(timeout_s=timeout_s)
         addresses = [node.status for node in nodes]
-        replies = await self._steps.ask_statuses(addresses, max(0, deadline - self._steps.now()))
+        replies = await self._backend.ask_statuses(
+            addresses, max(0, deadline - self._backend.now())
+        )
         return {node.node_id: decode_status(node.node_id, replies[node.status]) for node in nodes}
 
     async def members(
@@ -270,10 +272,10 @@ class AsyncAdmin(ProcessBound):
         If the cause still exists, the alarm or quarantine returns. NOSPACE returns at once, and the
         quarantine of a replica that differs returns at the next comparison of all replicas.
         """
-        deadline = self._steps.now() + self._limit(timeout_s)
+        deadline = self._backend.now() + self._limit(timeout_s)
         if found := await self.alarms(timeout_s=timeout_s):
             operations = ops.clearing(found.alarms, found.quarantined)
-            results = await self._steps.perform(operations, deadline - self._steps.now())
+            results = await self._backend.perform(operations, deadline - self._backend.now())
             check_batch(operations, results)
         return found
 
@@ -284,12 +286,16 @@ class AsyncAdmin(ProcessBound):
         timeout_s: float | None,
         level: Level = "linearizable",
     ) -> T:
-        return decode_only(await self._steps.perform([operation], timeout_s, to_level(level)), kind)
+        return decode_only(
+            await self._backend.perform([operation], timeout_s, to_level(level)), kind
+        )
 
     def _limit(self, timeout_s: float | None, default_s_min: float = 0.0) -> float:
         """Returns the seconds that a call may take."""
         check_timeout(timeout_s)
-        return max(self._steps.keeper.timeout_s, default_s_min) if timeout_s is None else timeout_s
+        return (
+            max(self._backend.keeper.timeout_s, default_s_min) if timeout_s is None else timeout_s
+        )
 
 
 def _blocking(
@@ -307,11 +313,11 @@ def _blocking(
 class Admin(ProcessBound):
     """The calls of `client.admin` for the threaded client. AsyncAdmin describes them."""
 
-    def __init__(self, steps: AdminSteps) -> None:
-        self._admin = AsyncAdmin(steps)
+    def __init__(self, backend: AdminBackend) -> None:
+        self._admin = AsyncAdmin(backend)
 
     def __repr__(self) -> str:
-        return f"<Admin of {self._admin._steps.discovery.addresses}>"
+        return f"<Admin of {self._admin._backend.discovery.addresses}>"
 
     @property
     def cluster_id(self) -> int:

@@ -51,6 +51,7 @@ from metastore.client.ops import Operation
 from metastore.client.paging import scan_pages
 from metastore.client.pipeline import WINDOW_COUNT, Pipeline
 from metastore.client.process_bound import ProcessBound
+from metastore.client.recipes.backend import Backend
 from metastore.client.recipes.barrier import Barrier
 from metastore.client.recipes.contender import TTL_S, LockOptions
 from metastore.client.recipes.counter import Counter
@@ -60,7 +61,6 @@ from metastore.client.recipes.lease import Lease
 from metastore.client.recipes.lock import Lock, Semaphore
 from metastore.client.recipes.mirror import Mirror
 from metastore.client.recipes.registry import Registry
-from metastore.client.recipes.steps import Steps
 from metastore.client.recipes.work_queue import Queue, QueueOptions
 from metastore.client.results import (
     BatchResult,
@@ -197,7 +197,7 @@ class Client(BaseClient):
     @property
     def admin(self) -> Admin:
         """The administration of the cluster: status, members, tokens, compaction and alarms."""
-        return Admin(BlockingSteps(self))
+        return Admin(BlockingBackend(self))
 
     def put(
         self,
@@ -256,8 +256,8 @@ class Client(BaseClient):
         sort_order: "none", "ascend" or "descend".
         sort_target: "key", "version", "create", "mod" or "value".
 
-        Raises Compacted if the revision was compacted. Raises AnswerTooLarge if the result does not
-        fit one message.
+        Raises Compacted if the revision was compacted. Raises ResponseTooLarge if the result does
+        not fit one message.
         """
         operation = ops.range(key, range_end, **options)
         return decode_only(self._do([operation], timeout_s, to_level(level)), RangeResult)
@@ -342,20 +342,20 @@ class Client(BaseClient):
         self,
         operations: Sequence[Operation],
         *,
-        return_refused: bool = False,
+        return_errors: bool = False,
         level: Level = "linearizable",
         timeout_s: float | None = None,
     ) -> list[BatchResult]:
         """Applies operations in order, each at its own revision. `ops` creates operations. A batch
         is not a transaction.
 
-        Raises RequestsFailed if the cluster refused some of the operations. The other operations
-        were applied. With `return_refused`, the results contain a Refused for each refused
+        Raises BatchError if the cluster refused some of the operations. The other operations
+        were applied. With `return_errors`, the results contain an ErrorResult for each refused
         operation instead.
         """
         check_operations("operations", operations)
         results = self._do(operations, timeout_s, to_level(level))
-        return results if return_refused else check_batch(operations, results)
+        return results if return_errors else check_batch(operations, results)
 
     def pipeline(self, *, window: int = WINDOW_COUNT, timeout_s: float | None = None) -> Pipeline:
         """Returns a pipeline, which sends requests without waiting for each reply. The end of its
@@ -397,7 +397,7 @@ class Client(BaseClient):
         """
         check_callback("on_lost", on_lost)
         return run(
-            Lease._grant(self._lock_steps(), ttl_s, lease_id, keep_alive, on_lost, timeout_s)
+            Lease._grant(self._make_backend(), ttl_s, lease_id, keep_alive, on_lost, timeout_s)
         )
 
     def time_to_live(
@@ -433,9 +433,9 @@ class Client(BaseClient):
         stream = make_stream(key, range_end, self._namespace, **options)
         return open_watch(self._driver, stream, self._limit(timeout_s), self._namespace)
 
-    def _lock_steps(self) -> Steps:
-        """Returns the steps of locks and elections; see recipes/steps.py."""
-        return BlockingSteps(self)
+    def _make_backend(self) -> Backend:
+        """Returns the backend of the recipes; see recipes/backend.py."""
+        return BlockingBackend(self)
 
     def lock(
         self, name: str | bytes, *, blocking: bool = True, **options: Unpack[LockOptions]
@@ -679,9 +679,9 @@ def make_call(
     return call
 
 
-class BlockingSteps(Steps):
-    """The steps of the recipes and of `admin` for the threaded client. Each step blocks the thread
-    and never suspends the coroutine (see coroutine_runner.py)."""
+class BlockingBackend(Backend):
+    """The backend of the recipes and of `admin` for the threaded client. Each call blocks the
+    thread and never suspends the coroutine (see coroutine_runner.py)."""
 
     def __init__(self, client: Client) -> None:
         self._client = client._origin or client

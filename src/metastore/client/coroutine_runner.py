@@ -1,9 +1,9 @@
 """Runs coroutines without an event loop.
 
 The threaded and the asyncio client share the code for watches, scans, locks and elections. This
-code consists of coroutines that call steps. The steps of the asyncio client suspend the coroutine
-while they wait. The steps of the threaded client block the thread and never suspend. So `run` is a
-plain call of the coroutine, and `run_each` is a plain iteration.
+code consists of coroutines that call a backend. The backend of the asyncio client suspends the
+coroutine while it waits. The backend of the threaded client blocks the thread and never suspends.
+So `run` is a plain call of the coroutine, and `run_each` is a plain iteration.
 """
 
 import threading
@@ -25,7 +25,7 @@ def run(coroutine: Coroutine[Any, Any, T]) -> T:
         result: T = stop.value
         return result
     coroutine.close()
-    raise RuntimeError("a step of the threaded client tried to suspend")
+    raise RuntimeError("a coroutine of the threaded client tried to suspend")
 
 
 class SharedIterator(ForkAware, Iterator[T]):

@@ -16,15 +16,15 @@
     │       └── Compacted      the revision was compacted: read the current state and continue there
     ├── ProgrammingError       the program is wrong: correct the program, a retry cannot help
     │   ├── InvalidRequest     an argument is wrong, and the message names it
-    │   │   └── AnswerTooLarge the result does not fit into one message: set a limit, or use scan
+    │   │   └── ResponseTooLarge   the result exceeds one message: set a limit, or use scan
     │   ├── SettingsInvalid    a setting of `open` is wrong, and the message names it
     │   └── ClientMisused      a client used in a signal handler, or an unheld lock
     │       └── ClientClosed   a client used after close(): create a new one
-    ├── Rejected               a state machine refused a command: this is the result of the command
+    ├── CommandRejected        a state machine refused a command: this is the result of the command
     ├── MachineStopped         the copy of a state machine cannot go on: the message has the remedy
     ├── NodeStopped            the node of `open` cannot run: remove the cause
     │   └── BindFailed         an address is in use, or not of this machine: choose another one
-    └── RequestsFailed         a group: some of several requests failed, each with an error above
+    └── BatchError             a group: some of several requests failed, each with an error above
 
 In a retry loop, catch OperationalError or one of its subclasses, but never MetastoreError.
 Otherwise the loop would hide mistakes in the program. All errors can be pickled.
@@ -93,7 +93,7 @@ class OutcomeUnknown(OperationalError):
 
 
 @dataclass(frozen=True, slots=True)
-class FailedRequest:
+class FailedItem:
     """One request of a pipeline, or one operation of a batch, that failed.
 
     number: the position of the request or operation, starting at 0.
@@ -113,15 +113,15 @@ class FailedRequest:
         return f"number {self.number}{key}: {self.error}"
 
 
-class RequestsFailed(ExceptionGroup[MetastoreError], MetastoreError):
+class BatchError(ExceptionGroup[MetastoreError], MetastoreError):
     """Some requests of a pipeline, or some operations of a batch, failed. The others succeeded.
 
     `failures` contains the failed ones in their order. `except*` works as for every ExceptionGroup.
     """
 
-    failures: tuple[FailedRequest, ...]
+    failures: tuple[FailedItem, ...]
 
-    def __new__(cls, summary: str, failures: Sequence[FailedRequest]) -> "RequestsFailed":
+    def __new__(cls, summary: str, failures: Sequence[FailedItem]) -> "BatchError":
         """Adds the first failure to the text of `summary`."""
         text = f"{summary}; the first is {failures[0]}; `failures` lists all of them"
         group = super().__new__(cls, text, [failure.error for failure in failures])
@@ -130,7 +130,7 @@ class RequestsFailed(ExceptionGroup[MetastoreError], MetastoreError):
 
     def derive(  # type: ignore[override]
         self, errors: Sequence[MetastoreError]
-    ) -> "RequestsFailed":
+    ) -> "BatchError":
         # The error of a failed batch is a group, of which `errors` may contain only a part.
         parts = {id(leaf): error for error in errors for leaf in _leaves(error)}
         failures = []
@@ -139,13 +139,13 @@ class RequestsFailed(ExceptionGroup[MetastoreError], MetastoreError):
             if found:
                 failures.append(replace(failure, error=found[0]))
         if len(failures) == len(self.failures):
-            return RequestsFailed(self.args[0], failures)
-        return RequestsFailed(f"{len(failures)} of {len(self.failures)} failures", failures)
+            return BatchError(self.args[0], failures)
+        return BatchError(f"{len(failures)} of {len(self.failures)} failures", failures)
 
 
 def _leaves(error: Exception) -> list[Exception]:
     """Returns the errors of a group and of the groups in it, or the error itself."""
-    if not isinstance(error, RequestsFailed):
+    if not isinstance(error, BatchError):
         return [error]
     return [leaf for inner in error.exceptions for leaf in _leaves(inner)]
 
@@ -167,7 +167,7 @@ class LeaseLost(OperationalError):
         self.reason = reason
 
 
-class Rejected(MetastoreError):
+class CommandRejected(MetastoreError):
     """Raise this error, or a subclass, in `apply` of a state machine to refuse a command.
 
     The caller of ReplicatedMachine.apply gets the error, and all copies go on with the next
@@ -245,7 +245,7 @@ class InvalidRequest(ProgrammingError):
         self.code = code
 
 
-class AnswerTooLarge(InvalidRequest):
+class ResponseTooLarge(InvalidRequest):
     """The result of a read is too large for one message."""
 
 

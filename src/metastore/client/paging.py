@@ -4,7 +4,7 @@ from collections.abc import AsyncGenerator, Callable, Coroutine
 from typing import Any
 
 from metastore.client.arguments import Level
-from metastore.client.errors import AnswerTooLarge, Compacted
+from metastore.client.errors import Compacted, ResponseTooLarge
 from metastore.client.results import KeyValue, RangeResult
 
 PAGE_BYTES = 256 << 10  # the intended size, estimated from the keys of the previous page
@@ -33,7 +33,7 @@ async def scan_pages(
     key_after: returns the first key of the next page, given the last key of a page. The function
         may skip keys.
 
-    Raises Compacted if the revision is compacted during the scan, and AnswerTooLarge if a single
+    Raises Compacted if the revision is compacted during the scan, and ResponseTooLarge if a single
     key does not fit into one message.
     """
     limit = PAGE_KEYS_FIRST
@@ -48,7 +48,7 @@ async def scan_pages(
                 no_count=True,  # counting would read the whole range for every page
                 level=level,
             )
-        except AnswerTooLarge:
+        except ResponseTooLarge:
             if limit == 1:
                 raise
             limit = max(1, limit // 8)

@@ -17,12 +17,12 @@ from metastore.client.comparisons import Comparison
 from metastore.client.connections.connection import PendingRequest, decode_call
 from metastore.client.connections.driver import Driver
 from metastore.client.errors import (
+    BatchError,
     ClientClosed,
     ClientMisused,
-    FailedRequest,
+    FailedItem,
     InvalidRequest,
     MetastoreError,
-    RequestsFailed,
     Unavailable,
 )
 from metastore.client.namespace import WHOLE_STORE, Namespace
@@ -115,7 +115,7 @@ class Pipeline(ProcessBound):
     in flight at a time, and at most 8 MiB if they are large. A request leaves a
     few milliseconds after it was added, or earlier together with others.
 
-    The end of the `with` block waits for all requests and raises RequestsFailed if any of them
+    The end of the `with` block waits for all requests and raises BatchError if any of them
     failed. A failure that the program has already received from its future, by `result` or
     `exception`, counts as handled. Such a failure is not raised again. If the block itself raises
     an exception, the program gets this exception, and requests that were not sent yet are not sent.
@@ -184,19 +184,19 @@ class Pipeline(ProcessBound):
         self,
         operations: Sequence[ops.Operation],
         *,
-        return_refused: bool = False,
+        return_errors: bool = False,
         level: Level = "linearizable",
     ) -> "Future[list[BatchResult]]":
         """Adds a batch of operations in one request, see Client.batch."""
         check_operations("operations", operations)
 
         def decode(results: list[BatchResult]) -> list[BatchResult]:
-            return results if return_refused else check_batch(operations, results)
+            return results if return_errors else check_batch(operations, results)
 
         return self._add(operations, decode, to_level(level))
 
     def finish(self) -> None:
-        """Waits until every request has ended. Raises RequestsFailed with the failures that the
+        """Waits until every request has ended. Raises BatchError with the failures that the
         program has not received yet."""
         with suppress(ClientClosed):  # `close` has ended the requests
             self.send()
@@ -205,12 +205,12 @@ class Pipeline(ProcessBound):
             failed, self._failed = self._failed, []
         # Remove the tracebacks, which show only internal functions of this client.
         found = [
-            FailedRequest(*future._request, error.with_traceback(None))
+            FailedItem(*future._request, error.with_traceback(None))
             for future in failed
             if not future._is_failure_received and (error := future.exception())
         ]
         if found:
-            raise RequestsFailed(f"{len(found)} of {self._added_count} requests failed", found)
+            raise BatchError(f"{len(found)} of {self._added_count} requests failed", found)
 
     def send(self) -> None:
         """Sends all added requests now instead of a few milliseconds later. Does not wait for

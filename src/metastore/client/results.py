@@ -10,14 +10,14 @@ from typing import Any, TypeAlias, TypeVar, cast, get_origin, overload
 
 from metastore.base.decoding import checked
 from metastore.client.errors import (
+    BatchError,
     ClusterCorrupt,
     Compacted,
-    FailedRequest,
+    FailedItem,
     InvalidRequest,
     MetastoreError,
     PermissionDenied,
     RequestRefused,
-    RequestsFailed,
     WrongVersion,
 )
 from metastore.client.tokens import TokenList, decode_tokens
@@ -264,7 +264,7 @@ class AlarmList:
 
 
 @dataclass(frozen=True, slots=True)
-class Refused:
+class ErrorResult:
     """An operation of a batch that the cluster refused. This does not undo the other operations of
     the batch. `code` is a status code of gRPC."""
 
@@ -365,7 +365,7 @@ BatchResult: TypeAlias = (
     | LeaderMoved
     | ReplicaCheck
     | TokenList
-    | Refused
+    | ErrorResult
 )
 
 
@@ -474,19 +474,19 @@ def decode_only(results: list[BatchResult], expected: type[Value]) -> Value:
 
 
 def decode_result(operation: Operation, result: Sequence[Any]) -> BatchResult:
-    """Decodes the result of one operation. Returns Refused if the operation was refused."""
+    """Decodes the result of one operation. Returns ErrorResult if the operation was refused."""
     if result[0] != Code.OK:
-        return Refused(int(result[0]), plain_words(str(result[1])))
+        return ErrorResult(int(result[0]), plain_words(str(result[1])))
     return _DECODERS[operation[0]](operation, result)
 
 
 def raise_if_refused(result: BatchResult) -> None:
     """Raises the error of a refused operation (see `error_of`). Otherwise, does nothing."""
-    if isinstance(result, Refused):
+    if isinstance(result, ErrorResult):
         raise error_of(result)
 
 
-def error_of(refused: Refused) -> MetastoreError:
+def error_of(refused: ErrorResult) -> MetastoreError:
     """Returns the error for a refused operation: InvalidRequest if the operation can never succeed,
     else RequestRefused or one of its subclasses."""
     code, message = refused.code, refused.message
@@ -518,14 +518,14 @@ def decode_get(results: list[BatchResult]) -> KeyValue | None:
 
 
 def check_batch(operations: Sequence[Operation], results: list[BatchResult]) -> list[BatchResult]:
-    """Returns the results. Raises RequestsFailed if the cluster refused any of the operations."""
+    """Returns the results. Raises BatchError if the cluster refused any of the operations."""
     failures = []
     for number, result in enumerate(results):
         try:
             raise_if_refused(result)
         except MetastoreError as error:
             plain = error.with_traceback(None)
-            failures.append(FailedRequest(number, [operations[number]], plain))
+            failures.append(FailedItem(number, [operations[number]], plain))
     if failures:
-        raise RequestsFailed(f"{len(failures)} of {len(results)} operations failed", failures)
+        raise BatchError(f"{len(failures)} of {len(results)} operations failed", failures)
     return results

@@ -69,7 +69,7 @@ class UserReads:
         try:
             results = await self._link.ask_all(self._caller, operations, level=self._level)
         except ResultTooLarge as error:
-            raise errors.AnswerTooLarge(error.message) from None
+            raise errors.ResponseTooLarge(error.message) from None
         return list(map(decode_result, operations, results))
 
     async def range(self, key: bytes, range_end: bytes, **options: Any) -> RangeResult:

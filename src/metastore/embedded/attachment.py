@@ -31,7 +31,7 @@ LOG = logging.getLogger("metastore.client")
 START_S_MAX = 60.0  # a node with much data reads it first
 TURN_S_MAX = 2.0  # after this time, a process no longer waits for another one that starts the node
 FORK_S_MAX = 0.1  # that the first connection of a forked process waits for its link
-LOOK_S = 0.005  # between two attempts to connect during this wait
+POLL_INTERVAL_S = 0.005  # between two attempts to connect during this wait
 ATTEMPTS_MAX = 20  # to reach a node, which can be stopping or be replaced at that moment
 RESTART_S_MIN = 1.0  # between two starts of a node that fails again and again
 RESTART_S_MAX = 30.0  # the same, while no call waits for the node
@@ -216,7 +216,7 @@ def _connect_or_none(folder: Path, start: files.Start) -> socket.socket | None:
                 if (link := files.connect_or_none(folder)) is None:
                     _start_host(folder, start)
                 return link or files.connect_or_none(folder)
-        time.sleep(LOOK_S)
+        time.sleep(POLL_INTERVAL_S)
     return link
 
 

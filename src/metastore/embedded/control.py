@@ -35,7 +35,7 @@ from metastore.node.storage.identity import IDENTITY_FILE
 LOG = logging.getLogger("metastore.folder")
 LINGER_S = 5.0  # a sole node outlives its last user by this time, so a reload does not restart it
 LOG_BYTES_MAX = 5 << 20
-LOOK_S = 1.0  # between two looks at the files of the folder
+POLL_INTERVAL_S = 1.0  # between two looks at the files of the folder
 SEND_S_MAX = 1.0
 CLOSED_LEASES_MAX = 16  # of the closed clients of one process; older ones must expire
 
@@ -104,7 +104,7 @@ class Control:
         try:
             while True:
                 with self._lock:
-                    pause_s = min(self._stop_if_unused(), LOOK_S)
+                    pause_s = min(self._stop_if_unused(), POLL_INTERVAL_S)
                     self._check_folder()
                     _rotate_log()
                 for key, _ in self._selector.select(pause_s):
@@ -218,11 +218,11 @@ class Control:
     def _stop_if_unused(self) -> float:
         """Returns the seconds until the next look."""
         if self._users or self._is_stopping or not self._is_alone():
-            return LOOK_S
+            return POLL_INTERVAL_S
         if (left_s := self._unused_since + LINGER_S - time.monotonic()) > 0:
             return left_s
         self._stop("no process uses the folder")
-        return LOOK_S
+        return POLL_INTERVAL_S
 
     def _stop(self, reason: str, successor: files.Start | None = None) -> None:
         """Users that connect from now on wait for the next node."""

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from metastore.node.settings.schema import Settings
 
 LOCK_S_MAX = 50.0  # for the node before this one to stop
-LOOK_S = 0.01
+POLL_INTERVAL_S = 0.01
 ADDRESSES_MAX = 5  # that are tried in turn, if other processes are faster in taking them
 _PLACING = ("members", "address", "listen", "join", "config")
 _OF_CLUSTER = ("members", "join", "config")
@@ -80,7 +80,7 @@ def _lock() -> int:
             return lock
         if files.connect_or_none(Path()) is not None:
             sys.exit()
-        time.sleep(LOOK_S)
+        time.sleep(POLL_INTERVAL_S)
     sys.exit(f"the previous node does not stop; see {files.LOG}")
 
 

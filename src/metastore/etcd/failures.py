@@ -42,7 +42,7 @@ def translated(error: errors.MetastoreError) -> ApiError:
     text = _without_address(str(error))
     if isinstance(error, errors.Compacted):
         return WatchCompacted(error.revision)
-    if isinstance(error, errors.AnswerTooLarge):
+    if isinstance(error, errors.ResponseTooLarge):
         return ResultTooLarge(text)
     if isinstance(error, errors.ReplicaCorrupt):
         return ApiError(Status.DATA_LOSS, CORRUPT_CLUSTER)

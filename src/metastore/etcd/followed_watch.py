@@ -65,7 +65,7 @@ class FollowedWatch:
         batch = self._batches.popleft()
         self._read_count += bool(batch.events)
         if self._read_count * 2 >= CREDIT_FRAMES:
-            self._bridge.give_back((self.stream, self._read_count))
+            self._bridge.acknowledge((self.stream, self._read_count))
             self._read_count = 0
         return batch
 

@@ -29,12 +29,12 @@ BACKLOG = 1024  # connections that wait to be accepted
 # same time in addition.
 FIRST_BYTES_S = 20.0
 CLOSE_S = 1.0  # for the connections to end
-LEFT_LOOK_S = 2.0  # between two checks whether a client has left while its connection is not read
+LEFT_POLL_S = 2.0  # between two checks whether a client has left while its connection is not read
 KEEPALIVE_IDLE_S = 30  # of TCP, to detect clients that disappeared without closing the connection
 KEEPALIVE_COUNT = 4
 # Without a TCP acknowledgement of sent data, until the client counts as disappeared.
 UNACKNOWLEDGED_S = KEEPALIVE_IDLE_S * (KEEPALIVE_COUNT + 1)
-UNACKNOWLEDGED_LOOK_S = 30.0  # between two checks of all connections
+UNACKNOWLEDGED_POLL_S = 30.0  # between two checks of all connections
 
 DESCRIPTORS_KEPT = 128  # for all other files of the process
 
@@ -206,7 +206,7 @@ class _HttpSide(asyncio.Protocol):
         self._connection.connection_lost(error)
 
     def _check_later(self) -> None:
-        self._timer = asyncio.get_running_loop().call_later(LEFT_LOOK_S, self._check_client)
+        self._timer = asyncio.get_running_loop().call_later(LEFT_POLL_S, self._check_client)
 
     def _check_client(self) -> None:
         """Closes the connection if the client has left. The HTTP server does not read while many
@@ -345,7 +345,7 @@ class Listener:
     async def _end_vanished(self) -> None:
         """Ends the connections of clients that disappeared while data were on the way to them."""
         while True:
-            await asyncio.sleep(UNACKNOWLEDGED_LOOK_S)
+            await asyncio.sleep(UNACKNOWLEDGED_POLL_S)
             for connection in tuple(self._connections):
                 if connection.has_vanished():
                     connection.abort()

@@ -47,7 +47,7 @@ LISTED_PAUSE_S = 0.05
 CATCH_UP_S = 1.0  # the time limit of `current_status`
 CATCH_UP_PAUSE_S = 0.02
 SHARED_MAX = 100  # users whose idle SharedRequests are kept
-LOOK_S = 1.0  # between two checks whether the own node is back
+POLL_INTERVAL_S = 1.0  # between two checks whether the own node is back
 _log = logging.getLogger("metastore.etcd")
 _PROBE: Operation = range_(b"\0")  # a read of one key, which normally does not exist
 _ANONYMOUS = auth_ops.as_user("", 1 << 62)  # no user was looked up, so no revision is too new
@@ -441,7 +441,9 @@ class NodeClient:
         performing = asyncio.ensure_future(self._bridge.perform(call))
         try:
             while not (await asyncio.wait((performing,), timeout=self._timeout_s))[0]:
-                status = (await self.statuses((self.status_address,), LOOK_S))[self.status_address]
+                status = (await self.statuses((self.status_address,), POLL_INTERVAL_S))[
+                    self.status_address
+                ]
                 if not (status.get("leader_id") or performing.done()):
                     raise ApiError(Status.UNAVAILABLE, TIMED_OUT)
             await performing
@@ -451,9 +453,9 @@ class NodeClient:
     def _look_for_own_node(self, now: float) -> None:
         """Sends a read to the own node while it is not reachable. Calls can succeed without this
         node. But only its own reply shows that the node is back, perhaps with another id."""
-        self._next_look_at = now + LOOK_S
+        self._next_look_at = now + POLL_INTERVAL_S
         with suppress(errors.MetastoreError):  # the call that caused this check reports the error
-            self._bridge.send(PendingRequest((_PROBE,), ReadLevel.LOCAL, now + LOOK_S))
+            self._bridge.send(PendingRequest((_PROBE,), ReadLevel.LOCAL, now + POLL_INTERVAL_S))
 
 
 def _checked(result: Sequence[Any]) -> Sequence[Any]:

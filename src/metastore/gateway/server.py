@@ -32,7 +32,7 @@ from metastore.transport.addresses import parse_node_address
 
 GRACE_S = 1.0  # for running calls when the gateway stops
 REACH_S = 3600.0  # a node may take long to recover, and its gateway waits for it
-LEADER_LOOK_S = 0.5
+LEADER_POLL_S = 0.5
 # A node that does not reply within this time counts as a node without a leader. On a busy machine,
 # a second is not enough, and all watches of Kubernetes would end when it can least afford this.
 LEADER_ANSWER_S = 6.0
@@ -139,4 +139,4 @@ async def _report_leader(
         if has_leader or now - led_at >= LEADERLESS_S:
             server.set_leader(has_leader)
             web.set_leader(has_leader)
-        await asyncio.sleep(LEADER_LOOK_S)
+        await asyncio.sleep(LEADER_POLL_S)

@@ -335,7 +335,7 @@ class LocalCluster(Nodes):
             for at in range(0, len(leases), _REVOKED_AT_ONCE):
                 # A lease that has expired in the meantime is refused, which is fine.
                 revokes = [ops.lease_revoke(lease) for lease in leases[at : at + _REVOKED_AT_ONCE]]
-                client.batch(revokes, return_refused=True)
+                client.batch(revokes, return_errors=True)
             while found := client.range(*ALL_KEYS, limit=_DELETED_AT_ONCE, keys_only=True).items:
                 client.delete_range(found[0].key, found[-1].key + b"\0")
         self.settle()

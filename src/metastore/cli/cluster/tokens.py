@@ -102,7 +102,7 @@ def _check_newest(cluster_keys: Iterable[str], statuses: Mapping[str, Mapping[st
 
 def _make_admin(client: Client, name: str) -> None:
     """Gives the role root to a user. Creates the user, without a password, if necessary."""
-    client.batch([auth(AuthAction.USER_ADD, name, b"")], return_refused=True)  # it may exist
+    client.batch([auth(AuthAction.USER_ADD, name, b"")], return_errors=True)  # it may exist
     client.batch([auth(AuthAction.USER_GRANT, name, ROOT)])
 
 

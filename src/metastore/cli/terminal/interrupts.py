@@ -11,7 +11,7 @@ from metastore.cli.terminal.printing import write_line_now
 from metastore.client.recipes.contender import Contender
 from metastore.client.recipes.lock import Lock
 
-LOOK_S_MAX = 1.0  # seconds between two checks of a lease
+POLL_INTERVAL_S_MAX = 1.0  # seconds between two checks of a lease
 STANDARD_OUTPUT = 1
 
 
@@ -76,4 +76,4 @@ def hold(held: Contender | Lock, line: bytes) -> None:
         write_line_now(line)
         while True:
             held.check()
-            never.wait(min(held.remaining(), LOOK_S_MAX))
+            never.wait(min(held.remaining(), POLL_INTERVAL_S_MAX))

@@ -200,7 +200,7 @@ def test_the_command_is_stopped_before_another_client_can_get_the_lock(
         return 0.5 if os.path.exists("runs") else 60.0
 
     monkeypatch.setattr(Lock, "remaining", be_short_once_it_runs)
-    monkeypatch.setattr(lock, "LOOK_S_MAX", 0.01)
+    monkeypatch.setattr(lock, "POLL_INTERVAL_S_MAX", 0.01)
     script = "trap 'touch asked-to-end' TERM; echo $$ > runs; while :; do sleep 0.01; done"
     found = run("lock", "jobs", "--", "sh", "-c", script)
     assert found.exit_code == 75

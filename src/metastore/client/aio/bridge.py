@@ -16,7 +16,7 @@ from functools import partial
 from typing import TypeAlias, TypeVar
 
 from metastore.base import clock
-from metastore.client.aio.driver_thread import DriverThread, Lent, Order, Wait
+from metastore.client.aio.driver_thread import Callback, DriverThread, Lent, Wait
 from metastore.client.connections.connection import PendingRequest, unknown_write
 from metastore.client.connections.driver import Driver, Predicate
 from metastore.client.connections.routing import UNANSWERED_MAX
@@ -31,8 +31,8 @@ Waiting: TypeAlias = "asyncio.Future[None]"
 Follower: TypeAlias = Callable[[Sequence[EventBatch], MetastoreError | None], None]
 
 
-class Turns:
-    """The turns of the writes in one event loop, in the order of the calls.
+class WriteWindow:
+    """Limits the writes in flight of one event loop, and admits them in the order of the calls.
 
     A session can have UNANSWERED_MAX writes without a reply, so later writes wait for their turn. A
     program can therefore pass any number of writes to `asyncio.gather`.
@@ -43,7 +43,7 @@ class Turns:
         self._waiting: deque[asyncio.Future[None]] = deque()  # also those that gave up
         self._served_count = 0  # writes that have ended without an error
 
-    async def take(self, call: PendingRequest) -> None:
+    async def acquire(self, call: PendingRequest) -> None:
         """Waits until the call can be sent.
 
         If the cluster serves other writes during the wait, the time limit of the call begins with
@@ -85,7 +85,7 @@ class Turns:
                 )
             served_count, may_wait_again = self._served_count, True
 
-    def give_back(self, call: PendingRequest) -> None:
+    def release(self, call: PendingRequest) -> None:
         """Ends the turn of the call, so that the next write can be sent."""
         self._served_count += call.is_done and call.error is None
         self._pass_on()
@@ -116,18 +116,18 @@ class Bridge(ForkAware):
         self._pending: dict[Waiting, PendingRequest | None] = {}
         # Each with the time of the call, in seconds of the driver's `now()`.
         self._unsent: list[tuple[PendingRequest, Waiting, float]] = []
-        self._turns = Turns()
+        self._window = WriteWindow()
         self._followers: dict[WatchState, Follower] = {}
         self._watches_count = 0  # watches that later calls must not overtake
         self._ended: Waiting | None = None
         self._failure = ""  # why the thread failed, or ""
         # Filled by the thread.
-        self._answers: deque[Order] = deque()
+        self._callbacks: deque[Callback] = deque()
         self._is_wake_up_due = False
 
     def _restart(self) -> None:
         # The futures refer to tasks of the parent, whose `finally` blocks must not run here.
-        abandon(self._driving, self._loop, self._pending, self._turns)
+        abandon(self._driving, self._loop, self._pending, self._window)
         self._start()
 
     async def perform(self, call: PendingRequest) -> PendingRequest:
@@ -136,14 +136,14 @@ class Bridge(ForkAware):
         if not call.wants_session:
             return await self._perform(call)
         self._thread()
-        turns = self._turns
-        await turns.take(call)
+        window = self._window
+        await window.acquire(call)
         try:
             if self._is_over:
                 raise self._end_error(None)
             return await self._perform(call)
         finally:
-            turns.give_back(call)
+            window.release(call)
 
     async def _perform(self, call: PendingRequest) -> PendingRequest:
         waiting = self.send(call)
@@ -194,7 +194,7 @@ class Bridge(ForkAware):
         """Returns a future that is done when the stream has news. If a batch has arrived by then,
         it is in `arrived`, even if no coroutine waits for the future."""
 
-        def finish() -> Order:
+        def finish() -> Callback:
             batch = self._driver.take_batch(stream)
             return partial(take, batch)
 
@@ -224,17 +224,17 @@ class Bridge(ForkAware):
         """Opens the stream and passes everything that arrives to the follower, and finally the
         error.
 
-        The follower must not raise. The follower must also call `give_back` for processed batches,
-        otherwise the node stops sending events. The follower is also called without batches when a
-        node has accepted the watch.
+        The follower must not raise. The follower must also call `acknowledge` for processed
+        batches, otherwise the node stops sending events. The follower is also called without
+        batches when a node has accepted the watch.
         """
         self._thread().follow(stream)
         self._followers[stream] = follower
 
-    def give_back(self, *counts: tuple[WatchState, int]) -> None:
+    def acknowledge(self, *counts: tuple[WatchState, int]) -> None:
         """Reports how many batches with events of each stream were processed."""
         if self._driving is not None and not self._is_over:
-            self._driving.give_back(counts)
+            self._driving.acknowledge(counts)
 
     def close_stream(self, *streams: WatchState) -> None:
         self._follow_fork()
@@ -292,7 +292,7 @@ class Bridge(ForkAware):
         self._bind()
         if self._driving is None:
             self._driving = DriverThread(
-                self._driver, _weak(self.answer), _weak(self._deliver), _weak(self._on_end)
+                self._driver, _weak(self.post), _weak(self._deliver), _weak(self._on_end)
             )
         return self._driving
 
@@ -309,8 +309,8 @@ class Bridge(ForkAware):
         self._pending.clear()
         self._unsent.clear()
         self._followers.clear()
-        self._answers.clear()
-        self._turns = Turns()
+        self._callbacks.clear()
+        self._window = WriteWindow()
         # Set the loop before the flag, because the thread wakes the loop that it finds here.
         self._loop = loop
         self._is_wake_up_due = False
@@ -339,27 +339,27 @@ class Bridge(ForkAware):
 
     # Called by the thread
 
-    def answer(self, order: Order) -> None:
-        self._answers.append(order)
+    def post(self, callback: Callback) -> None:
+        self._callbacks.append(callback)
         if not self._is_wake_up_due:
             self._is_wake_up_due = True
-            self._call_in_loop(self._take_answers)
+            self._call_in_loop(self._run_callbacks)
 
     def _on_end(self, failure: str) -> None:
         self._call_in_loop(partial(self._end, failure))
 
-    def _call_in_loop(self, order: Order) -> None:
+    def _call_in_loop(self, callback: Callback) -> None:
         if self._loop is not None:
             with suppress(RuntimeError):  # the loop is closed, so no coroutine waits there
-                self._loop.call_soon_threadsafe(order)
+                self._loop.call_soon_threadsafe(callback)
 
     # Called by the loop
 
-    def _take_answers(self) -> None:
+    def _run_callbacks(self) -> None:
         # Reset the flag first, because results that are added from now on must wake the loop again.
         self._is_wake_up_due = False
-        while self._answers:
-            self._answers.popleft()()
+        while self._callbacks:
+            self._callbacks.popleft()()
 
     def _deliver(self, lent: Lent) -> None:
         for stream, batches, error in lent:
@@ -368,7 +368,7 @@ class Bridge(ForkAware):
                 follower(batches, error)
 
     def _end(self, failure: str) -> None:
-        self._take_answers()
+        self._run_callbacks()
         self._failure = failure
         for follower in list(self._followers.values()):
             follower((), Unavailable(failure or "the client was closed"))

@@ -44,6 +44,7 @@ from metastore.client.machines.replicated import AsyncReplicatedMachine, GivenMa
 from metastore.client.namespace import WHOLE_STORE
 from metastore.client.ops import Operation
 from metastore.client.paging import scan_pages
+from metastore.client.recipes.backend import Backend
 from metastore.client.recipes.barrier import AsyncBarrier
 from metastore.client.recipes.contender import TTL_S, LockOptions
 from metastore.client.recipes.counter import AsyncCounter
@@ -54,7 +55,6 @@ from metastore.client.recipes.lease import AsyncLease
 from metastore.client.recipes.lock import AsyncLock, AsyncSemaphore
 from metastore.client.recipes.mirror import AsyncMirror
 from metastore.client.recipes.registry import AsyncRegistry
-from metastore.client.recipes.steps import Steps
 from metastore.client.recipes.work_queue import AsyncQueue, QueueOptions
 from metastore.client.results import (
     BatchResult,
@@ -90,7 +90,7 @@ class Client(BaseClient):
     @property
     def admin(self) -> AsyncAdmin:
         """The administration of the cluster: status, members, tokens, compaction and alarms."""
-        return AsyncAdmin(AsyncSteps(self))
+        return AsyncAdmin(AsyncBackend(self))
 
     async def put(
         self,
@@ -195,14 +195,14 @@ class Client(BaseClient):
         self,
         operations: Sequence[Operation],
         *,
-        return_refused: bool = False,
+        return_errors: bool = False,
         level: Level = "linearizable",
         timeout_s: float | None = None,
     ) -> list[BatchResult]:
         """Applies operations in order, each at its own revision. See metastore.Client.batch."""
         check_operations("operations", operations)
         results = await self._do(operations, timeout_s, to_level(level))
-        return results if return_refused else check_batch(operations, results)
+        return results if return_errors else check_batch(operations, results)
 
     def lease(
         self,
@@ -225,7 +225,7 @@ class Client(BaseClient):
         """
         ops.lease_grant(ttl_s, lease_id)  # raises here instead of at the `await`
         arguments = (ttl_s, lease_id, keep_alive, on_lost, timeout_s)
-        return Opening(partial(AsyncLease._grant, self._lock_steps(), *arguments))
+        return Opening(partial(AsyncLease._grant, self._make_backend(), *arguments))
 
     async def time_to_live(
         self, lease: ops.LeaseLike, *, keys: bool = False, timeout_s: float | None = None
@@ -253,9 +253,9 @@ class Client(BaseClient):
         stream = make_stream(key, range_end, self._namespace, **options)
         return Watch(self._bridge, stream, self._limit(timeout_s), self._namespace)
 
-    def _lock_steps(self) -> Steps:
-        """Returns the steps of locks and elections; see recipes/steps.py."""
-        return AsyncSteps(self)
+    def _make_backend(self) -> Backend:
+        """Returns the backend of the recipes; see recipes/backend.py."""
+        return AsyncBackend(self)
 
     def lock(
         self, name: str | bytes, *, blocking: bool = True, **options: Unpack[LockOptions]
@@ -373,7 +373,7 @@ class Client(BaseClient):
         limit_s = self._limit(timeout_s)
         for pause_s in stop_jobs(self._keeper, timeout_s):
             await asyncio.sleep(pause_s)
-        closed = self._keeper.close(in_use_except_by(self._lock_steps().caller()), limit_s)
+        closed = self._keeper.close(in_use_except_by(self._make_backend().caller()), limit_s)
         try:
             if closed is not None and not closed.is_set():
                 with suppress(Unavailable):  # the thread of the client has failed
@@ -412,8 +412,9 @@ class Client(BaseClient):
         return await self._bridge.perform(self._make_call(operations, timeout_s, level))
 
 
-class AsyncSteps(Steps):
-    """The steps of the recipes and of `admin`. Each step suspends the coroutine while it waits."""
+class AsyncBackend(Backend):
+    """The backend of the recipes and of `admin`. Each call suspends the coroutine while it
+    waits."""
 
     def __init__(self, client: Client) -> None:
         self._client = client._origin or client

@@ -1,7 +1,7 @@
 """The thread of an asyncio client. This thread drives the sockets, so that the event loop does not
 wait for them.
 
-The loop adds orders to a queue. The thread executes them between two turns of the driver, and
+The loop adds commands to a queue. The thread executes them between two turns of the driver, and
 returns functions that the loop must call (bridge.py). The thread sleeps while there is nothing to
 do. If the thread fails, it reports the reason.
 
@@ -25,7 +25,8 @@ from metastore.client.errors import MetastoreError
 
 THREAD_NAME = "metastore-aio"
 
-Order: TypeAlias = Callable[[], None]
+Command: TypeAlias = Callable[[], None]  # from the loop, for the thread to run
+Callback: TypeAlias = Callable[[], None]  # from the thread, for the loop to run
 Lent: TypeAlias = Sequence[tuple[WatchState, Sequence[EventBatch], MetastoreError | None]]
 
 
@@ -36,7 +37,7 @@ class Wait:
     HELLO frames to the nodes during the wait."""
 
     def __init__(
-        self, is_done: Predicate, finish: Callable[[], Order], *, asks: bool = False
+        self, is_done: Predicate, finish: Callable[[], Callback], *, asks: bool = False
     ) -> None:
         self.is_done = is_done
         self.finish = finish
@@ -44,9 +45,9 @@ class Wait:
 
 
 class DriverThread:
-    """Runs the thread and accepts the orders of the loop.
+    """Runs the thread and accepts the commands of the loop.
 
-    answer: called by the thread with each function that the loop must call.
+    post: called by the thread with each function that the loop must call.
     deliver: called by the loop with the batches that have arrived for followed streams.
     on_end: called by the thread when it ends, with the reason of a failure, or "".
     """
@@ -54,17 +55,17 @@ class DriverThread:
     def __init__(
         self,
         driver: Driver,
-        answer: Callable[[Order], None],
+        post: Callable[[Callback], None],
         deliver: Callable[[Lent], None],
         on_end: Callable[[str], None],
     ) -> None:
         self._driver = driver
-        self._answer = answer
+        self._post = post
         self._deliver = deliver
         self._on_end = on_end
         # Both threads use these queues. Appending to a deque and popping from it need no lock.
-        self._orders: deque[Order] = deque()
-        self._finished: deque[Order] = deque()  # functions to call for finished calls
+        self._commands: deque[Command] = deque()
+        self._finished: deque[Callback] = deque()  # functions to call for finished calls
         self._is_woken = False
         # A queue instead of an Event, because finalizers can use a SimpleQueue safely.
         self._wake_ups: SimpleQueue[None] = SimpleQueue()
@@ -79,51 +80,51 @@ class DriverThread:
 
     # Called by the loop
 
-    def submit(self, calls: Sequence[tuple[PendingRequest, Order]]) -> None:
+    def submit(self, calls: Sequence[tuple[PendingRequest, Callback]]) -> None:
         """Sends calls. Each call comes with the function that the loop must call after its end."""
-        self._order(partial(self._submit, calls))
+        self._enqueue(partial(self._submit, calls))
 
     def begin_wait(self, wait: Wait) -> None:
-        self._order(lambda: self._waits.update({wait: None}))
+        self._enqueue(lambda: self._waits.update({wait: None}))
 
     def end_wait(self, wait: Wait) -> None:
         """Removes a wait that `begin_wait` has added."""
-        self._order(lambda: self._waits.pop(wait, None))
+        self._enqueue(lambda: self._waits.pop(wait, None))
 
     def open_stream(self, stream: WatchState) -> None:
-        self._order(partial(self._open, stream))
+        self._enqueue(partial(self._open, stream))
 
     def close_stream(self, *streams: WatchState) -> None:
-        self._order(partial(self._close, *streams))
+        self._enqueue(partial(self._close, *streams))
 
     def follow(self, stream: WatchState) -> None:
         """Opens the stream and delivers all its news to the loop. The loop does not need a separate
         wait for each stream, so silent streams cost nothing."""
-        self._order(partial(self._follow, stream))
+        self._enqueue(partial(self._follow, stream))
 
-    def give_back(self, counts: Sequence[tuple[WatchState, int]]) -> None:
-        self._order(partial(self._driver.give_back, counts))
+    def acknowledge(self, counts: Sequence[tuple[WatchState, int]]) -> None:
+        self._enqueue(partial(self._driver.acknowledge, counts))
 
     def drop_stream(self, stream: WatchState) -> None:
         """Closes the stream a little later. The garbage collector can call this method at any time,
         so it wakes no thread."""
-        self._orders.append(partial(self._close, stream))
+        self._commands.append(partial(self._close, stream))
 
     def ask_progress(self, *streams: WatchState) -> None:
-        self._order(partial(self._driver.ask_progress, *streams))
+        self._enqueue(partial(self._driver.ask_progress, *streams))
 
     def stop(self) -> None:
-        """Closes the driver and ends the thread. No order may follow this one."""
-        self._order(self._stop)
+        """Closes the driver and ends the thread. No command may follow this one."""
+        self._enqueue(self._stop)
 
     def drop(self) -> None:
         """Does the same as `stop`, but a little later. The garbage collector can call this method
         at any time."""
-        self._orders.append(self._stop)
+        self._commands.append(self._stop)
         self._wake_ups.put(None)
 
-    def _order(self, order: Order) -> None:
-        self._orders.append(order)
+    def _enqueue(self, command: Command) -> None:
+        self._commands.append(command)
         if not self._is_woken:
             self._is_woken = True
             self._wake_ups.put(None)
@@ -134,8 +135,8 @@ class DriverThread:
     def _run(self) -> None:
         try:
             while True:
-                self._carry_out_orders()
-                self._answer_all()
+                self._run_commands()
+                self._post_callbacks()
                 if self._is_stopping:
                     break
                 if self._is_idle():
@@ -144,7 +145,7 @@ class DriverThread:
                     asks = any(wait.asks for wait in self._waits)
                     self._driver.wait(self._must_return, math.inf, asks=asks)
             self._driver.close()
-            self._answer_all()
+            self._post_callbacks()
         except BaseException as error:
             self._on_end(f"the thread of the client failed with {error!r}; make a new client")
             raise
@@ -154,36 +155,36 @@ class DriverThread:
         return not (self._calls_count or self._waits or self._streams)
 
     def _must_return(self) -> bool:
-        """Returns whether the thread must return from the driver, because there is an order, a
+        """Returns whether the thread must return from the driver, because there is a command, a
         result or news. The driver calls this method while its lock is held."""
-        has_work = bool(self._orders or self._finished or self._streams_with_news)
+        has_work = bool(self._commands or self._finished or self._streams_with_news)
         return has_work or any(wait.is_done() for wait in self._waits)
 
-    def _carry_out_orders(self) -> None:
+    def _run_commands(self) -> None:
         # Each wake-up adds an item, and only an idle thread waits for one.
         while not self._wake_ups.empty():
             self._wake_ups.get()
-        # Reset the flag first, because orders that are added from now on must wake the thread
+        # Reset the flag first, because commands that are added from now on must wake the thread
         # again.
         self._is_woken = False
-        while self._orders:
-            self._orders.popleft()()
+        while self._commands:
+            self._commands.popleft()()
 
-    def _answer_all(self) -> None:
+    def _post_callbacks(self) -> None:
         while self._finished:
             self._calls_count -= 1
-            self._answer(self._finished.popleft())
+            self._post(self._finished.popleft())
         if self._streams_with_news:
             streams, self._streams_with_news = self._streams_with_news, {}
-            self._answer(partial(self._deliver, self._driver.lend(streams)))
+            self._post(partial(self._deliver, self._driver.lend(streams)))
         for wait in [wait for wait in self._waits if wait.is_done()]:
             del self._waits[wait]
-            self._answer(wait.finish())
+            self._post(wait.finish())
 
-    def _submit(self, calls: Sequence[tuple[PendingRequest, Order]]) -> None:
+    def _submit(self, calls: Sequence[tuple[PendingRequest, Callback]]) -> None:
         self._calls_count += len(calls)
-        for call, answer in calls:
-            call.on_done = partial(self._finished.append, answer)
+        for call, callback in calls:
+            call.on_done = partial(self._finished.append, callback)
         self._driver.submit([call for call, _ in calls])
 
     def _open(self, stream: WatchState) -> None:

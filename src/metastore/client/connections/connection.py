@@ -15,12 +15,12 @@ import msgpack
 from metastore.client.connections.environment import Channel
 from metastore.client.connections.watch_state import WatchState
 from metastore.client.errors import (
-    AnswerTooLarge,
     InvalidRequest,
     MetastoreError,
     OutcomeUnknown,
     PermissionDenied,
     RequestRefused,
+    ResponseTooLarge,
     WrongCluster,
     WrongVersion,
 )
@@ -49,7 +49,7 @@ NOTICE_ID = 0  # replaces the request id of a frame that gets no reply
 FRAME_HEAD_BYTES = 64  # hold the version, the kind and the request id of any frame
 _REFUSALS: dict[str, type[InvalidRequest | RequestRefused]] = {
     ErrorCode.INVALID: InvalidRequest,
-    ErrorCode.TOO_LARGE: AnswerTooLarge,
+    ErrorCode.TOO_LARGE: ResponseTooLarge,
     ErrorCode.PERMISSION_DENIED: PermissionDenied,
     ErrorCode.WRONG_CLUSTER: WrongCluster,
     ErrorCode.WRONG_VERSION: WrongVersion,
@@ -408,8 +408,8 @@ def refusal_error(code: str, text: str) -> InvalidRequest | RequestRefused:
     return _REFUSALS.get(code, InvalidRequest)(text)
 
 
-def too_large(size_bytes: int) -> AnswerTooLarge:
-    return AnswerTooLarge(
+def too_large(size_bytes: int) -> ResponseTooLarge:
+    return ResponseTooLarge(
         f"the answer has {size_bytes} bytes, which is too large; read with a limit, or scan"
     )
 

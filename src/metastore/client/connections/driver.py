@@ -7,8 +7,9 @@ and processes them. When its own call has ended, another waiting thread continue
 Threads that only add calls wake the driving thread. One lock protects all state. The driving thread
 releases the lock while it waits for the connections.
 
-A pipeline adds calls for which no thread waits yet. `attend` drives them in the background while
-the program does something else. It also completes the move of a watch that no thread waits for.
+A pipeline adds calls for which no thread waits yet. `background_pump` drives them in the background
+while the program does something else. It also completes the move of a watch that no thread waits
+for.
 """
 
 import os
@@ -33,7 +34,7 @@ SWEEP_S = 0.05  # seconds between two searches for overdue calls and connections
 PARKED_POLL_S = 0.01  # seconds per turn while calls wait for a leader or the end of a pause
 FOREVER_S = 1e6  # a condition variable cannot wait for an infinite time
 TURN_S_MAX = 1.0  # seconds for the driving thread to end a call after its deadline
-ATTEND_S = 0.003  # seconds without a turn until `attend` does one for the calls of pipelines
+PUMP_INTERVAL_S = 0.003  # seconds without a turn until `background_pump` does one
 
 Predicate = Callable[[], bool]
 
@@ -68,7 +69,7 @@ class Driver(ForkAware):
         # Threads that have released the lock during a call.
         self._waiting_threads: set[object] = set()
         self._pipelined_count = 0  # calls of pipelines that have not ended
-        self._is_attended = False  # whether `attend` is called in the background
+        self._is_pumped = False  # whether `background_pump` is called in the background
         self._poll = self._environment.make_poll()
         self._polled_changes_count = -1
         self._by_channel: dict[Channel, Connection] = {}
@@ -99,22 +100,22 @@ class Driver(ForkAware):
         self._check_caller()
         with self._lock:
             self._check_open()
-            self._start_attending()
+            self._start_background_pump()
             self._pipelined_count += 1
             call.on_done = self._on_pipelined_done
             self._router.parked.append(call)
 
-    def _start_attending(self) -> None:
-        if not self._is_attended:
+    def _start_background_pump(self) -> None:
+        if not self._is_pumped:
             # At the end of the process, no thread can start. Then the waiting threads drive.
             with suppress(RuntimeError):
-                self._environment.repeat(self.attend, ATTEND_S)
-                self._is_attended = True
+                self._environment.repeat(self.background_pump, PUMP_INTERVAL_S)
+                self._is_pumped = True
 
     def _on_pipelined_done(self) -> None:
         self._pipelined_count -= 1
 
-    def attend(self) -> bool:
+    def background_pump(self) -> bool:
         """Does one turn for pipelines and moving watches if no thread has done one recently.
         Returns False if there are none left, so that the background can stop."""
         has_calls = False
@@ -123,13 +124,13 @@ class Driver(ForkAware):
                 if (
                     self._pipelined_count or self._router.watching.is_moving
                 ) and not self.is_closed:
-                    if not self._is_driven and self.now() - self._turned_at >= ATTEND_S:
+                    if not self._is_driven and self.now() - self._turned_at >= PUMP_INTERVAL_S:
                         self._drive_once(0.0)
                     elif self._is_driven and self._router.parked:
                         self.wake()
                     has_calls = True
             finally:  # if the turn failed, the next `add` starts the background again
-                self._is_attended = has_calls
+                self._is_pumped = has_calls
         return has_calls
 
     def push(self) -> None:
@@ -153,7 +154,7 @@ class Driver(ForkAware):
                     self._pipelined_count -= 1
 
     @property
-    def patience_s(self) -> float:
+    def poll_timeout_s(self) -> float:
         """The longest time in seconds that the driving thread may wait for messages before its next
         turn."""
         is_parked = self._router.parked or self._router.watching.unsettled
@@ -167,7 +168,7 @@ class Driver(ForkAware):
             if not self._is_driven:
                 self._drive_once(0.0)
             if self._router.watching.is_moving:
-                self._start_attending()  # a move takes several turns
+                self._start_background_pump()  # a move takes several turns
 
     def wait(self, is_done: Predicate, deadline: float, *, asks: bool = False) -> bool:
         """Waits until `is_done` returns True. Returns False if the deadline passes first. The
@@ -303,17 +304,17 @@ class Driver(ForkAware):
         self, streams: Iterable[WatchState]
     ) -> list[tuple[WatchState, Sequence[EventBatch], MetastoreError | None]]:
         """Returns the batches that have arrived for each watch, and the error that follows them.
-        The caller must report the batches with `give_back` after processing them."""
+        The caller must report the batches with `acknowledge` after processing them."""
         with self._lock:
             return [(stream, stream.lend(), stream.error) for stream in streams]
 
-    def give_back(self, counts: Iterable[tuple[WatchState, int]]) -> None:
+    def acknowledge(self, counts: Iterable[tuple[WatchState, int]]) -> None:
         """Reports how many batches of each watch the caller has processed."""
         with self._lock:
             if self.is_closed:
                 return
             for stream, count in counts:
-                self._router.watching.give_back(stream, count)
+                self._router.watching.acknowledge(stream, count)
             self._send_now()
 
     def _send_now(self) -> None:
@@ -465,7 +466,7 @@ class Driver(ForkAware):
         if now - self._swept_at > SWEEP_S:
             router.sweep(now)
             self._swept_at = now
-        ready = self._wait_for_news(min(timeout_s, self.patience_s))
+        ready = self._wait_for_news(min(timeout_s, self.poll_timeout_s))
         now = self._turned_at = self.now()
         self._receive(ready, now)
         router.send()  # now, because this may be the last turn

@@ -49,7 +49,7 @@ from metastore.client.errors import (
     Unavailable,
     WrongVersion,
 )
-from metastore.client.results import Refused, error_of
+from metastore.client.results import ErrorResult, error_of
 from metastore.transport.addresses import address_for_client
 from metastore.transport.errors import Malformed
 from metastore.transport.limits import ANSWER_FRAME_BYTES_MAX
@@ -191,7 +191,7 @@ class Sessions:
         if status[0] == schema.Code.OK:
             self._session, self._next, self._opening = self._next, None, None
         else:
-            opening.error = error_of(Refused(int(status[0]), f"no session: {status[1]}"))
+            opening.error = error_of(ErrorResult(int(status[0]), f"no session: {status[1]}"))
 
     def refusal_or_none(self, call: PendingRequest, results: Sequence[Any]) -> str | None:
         """Returns the message with which the session refused the whole request. Returns None if the

@@ -106,8 +106,8 @@ class WatchManager:
         self._give_credit(stream, credit)
         return batch
 
-    def give_back(self, stream: WatchState, count: int) -> None:
-        self._give_credit(stream, stream.give_back(count))
+    def acknowledge(self, stream: WatchState, count: int) -> None:
+        self._give_credit(stream, stream.acknowledge(count))
 
     def ask_progress(self, stream: WatchState) -> None:
         stream.wants_progress = True

@@ -182,13 +182,13 @@ class WatchState:
 
     def lend(self) -> Sequence[EventBatch]:
         """Returns all batches that have arrived. The caller must report batches with events to
-        `give_back` after processing them."""
+        `acknowledge` after processing them."""
         lent = tuple(self._batches)
         self._batches.clear()
         self._lent_count += sum(bool(batch.events) for batch in lent)
         return lent
 
-    def give_back(self, count: int) -> int:
+    def acknowledge(self, count: int) -> int:
         """Processes the report that the caller has finished `count` batches. Returns the credit
         that must be sent back."""
         self._lent_count -= count

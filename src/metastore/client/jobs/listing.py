@@ -19,12 +19,12 @@ from typing import Any, Literal, Protocol
 from metastore.client import ops
 from metastore.client.arguments import prefix_range
 from metastore.client.coroutine_runner import run
-from metastore.client.errors import AnswerTooLarge, PermissionDenied, RequestRefused
+from metastore.client.errors import PermissionDenied, RequestRefused, ResponseTooLarge
 from metastore.client.jobs.runner import EVERY, JOBS, ONCE, Outcome, Record, Run, decode_record
 from metastore.client.jobs.schedule import to_datetime
 from metastore.client.paging import read_all, scan_pages
+from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.lock_queue import label_or_none, name_or_none
-from metastore.client.recipes.steps import LockingClient
 from metastore.client.recipes.work_queue import DeadJob, decode_dead_job, queue_prefix
 from metastore.client.results import (
     BatchResult,
@@ -42,8 +42,8 @@ _JOB_ROLE = "job"
 _IN_QUEUE = re.compile(rb"(.+)/#(?:jobs|taken|attempts|dead|errors)/[0-9]{20}\Z", re.DOTALL)
 
 
-class ListingSteps(Protocol):
-    """The steps of recipes/steps.py that a listing needs."""
+class ListingBackend(Protocol):
+    """The calls of recipes/backend.py that a listing needs."""
 
     async def perform(self, operations: Sequence[Operation]) -> list[BatchResult]: ...
 
@@ -140,19 +140,19 @@ class QueueInfo:
     dead_jobs: tuple[DeadJob, ...]
 
 
-def read_locks(client: LockingClient, prefix: bytes = b"") -> list[LockInfo]:
+def read_locks(client: HasBackend, prefix: bytes = b"") -> list[LockInfo]:
     """Returns the locks, semaphores, elections and barriers that have a participant, by name.
 
     With a prefix, reads all keys that start with it. Without one, needs the permission to read all
     keys, and raises PermissionDenied otherwise.
     """
-    return run(Listing(client._lock_steps(), prefix).locks())
+    return run(Listing(client._make_backend(), prefix).locks())
 
 
-def read_jobs(client: LockingClient, namespace: bytes = b"") -> list[JobInfo]:
+def read_jobs(client: HasBackend, namespace: bytes = b"") -> list[JobInfo]:
     """Returns the jobs of a namespace, by name. Without a namespace, adds the namespaces in which a
     job has a process now, if the client may list all leases."""
-    listing, namespaces = Listing(client._lock_steps()), {namespace}
+    listing, namespaces = Listing(client._make_backend()), {namespace}
     if not namespace:
         with suppress(PermissionDenied):
             namespaces |= run(listing.active_namespaces())
@@ -165,7 +165,7 @@ class Listing:
     A search of the keys ends after about `searched_keys_max` keys, and then sets `is_partial`."""
 
     def __init__(
-        self, reader: ListingSteps, prefix: bytes = b"", *, searched_keys_max: float = math.inf
+        self, reader: ListingBackend, prefix: bytes = b"", *, searched_keys_max: float = math.inf
     ) -> None:
         self._reader = reader
         self._prefix = prefix
@@ -292,10 +292,10 @@ class Listing:
         while part := operations[len(results) : len(results) + count]:
             try:
                 results += await self._reader.perform(part)
-            except AnswerTooLarge:
+            except ResponseTooLarge:
                 if count == 1:
                     text = "a lease has too many keys to list; give a prefix"
-                    raise AnswerTooLarge(text) from None
+                    raise ResponseTooLarge(text) from None
                 count = max(1, count // 8)
         return results
 

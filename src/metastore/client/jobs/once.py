@@ -12,9 +12,9 @@ from metastore.client.errors import LeaseLost, MetastoreError, TimedOut
 from metastore.client.jobs.function import Function
 from metastore.client.jobs.runner import LOG, ONCE, InLoop, InThread, Record, Run, Runner
 from metastore.client.leases.lease_state import LeaseEntry
+from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.contender import REQUEST_S_MIN
 from metastore.client.recipes.leader import BaseLeadership
-from metastore.client.recipes.steps import LockingClient
 
 
 class Once(Runner):
@@ -22,7 +22,7 @@ class Once(Runner):
 
     def __init__(
         self,
-        client: LockingClient,
+        client: HasBackend,
         name: str | bytes,
         function: Callable[..., object],
         ttl_s: int,
@@ -30,7 +30,7 @@ class Once(Runner):
     ) -> None:
         super().__init__(client, ONCE + to_name(name), Function(function), ttl_s, timeout_s)
         self._name = name
-        self._deadline = math.inf if timeout_s is None else self._steps.now() + timeout_s
+        self._deadline = math.inf if timeout_s is None else self._backend.now() + timeout_s
         self._has_warned = False
         self._success: Record | None = None  # after the function has returned
 
@@ -50,7 +50,7 @@ class Once(Runner):
 
     async def _is_done(self) -> bool:
         async def load() -> None:
-            left_s = max(REQUEST_S_MIN, self._deadline - self._steps.now())
+            left_s = max(REQUEST_S_MIN, self._deadline - self._backend.now())
             await self._load(min(left_s, self._keeper.timeout_s))
 
         await self._persist(load, self._check_deadline)
@@ -98,13 +98,13 @@ class Once(Runner):
         return f"{self._name!r} was not done within {self._timeout_s:g} s; another call runs it"
 
     def _check_patience(self, entry: LeaseEntry, error: Exception) -> None:
-        if entry.is_lost and self._steps.now() >= self._deadline:
+        if entry.is_lost and self._backend.now() >= self._deadline:
             error.add_note(f"the function of {self._name!r} has returned, but may be run again")
             raise error
 
     def _check_deadline(self, error: Exception) -> None:
         self._check_running()
-        if self._steps.now() >= self._deadline:
+        if self._backend.now() >= self._deadline:
             text = f"{self._name!r} was not done within {self._timeout_s:g} s: {error}"
             raise TimedOut(text) from error
         if not self._has_warned:

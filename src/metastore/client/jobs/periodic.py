@@ -33,14 +33,14 @@ from metastore.client.jobs.servers import start_in_workers, stop_in_future_reloa
 from metastore.client.leases.keeper import RELEASE_S, Keeper
 from metastore.client.leases.lease_state import LeaseEntry
 from metastore.client.process_bound import ProcessBound
+from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.leader import AsyncLeadership, BaseLeadership, start_task
-from metastore.client.recipes.steps import LockingClient
 
 PAUSE_S_MAX = 10.0  # between two looks at the system clock
 BACKOFF_S_MIN, BACKOFF_S_MAX = 1.0, 60.0  # after the cluster has refused a request
 FINISH_S = 30.0  # the time for a run to end when its client or its program ends
 QUIET_S = 0.5  # a longer wait for such a run is logged
-LOOK_S = 0.01  # between two looks of `close` at a run that must end
+POLL_INTERVAL_S = 0.01  # between two looks of `close` at a run that must end
 
 
 class Scheduler(Runner):
@@ -50,7 +50,7 @@ class Scheduler(Runner):
 
     def __init__(
         self,
-        client: LockingClient,
+        client: HasBackend,
         schedule: float | timedelta | str,
         given: Callable[..., object],
         name: str | None,
@@ -88,7 +88,7 @@ class Scheduler(Runner):
                 text += "; permit its keys, or use client.namespace() with a permitted prefix"
             is_expected = isinstance(error, MetastoreError)
             LOG.error(text, self._backoff_s, self.name, error, exc_info=not is_expected)
-            await self._steps.sleep(self._backoff_s)
+            await self._backend.sleep(self._backoff_s)
             self._backoff_s = min(2 * self._backoff_s, BACKOFF_S_MAX)
 
     async def _work(self, leadership: BaseLeadership[Any]) -> None:
@@ -115,7 +115,7 @@ class Scheduler(Runner):
             await self._persist(self._load, lambda _: leadership.check())
             record = self._record
             clock = JobClock(
-                self._steps.now, self._keeper.environment.wall_time, self.schedule.slew
+                self._backend.now, self._keeper.environment.wall_time, self.schedule.slew
             )
             # A process that was already waiting is elected directly after the hand-over.
             has_waited = leadership.fencing_token < self._revision
@@ -350,7 +350,7 @@ def stop_jobs(keeper: Keeper | None, timeout_s: float | None) -> Iterator[float]
             has_warned = True
             text = "waiting at most %g s for the runs of jobs; Ctrl-C ends the wait names=%r"
             LOG.warning(text, limit_s, busy)
-        yield LOOK_S
+        yield POLL_INTERVAL_S
 
 
 def _stop_without_waiting() -> None:

@@ -42,6 +42,7 @@ from metastore.client.jobs.schedule import to_datetime
 from metastore.client.leases.background import AsyncSignal
 from metastore.client.leases.lease_state import LeaseEntry
 from metastore.client.process_bound import check_process
+from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.holder import from_reserve
 from metastore.client.recipes.leader import (
     AsyncLeadership,
@@ -49,7 +50,6 @@ from metastore.client.recipes.leader import (
     BaseLeadership,
     Leadership,
 )
-from metastore.client.recipes.steps import LockingClient
 from metastore.client.results import KeyValue, RangeResult, TxnResult, decode_only
 
 JOBS = b"_jobs/"
@@ -131,7 +131,7 @@ class Runner(BaseCampaign):
 
     def __init__(
         self,
-        client: LockingClient,
+        client: HasBackend,
         key: bytes,
         function: Function,
         ttl_s: int,
@@ -174,10 +174,10 @@ class Runner(BaseCampaign):
                 return await request()
             except (Unavailable, OutcomeUnknown) as error:
                 check(error)
-                await self._steps.sleep(RETRY_S)
+                await self._backend.sleep(RETRY_S)
 
     async def _load(self, timeout_s: float | None = None) -> None:
-        results = await self._steps.perform([ops.get(self._key)], timeout_s)
+        results = await self._backend.perform([ops.get(self._key)], timeout_s)
         self._record, self._revision = _record_in(decode_only(results, RangeResult))
 
     async def _store(
@@ -198,7 +198,7 @@ class Runner(BaseCampaign):
             writes = [from_reserve(put) if uses_reserve else put]
             change = ops.txn(is_unchanged, writes, [ops.get(self._key)])
             request = ops.txn(entry.ownership if is_claim else [], [change])
-            fenced = decode_only(await self._steps.perform([request], timeout_s), TxnResult)
+            fenced = decode_only(await self._backend.perform([request], timeout_s), TxnResult)
             if not fenced:
                 entry.lose()
                 entry.check()
@@ -216,7 +216,7 @@ class Runner(BaseCampaign):
 
     async def _run(self, leadership: BaseLeadership[Any], run: Run) -> tuple[Outcome, Failure]:
         """Calls the function for the run that was just claimed. Enters the result in `_record`."""
-        entry, started_at = leadership._entry, self._steps.now()
+        entry, started_at = leadership._entry, self._backend.now()
         if entry.is_lost:  # the reply to the claim has come late
             return "interrupted", LeaseLost(entry.lease.id, "it ended before the run began")
         time = to_datetime(run.tick_ms, self._zone)
@@ -235,7 +235,7 @@ class Runner(BaseCampaign):
         check_process(self.process_id)  # the function has forked, and returned in the child
         outcome = _outcome_of(failure, is_stopped=call.stop.is_set() or entry.is_lost)
         if outcome != "interrupted":
-            duration_ms = round((self._steps.now() - started_at) * 1000)
+            duration_ms = round((self._backend.now() - started_at) * 1000)
             last = replace(run, duration_ms=duration_ms, outcome=outcome, error=_text_of(failure))
             self._record = replace(self._record, current=None, last=last)
         if call.cancellation is not None:

@@ -40,8 +40,8 @@ from metastore.client.leases.lease_state import CLOSED, ENDED, NEW_HISTORY, Leas
 from metastore.client.process_bound import ForkAware, abandon
 from metastore.client.results import (
     BatchResult,
+    ErrorResult,
     KeepAlive,
-    Refused,
     TimeToLive,
     decode_only,
     raise_if_refused,
@@ -50,9 +50,9 @@ from metastore.transport.protocol.schema import Code, Flag, Op, Operation
 
 LOG = logging.getLogger("metastore.client")
 RETRY_S = 0.1  # after a failed keep-alive, until the next one
-KEYS_LOOK_S = 4.0  # between two checks of the keys of a lease whose keep-alives are rarer
+KEYS_POLL_S = 4.0  # between two checks of the keys of a lease whose keep-alives are rarer
 RELEASE_S = 1.0  # the longest time that `close` waits for the cluster
-CLOSING_LOOK_S = 0.01  # between two looks of `close` at work that must stop
+CLOSING_POLL_S = 0.01  # between two looks of `close` at work that must stop
 LEASES_PER_WRITE = 3  # that are tried in turn if each is lost before the reply arrives
 GIVEN_UP_MAX = 64  # older keys are left to the sweep, or to the end of their lease
 
@@ -193,7 +193,7 @@ class Keeper(ForkAware):
                 granted, renewed, *results = results
                 if not _confirm(lease, renewed, sent_at):
                     raise_if_refused(granted)
-            if isinstance(results[0], Refused) and results[0].code == Code.NOT_FOUND:
+            if isinstance(results[0], ErrorResult) and results[0].code == Code.NOT_FOUND:
                 lease.lose(ENDED)
             if not lease.lost_reason:
                 raise_if_refused(results[0])
@@ -235,11 +235,11 @@ class Keeper(ForkAware):
     async def _rest(self, lease: LeaseState, until: float) -> None:
         """Pauses at most until this time. After a restore, a long lease protects nothing, so an
         idle holder must not wait for its next keep-alive to learn of that."""
-        look_at = self.now() + KEYS_LOOK_S
+        look_at = self.now() + KEYS_POLL_S
         await pause(min(until, look_at))
         if look_at <= self.now() < until and lease.entries and lease.is_granted:
             with suppress(Unavailable, OutcomeUnknown):
-                await self._sweep(lease, min(until, self.now() + KEYS_LOOK_S))
+                await self._sweep(lease, min(until, self.now() + KEYS_POLL_S))
 
     async def _revoke_after(self, held: Sequence[LeaseEntry], lease: LeaseState) -> None:
         """Ends a lease that the new history may have, as soon as no work relies on it. Its keys
@@ -352,7 +352,7 @@ class Keeper(ForkAware):
             for entry in working:
                 entry.report_loss()
             while any(one in one.lease.entries for one in working) and self.now() < deadline:
-                await pause(self.now() + CLOSING_LOOK_S)
+                await pause(self.now() + CLOSING_POLL_S)
             requests = [[one] for lease in list(self._leases) for one in _end(lease, is_in_use)]
             with suppress(ClientClosed):
                 await self._background.perform(requests, self.now() + RELEASE_S)

@@ -20,7 +20,7 @@ from metastore.client.arguments import prefix_range
 from metastore.client.comparisons import mod_revision, value
 from metastore.client.machines.machine import decode, encode
 from metastore.client.paging import read_all
-from metastore.client.recipes.steps import Steps, WatchSteps
+from metastore.client.recipes.backend import Backend, EventSource
 from metastore.client.results import KeyValue, RangeResult
 
 PART_BYTES = 1 << 20  # of a saved state; a request has room for about 1.5 MB
@@ -45,8 +45,8 @@ class LogHead(NamedTuple):
 
 
 class CommandLog:
-    def __init__(self, steps: Steps, name: bytes, version: int) -> None:
-        self._steps = steps
+    def __init__(self, backend: Backend, name: bytes, version: int) -> None:
+        self._backend = backend
         self._version = b"%020d" % version
         self._commands = name + b"/#log/commands/"
         self._marks = name + b"/#log/marks/"
@@ -60,12 +60,12 @@ class CommandLog:
     def saved_or_none(self, marks: dict[bytes, KeyValue]) -> SavedState | None:
         return SavedState(*decode(marks[self._state].value)) if self._state in marks else None
 
-    def watch(self) -> AbstractAsyncContextManager[WatchSteps]:
+    def watch(self) -> AbstractAsyncContextManager[EventSource]:
         """Watches the commands and the marks from now on."""
-        return self._steps.watch(self._commands, self._newest, 0)
+        return self._backend.watch(self._commands, self._newest, 0)
 
     async def head(self) -> LogHead:
-        found = await self._steps.range(self._marks, self._newest + b"\0")
+        found = await self._backend.range(self._marks, self._newest + b"\0")
         marks = {item.key: item for item in found.items}
         newest = marks.pop(self._newest, None)
         return (
@@ -86,14 +86,14 @@ class CommandLog:
     async def append(self, data: bytes) -> int:
         """Adds a command and returns its revision. Returns 0 if a newer version has written."""
         changes = [ops.put_next(self._commands, data), ops.put(self._newest, self._version)]
-        done = await self._steps.txn(value(self._newest) > self._version, [], changes)
+        done = await self._backend.txn(value(self._newest) > self._version, [], changes)
         return 0 if done.succeeded else done.revision
 
     async def skip(self, command: KeyValue) -> bool:
         """Deletes a command. Returns False if it was skipped before, or is part of the saved
         state."""
         changes = [ops.delete(command.key), ops.put(self._marks + b"skip", command.key)]
-        done = await self._steps.txn(
+        done = await self._backend.txn(
             mod_revision(command.key) == command.mod_revision,
             [*changes, ops.put(self._newest, ignore_value=True)],
         )
@@ -110,7 +110,7 @@ class CommandLog:
         start, end = prefix_range(self._parts + saved.id)
         for offset in range(0, len(data), PART_BYTES):
             part = ops.put(b"%s/%012x" % (start, offset), data[offset : offset + PART_BYTES])
-            if not (await self._steps.txn(is_current, [part])).succeeded:
+            if not (await self._backend.txn(is_current, [part])).succeeded:
                 return
         changes = [
             ops.put(self._state, encode(tuple(saved), "a mark")),  # followers need this one first
@@ -120,10 +120,10 @@ class CommandLog:
             ops.delete(self._parts, start),
             ops.delete(end, prefix_range(self._parts)[1]),
         ]
-        await self._steps.txn(is_current, changes)
+        await self._backend.txn(is_current, changes)
 
     async def _scan(self, start: bytes, end: bytes) -> list[KeyValue]:
         async def read_page(key: bytes, range_end: bytes, **options: Any) -> RangeResult:
-            return await self._steps.range(key, range_end, **options | {"revision": 0})
+            return await self._backend.range(key, range_end, **options | {"revision": 0})
 
         return (await read_all(read_page, start, end))[1]

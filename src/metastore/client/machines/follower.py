@@ -16,7 +16,7 @@ from typing import Any
 from metastore.client.errors import Compacted, MachineStopped, MetastoreError
 from metastore.client.machines.command_log import CommandLog, SavedState
 from metastore.client.machines.machine import declarations_of, decode, digest_of, encode
-from metastore.client.recipes.steps import Steps, WatchSteps
+from metastore.client.recipes.backend import Backend, EventSource
 from metastore.client.results import KeyValue
 
 SAVE_COMMANDS = 1_000  # between two save points, or so many bytes; more if the state is large
@@ -37,18 +37,18 @@ class Follower:
     """Only one thread or task may use it at a time. After an exception other than Unavailable or a
     cancellation, the caller must call `forget`."""
 
-    def __init__(self, steps: Steps, name: bytes, machine: Any) -> None:
+    def __init__(self, backend: Backend, name: bytes, machine: Any) -> None:
         self.machine = machine
         self.version, self._rejections = declarations_of(machine)
-        self.log = CommandLog(steps, name, self.version)
+        self.log = CommandLog(backend, name, self.version)
         self.outcomes: dict[bytes, Outcome | None] = {}  # of the commands of this process, by id
         self.failed: KeyValue | None = None  # the last command at which this follower stopped
         self.save_commands = SAVE_COMMANDS  # must be the same in all processes
-        self._steps = steps
+        self._backend = backend
         self._name = name.decode(errors="backslashreplace")
         self.first_state = encode(machine.snapshot(), "a state")
         self._stack = AsyncExitStack()
-        self._watch: WatchSteps | None = None
+        self._watch: EventSource | None = None
         self._revision = 0  # of the last command or mark that the state contains
         self._last: KeyValue | None = None  # the last command since the state was restored
         self._marks: dict[bytes, KeyValue] | None = None  # None if the state must be restored
@@ -83,9 +83,9 @@ class Follower:
             await self._load()
 
     async def follow_arrived(self) -> None:
-        await self._steps.receive()
-        end_s = self._steps.now() + ARRIVED_S_MAX
-        while self._watch is not None and self._steps.now() < end_s:
+        await self._backend.receive()
+        end_s = self._backend.now() + ARRIVED_S_MAX
+        while self._watch is not None and self._backend.now() < end_s:
             if not await self._follow_one(self._watch, 0.0):
                 break
         await self.follow(0)
@@ -103,13 +103,13 @@ class Follower:
 
     def new_id(self) -> bytes:
         """Returns an id that no other process uses, even after a fork."""
-        return b"%024x" % self._steps.keeper.environment.randbelow(1 << 96)
+        return b"%024x" % self._backend.keeper.environment.randbelow(1 << 96)
 
     def outdated(self) -> MachineStopped:
         text = f"another process has used a newer version than {self.version}; upgrade this process"
         return self._stopped(text)
 
-    async def _follow_one(self, watch: WatchSteps, timeout_s: float) -> bool:
+    async def _follow_one(self, watch: EventSource, timeout_s: float) -> bool:
         """Handles the next event. Returns False if there is none within `timeout_s` seconds."""
         try:
             event = await watch.get(timeout_s)
@@ -228,7 +228,7 @@ class Follower:
             text = f"{what} failed with {error!r}"
             if command:
                 text += (
-                    "; to refuse a command, raise metastore.Rejected; if it fails in every "
+                    "; to refuse a command, raise metastore.CommandRejected; if it fails in every "
                     f"process, correct the program or call skip({revision})"
                 )
             raise self._stopped(text, revision, error) from error

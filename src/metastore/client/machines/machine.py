@@ -8,7 +8,7 @@ from typing import Any, Never, Protocol, TypeAlias, TypeVar
 
 import msgpack
 
-from metastore.client.errors import InvalidRequest, Rejected
+from metastore.client.errors import CommandRejected, InvalidRequest
 
 Command = TypeVar("Command", contravariant=True)
 Result = TypeVar("Result", covariant=True)
@@ -37,7 +37,7 @@ class StateMachine(Protocol[Command, Result, State]):
 
     version: an int, 0 by default. When a process has sent a command, all processes with a lower
         version stop.
-    rejections: a list of exception classes that `apply` raises as results, like Rejected.
+    rejections: a list of exception classes that `apply` raises as results, like CommandRejected.
     """
 
     def apply(self, command: Command, /) -> Result:
@@ -45,8 +45,8 @@ class StateMachine(Protocol[Command, Result, State]):
 
         Every process calls this method with the same commands in the same order. So the result and
         the new state may depend only on the command and the old state, and never on the time,
-        random numbers, the process or the order of a set. Raise Rejected to refuse a command. An
-        exception that is not declared as a result stops the machine in this process.
+        random numbers, the process or the order of a set. Raise CommandRejected to refuse a
+        command. An exception that is not declared as a result stops the machine in this process.
         """
         ...
 
@@ -90,7 +90,7 @@ def declarations_of(machine: object) -> tuple[int, tuple[type[Exception], ...]]:
             "rejections must be a list of exception classes that does not cover MemoryError or "
             f"RecursionError, which occur only in some processes; not {rejections!r:.80}"
         )
-    return version, (Rejected, *rejections)
+    return version, (CommandRejected, *rejections)
 
 
 def _can_be_result(kind: object) -> bool:

@@ -28,7 +28,7 @@ from metastore.client.errors import (
 from metastore.client.machines.follower import Follower
 from metastore.client.machines.machine import Applying, SomeMachine, encode
 from metastore.client.process_bound import ForkAware, ProcessBound
-from metastore.client.recipes.steps import LockingClient
+from metastore.client.recipes.backend import HasBackend
 
 STALE_S = 5.0  # for which a copy relies on its watch alone
 
@@ -55,11 +55,11 @@ _USES: dict[int, _Use] = {}  # by the id of the object, which may not be hashabl
 class BaseReplicatedMachine(ProcessBound, ForkAware):
     """The part that the machines of the threaded and the asyncio client share."""
 
-    def __init__(self, client: LockingClient, name: str | bytes, machine: object) -> None:
+    def __init__(self, client: HasBackend, name: str | bytes, machine: object) -> None:
         super().__init__()
-        self._steps = client._lock_steps()
+        self._backend = client._make_backend()
         self._follower = Follower(
-            self._steps, self._steps.namespace.whole_key(name, "name"), machine
+            self._backend, self._backend.namespace.whole_key(name, "name"), machine
         )
         self._name = name
         self._current_s = -math.inf  # the state has all commands that were acknowledged before
@@ -67,7 +67,7 @@ class BaseReplicatedMachine(ProcessBound, ForkAware):
         self._is_whole = True
         self._failure: MetastoreError | None = None  # the last one of the follower
         self._is_closed = False
-        with self._steps.keeper.lock:
+        with self._backend.keeper.lock:
             self._adopt(machine)
 
     def _adopt(self, machine: object) -> None:
@@ -79,7 +79,7 @@ class BaseReplicatedMachine(ProcessBound, ForkAware):
             except TypeError:
                 use.kept = machine
         elif user is not None:
-            has_ended = user._is_closed or user._steps.keeper.is_closing
+            has_ended = user._is_closed or user._backend.keeper.is_closing
             if not has_ended and user._process_id == self._process_id:
                 raise ClientMisused(
                     f"this object is in use by the state machine {user._name!r}; share that "
@@ -102,9 +102,9 @@ class BaseReplicatedMachine(ProcessBound, ForkAware):
         data = encode((follower.version, command_id, command), "a command")
         self._check_caller()
         # A stopped copy must not add commands. An idle one may be too far behind to get results.
-        if self._current_s <= self._steps.now() - STALE_S:
-            await self._advance(self._steps.now() - STALE_S)
-        began_s, failure = self._steps.now(), None
+        if self._current_s <= self._backend.now() - STALE_S:
+            await self._advance(self._backend.now() - STALE_S)
+        began_s, failure = self._backend.now(), None
         try:
             follower.outcomes[command_id] = None  # it can arrive before the reply to the write
             revision = await follower.log.append(data)
@@ -131,13 +131,13 @@ class BaseReplicatedMachine(ProcessBound, ForkAware):
             raise InvalidRequest(f"level must be 'linearizable' or 'local', not {level!r:.60}")
         if not isinstance(stale_s, int | float) or not stale_s >= 0:
             raise InvalidRequest(f"stale_s must be a number of seconds, not {stale_s!r:.60}")
-        since_s = self._steps.now() - (stale_s if level == "local" else 0)
+        since_s = self._backend.now() - (stale_s if level == "local" else 0)
         return await self._advance(since_s, then=function)
 
     async def _skip(self, revision: int) -> bool:
         check_number("revision", revision, minimum=1)
         try:
-            await self._advance(self._steps.now())
+            await self._advance(self._backend.now())
         except MachineStopped as error:
             failed = self._follower.failed
             if not error.revision:
@@ -189,7 +189,7 @@ class BaseReplicatedMachine(ProcessBound, ForkAware):
         elif self._current_s > since_s:
             await self._follower.follow_arrived()
         else:
-            began_s = self._steps.now()
+            began_s = self._backend.now()
             await self._follower.follow_newest()
             self._current_s = began_s
 
@@ -220,7 +220,7 @@ class ReplicatedMachine(BaseReplicatedMachine, Generic[Machine]):
         all_items = stock.read(lambda machine: dict(machine.items))
     """
 
-    def __init__(self, client: LockingClient, name: str | bytes, machine: Machine) -> None:
+    def __init__(self, client: HasBackend, name: str | bytes, machine: Machine) -> None:
         """See Client.state_machine."""
         super().__init__(client, name, machine)
         self._lock = threading.Lock()
@@ -229,7 +229,7 @@ class ReplicatedMachine(BaseReplicatedMachine, Generic[Machine]):
     def apply(self: "ReplicatedMachine[Applying[Command, Result]]", command: Command) -> Result:
         """Applies the command in all processes, and returns the result of `machine.apply`.
 
-        Raises Rejected or another exception that the machine declares as a result. After
+        Raises CommandRejected or another exception that the machine declares as a result. After
         OutcomeUnknown, the command may have been applied; if the copy stopped after the command
         was stored, MachineStopped is its cause. After MachineStopped itself and the other errors of
         `Client.put`, the command was not stored."""
@@ -298,7 +298,7 @@ class ReplicatedMachine(BaseReplicatedMachine, Generic[Machine]):
 class AsyncReplicatedMachine(BaseReplicatedMachine, Generic[Machine]):
     """The ReplicatedMachine of the asyncio client, which has its methods as coroutines."""
 
-    def __init__(self, client: LockingClient, name: str | bytes, machine: Machine) -> None:
+    def __init__(self, client: HasBackend, name: str | bytes, machine: Machine) -> None:
         super().__init__(client, name, machine)
         self._loop: asyncio.AbstractEventLoop | None = None
 

@@ -8,7 +8,7 @@ mirror                  a dict of all keys with a prefix, which follows the clus
 counter, barrier        a shared number, and a common start
 holder                  the base of all objects that hold a key under a lease
 contender, lock_queue   the wait for the first place in the queue of a lock, and its keys
-steps                   the requests that both clients implement; all algorithms use these steps
+backend                 the calls that both clients implement, and that all algorithms use
 
 Each algorithm is written once, as coroutines. The asyncio client awaits them, in classes like
 AsyncQueue. The classes of the threaded client, like Queue, run them.

@@ -15,10 +15,10 @@ from metastore.client.coroutine_runner import run
 from metastore.client.errors import OperationalError
 from metastore.client.leases.lease_state import LeaseEntry
 from metastore.client.process_bound import ProcessBound
+from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.contender import TTL_S, Contender
 from metastore.client.recipes.holder import from_reserve
 from metastore.client.recipes.lock_queue import QueueView
-from metastore.client.recipes.steps import LockingClient
 
 OPEN, CLOSED = b"open", b"closed"
 
@@ -30,7 +30,7 @@ class _Party(Contender):
     _role = "barrier"
     _protects_work = False
 
-    def __init__(self, client: LockingClient, name: bytes, parties: int, ttl_s: int) -> None:
+    def __init__(self, client: HasBackend, name: bytes, parties: int, ttl_s: int) -> None:
         super().__init__(client, name, ttl_s=ttl_s)
         self._state_key = self._queue.prefix + b"state"
         self._parties = self._holders_max = parties
@@ -48,7 +48,7 @@ class _Party(Contender):
     async def _wait(self, entry: LeaseEntry, view: QueueView, deadline: float) -> bool:
         key = self._state_key
         while True:
-            found = await self._steps.range(key, b"")
+            found = await self._backend.range(key, b"")
             changed = found.items[0].mod_revision if found.items else 0
             if changed > entry.revision or (changed and found.items[0].value == OPEN):
                 self.passed = changed
@@ -56,7 +56,7 @@ class _Party(Contender):
             # Older entries belong to parties that have passed, and have not left yet.
             if sum(one.create_revision > changed for one in view.entries) >= self._parties:
                 opening = from_reserve(ops.put(key, OPEN))
-                await self._steps.txn(mod_revision(key) == changed, [opening])
+                await self._backend.txn(mod_revision(key) == changed, [opening])
             elif not await self._watch(entry, (key, b""), found.revision, bool, deadline):
                 return False
 
@@ -65,7 +65,7 @@ class AsyncBarrier(ProcessBound):
     """The barrier of the asyncio client, which has the methods of Barrier as coroutines."""
 
     def __init__(
-        self, client: LockingClient, name: str | bytes, parties: int, ttl_s: int = TTL_S
+        self, client: HasBackend, name: str | bytes, parties: int, ttl_s: int = TTL_S
     ) -> None:
         check_number("parties", parties, minimum=1)
         check_ttl(ttl_s)
@@ -89,10 +89,10 @@ class AsyncBarrier(ProcessBound):
         return has_passed
 
     async def reset(self) -> None:
-        steps = self._client._lock_steps()
-        key = steps.namespace.whole_key(self._name + b"/state")
+        backend = self._client._make_backend()
+        key = backend.namespace.whole_key(self._name + b"/state")
         is_passed = [value(key) == OPEN, mod_revision(key) < (self._passed or INT64_MAX - 1) + 1]
-        await steps.txn(is_passed, [from_reserve(ops.put(key, CLOSED))])
+        await backend.txn(is_passed, [from_reserve(ops.put(key, CLOSED))])
 
 
 class Barrier(ProcessBound):
@@ -104,7 +104,7 @@ class Barrier(ProcessBound):
     """
 
     def __init__(
-        self, client: LockingClient, name: str | bytes, parties: int, ttl_s: int = TTL_S
+        self, client: HasBackend, name: str | bytes, parties: int, ttl_s: int = TTL_S
     ) -> None:
         """`ttl_s` is the time in seconds after which a failed client is not counted any more."""
         self._barrier = AsyncBarrier(client, name, parties, ttl_s)

@@ -23,16 +23,16 @@ from metastore.client.errors import (
     Unavailable,
 )
 from metastore.client.leases.lease_state import CLOSED, LeaseEntry
+from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.holder import Holder, from_reserve
 from metastore.client.recipes.lease import BaseLease
 from metastore.client.recipes.lock_queue import Label, LockQueue, QueueView
-from metastore.client.recipes.steps import LockingClient
 from metastore.client.results import DeleteResult, PutResult, RangeResult, decode_only
 from metastore.client.watch import Event
 from metastore.transport.protocol import schema
 
 TTL_S = 10  # the default of all recipes
-LOOK_S = 3.0  # between two checks of the client's own entry during a wait
+POLL_INTERVAL_S = 3.0  # between two checks of the client's own entry during a wait
 REQUEST_S_MIN = 1.0  # for the first request, even if the lock has a shorter limit
 FIRST_READ_KEYS = 32  # a longer queue is read with requests of its own
 
@@ -56,7 +56,7 @@ class Contender(Holder):
 
     def __init__(
         self,
-        client: LockingClient,
+        client: HasBackend,
         name: str | bytes,
         *,
         ttl_s: int = TTL_S,
@@ -64,12 +64,12 @@ class Contender(Holder):
         timeout_s: float | None = None,
         on_lost: Callable[[], object] | None = None,
     ) -> None:
-        super().__init__(client._lock_steps(), on_lost)
+        super().__init__(client._make_backend(), on_lost)
         check_ttl(ttl_s)
         check_timeout(timeout_s)
         if lease is not None and not isinstance(lease, BaseLease):
             raise InvalidRequest(f"lease must be the result of client.lease(), not {lease!r}")
-        self._queue = LockQueue(self._steps, self._steps.namespace.whole_key(name, "name"))
+        self._queue = LockQueue(self._backend, self._backend.namespace.whole_key(name, "name"))
         self._name = name
         self._ttl_s = ttl_s
         self._lease = lease
@@ -89,7 +89,7 @@ class Contender(Holder):
         """The key of this acquisition. A transaction that compares its create revision with the
         fencing token succeeds only while this object is the holder. Raises ClientMisused unless
         this object is the holder."""
-        return self._steps.namespace.short_key(self._held.key)
+        return self._backend.namespace.short_key(self._held.key)
 
     def check(self) -> None:
         """Raises LeaseLost if another client may be the holder by now. Raises ClientMisused if this
@@ -111,7 +111,7 @@ class Contender(Holder):
         """Returns False after `timeout_s` seconds, or after the object's limit if that is None."""
         check_timeout(timeout_s)
         limit_s = self._timeout_s if timeout_s is None else timeout_s
-        deadline = math.inf if limit_s is None else self._steps.now() + limit_s
+        deadline = math.inf if limit_s is None else self._backend.now() + limit_s
 
         async def acquire(entry: LeaseEntry) -> bool:
             is_settled = False
@@ -154,8 +154,8 @@ class Contender(Holder):
             writing = from_reserve(schema.put(entry.key, value, lease=lease.id))
             return [writing, *map(schema.delete_range, earlier), reading]
 
-        limit_s = min(self._keeper.timeout_s, max(REQUEST_S_MIN, deadline - self._steps.now()))
-        perform = partial(self._steps.perform, timeout_s=limit_s)
+        limit_s = min(self._keeper.timeout_s, max(REQUEST_S_MIN, deadline - self._backend.now()))
+        perform = partial(self._backend.perform, timeout_s=limit_s)
         written, *_, read = await self._keeper.write(entry, make, perform)
         for key in earlier:
             with suppress(ValueError):  # another thread has deleted it, too
@@ -200,13 +200,13 @@ class Contender(Holder):
     ) -> bool:
         """Returns True if an awaited event may have happened after `revision`, and False at the
         deadline. Raises LeaseLost."""
-        if self._steps.now() >= deadline:
+        if self._backend.now() >= deadline:
             return False
         with suppress(Compacted):
-            async with self._steps.watch(*keys, revision + 1) as watch:
-                while (remaining_s := deadline - self._steps.now()) > 0:
+            async with self._backend.watch(*keys, revision + 1) as watch:
+                while (remaining_s := deadline - self._backend.now()) > 0:
                     entry.check()
-                    event = await watch.get(min(LOOK_S, remaining_s))
+                    event = await watch.get(min(POLL_INTERVAL_S, remaining_s))
                     if event is not None and is_awaited(event):
                         return True
                 return False

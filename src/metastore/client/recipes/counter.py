@@ -4,23 +4,23 @@ from metastore.client import ops
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import InvalidRequest
 from metastore.client.process_bound import ProcessBound
-from metastore.client.recipes.steps import LockingClient
+from metastore.client.recipes.backend import HasBackend
 from metastore.client.results import AddResult, decode_only
 
 
 class AsyncCounter(ProcessBound):
     """The counter of the asyncio client, which has the methods of Counter as coroutines."""
 
-    def __init__(self, client: LockingClient, key: str | bytes) -> None:
-        self._steps = client._lock_steps()
+    def __init__(self, client: HasBackend, key: str | bytes) -> None:
+        self._backend = client._make_backend()
         self._name = key
-        self._key = self._steps.namespace.whole_key(key)
+        self._key = self._backend.namespace.whole_key(key)
 
     def __repr__(self) -> str:
         return f"<AsyncCounter {self._name!r}>"
 
     async def value(self) -> int:
-        items = (await self._steps.range(self._key, b"")).items
+        items = (await self._backend.range(self._key, b"")).items
         try:
             return int(items[0].value) if items else 0
         except ValueError:
@@ -28,7 +28,7 @@ class AsyncCounter(ProcessBound):
             raise InvalidRequest(text) from None
 
     async def add(self, amount: int = 1) -> int:
-        results = await self._steps.perform([ops.add(self._key, amount)])
+        results = await self._backend.perform([ops.add(self._key, amount)])
         return decode_only(results, AddResult).number
 
 
@@ -38,7 +38,7 @@ class Counter(ProcessBound):
     For example, `client.counter("orders/last").add()` returns the number of the next order.
     """
 
-    def __init__(self, client: LockingClient, key: str | bytes) -> None:
+    def __init__(self, client: HasBackend, key: str | bytes) -> None:
         self._counter = AsyncCounter(client, key)
 
     def __repr__(self) -> str:

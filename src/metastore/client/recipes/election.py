@@ -11,9 +11,9 @@ from typing import Self, Unpack
 from metastore.client import ops
 from metastore.client.arguments import check_timeout, to_bytes
 from metastore.client.coroutine_runner import run, run_each
+from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.contender import Contender, LockOptions
 from metastore.client.recipes.lock_queue import observe
-from metastore.client.recipes.steps import LockingClient
 from metastore.client.results import KeyValue
 
 
@@ -24,7 +24,7 @@ class BaseElection(Contender):
 
     def __init__(
         self,
-        client: LockingClient,
+        client: HasBackend,
         name: str | bytes,
         *,
         value: str | bytes = b"",
@@ -48,17 +48,17 @@ class BaseElection(Contender):
         entry = self._held
         entry.check()
         put = ops.put(entry.key, value, lease=entry.lease)
-        if not await self._steps.txn(entry.ownership, [put]):
+        if not await self._backend.txn(entry.ownership, [put]):
             entry.lose()
             entry.check()
 
     async def _leader(self) -> KeyValue | None:
-        return self._steps.namespace.short_item((await self._queue.first())[1])
+        return self._backend.namespace.short_item((await self._queue.first())[1])
 
     async def _observe(self, timeout_s: float | None) -> AsyncGenerator[KeyValue, None]:
         check_timeout(timeout_s)
         async for _, leader in observe(self._queue, math.inf if timeout_s is None else timeout_s):
-            yield self._steps.namespace.short_item(leader)
+            yield self._backend.namespace.short_item(leader)
 
 
 class Election(BaseElection):

@@ -13,7 +13,7 @@ from metastore.client import ops
 from metastore.client.errors import ClientClosed, ClientMisused, LeaseLost, Unavailable
 from metastore.client.leases.lease_state import LeaseEntry, LeaseState
 from metastore.client.process_bound import ProcessBound
-from metastore.client.recipes.steps import Steps
+from metastore.client.recipes.backend import Backend
 from metastore.client.results import BatchResult, raise_if_refused
 from metastore.transport.protocol.schema import Flag, Op, Operation
 
@@ -37,9 +37,9 @@ class Holder(ProcessBound):
     _protects_work = True  # whether an early release lets two processes do the same work
     _is_pinned = True  # whether the entry stays if the program drops the object
 
-    def __init__(self, steps: Steps, on_lost: Callable[[], object] | None = None) -> None:
-        self._steps = steps
-        self._keeper = steps.keeper
+    def __init__(self, backend: Backend, on_lost: Callable[[], object] | None = None) -> None:
+        self._backend = backend
+        self._keeper = backend.keeper
         self._on_lost = on_lost
         self._report: Callable[[], None] | None = None
 
@@ -83,7 +83,7 @@ class Holder(ProcessBound):
     ) -> bool:
         """Makes an entry, and holds it if `acquire` returns True."""
         self._keeper.check_open()
-        entry, is_taken = LeaseEntry(self, lease, self._steps.caller()), False
+        entry, is_taken = LeaseEntry(self, lease, self._backend.caller()), False
         entry.is_in_block, entry.protects_work = is_in_block, self._protects_work
         try:
             with self._keeper.lock:
@@ -94,7 +94,7 @@ class Holder(ProcessBound):
                     )
                 self._entry = entry
             if self._on_lost is not None:
-                self._report = self._steps.callback(self._on_lost)
+                self._report = self._backend.callback(self._on_lost)
             if await acquire(entry):
                 if self._is_pinned:
                     self._keeper.pin(entry)
@@ -122,7 +122,7 @@ class Holder(ProcessBound):
         it."""
         entry.ending = ending
         try:
-            (result,) = await self._steps.perform([ending], timeout_s)
+            (result,) = await self._backend.perform([ending], timeout_s)
             raise_if_refused(result)
             entry.forget()
             return result

@@ -28,8 +28,8 @@ from metastore.client.errors import (
 from metastore.client.leases.background import LOG, AsyncSignal, Signal
 from metastore.client.leases.lease_state import LeaseEntry
 from metastore.client.process_bound import ProcessBound
+from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.election import BaseElection
-from metastore.client.recipes.steps import LockingClient
 
 T = TypeVar("T")
 Lost = TypeVar("Lost")
@@ -83,7 +83,7 @@ class BaseCampaign(BaseElection, ABC):
         while True:
             limit_s = self._timeout_s
             try:
-                await self._win(math.inf if limit_s is None else self._steps.now() + limit_s)
+                await self._win(math.inf if limit_s is None else self._backend.now() + limit_s)
                 leadership = self._begin_leading()
                 try:
                     leadership.check()
@@ -108,24 +108,26 @@ class BaseCampaign(BaseElection, ABC):
                 except Exception:
                     self._check_running()
                     LOG.exception("the work of a leader has failed name=%r", self._name)
-                    await self._steps.sleep(RETRY_S)
+                    await self._backend.sleep(RETRY_S)
 
     async def _win(self, deadline: float) -> None:
         limit_s = self._timeout_s
         while True:
             self._check_running()
             try:
-                if await self._obtain(self._value, deadline - self._steps.now(), is_in_block=True):
+                if await self._obtain(
+                    self._value, deadline - self._backend.now(), is_in_block=True
+                ):
                     return
                 raise TimedOut(self._busy_text())
             except (LeaseLost, Unavailable, OutcomeUnknown) as error:
                 self._check_running()
-                if deadline - self._steps.now() <= RETRY_S:
+                if deadline - self._backend.now() <= RETRY_S:
                     text = f"no election for {self._name!r} within {limit_s:g} s: {error}"
                     raise TimedOut(text) from error
                 text = "waiting for the election failed, trying again name=%r: %s"
                 LOG.warning(text, self._name, error)
-                await self._steps.sleep(RETRY_S)
+                await self._backend.sleep(RETRY_S)
 
     def _busy_text(self) -> str:
         return f"{self._name!r} had another leader for {self._timeout_s:g} s"
@@ -138,7 +140,7 @@ class BaseCampaign(BaseElection, ABC):
     def _begin_leading(self) -> BaseLeadership[Any]:
         entry = self._held
         leadership = self._make_leadership(entry)
-        self._report = self._steps.callback(leadership.lost.set)
+        self._report = self._backend.callback(leadership.lost.set)
         self._leadership = leadership
         with self._keeper.lock:
             self._keeper.stoppable.add(entry)
@@ -178,7 +180,7 @@ class BaseCampaign(BaseElection, ABC):
 
 class ThreadedCampaign(BaseCampaign):
     def __init__(
-        self, client: LockingClient, name: str | bytes, work: Callable[..., Any], **options: Any
+        self, client: HasBackend, name: str | bytes, work: Callable[..., Any], **options: Any
     ) -> None:
         check_function("work", work)
         super().__init__(client, name, **options)
@@ -267,7 +269,7 @@ Work = Callable[[AsyncLeadership], Awaitable[T]]
 
 class AsyncCampaign(BaseCampaign):
     def __init__(
-        self, client: LockingClient, name: str | bytes, work: Work[Any], **options: Any
+        self, client: HasBackend, name: str | bytes, work: Work[Any], **options: Any
     ) -> None:
         if not callable(work):
             raise InvalidRequest(f"work must be a coroutine function, not {work!r:.60}")

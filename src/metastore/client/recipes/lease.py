@@ -18,8 +18,8 @@ from metastore.client.errors import (
 )
 from metastore.client.leases.lease_state import ENDED, LeaseEntry, LeaseState
 from metastore.client.process_bound import check_process
+from metastore.client.recipes.backend import Backend
 from metastore.client.recipes.holder import Holder
-from metastore.client.recipes.steps import Steps
 from metastore.client.results import KeepAlive, LeaseGrant, decode_only
 from metastore.transport.protocol.schema import Code
 
@@ -28,14 +28,14 @@ class BaseLease(Holder):
     """The part that the leases of the threaded and the asyncio client share."""
 
     def __init__(
-        self, steps: Steps, state: LeaseState, on_lost: Callable[[], object] | None
+        self, backend: Backend, state: LeaseState, on_lost: Callable[[], object] | None
     ) -> None:
-        super().__init__(steps)
+        super().__init__(backend)
         self.id = state.id
         self.ttl_s = state.ttl_s  # as granted, in seconds
         self._state = state
-        self._report = None if on_lost is None else steps.callback(on_lost)
-        self._entry = self._own_entry = LeaseEntry(self, state, steps.caller())
+        self._report = None if on_lost is None else backend.callback(on_lost)
+        self._entry = self._own_entry = LeaseEntry(self, state, backend.caller())
         self._entry.is_held = True
         state.entries[self._entry] = None
 
@@ -46,7 +46,7 @@ class BaseLease(Holder):
     @classmethod
     async def _grant(
         cls,
-        steps: Steps,
+        backend: Backend,
         ttl_s: int,
         lease_id: int,
         keep_alive: bool,
@@ -54,12 +54,12 @@ class BaseLease(Holder):
         timeout_s: float | None,
     ) -> Self:
         # Measured before sending, because the first of several attempts may have succeeded.
-        sent_at = steps.now()
-        results = await steps.perform([ops.lease_grant(ttl_s, lease_id)], timeout_s)
+        sent_at = backend.now()
+        results = await backend.perform([ops.lease_grant(ttl_s, lease_id)], timeout_s)
         granted = decode_only(results, LeaseGrant)
-        state = LeaseState(granted.lease, granted.ttl_s, steps.keeper.now)
+        state = LeaseState(granted.lease, granted.ttl_s, backend.keeper.now)
         state.confirm(granted.ttl_s, sent_at, granted.revision)
-        lease = cls(steps, state, on_lost)
+        lease = cls(backend, state, on_lost)
         state.is_renewed = keep_alive
         if keep_alive or on_lost is not None:
             lease._keep()
@@ -98,7 +98,7 @@ class BaseLease(Holder):
     async def _keep_alive_once(self, timeout_s: float | None) -> int:
         self.check()
         sent_at = self._state.now()
-        results = await self._steps.perform([ops.lease_keep_alive(self.id)], timeout_s)
+        results = await self._backend.perform([ops.lease_keep_alive(self.id)], timeout_s)
         renewed = decode_only(results, KeepAlive)
         if renewed.ttl_s <= 0:
             self._state.lose(ENDED)

@@ -24,12 +24,12 @@ from metastore.client.errors import ClientMisused, InvalidRequest, Unavailable
 from metastore.client.leases.background import LOG, AsyncSignal
 from metastore.client.leases.lease_state import LeaseEntry
 from metastore.client.process_bound import ForkAware, ProcessBound
+from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.contender import Contender, LockOptions
 from metastore.client.recipes.lock_queue import QueueView
-from metastore.client.recipes.steps import LockingClient
 
 LONG_WAIT_S = 1.0
-TURN_LOOK_S = 1.0  # until a waiting caller notices `close`, or a release that was interrupted
+TURN_POLL_S = 1.0  # until a waiting caller notices `close`, or a release that was interrupted
 
 
 class _Caller:
@@ -52,9 +52,9 @@ class _Turn(Contender):
     wake: Callable[[], None] | None = None
 
     async def _wait(self, entry: LeaseEntry, view: QueueView, deadline: float) -> bool:
-        began_at = self._steps.now()
+        began_at = self._backend.now()
         has_won = await super()._wait(entry, view, deadline)
-        if has_won and self._steps.now() - began_at >= LONG_WAIT_S:
+        if has_won and self._backend.now() - began_at >= LONG_WAIT_S:
             # The label has the time of the request. `metastore locks` shows this one in its place.
             since = ops.put(entry.key, b"%d" % self._wall_ms(), lease=entry.lease)
             self._keeper.send_later(ops.txn(entry.ownership, [since]))
@@ -73,7 +73,7 @@ class BaseLock(ProcessBound, ForkAware):
 
     def __init__(
         self,
-        client: LockingClient,
+        client: HasBackend,
         name: str | bytes,
         *,
         blocking: bool = True,
@@ -83,7 +83,7 @@ class BaseLock(ProcessBound, ForkAware):
         self._timeout_s = options["timeout_s"] = _wait_limit(blocking, options.get("timeout_s"))
         self._make_turn = partial(_Turn, client, name, **options)
         self._idle = self._make_turn()  # checks the arguments, and represents "not held"
-        self._steps = self._idle._steps
+        self._backend = self._idle._backend
         self._name = name
         self._is_blocking = blocking
         self._callers: WeakSet[_Caller] = WeakSet()  # all that have ever asked for a turn
@@ -102,7 +102,7 @@ class BaseLock(ProcessBound, ForkAware):
         """True from `acquire` to `release`, while the lease is valid by the clock of this machine.
         If the process was paused for too long, the value is False as soon as the process
         continues. A thread or task that has never asked for this object sees its present holder."""
-        with self._steps.keeper.lock:
+        with self._backend.keeper.lock:
             return all(turn._is_valid for turn in self._holders())
 
     @property
@@ -121,14 +121,14 @@ class BaseLock(ProcessBound, ForkAware):
     def check(self) -> None:
         """Raises LeaseLost if another client may be the holder by now. Raises ClientMisused unless
         this object is held."""
-        with self._steps.keeper.lock:
+        with self._backend.keeper.lock:
             for turn in self._holders():
                 turn.check()
 
     def remaining(self) -> float:
         """Returns the seconds for which the holder can rely on its lease without another
         keep-alive, or 0.0 after a loss. Raises ClientMisused unless this object is held."""
-        with self._steps.keeper.lock:
+        with self._backend.keeper.lock:
             return min(turn.remaining() for turn in self._holders())
 
     def _acquired(self) -> list[_Turn]:
@@ -142,7 +142,7 @@ class BaseLock(ProcessBound, ForkAware):
         return [turn for turn in turns if turn.caller is _CALLER.get()]
 
     def _note_caller(self) -> _Caller:
-        caller, thread_or_task = _CALLER.get(), self._steps.caller()
+        caller, thread_or_task = _CALLER.get(), self._backend.caller()
         if caller is None or caller.thread_or_task != thread_or_task:
             caller = _Caller(thread_or_task)
             _CALLER.set(caller)
@@ -176,16 +176,16 @@ class BaseLock(ProcessBound, ForkAware):
             timeout_s = _wait_limit(blocking, timeout_s)
         if timeout_s is None and (self._is_blocking or not blocking):
             timeout_s = self._timeout_s
-        deadline = math.inf if timeout_s is None else self._steps.now() + timeout_s
+        deadline = math.inf if timeout_s is None else self._backend.now() + timeout_s
         self._follow_fork()
-        self._steps.keeper.check_open()
+        self._backend.keeper.check_open()
         turn = self._make_turn()
         turn._role, turn._holders_max = self._role, self._holders_max
         turn.caller = caller
         try:
             self._turns.append(turn)
             if await self._wait_for_turn(turn, deadline):
-                left_s = max(0.0, deadline - self._steps.now())
+                left_s = max(0.0, deadline - self._backend.now())
                 if await turn._obtain(b"", left_s, is_in_block=is_in_block):
                     if is_in_block:
                         self._blocks.append(turn)
@@ -207,10 +207,10 @@ class BaseLock(ProcessBound, ForkAware):
         turn.wake, wait = self._make_signal()
         may_hang = deadline == math.inf and self._holders_max == 1
         while turn not in self._turns[: self._holders_max]:
-            if (left_s := deadline - self._steps.now()) <= 0:
+            if (left_s := deadline - self._backend.now()) <= 0:
                 return False
-            await wait(min(left_s, TURN_LOOK_S))
-            if self._steps.keeper.is_closing:
+            await wait(min(left_s, TURN_POLL_S))
+            if self._backend.keeper.is_closing:
                 raise Unavailable("the client was closed")
             # No error, because a thread of a pool can have acquired the lock for another request.
             if may_hang and self._of_caller(self._acquired()):
@@ -230,7 +230,7 @@ class BaseLock(ProcessBound, ForkAware):
                 turn.wake()
 
     async def _release(self) -> None:
-        with self._steps.keeper.lock:
+        with self._backend.keeper.lock:
             acquired = self._acquired()
             loose = [turn for turn in acquired if turn not in self._blocks]
             turns = loose or self._of_caller(acquired)
@@ -254,7 +254,7 @@ class BaseLock(ProcessBound, ForkAware):
 
     async def _end_block(self, error: object) -> None:
         self._follow_fork()
-        with self._steps.keeper.lock:
+        with self._backend.keeper.lock:
             blocks = [turn for turn in self._blocks.copy() if turn.is_acquired]
             if not blocks:  # the block has begun in the parent process
                 return
@@ -294,7 +294,7 @@ class Lock(BaseLock):
     and clients of etcd are excluded, too. A lock stays held if the program drops the object.
     """
 
-    def acquire(self, timeout_s: float | None = None, *, blocking: bool | None = None) -> bool:
+    def acquire(self, blocking: bool | None = None, timeout_s: float | None = None) -> bool:
         """Waits for the lock for at most `timeout_s` seconds, or not at all with blocking=False.
         Returns False if the lock was not free in time.
 
@@ -321,7 +321,7 @@ class Lock(BaseLock):
         run(self._end_block(error))
 
     def _make_signal(self) -> tuple[Callable[[], None], Callable[[float], Awaitable[bool]]]:
-        signal = self._steps.keeper.environment.make_signal()
+        signal = self._backend.keeper.environment.make_signal()
 
         async def wait(seconds: float) -> bool:
             return signal.wait(seconds)
@@ -334,7 +334,7 @@ class AsyncLock(BaseLock):
     coroutine is cancelled, it leaves the queue of the lock."""
 
     def acquire(
-        self, timeout_s: float | None = None, *, blocking: bool | None = None
+        self, blocking: bool | None = None, timeout_s: float | None = None
     ) -> Coroutine[None, None, bool]:
         # The caller is noted now, because `asyncio.wait_for` can run the coroutine in another task.
         return self._acquire(self._note_caller(), timeout_s, blocking)
@@ -351,7 +351,7 @@ class AsyncLock(BaseLock):
 
     def _make_signal(self) -> tuple[Callable[[], None], Callable[[float], Awaitable[bool]]]:
         signal = AsyncSignal()
-        return self._steps.callback(signal.set), signal.wait
+        return self._backend.callback(signal.set), signal.wait
 
 
 class BaseSemaphore(BaseLock):
@@ -361,7 +361,7 @@ class BaseSemaphore(BaseLock):
 
     def __init__(
         self,
-        client: LockingClient,
+        client: HasBackend,
         name: str | bytes,
         limit: int,
         *,

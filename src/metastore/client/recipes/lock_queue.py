@@ -15,9 +15,9 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from metastore.client.arguments import prefix_range
-from metastore.client.errors import AnswerTooLarge, Compacted, LeaseLost
+from metastore.client.errors import Compacted, LeaseLost, ResponseTooLarge
 from metastore.client.paging import scan_pages
-from metastore.client.recipes.steps import QueueSteps
+from metastore.client.recipes.backend import LockQueueBackend
 from metastore.client.results import KeyValue
 
 # The part of an entry's key after the name. A lease id has at most 16 digits.
@@ -76,12 +76,12 @@ class QueueView:
 class LockQueue:
     """The queue of one name."""
 
-    def __init__(self, steps: QueueSteps, name: bytes) -> None:
+    def __init__(self, backend: LockQueueBackend, name: bytes) -> None:
         self.prefix = name + b"/"
         # [start, end) contains all keys that continue with a hex digit.
         self.start = self.prefix + b"0"
         self.end = self.prefix + b"g"
-        self.steps = steps
+        self.backend = backend
 
     def key_of(self, lease_id: int) -> bytes:
         return self.prefix + b"%x" % lease_id
@@ -101,7 +101,7 @@ class LockQueue:
         while True:
             # Read in the order of the keys, because sorting by creation would read all keys that
             # start with the name.
-            read, skip = self.steps.range, self._next_candidate
+            read, skip = self.backend.range, self._next_candidate
             pages = scan_pages(read, self.start, self.end, keys_only=True, key_after=skip)
             with suppress(Compacted):  # between two pages: read the queue again
                 views = [self.view_of(page.revision, page) async for page in pages]
@@ -112,8 +112,8 @@ class LockQueue:
         """Returns the last `count` entries that were created up to `revision`, or all of them if
         there are fewer. Returns None if other keys are in the way; use `read` then."""
         order = {"sort_order": "descend", "sort_target": "create", "max_create_revision": revision}
-        with suppress(AnswerTooLarge):  # the node sorts all keys of the range
-            found = await self.steps.range(
+        with suppress(ResponseTooLarge):  # the node sorts all keys of the range
+            found = await self.backend.range(
                 self.start, self.end, limit=count, keys_only=True, **order
             )
             view = self.view_of(found.revision, found.items)
@@ -129,7 +129,7 @@ class LockQueue:
             if not view.entries:
                 return view.revision, None
             first = view.entries[0]
-            found = await self.steps.range(first.key, b"")
+            found = await self.backend.range(first.key, b"")
             # New entries are added at the end, so this entry is the first one as long as it exists.
             for item in found.items:
                 if self.is_entry(item) and item.create_revision == first.create_revision:
@@ -146,20 +146,20 @@ class LockQueue:
 async def observe(queue: LockQueue, timeout_s: float) -> AsyncGenerator[tuple[int, KeyValue], None]:
     """Yields (revision, first entry) now, and whenever the first entry or its value changes. Ends
     after `timeout_s` seconds without a change."""
-    steps = queue.steps
+    backend = queue.backend
     while True:
         revision, first = await queue.first()
         if first is not None:
             yield revision, first
         start, end = (queue.start, queue.end) if first is None else (first.key, b"")
-        deadline = steps.now() + timeout_s
+        deadline = backend.now() + timeout_s
         with suppress(Compacted):  # read the queue again
-            async with steps.watch(start, end, revision + 1) as watch:
-                while (event := await watch.get(deadline - steps.now())) is not None:
+            async with backend.watch(start, end, revision + 1) as watch:
+                while (event := await watch.get(deadline - backend.now())) is not None:
                     if queue.is_entry(event.item) == (first is None):
                         break  # the first candidate has arrived, or the first entry is gone
                     if first is not None:
                         yield event.item.mod_revision, event.item
-                        deadline = steps.now() + timeout_s
+                        deadline = backend.now() + timeout_s
                 else:
                     return

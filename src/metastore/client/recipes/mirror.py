@@ -34,7 +34,7 @@ from metastore.client.errors import (
 )
 from metastore.client.paging import read_all
 from metastore.client.process_bound import ForkAware, ProcessBound, abandon
-from metastore.client.recipes.steps import LockingClient
+from metastore.client.recipes.backend import HasBackend
 from metastore.client.results import KeyValue
 from metastore.client.watch import Event, Feed, short_event
 
@@ -68,11 +68,11 @@ class _Position:
 class _Copy(ProcessBound, ForkAware, Mapping[str, KeyValue]):
     """The part that the threaded and the asyncio mirror share."""
 
-    def __init__(self, client: LockingClient, prefix: str | bytes) -> None:
+    def __init__(self, client: HasBackend, prefix: str | bytes) -> None:
         super().__init__()
-        self._steps = client._lock_steps()
+        self._backend = client._make_backend()
         self._prefix = to_bytes(prefix, "prefix")
-        self._namespace = self._steps.namespace
+        self._namespace = self._backend.namespace
         self._range = self._namespace.whole_range(*prefix_range(self._prefix))
         self._items: Items = {}
         self._feed: Feed | None = None  # without one, the next update reads all keys
@@ -131,7 +131,7 @@ class _Copy(ProcessBound, ForkAware, Mapping[str, KeyValue]):
     async def _changes(
         self, position: _Position, limit_s: float
     ) -> AsyncGenerator[MirrorEvent, None]:
-        deadline = self._steps.now() + limit_s
+        deadline = self._backend.now() + limit_s
         while not self._is_closed:
             if position.next is None:
                 await self._update()
@@ -140,8 +140,8 @@ class _Copy(ProcessBound, ForkAware, Mapping[str, KeyValue]):
                 if position.count > self._seen.count:
                     self._seen = position
                 yield event
-                deadline = self._steps.now() + limit_s
-            elif self._steps.now() >= deadline:
+                deadline = self._backend.now() + limit_s
+            elif self._backend.now() >= deadline:
                 return
             else:
                 await self._wait(deadline, position)
@@ -155,7 +155,7 @@ class _Copy(ProcessBound, ForkAware, Mapping[str, KeyValue]):
     async def _catch_up(self) -> None:
         while self._seen.next and self._newest.count - self._seen.count > UNSEEN_MAX:
             self._seen = self._seen.next[1]
-        now = self._steps.now
+        now = self._backend.now
         end_s = now() + UPDATE_S_MAX
         wait_s, count, is_behind = 0.0, 0, False
         while not self._is_closed and (self._feed is None or now() < end_s):
@@ -187,10 +187,10 @@ class _Copy(ProcessBound, ForkAware, Mapping[str, KeyValue]):
             self._drop_feed()
 
     async def _open(self) -> Feed:
-        revision, stored = await read_all(self._steps.range, *self._range)
+        revision, stored = await read_all(self._backend.range, *self._range)
         found = [self._namespace.short_item(item) for item in stored]
         items = {self._key_of(item): item for item in found}
-        feed = self._feed = await self._steps.feed(*self._range, revision + 1)
+        feed = self._feed = await self._backend.feed(*self._range, revision + 1)
         if self._is_read:
             self._apply(list(_differences(self._items, items, revision)))
         self._items, self._is_read = items, True
@@ -231,7 +231,7 @@ class Mirror(_Copy):
     For a copy, use `dict(mirror.items())`: between two accesses, a key can disappear.
     """
 
-    def __init__(self, client: LockingClient, prefix: str | bytes) -> None:
+    def __init__(self, client: HasBackend, prefix: str | bytes) -> None:
         super().__init__(client, prefix)
         self._lock = threading.RLock()
         self._is_updating = False
@@ -306,7 +306,7 @@ class AsyncMirror(_Copy):
     In another event loop or a forked process, `async with` or `update` opens the mirror again.
     """
 
-    def __init__(self, client: LockingClient, prefix: str | bytes) -> None:
+    def __init__(self, client: HasBackend, prefix: str | bytes) -> None:
         super().__init__(client, prefix)
         self._lock = asyncio.Lock()
         self._task: asyncio.Task[None] | None = None  # None while the mirror is not open
@@ -368,7 +368,7 @@ class AsyncMirror(_Copy):
                 await self._wait(math.inf, self._newest)
                 await self._update()
             except Unavailable:
-                await self._steps.sleep(UPDATE_S_MAX)
+                await self._backend.sleep(UPDATE_S_MAX)
             except MetastoreError as error:
                 self._error = error
 

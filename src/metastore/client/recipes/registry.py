@@ -26,10 +26,10 @@ from metastore.client.leases.background import LOG, pause
 from metastore.client.leases.keeper import Perform
 from metastore.client.leases.lease_state import LeaseEntry
 from metastore.client.process_bound import ProcessBound
+from metastore.client.recipes.backend import Backend, HasBackend
 from metastore.client.recipes.contender import TTL_S
 from metastore.client.recipes.holder import Holder, Opening, deletion_of, from_reserve
 from metastore.client.recipes.mirror import AsyncMirror, Mirror
-from metastore.client.recipes.steps import LockingClient, Steps
 from metastore.client.results import KeyValue, RangeResult, TxnResult, decode_only
 from metastore.transport.protocol.schema import Operation
 
@@ -43,9 +43,9 @@ class BaseRegistration(Holder):
     _not_held = "this registration was closed, or made before a fork; register the worker again"
     _protects_work = False
 
-    def __init__(self, steps: Steps, key: bytes, value: bytes, ttl_s: int) -> None:
-        super().__init__(steps)
-        self.key = steps.namespace.short_key(key)
+    def __init__(self, backend: Backend, key: bytes, value: bytes, ttl_s: int) -> None:
+        super().__init__(backend)
+        self.key = backend.namespace.short_key(key)
         self._key = key
         self._value = value
         self._ttl_s = ttl_s
@@ -57,7 +57,7 @@ class BaseRegistration(Holder):
 
     async def _open(self) -> Self:
         lease = self._keeper.shared_lease(self._ttl_s)
-        await self._take(lease, partial(self._announce, self._steps.perform, None))
+        await self._take(lease, partial(self._announce, self._backend.perform, None))
         return self
 
     async def _announce(
@@ -106,7 +106,7 @@ class BaseRegistration(Holder):
         entry, self._value = self._held, to_bytes(value, "value")
         if not (self._is_returning or entry.is_lost):
             put = ops.put(self._key, self._value, lease=entry.lease)
-            done = await self._steps.txn(entry.ownership, [put], [ops.get(self._key)])
+            done = await self._backend.txn(entry.ownership, [put], [ops.get(self._key)])
             if isinstance(found := done.results[0], RangeResult):
                 self._is_replaced = bool(found.items)
                 entry.lose()
@@ -175,10 +175,10 @@ class AsyncRegistration(BaseRegistration):
 class BaseRegistry(ProcessBound):
     """The part that the registries of the threaded and the asyncio client share."""
 
-    def __init__(self, client: LockingClient, name: str | bytes) -> None:
+    def __init__(self, client: HasBackend, name: str | bytes) -> None:
         self._client = client
         self._name = name
-        self._steps = client._lock_steps()
+        self._backend = client._make_backend()
         self._prefix = to_name(name) + b"/#workers/"
 
     def __repr__(self) -> str:
@@ -186,17 +186,17 @@ class BaseRegistry(ProcessBound):
 
     def _checked(
         self, worker: str, value: str | bytes, ttl_s: int
-    ) -> tuple[Steps, bytes, bytes, int]:
+    ) -> tuple[Backend, bytes, bytes, int]:
         """Returns the arguments of a registration."""
         check_ttl(ttl_s)
         if not isinstance(worker, str) or "/" in worker:
             raise InvalidRequest(f"worker must be text without a slash, not {worker!r:.60}")
-        key = self._steps.namespace.whole_key(self._prefix + to_name(worker, "worker"))
-        return self._steps, key, to_bytes(value, "value"), ttl_s
+        key = self._backend.namespace.whole_key(self._prefix + to_name(worker, "worker"))
+        return self._backend, key, to_bytes(value, "value"), ttl_s
 
     async def _workers(self) -> Mapping[str, KeyValue]:
-        namespace = self._steps.namespace
-        found = await self._steps.range(*prefix_range(namespace.whole_key(self._prefix)))
+        namespace = self._backend.namespace
+        found = await self._backend.range(*prefix_range(namespace.whole_key(self._prefix)))
         items = [namespace.short_item(item) for item in found]
         names = [item.key.removeprefix(self._prefix) for item in items]
         # A key with another slash belongs to a registry whose name begins like this one.

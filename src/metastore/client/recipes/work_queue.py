@@ -45,9 +45,9 @@ from metastore.client.leases.keeper import undoing
 from metastore.client.leases.lease_state import LeaseEntry
 from metastore.client.paging import read_all
 from metastore.client.process_bound import ProcessBound
+from metastore.client.recipes.backend import Backend, EventSource, HasBackend
 from metastore.client.recipes.contender import TTL_S
 from metastore.client.recipes.holder import Holder, deletion_of, from_reserve
-from metastore.client.recipes.steps import LockingClient, Steps, WatchSteps
 from metastore.client.results import ClaimResult, HasValue, KeyValue, PutResult, decode_only
 from metastore.transport.protocol.schema import Operation
 
@@ -117,8 +117,8 @@ class BaseJob(Holder, HasValue):
     attempts: int = 0  # how often the job has been taken, this time included
     fencing_token: int  # greater than the tokens of all earlier workers
 
-    def __init__(self, steps: Steps, rules: QueueRules) -> None:
-        super().__init__(steps)
+    def __init__(self, backend: Backend, rules: QueueRules) -> None:
+        super().__init__(backend)
         self._rules = rules
         self._id = b""
         self._revision = 0  # of the store, after the claim
@@ -144,14 +144,14 @@ class BaseJob(Holder, HasValue):
                 entry.lease.counts[taken] = attempts
                 return [ops.claim(jobs, taken, counts=attempts, lease=entry.lease)]
 
-            results = await self._keeper.write(entry, make, self._steps.perform)
+            results = await self._keeper.write(entry, make, self._backend.perform)
             claimed = decode_only(results, ClaimResult)
             self._revision = self.fencing_token = claimed.revision
             if claimed.item is None:
                 entry.forget()
                 return False
             self._id = claimed.item.key.removeprefix(jobs)
-            self.key = self._steps.namespace.short_key(claimed.item.key)
+            self.key = self._backend.namespace.short_key(claimed.item.key)
             self.value, self.attempts = claimed.item.value, claimed.count
             entry.confirm(self._key_of("taken"), claimed.revision)
             entry.ending = deletion_of(entry)  # from now on, the attempt counts
@@ -279,7 +279,7 @@ class BaseQueue(ProcessBound, Generic[AnyJob]):
 
     def __init__(
         self,
-        client: LockingClient,
+        client: HasBackend,
         name: str | bytes,
         *,
         ttl_s: int = TTL_S,
@@ -290,9 +290,9 @@ class BaseQueue(ProcessBound, Generic[AnyJob]):
         check_number("retry_delay_s", retry_delay_s, maximum=TTL_MAX_S, of="seconds")
         if max_attempts is not None:
             check_number("max_attempts", max_attempts, minimum=1)
-        self._steps = client._lock_steps()
+        self._backend = client._make_backend()
         self._name = name
-        whole_name = self._steps.namespace.whole_key(name, "name")
+        whole_name = self._backend.namespace.whole_key(name, "name")
         self._rules = QueueRules(whole_name, ttl_s, max_attempts, retry_delay_s)
         self._jobs, self._taken = self._rules.prefix("jobs"), self._rules.prefix("taken")
 
@@ -303,16 +303,16 @@ class BaseQueue(ProcessBound, Generic[AnyJob]):
         if len(data) > JOB_BYTES_MAX:
             text = f"the job has {len(data)} bytes, and at most {JOB_BYTES_MAX} are allowed; "
             raise InvalidRequest(text + "store the data elsewhere, and put its name into the queue")
-        results = await self._steps.perform([ops.put_next(self._jobs, data)])
-        return self._steps.namespace.short_key(decode_only(results, PutResult).key or b"")
+        results = await self._backend.perform([ops.put_next(self._jobs, data)])
+        return self._backend.namespace.short_key(decode_only(results, PutResult).key or b"")
 
     async def _take(self, timeout_s: float | None) -> AnyJob | None:
         check_timeout(timeout_s)
-        deadline = math.inf if timeout_s is None else self._steps.now() + timeout_s
+        deadline = math.inf if timeout_s is None else self._backend.now() + timeout_s
         keys, misses = (self._jobs, prefix_range(self._taken)[1]), 0
-        while not (job := await self._claim())._entry and self._steps.now() < deadline:
+        while not (job := await self._claim())._entry and self._backend.now() < deadline:
             with suppress(Compacted):  # then claim again
-                async with self._steps.watch(*keys, job._revision + 1) as watch:
+                async with self._backend.watch(*keys, job._revision + 1) as watch:
                     while await self._is_one_free(watch, job._revision, misses, deadline):
                         if (job := await self._claim())._entry:
                             return job
@@ -323,7 +323,10 @@ class BaseQueue(ProcessBound, Generic[AnyJob]):
     async def _claim(self) -> AnyJob:
         """Returns a job, which has no entry if none was free."""
         while True:
-            job, attempts_max = self._job_class(self._steps, self._rules), self._rules.max_attempts
+            job, attempts_max = (
+                self._job_class(self._backend, self._rules),
+                self._rules.max_attempts,
+            )
             if not await job._claim() or attempts_max is None or job.attempts <= attempts_max:
                 return job
             job.attempts -= 1
@@ -331,11 +334,11 @@ class BaseQueue(ProcessBound, Generic[AnyJob]):
                 await job._fail(job._detach(), NO_RESULT)
 
     async def _is_one_free(
-        self, watch: WatchSteps, revision: int, misses: int, deadline: float
+        self, watch: EventSource, revision: int, misses: int, deadline: float
     ) -> bool:
         """Waits until a job has become free after `revision`, and no other worker has claimed it
         during the backoff. Returns False at the deadline."""
-        now, randbelow = self._steps.now, self._steps.keeper.environment.randbelow
+        now, randbelow = self._backend.now, self._backend.keeper.environment.randbelow
         backoff_s = randbelow(BACKOFFS_MS[min(misses, len(BACKOFFS_MS) - 1)] + 1) / 1000
         free: set[bytes] = set()
         ended, claim_at = b"", deadline
@@ -357,30 +360,32 @@ class BaseQueue(ProcessBound, Generic[AnyJob]):
         return bool(free)
 
     async def _count(self) -> int:
-        return (await self._steps.range(*prefix_range(self._jobs), count_only=True)).count
+        return (await self._backend.range(*prefix_range(self._jobs), count_only=True)).count
 
     async def _dead_jobs(self) -> list[DeadJob]:
         jobs, reports = await self._read("dead"), await self._read("errors")
         return [
-            decode_dead_job(self._steps.namespace.short_key(item.key), item.value, reports[job_id])
+            decode_dead_job(
+                self._backend.namespace.short_key(item.key), item.value, reports[job_id]
+            )
             for job_id, item in jobs.items()
             if job_id in reports  # otherwise it was put back in between
         ]
 
     async def _read(self, kind: str) -> dict[bytes, KeyValue]:
         keys = prefix_range(self._rules.prefix(kind))
-        _, items = await read_all(self._steps.range, *keys)
+        _, items = await read_all(self._backend.range, *keys)
         return {item.key.removeprefix(keys[0]): item for item in items}
 
     async def _end_dead(self, job: DeadJob, *, is_put_back: bool) -> bool:
         dead = self._rules.prefix("dead")
-        key = self._steps.namespace.whole_key(job.key) if isinstance(job, DeadJob) else b""
+        key = self._backend.namespace.whole_key(job.key) if isinstance(job, DeadJob) else b""
         if not key.startswith(dead):
             raise InvalidRequest(f"job must be one of dead_jobs() of this queue, not {job!r:.60}")
         report = self._rules.prefix("errors") + key.removeprefix(dead)
         changes: list[Operation] = [ops.delete(key), ops.delete(report)]
         changes += [ops.put_next(self._jobs, job.value)] * is_put_back
-        return (await self._steps.txn(create_revision(key) > 0, changes)).succeeded
+        return (await self._backend.txn(create_revision(key) > 0, changes)).succeeded
 
 
 class Queue(BaseQueue[Job]):

@@ -5,13 +5,13 @@ from typing import Any
 import pytest
 
 from metastore import (
+    BatchError,
     Client,
     ClientMisused,
+    ErrorResult,
     InvalidRequest,
     KeyValue,
     OutcomeUnknown,
-    Refused,
-    RequestsFailed,
     Unavailable,
     WrongCluster,
     WrongVersion,
@@ -32,7 +32,7 @@ def test_get_returns_the_stored_value_with_its_revisions(cluster: Any) -> None:
 def test_a_batch_raises_when_the_store_refuses_one_of_its_operations(cluster: Any) -> None:
     operations = [schema.put(b"a", b"1"), schema.put(b"", b"2")]
     with client_of(cluster.leader) as client:
-        with pytest.raises(RequestsFailed, match="1 of 2 operations failed") as caught:
+        with pytest.raises(BatchError, match="1 of 2 operations failed") as caught:
             client.batch(operations)
         (failure,) = caught.value.failures
         assert (failure.number, failure.operations) == (1, [operations[1]])
@@ -44,10 +44,10 @@ def test_a_batch_can_return_the_refused_operations_in_their_place(cluster: Any) 
     with client_of(cluster.leader) as client:
         put, refused, read = client.batch(
             [schema.put(b"a", b"1"), schema.put(b"", b"2"), schema.range_(b"a")],
-            return_refused=True,
+            return_errors=True,
         )
     assert put.revision == 2  # type: ignore[union-attr]
-    assert refused == Refused(schema.Code.INVALID_ARGUMENT, "key is not provided")
+    assert refused == ErrorResult(schema.Code.INVALID_ARGUMENT, "key is not provided")
     assert [kv.value for kv in read.items] == [b"1"]  # type: ignore[union-attr]
 
 

@@ -9,10 +9,10 @@ import pytest
 
 from metastore import (
     ALL_KEYS,
+    BatchError,
     Client,
     ClientClosed,
     InvalidRequest,
-    RequestsFailed,
     aio,
     create_revision,
     ops,
@@ -54,7 +54,7 @@ def pipelines(client: Client) -> object:
     pipeline = client.pipeline()
     futures = [pipeline.put("a", "1"), pipeline.txn([], [ops.get("a")])]
     pipeline.put("b", "1", lease=404)
-    with pytest.raises(RequestsFailed) as failed:
+    with pytest.raises(BatchError) as failed:
         pipeline.finish()
     return [future.result() for future in futures], failed.value.failures[0].operations
 

@@ -18,13 +18,13 @@ from metastore import (
 from metastore.client.results import (
     AlarmList,
     DeleteResult,
+    ErrorResult,
     HashResult,
     KeepAlive,
     LeaseGrant,
     LeaseList,
     PutResult,
     RangeResult,
-    Refused,
     RevisionResult,
     TimeToLive,
     TxnResult,
@@ -127,7 +127,7 @@ def test_a_put_accepts_a_lease_or_a_lease_id_and_all_flags() -> None:
         (ops.leases(), [0, 3, (5,)], LeaseList(3, (5,))),
         (ops.hash(), [0, 3, 77, -1, 3], HashResult(3, 77, -1, 3)),
         (ops.alarms(), [0, 3, (1,)], AlarmList(3, (1,))),
-        (ops.get("a"), [3, "no"], Refused(3, "no")),
+        (ops.get("a"), [3, "no"], ErrorResult(3, "no")),
     ],
 )
 def test_every_operation_result_is_decoded_to_its_type(

@@ -15,8 +15,8 @@ from typing import Any, get_args
 import pytest
 
 import metastore
-from metastore import Client, LeaseLost, MetastoreError, RequestsFailed, aio
-from metastore.client.errors import FailedRequest
+from metastore import BatchError, Client, LeaseLost, MetastoreError, aio
+from metastore.client.errors import FailedItem
 from metastore.client.process_bound import ProcessBound
 from metastore.client.results import BatchResult
 
@@ -38,8 +38,8 @@ def public_values() -> Iterator[tuple[str, Any]]:
 
 def an_error(kind: type[MetastoreError]) -> MetastoreError:
     """Returns an error with a value for each argument."""
-    if issubclass(kind, RequestsFailed):
-        return kind("two failed", [FailedRequest(3, [(1, b"k")], LeaseLost(5, "why"))])
+    if issubclass(kind, BatchError):
+        return kind("two failed", [FailedItem(3, [(1, b"k")], LeaseLost(5, "why"))])
     own = [base for base in kind.__mro__ if issubclass(base, MetastoreError)]
     if not any("__init__" in vars(base) for base in own):
         return kind("words")

@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 
 from metastore import (
+    BatchError,
     Client,
     ClientMisused,
-    FailedRequest,
+    FailedItem,
     InvalidRequest,
     OutcomeUnknown,
-    RequestsFailed,
     Unavailable,
 )
 from metastore.client.connections import driver
@@ -62,7 +62,7 @@ def test_a_pipeline_block_raises_at_its_end_and_names_the_failed_requests(cluste
     with Client(cluster.leader.address, use_sessions=False) as client:
         client.admin.known_nodes()
         keys = ["jobs/0", "jobs/1", "jobs/2", "jobs/3", ""]  # the store refuses the last one
-        with pytest.raises(RequestsFailed) as caught:
+        with pytest.raises(BatchError) as caught:
             put_all(client, keys, window=2)
         failures = caught.value.failures
         assert [failure.number for failure in failures] == [1, 2, 4]
@@ -79,7 +79,7 @@ def test_a_pipeline_without_a_reachable_node_reports_a_failure_for_every_request
 ) -> None:
     with (
         Client(unused_address, timeout_s=0.05) as client,
-        pytest.raises(RequestsFailed) as caught,
+        pytest.raises(BatchError) as caught,
     ):
         put_all(client, "0123456789")
     assert [type(error) for error in caught.value.exceptions] == [Unavailable] * 10
@@ -91,7 +91,7 @@ def test_finish_does_not_raise_failures_that_the_program_has_already_read(cluste
         pipeline = client.pipeline()
         first, _ = pipeline.put("a", "1"), pipeline.put("b", "1")
         assert isinstance(first.exception(), InvalidRequest)
-        with pytest.raises(RequestsFailed) as caught:
+        with pytest.raises(BatchError) as caught:
             pipeline.finish()
         assert [failure.number for failure in caught.value.failures] == [1]
         pipeline.finish()
@@ -112,19 +112,19 @@ def test_a_pipeline_does_not_replace_the_exception_of_its_block(cluster: Any) ->
 def test_a_pipeline_raises_for_a_batch_with_a_refused_operation(cluster: Any) -> None:
     refused = schema.put(b"", b"2")
     with Client(cluster.leader.address) as client:
-        with pytest.raises(RequestsFailed) as caught, client.pipeline() as pipeline:
+        with pytest.raises(BatchError) as caught, client.pipeline() as pipeline:
             pipeline.batch([schema.put(b"a", b"1"), refused])
         (failure,) = caught.value.failures
-        assert isinstance(failure.error, RequestsFailed)
+        assert isinstance(failure.error, BatchError)
         assert failure.error.failures[0].operations == [refused]
         with client.pipeline() as pipeline:
-            pipeline.batch([refused], return_refused=True)
+            pipeline.batch([refused], return_errors=True)
 
 
 def test_the_error_of_a_pipeline_survives_pickling_and_can_be_split() -> None:
     errors = [Unavailable("no node"), OutcomeUnknown("no answer"), OutcomeUnknown("too late")]
-    failures = [FailedRequest(at, [schema.put(b"a", b"1")], e) for at, e in enumerate(errors)]
-    error = RequestsFailed("3 of 9 requests failed", failures)
+    failures = [FailedItem(at, [schema.put(b"a", b"1")], e) for at, e in enumerate(errors)]
+    error = BatchError("3 of 9 requests failed", failures)
     copy = pickle.loads(pickle.dumps(error))
     assert [failure.number for failure in copy.failures] == [0, 1, 2]
     assert str(copy) == str(error)
@@ -138,9 +138,9 @@ def test_the_error_of_a_pipeline_survives_pickling_and_can_be_split() -> None:
 def test_an_error_inside_a_failed_batch_of_a_pipeline_can_be_split_off() -> None:
     operations = [schema.put(b"a", b"1")]
     errors = [InvalidRequest("no key"), Unavailable("no node")]
-    failures = [FailedRequest(at, operations, error) for at, error in enumerate(errors)]
-    batch = RequestsFailed("2 of 2 operations failed", failures)
-    error = RequestsFailed("1 of 5 requests failed", [FailedRequest(4, operations, batch)])
+    failures = [FailedItem(at, operations, error) for at, error in enumerate(errors)]
+    batch = BatchError("2 of 2 operations failed", failures)
+    error = BatchError("1 of 5 requests failed", [FailedItem(4, operations, batch)])
     invalid, others = error.split(InvalidRequest)
     assert invalid is not None
     assert others is not None
@@ -211,7 +211,8 @@ def test_closing_the_client_ends_the_calls_of_other_threads(cluster: Any) -> Non
 def test_requests_that_a_failed_pipeline_block_has_not_sent_end_as_unavailable(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(driver, "ATTEND_S", 1.0)  # or the background could send the request first
+    # Otherwise the background could send the request first.
+    monkeypatch.setattr(driver, "PUMP_INTERVAL_S", 1.0)
     with Client(cluster.leader.address) as client:
         client.put("a", "1")
         pipeline = client.pipeline()

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from metastore import AnswerTooLarge, Client, Compacted, Unavailable
+from metastore import Client, Compacted, ResponseTooLarge, Unavailable
 from metastore.client.connections import routing
 from metastore.client.tests.scripted_watches import client_of
 from metastore.transport import limits
@@ -59,7 +59,7 @@ def test_a_range_with_a_too_large_reply_fails_but_a_scan_reads_smaller_pages(
         client.batch([schema.put(b"a%04d" % number, b"small") for number in range(60)])
         for number, value in enumerate(values):
             client.put(b"b%04d" % number, value)
-        with pytest.raises(AnswerTooLarge, match="read with a limit"):
+        with pytest.raises(ResponseTooLarge, match="read with a limit"):
             client.range(b"\0", b"\0")
         found = list(client.scan(b"\0", b"\0"))
     assert [kv.value for kv in found[60:]] == values

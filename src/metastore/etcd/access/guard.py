@@ -17,7 +17,7 @@ from metastore.etcd.protocol.messages import rpc
 from metastore.transport.protocol.auth_ops import ROOT
 from metastore.transport.protocol.envelope import ReadLevel
 
-LOOK_S = 0.5  # between two checks of the streams that send nothing
+POLL_INTERVAL_S = 0.5  # between two checks of the streams that send nothing
 # The code is UNAVAILABLE, so clients open the stream again, and keep the watches that are allowed.
 RIGHTS_CHANGED = "metastore: the permissions of this token have changed; open the stream again"
 _LOGIN = "/etcdserverpb.Auth/Authenticate"
@@ -106,7 +106,7 @@ class Guard:
         """Checks all streams after each change of users, roles or tokens. Never returns."""
         checked_revision = 0
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
             with suppress(ApiError):  # no node replies, so no stream can send a response
                 if not self._streams:
                     continue

@@ -51,8 +51,8 @@ NOT_LEADER = "election: not leader"
 NO_LEADER_KEY = '"leader" field must be provided'
 
 
-class LinkSteps:
-    """Implements client/recipes/steps.py for one caller. Raises ApiError for most failures."""
+class LinkBackend:
+    """Implements client/recipes/backend.py for one caller. Raises ApiError for most failures."""
 
     def __init__(self, link: NodeClient, caller: Caller) -> None:
         self._link = link
@@ -78,7 +78,7 @@ class LinkSteps:
         try:
             return decode_result(operation, await self._link.ask(self._caller, operation))
         except ResultTooLarge as error:
-            raise errors.AnswerTooLarge(error.message) from None
+            raise errors.ResponseTooLarge(error.message) from None
         except ApiError as error:
             if error.message == COMPACTED:
                 raise errors.Compacted(COMPACTED) from None
@@ -145,7 +145,7 @@ class QueuePosition:
 
     async def _add_or_take_over(self, value: bytes) -> bool:
         put, get = ops.put(self.key, value, lease=self.lease_id), ops.get(self.key)
-        done = await self.queue.steps.txn(create_revision(self.key) == 0, [put], [get])
+        done = await self.queue.backend.txn(create_revision(self.key) == 0, [put], [get])
         self.entered_revision = self.mod_revision = done.revision
         if done.succeeded:
             self.revision, self.is_new = done.revision, True
@@ -162,7 +162,7 @@ class QueuePosition:
         self.revision = found.create_revision
         # Write the entry even if its value stays the same. Another gateway may still be about to
         # delete the entry for an earlier call of the client, but only at its old mod_revision.
-        done = await self.queue.steps.txn(create_revision(self.key) == self.revision, [put])
+        done = await self.queue.backend.txn(create_revision(self.key) == self.revision, [put])
         if done.succeeded:
             self.mod_revision = done.revision
         else:
@@ -211,7 +211,7 @@ class Waiters:
         if not lease:
             granted = await self._link.ask(caller, (validation.LEASE_GRANT, 0, LEASE_TTL_S))
             lease = int(granted[2])
-        place = QueuePosition(LockQueue(LinkSteps(self._link, caller), name), lease)
+        place = QueuePosition(LockQueue(LinkBackend(self._link, caller), name), lease)
         calls = self._calls.setdefault(place.key, _Calls())
         calls.count += 1
         entering = asyncio.ensure_future(place.enter(value))
@@ -265,7 +265,7 @@ class Waiters:
             # A call through another gateway may have changed the entry.
             is_latest = mod_revision(place.key) == calls.mod_revision
             with suppress(ApiError, errors.MetastoreError):
-                await place.queue.steps.txn(is_latest, [ops.delete(place.key)])
+                await place.queue.backend.txn(is_latest, [ops.delete(place.key)])
         self._end(place, calls)
 
     def _end(self, place: QueuePosition, calls: _Calls) -> None:
@@ -352,7 +352,7 @@ class ElectionService:
         return election.ResignResponse(header=self._link.header(done.revision))
 
     async def leader(self, request: Any, caller: Caller) -> Any:
-        queue = LockQueue(LinkSteps(self._link, caller), request.name)
+        queue = LockQueue(LinkBackend(self._link, caller), request.name)
         with _etcd_errors():
             revision, found = await queue.first()
         if found is None:
@@ -362,7 +362,7 @@ class ElectionService:
     async def observe(self, request: Any, caller: Caller) -> AsyncIterator[Any]:
         """Yields the current leader, if there is one, and then every new leader. Yields a leader
         again when its value changes."""
-        queue = LockQueue(LinkSteps(self._link, caller), request.name)
+        queue = LockQueue(LinkBackend(self._link, caller), request.name)
         with _etcd_errors():
             async with aclosing(observe(queue, math.inf)) as leaders:
                 async for revision, leader in leaders:
@@ -372,7 +372,7 @@ class ElectionService:
         """Performs the operation only if the key still belongs to this leader."""
         is_leader = create_revision(leader.key) == leader.rev
         with _etcd_errors():
-            return await LinkSteps(self._link, caller).txn(is_leader, [operation])
+            return await LinkBackend(self._link, caller).txn(is_leader, [operation])
 
     def _leader_response(self, revision: int, found: KeyValue) -> Any:
         header = self._link.header(revision)

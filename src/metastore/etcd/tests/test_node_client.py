@@ -118,7 +118,7 @@ async def test_a_reply_with_an_older_term_does_not_decrease_the_term(link: NodeC
 async def test_a_new_id_of_the_own_node_is_detected_after_its_restart(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(link_module, "LOOK_S", 0.01)
+    monkeypatch.setattr(link_module, "POLL_INTERVAL_S", 0.01)
     async with linked(2, node_id=2) as (cluster, link):
         await link.ask(CALLER, PUT)
         own = cluster[2]

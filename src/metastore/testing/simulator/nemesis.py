@@ -170,7 +170,7 @@ def _bit_rot(harm: Harm) -> Mend:
     return lambda: harm.start_again(node)
 
 
-STOP_LOOK_S = 0.05  # seconds between two checks whether a node has ended
+STOP_POLL_S = 0.05  # seconds between two checks whether a node has ended
 
 
 def _kill(harm: Harm) -> Mend:
@@ -193,7 +193,7 @@ def _stop(harm: Harm) -> Mend:
 
     def start() -> None:
         if node.is_running and node.process is process:
-            harm.cluster.simulation.after(STOP_LOOK_S, start, "waits for a node to stop")
+            harm.cluster.simulation.after(STOP_POLL_S, start, "waits for a node to stop")
         else:
             harm.start_again(node)
 

@@ -19,7 +19,7 @@ from metastore.testing.simulator.simulation import Simulation
 
 PROGRESS_S_MAX = 60.0
 RETURN_S_MAX = 120.0
-LOOK_S = 0.5  # seconds between two checks for nodes that need help
+POLL_INTERVAL_S = 0.5  # seconds between two checks for nodes that need help
 
 
 class Recovery:
@@ -105,7 +105,7 @@ class Recovery:
         end_s = self._simulation.now + limit_s
         node_ids = node_ids or list(self._cluster.nodes)
         while self._simulation.now < end_s:
-            if self._simulation.run_until(is_done, LOOK_S):
+            if self._simulation.run_until(is_done, POLL_INTERVAL_S):
                 return True
             for node_id in node_ids:
                 if node_id in self._cluster.nodes:

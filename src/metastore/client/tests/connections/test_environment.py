@@ -9,7 +9,7 @@ from typing import Any, TypeAlias
 import pytest
 import zmq
 
-from metastore import Client, MetastoreError, OutcomeUnknown, RequestsFailed, Unavailable
+from metastore import BatchError, Client, MetastoreError, OutcomeUnknown, Unavailable
 from metastore.client.system_environment import SocketEnvironment
 
 Wait: TypeAlias = Callable[[], None]
@@ -70,7 +70,7 @@ def outlast(client: Client) -> None:
 def write(client: Client, how: str) -> None:
     if how == "call":
         client.put("a", "1", timeout_s=20)
-    with contextlib.suppress(RequestsFailed), client.pipeline(timeout_s=20) as pipeline:
+    with contextlib.suppress(BatchError), client.pipeline(timeout_s=20) as pipeline:
         future = pipeline.put("a", "1")
         if how == "future":
             future.result()

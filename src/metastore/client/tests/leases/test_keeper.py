@@ -256,7 +256,7 @@ def test_a_full_store_serves_locks_and_can_be_emptied_by_its_workers(
     alarm = (int(Op.ALARM_CHANGE), int(Alarm.NOSPACE), True)
     for end in ("give_back", "fail", "done", "fail"):
         client.batch([alarm])  # the leader clears it again, because the store is nearly empty
-        refused, _ = client.batch([ops.put("k", ""), ops.get("k")], return_refused=True)
+        refused, _ = client.batch([ops.put("k", ""), ops.get("k")], return_errors=True)
         assert "space exceeded" in refused.message  # type: ignore[union-attr]
         with client.lock("r"):
             job = queue.take(timeout_s=5)

@@ -55,7 +55,7 @@ def with_a_client_that_is_not_read(body: Any) -> None:
 def test_a_disconnect_cancels_the_running_request_although_more_requests_are_unread(
     monkeypatch: pytest.MonkeyPatch, how: str
 ) -> None:
-    monkeypatch.setattr(listener, "LEFT_LOOK_S", 0.01)
+    monkeypatch.setattr(listener, "LEFT_POLL_S", 0.01)
 
     async def leave(waiting: Waiting, front: Listener, writer: asyncio.StreamWriter) -> None:
         if how == "reset":
@@ -73,7 +73,7 @@ def test_a_disconnect_cancels_the_running_request_although_more_requests_are_unr
 def test_a_request_continues_while_its_client_stays_connected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(listener, "LEFT_LOOK_S", 0.001)
+    monkeypatch.setattr(listener, "LEFT_POLL_S", 0.001)
 
     has_left = system.has_peer_closed
 

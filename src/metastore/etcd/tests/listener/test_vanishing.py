@@ -34,7 +34,7 @@ async def test_a_client_that_acknowledges_no_data_is_disconnected_but_a_slow_rea
     monkeypatch: pytest.MonkeyPatch, has_vanished: bool
 ) -> None:
     monkeypatch.setattr(listener, "UNACKNOWLEDGED_S", SILENCE_S)
-    monkeypatch.setattr(listener, "UNACKNOWLEDGED_LOOK_S", 0.01)
+    monkeypatch.setattr(listener, "UNACKNOWLEDGED_POLL_S", 0.01)
     served: list[Any] = []
     client = socket.socket()
 

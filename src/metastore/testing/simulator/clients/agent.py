@@ -13,7 +13,7 @@ from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Driver
 from metastore.client.errors import MetastoreError, OutcomeUnknown
 from metastore.client.leases.keeper import Keeper
-from metastore.client.results import BatchResult, Refused, decode_result
+from metastore.client.results import BatchResult, ErrorResult, decode_result
 from metastore.testing.simulator.clients.environment import ClientEnvironment, DriverRunner, Network
 from metastore.testing.simulator.simulation import Simulation, Violation
 from metastore.transport.protocol.envelope import ReadLevel
@@ -106,4 +106,4 @@ def answer_of(call: PendingRequest) -> CallResult:
     if call.error is not None:
         return CallResult(FAILED, error=call.error)
     result = decode_result(call.operations[0], call.results[0])
-    return CallResult(FAILED if isinstance(result, Refused) else OK, result)
+    return CallResult(FAILED if isinstance(result, ErrorResult) else OK, result)

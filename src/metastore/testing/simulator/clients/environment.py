@@ -64,7 +64,7 @@ class DriverRunner:
             on_end(call)
         self.on_turn()
         if self._next is None and (self._calls_count or self.streams):
-            pause_s = max(PAUSE_S_MIN, self.driver.patience_s)
+            pause_s = max(PAUSE_S_MIN, self.driver.poll_timeout_s)
             self._next = self.simulation.after(pause_s, self._due, "client's turn")
 
     def _due(self) -> None:

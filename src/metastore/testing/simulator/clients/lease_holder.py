@@ -19,7 +19,7 @@ from metastore.transport.protocol.schema import LEASE_NOT_FOUND, Operation
 
 PREFIX = b"lease/"
 TIMEOUT_S = 2.0
-LOOK_S = 0.4  # average seconds between two steps
+STEP_S = 0.4  # average seconds between two steps
 
 Step = Callable[[], None]
 Then = Callable[[CallResult], None]
@@ -65,7 +65,7 @@ class LeaseHolder(Agent):
             self._lease.is_renewed = False
 
     def _schedule(self, step: Step) -> None:
-        self.simulation.after(LOOK_S * self.rng.random() * 2, step, "lease holder's next step")
+        self.simulation.after(STEP_S * self.rng.random() * 2, step, "lease holder's next step")
 
     def _ask(self, operation: Operation, then: Then) -> None:
         def end(answer: CallResult) -> None:

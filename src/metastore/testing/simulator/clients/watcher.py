@@ -83,7 +83,7 @@ class Watcher(Agent):
         for batch in batches:
             self._take_in(batch)
         if with_events := sum(bool(batch.events) for batch in batches):
-            self.driver.give_back([(stream, with_events)])
+            self.driver.acknowledge([(stream, with_events)])
         if error is not None:
             self._on_error(stream, error)
 

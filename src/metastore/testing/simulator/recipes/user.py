@@ -31,8 +31,8 @@ from metastore.client.results import TimeToLive, decode_only
 from metastore.testing.simulator.clients.agent import Agent
 from metastore.testing.simulator.cluster import SimulatedNodes
 from metastore.testing.simulator.network import ClientChannel
+from metastore.testing.simulator.recipes.backend import SimulatedBackend, SimulatedLoop
 from metastore.testing.simulator.recipes.ledger import Attempt, Commands, Ledger
-from metastore.testing.simulator.recipes.steps import SimulatedLoop, SimulatedSteps
 from metastore.testing.simulator.simulation import Violation
 from metastore.transport.protocol.schema import Code
 
@@ -84,15 +84,15 @@ class RecipeUser(Agent):
         self._cancellable: set[object] = set()
 
     def start(self) -> None:
-        self._steps = steps = SimulatedSteps(self.turning, self.keeper, self._on_request)
+        self._backend = backend = SimulatedBackend(self.turning, self.keeper, self._on_request)
         delay_s = self.rng.choice((0, 2))
         self._jobs = AsyncQueue(
-            steps, "queue", ttl_s=self._ttl_s, max_attempts=ATTEMPTS_MAX, retry_delay_s=delay_s
+            backend, "queue", ttl_s=self._ttl_s, max_attempts=ATTEMPTS_MAX, retry_delay_s=delay_s
         )
-        self._meeting = AsyncBarrier(steps, "barrier", PROCESSES, self._ttl_s)
-        self._workers = AsyncRegistry(steps, "registry")
+        self._meeting = AsyncBarrier(backend, "barrier", PROCESSES, self._ttl_s)
+        self._workers = AsyncRegistry(backend, "registry")
         self._mirror = self._workers.mirror()
-        self._copy = AsyncReplicatedMachine(steps, "machine", Commands())
+        self._copy = AsyncReplicatedMachine(backend, "machine", Commands())
         self._copy._follower.save_commands = SAVE_COMMANDS
         self._registration: AsyncRegistration | None = None
         names = [*self.rounds, *["producer"] * ("queue" in self.rounds)]
@@ -179,12 +179,12 @@ class RecipeUser(Agent):
     # The rounds
 
     async def _lock(self) -> None:
-        async with AsyncLock(self._steps, "lock", ttl_s=self._ttl_s) as lock:
+        async with AsyncLock(self._backend, "lock", ttl_s=self._ttl_s) as lock:
             self._ledger.on_held("the lock", lock.fencing_token, lambda: lock.is_held)
             await self._pause(0.5)
 
     async def _semaphore(self) -> None:
-        async with AsyncSemaphore(self._steps, "semaphore", 2, ttl_s=self._ttl_s) as lock:
+        async with AsyncSemaphore(self._backend, "semaphore", 2, ttl_s=self._ttl_s) as lock:
             self._ledger.on_held("the semaphore", lock.fencing_token, lambda: lock.is_held, 2)
             await self._pause(1.0)
 
@@ -196,7 +196,7 @@ class RecipeUser(Agent):
             self._ledger.on_held("the election", leadership.fencing_token, leads)
             await self._pause(0.5)
 
-        one = AsyncCampaign(self._steps, "election", work, ttl_s=self._ttl_s)
+        one = AsyncCampaign(self._backend, "election", work, ttl_s=self._ttl_s)
         await one.lead()
 
     async def _producer(self) -> None:
@@ -222,7 +222,7 @@ class RecipeUser(Agent):
         ledger = self._ledger
         ledger.adds_count += 1
         highest = max(ledger.numbers, default=0)
-        ledger.on_number(await AsyncCounter(self._steps, "counter").add(), highest)
+        ledger.on_number(await AsyncCounter(self._backend, "counter").add(), highest)
 
     async def _barrier(self) -> None:
         await self._meeting.wait()
@@ -261,7 +261,7 @@ class RecipeUser(Agent):
 
         async def is_tidy() -> bool:
             listing = ops.lease_time_to_live(self.keeper.shared_lease(self._ttl_s).id, keys=True)
-            keys = set(decode_only(await self._steps.perform([listing]), TimeToLive).keys) - {key}
+            keys = set(decode_only(await self._backend.perform([listing]), TimeToLive).keys) - {key}
             strays.update(keys)
             return not keys
 
@@ -273,13 +273,13 @@ class RecipeUser(Agent):
 
         async def check() -> None:
             # One read, because a job can become a dead job at any time.
-            found = await self._steps.range(b"queue/", b"queue0")
+            found = await self._backend.range(b"queue/", b"queue0")
             jobs = [
                 one.text for one in found.items if one.key.split(b"/")[1] in (b"#jobs", b"#dead")
             ]
             self._ledger.check_jobs(jobs, ATTEMPTS_MAX)
             if "replica" in self.rounds:
-                async with AsyncReplicatedMachine(self._steps, "machine", Commands()) as new:
+                async with AsyncReplicatedMachine(self._backend, "machine", Commands()) as new:
                     new._follower.save_commands = SAVE_COMMANDS
                     applied = await new.read(lambda one: one.applied)
                 self._ledger.on_state(applied, self._ledger.places)

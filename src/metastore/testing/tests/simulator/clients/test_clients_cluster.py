@@ -57,7 +57,7 @@ def test_keys_transactions_watches_and_locks_survive_a_kill_of_the_leader(
     cluster = made(seed, engine)
     with client_of(cluster) as client, client_of(cluster, "other") as other:
         lock = client.lock("work", ttl_s=20)
-        assert lock.acquire(10)
+        assert lock.acquire(timeout_s=10)
         watch = client.watch("k", prefix=True, prev_kv=True)
         before = client.put("k1", "1")
         kill_the_leader(cluster)
@@ -65,7 +65,7 @@ def test_keys_transactions_watches_and_locks_survive_a_kill_of_the_leader(
         assert done.succeeded
         client.put("k2", "1")
         lock.check()
-        assert not other.lock("work").acquire(3)
+        assert not other.lock("work").acquire(timeout_s=3)
         events = [watch.get(10) for _ in range(3)]
         assert [event and (event.item.key, event.item.value) for event in events] == [
             (b"k1", b"1"),

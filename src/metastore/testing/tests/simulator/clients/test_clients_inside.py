@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 from metastore import (
+    BatchError,
     Client,
     ClientMisused,
     LeaseLost,
     OutcomeUnknown,
-    RequestsFailed,
     Unavailable,
 )
 from metastore.testing.simulator.clients.environment import simulated_client
@@ -45,7 +45,7 @@ def test_a_pipeline_to_an_unresponsive_cluster_waits_for_only_one_timeout(
         pipeline = client.pipeline()
         began_s = nodes.simulation.now
         futures = [pipeline.put(f"k{number}", "v") for number in range(1000)]
-        with pytest.raises(RequestsFailed) as caught:
+        with pytest.raises(BatchError) as caught:
             pipeline.finish()
         assert len(caught.value.failures) == 1000
         assert nodes.simulation.now - began_s < 3.0

@@ -15,7 +15,7 @@ from metastore.client.recipes.work_queue import AsyncQueue
 from metastore.testing.simulator.clients.agent import Agent
 from metastore.testing.simulator.cluster import SimulatedNodes
 from metastore.testing.simulator.network import OUTSIDE
-from metastore.testing.simulator.recipes.steps import SimulatedLoop, SimulatedSteps
+from metastore.testing.simulator.recipes.backend import SimulatedBackend, SimulatedLoop
 from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.protocol.schema import Op, delete_range
 
@@ -30,7 +30,7 @@ class Program:
         cluster.start()
         cluster.settle()
         self.agent = Agent(cluster.simulation, cluster.networks.clients, cluster.endpoints, "a")
-        self.steps: Any = SimulatedSteps(self.agent.turning, self.agent.keeper, lambda: None)
+        self.backend: Any = SimulatedBackend(self.agent.turning, self.agent.keeper, lambda: None)
 
     def run(self, coroutine: Coroutine[Any, Any, None]) -> None:
         task = SimulatedLoop(self.cluster.simulation).start(coroutine)
@@ -47,8 +47,8 @@ def program() -> Program:
 def test_a_lock_is_not_held_under_a_lease_that_has_expired_and_was_granted_again(
     program: Program,
 ) -> None:
-    steps, perform, links = program.steps, program.steps.perform, program.cluster.links
-    other = AsyncLock(steps, "other", ttl_s=TTL_S)
+    backend, perform, links = program.backend, program.backend.perform, program.cluster.links
+    other = AsyncLock(backend, "other", ttl_s=TTL_S)
 
     async def perform_with_a_late_reply(*arguments: Any, **options: Any) -> Any:
         results = await perform(*arguments, **options)
@@ -60,10 +60,10 @@ def test_a_lock_is_not_held_under_a_lease_that_has_expired_and_was_granted_again
 
     async def main() -> None:
         calls = iter([perform_with_a_late_reply])
-        steps.perform = lambda *arguments, **options: next(calls, perform)(*arguments, **options)
-        async with AsyncLock(steps, "lock", ttl_s=TTL_S) as lock:
+        backend.perform = lambda *arguments, **options: next(calls, perform)(*arguments, **options)
+        async with AsyncLock(backend, "lock", ttl_s=TTL_S) as lock:
             await other.release()
-            assert (await steps.range(lock.key, b"")).items
+            assert (await backend.range(lock.key, b"")).items
 
     program.run(main())
 
@@ -75,7 +75,7 @@ def test_a_barrier_does_not_count_a_party_twice_that_was_cancelled_and_waits_aga
         for _ in range(2):
             with pytest.raises(TimeoutError):
                 async with asyncio.timeout(0.5):
-                    await AsyncBarrier(program.steps, "start", 2).wait()
+                    await AsyncBarrier(program.backend, "start", 2).wait()
 
     program.run(main())
 
@@ -83,26 +83,26 @@ def test_a_barrier_does_not_count_a_party_twice_that_was_cancelled_and_waits_aga
 def test_a_job_is_done_if_its_request_fails_while_the_keeper_lists_the_keys(
     program: Program,
 ) -> None:
-    steps, perform = program.steps, program.steps.keeper.perform
+    backend, perform = program.backend, program.backend.keeper.perform
 
     async def fail(*_: object) -> None:
         raise Unavailable("no node")
 
     async def main() -> None:
-        queue = AsyncQueue(steps, "queue", ttl_s=TTL_S)
+        queue = AsyncQueue(backend, "queue", ttl_s=TTL_S)
         await queue.put("job")
         job = await queue.take()
         assert job is not None
 
         async def perform_for_the_keeper(operations: Any, deadline: float) -> Any:
             if operations[0][0] == Op.LEASE_TIME_TO_LIVE and job.is_held:
-                steps.perform = fail
+                backend.perform = fail
                 with suppress(Unavailable):
                     await job.done()
-                del steps.perform
+                del backend.perform
             return await perform(operations, deadline)
 
-        steps.keeper.perform = perform_for_the_keeper
+        backend.keeper.perform = perform_for_the_keeper
         await asyncio.sleep(TTL_S)
         assert await queue.count() == 0
 
@@ -112,10 +112,10 @@ def test_a_job_is_done_if_its_request_fails_while_the_keeper_lists_the_keys(
 def test_a_worker_returns_with_the_last_of_the_values_that_it_has_set_meanwhile(
     program: Program,
 ) -> None:
-    steps, perform, values = program.steps, program.steps.keeper.perform, ["3", "2", "1"]
+    backend, perform, values = program.backend, program.backend.keeper.perform, ["3", "2", "1"]
 
     async def main() -> None:
-        registry = AsyncRegistry(steps, "registry")
+        registry = AsyncRegistry(backend, "registry")
 
         async def perform_for_the_keeper(operations: Any, *deadline: float) -> Any:
             if operations[0][0] == Op.TXN and values:  # each announcement
@@ -123,8 +123,8 @@ def test_a_worker_returns_with_the_last_of_the_values_that_it_has_set_meanwhile(
             return await perform(operations, *deadline)
 
         async with registry.register("worker", "0", ttl_s=TTL_S) as worker:
-            steps.keeper.perform = perform_for_the_keeper
-            await steps.perform([delete_range(worker.key)])
+            backend.keeper.perform = perform_for_the_keeper
+            await backend.perform([delete_range(worker.key)])
             await asyncio.sleep(TTL_S)
             assert (await registry.workers())["worker"].text == "3"
 

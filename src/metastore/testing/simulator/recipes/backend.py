@@ -1,4 +1,4 @@
-"""The steps of the recipes (client/recipes/steps.py) and an event loop for their tasks."""
+"""The backend of the recipes (client/recipes/backend.py) and an event loop for their tasks."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
@@ -14,7 +14,7 @@ from metastore.client.connections.watch_state import EventBatch, WatchState
 from metastore.client.errors import Unavailable
 from metastore.client.leases.keeper import Keeper
 from metastore.client.namespace import WHOLE_STORE
-from metastore.client.recipes.steps import Steps
+from metastore.client.recipes.backend import Backend
 from metastore.client.results import BatchResult
 from metastore.client.watch import BaseWatch, Event, Feed, make_stream
 from metastore.testing.simulator.clients.environment import DriverRunner
@@ -23,8 +23,9 @@ from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Operation
 
 
-class SimulatedSteps(Steps):
-    """The steps of one client. `on_request` is called in the task that has just sent a request."""
+class SimulatedBackend(Backend):
+    """The backend of one client. `on_request` is called in the task that has just sent a
+    request."""
 
     def __init__(
         self, turning: DriverRunner, keeper: Keeper, on_request: Callable[[], None]
@@ -36,7 +37,7 @@ class SimulatedSteps(Steps):
         self._waiting: dict[asyncio.Event, Predicate] = {}
         turning.on_turn = self._wake
 
-    def _lock_steps(self) -> "SimulatedSteps":
+    def _make_backend(self) -> "SimulatedBackend":
         return self
 
     async def until(self, is_done: Predicate, deadline: float) -> bool:
@@ -116,10 +117,10 @@ class SimulatedSteps(Steps):
 
 
 class SimulatedWatch(BaseWatch):
-    def __init__(self, steps: SimulatedSteps, stream: WatchState) -> None:
-        super().__init__(stream, steps.now)
-        self._steps = steps
-        self._driver = steps.turning.driver
+    def __init__(self, backend: SimulatedBackend, stream: WatchState) -> None:
+        super().__init__(stream, backend.now)
+        self._backend = backend
+        self._driver = backend.turning.driver
 
     async def get(self, timeout_s: float | None = None) -> Event | None:
         return await self._next_event_or_none(timeout_s)
@@ -135,7 +136,7 @@ class SimulatedWatch(BaseWatch):
         def has_unread() -> bool:
             return stream.has_batch() or bool(self._unread) or is_woken()
 
-        has_news = await self._steps.until(lambda: stream.has_news() or has_unread(), deadline)
+        has_news = await self._backend.until(lambda: stream.has_news() or has_unread(), deadline)
         if stream.error is not None and not (has_unread() or stream.is_closed):
             raise stream.error.with_traceback(None)
         return has_news and not stream.is_closed
@@ -144,7 +145,7 @@ class SimulatedWatch(BaseWatch):
         self._driver.ask_progress(self._stream)
 
     def _close(self) -> None:
-        self._steps.turning.streams.discard(self._stream)
+        self._backend.turning.streams.discard(self._stream)
         self._driver.close_stream(self._stream)
 
 

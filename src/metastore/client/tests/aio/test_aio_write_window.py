@@ -10,7 +10,7 @@ import pytest
 from metastore import MetastoreError, OutcomeUnknown, Unavailable, aio, ops
 from metastore.base import clock
 from metastore.client.aio import bridge
-from metastore.client.aio.bridge import Turns
+from metastore.client.aio.bridge import WriteWindow
 from metastore.client.connections.connection import PendingRequest
 from metastore.client.tests.aio_running import eventually, run
 from metastore.transport.protocol import schema
@@ -51,14 +51,14 @@ def test_the_time_limit_of_a_queued_write_starts_when_the_write_can_be_sent(
     monkeypatch.setattr(bridge, "UNANSWERED_MAX", 1)
 
     async def main() -> None:
-        queue = Turns()
+        window = WriteWindow()
         first, second = call_until(110.0), call_until(110.0)
-        await queue.take(first)
-        waiting = asyncio.create_task(queue.take(second))
+        await window.acquire(first)
+        waiting = asyncio.create_task(window.acquire(second))
         await asyncio.sleep(0)  # until the second write waits
         time.now = lambda: 200.0
         first.finish([[0, 2]])
-        queue.give_back(first)
+        window.release(first)
         await waiting
         assert (first.deadline, second.deadline) == (110.0, 300.0)
 
@@ -72,7 +72,7 @@ def test_a_queued_write_keeps_its_place_and_time_limit_if_the_write_before_it_fa
     wait, waits_count = asyncio.wait, 0
 
     async def main() -> None:
-        queue = Turns()
+        window = WriteWindow()
         first, second, third = (call_until(clock.now() + 9) for _ in range(3))
         deadline = second.deadline
 
@@ -82,20 +82,20 @@ def test_a_queued_write_keeps_its_place_and_time_limit_if_the_write_before_it_fa
             waits_count += 1
             if waits_count > 1:
                 return await wait(futures, timeout=timeout)
-            queue._served_count += 1
+            window._served_count += 1
             return set(), set(futures)
 
         monkeypatch.setattr(asyncio, "wait", wait_once)
-        await queue.take(first)
-        tasks = [asyncio.create_task(queue.take(call)) for call in (second, third)]
+        await window.acquire(first)
+        tasks = [asyncio.create_task(window.acquire(call)) for call in (second, third)]
         while waits_count < 3:
             await asyncio.sleep(0)
         first.fail(OutcomeUnknown("no reply arrived in time"))
-        queue.give_back(first)
+        window.release(first)
         await tasks[0]
         assert not tasks[1].done()
         assert second.deadline > deadline
-        queue.give_back(second)
+        window.release(second)
         await tasks[1]
 
     asyncio.run(main())
@@ -105,13 +105,13 @@ def test_a_cancelled_write_gives_its_turn_to_the_next(monkeypatch: pytest.Monkey
     monkeypatch.setattr(bridge, "UNANSWERED_MAX", 1)
 
     async def main() -> None:
-        queue = Turns()
+        window = WriteWindow()
         calls = [call_until(clock.now() + 9) for _ in range(3)]
-        await queue.take(calls[0])
-        tasks = [asyncio.create_task(queue.take(call)) for call in calls[1:]]
-        while len(queue._waiting) < 2:
+        await window.acquire(calls[0])
+        tasks = [asyncio.create_task(window.acquire(call)) for call in calls[1:]]
+        while len(window._waiting) < 2:
             await asyncio.sleep(0)
-        queue.give_back(calls[0])
+        window.release(calls[0])
         tasks[0].cancel()  # its turn has come, but the task has not run since
         with pytest.raises(asyncio.CancelledError):
             await tasks[0]

@@ -1,7 +1,7 @@
-"""The steps that all recipes consist of, which the threaded and the asyncio client implement.
+"""The backend of the recipes: the few calls through which they reach the cluster and the clock.
 
-The recipes are coroutines that call these steps. The steps of the threaded client are in
-client.py, those of the asyncio client in aio/client.py, and those of the etcd gateway in
+The recipes are coroutines that call a backend. The backend of the threaded client is in
+client.py, that of the asyncio client in aio/client.py, and that of the etcd gateway in
 etcd/services/concurrency.py.
 """
 
@@ -20,12 +20,14 @@ from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Operation
 
 
-class WatchSteps(Protocol):
+class EventSource(Protocol):
+    """An open watch of a backend."""
+
     async def get(self, timeout_s: float | None = None) -> Event | None: ...
 
 
-class QueueSteps(Protocol):
-    """The steps that a queue needs. Each step does the same as the client's method with this
+class LockQueueBackend(Protocol):
+    """The calls that the queue of a lock needs. Each does the same as the client's method with this
     name."""
 
     async def txn(
@@ -41,11 +43,11 @@ class QueueSteps(Protocol):
 
     def watch(
         self, key: bytes, range_end: bytes, start_revision: int
-    ) -> AbstractAsyncContextManager[WatchSteps]: ...
+    ) -> AbstractAsyncContextManager[EventSource]: ...
 
 
-class Steps(QueueSteps, Protocol):
-    """All steps that the recipes need. They take and return whole keys, so a recipe must put its
+class Backend(LockQueueBackend, Protocol):
+    """All calls that the recipes need. They take and return whole keys, so a recipe must put its
     name into the `namespace` of its client."""
 
     keeper: Keeper
@@ -57,7 +59,7 @@ class Steps(QueueSteps, Protocol):
         timeout_s: float | None = None,
         level: ReadLevel = ReadLevel.LINEARIZABLE,
     ) -> list[BatchResult]:
-        """Sends one request. A refused operation has the result Refused."""
+        """Sends one request. A refused operation has the result ErrorResult."""
         ...
 
     async def txn(
@@ -95,7 +97,7 @@ class Steps(QueueSteps, Protocol):
         """Receives the events that have arrived, without waiting for more."""
 
 
-class LockingClient(Protocol):
-    """A client that can use locks and elections."""
+class HasBackend(Protocol):
+    """A client on which recipes can run."""
 
-    def _lock_steps(self) -> Steps: ...
+    def _make_backend(self) -> Backend: ...
