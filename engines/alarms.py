@@ -86,7 +86,7 @@ def _without_space(table: Table) -> dict[int, Execute]:
     """Returns a copy of the table in which operations that can enlarge the store are refused.
 
     Deletes, reads, keep-alives and compactions stay allowed, because they are needed to free
-    space. So do the writes with which consumers take and finish jobs, and hold locks."""
+    space. So do the writes with which consumers take and finish messages, and hold locks."""
     guarded = {
         code: partial(_if_no_space_needed, table[code]) for code in _GROWING if code in table
     }

@@ -120,7 +120,7 @@ def start_programs(cluster: Any, stack: contextlib.ExitStack) -> None:
         mails.put(json={"to": f"user{number}@example.org"})
     for reason in ("550 mailbox unavailable", "TimeoutError('no reply within 30 s')"):
         mails.take().fail(reason)
-    stack.callback(repr, mails.take())  # holds the job
+    stack.callback(repr, mails.take())  # holds the message
     in_background(write)
 
 
@@ -150,7 +150,7 @@ def screens(cluster: Any, pages: list[Any], stack: contextlib.ExitStack) -> Iter
     with cluster.client() as client:
         client.put("config/features", '{"search": false}')
     yield show("conflict", features, "Nothing was saved", button="Save")
-    yield show("activity", "activity", "2 dead jobs")
+    yield show("activity", "activity", "2 dead messages")
     show("", "cluster", "All 3 nodes run.")
     cluster.kill(first)
     pages[0].wait_for_timeout(1000 * PLOTTED_S)

@@ -74,12 +74,12 @@ def test_a_burst_of_coroutines_needs_one_request_for_each_call(
 ) -> None:
     async def main(client: Any) -> None:
         client._perform = perform = Mock(wraps=client._perform)
-        queue, burst = client.queue("jobs"), range(300)
+        queue, burst = client.queue("messages"), range(300)
         numbers = await asyncio.gather(*(client.counter("n").add() for _ in burst))
         await asyncio.gather(*(queue.put(str(number)) for number in numbers))
-        jobs = await asyncio.gather(*(queue.take() for _ in burst))
-        await asyncio.gather(*(job.done() for job in jobs))
-        assert sorted(int(job.text) for job in jobs) == [number + 1 for number in burst]
+        messages = await asyncio.gather(*(queue.take() for _ in burst))
+        await asyncio.gather(*(message.done() for message in messages))
+        assert sorted(int(message.text) for message in messages) == [number + 1 for number in burst]
         assert (perform.call_count, len(await client.admin.leases())) == (4 * len(burst), 1)
 
     in_asyncio(node, main)
@@ -88,14 +88,14 @@ def test_a_burst_of_coroutines_needs_one_request_for_each_call(
 @pytest.mark.parametrize("turns", range(0, 12, 2))
 def test_cancelled_coroutines_leave_nothing_held(node: LocalCluster, turns: int) -> None:
     async def main(client: aio.Client) -> None:
-        await client.queue("jobs").put("")
+        await client.queue("mails").put("")
         async with client.lock("first", ttl_s=6) as first:
             lock, lease = client.lock("lock", ttl_s=6), await client.lease(LONG_S)
-            job = await client.queue("jobs", ttl_s=6).take()
+            message = await client.queue("mails", ttl_s=6).take()
             await lock.acquire()
             await client.put("leased", "", lease=lease)
-            assert job is not None
-            calls = [client.lock("first", ttl_s=6).acquire(), lock.release(), job.done()]
+            assert message is not None
+            calls = [client.lock("first", ttl_s=6).acquire(), lock.release(), message.done()]
             tasks = [asyncio.ensure_future(call) for call in (*calls, lease.revoke())]
             for _ in range(turns + 1):
                 await asyncio.sleep(0)

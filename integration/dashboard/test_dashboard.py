@@ -150,7 +150,7 @@ def test_records_that_other_programs_have_written_do_not_break_the_activity(
         "it is current", lambda: (a := read(cluster, "activity"))["is_current"] and a
     )
     assert [job["last_run"]["host"] for job in found["jobs"]["rows"]] == ["?"]
-    assert [queue["dead_jobs"]["count"] for queue in found["queues"]["rows"]] == [len(texts)]
+    assert [queue["dead_messages"]["count"] for queue in found["queues"]["rows"]] == [len(texts)]
 
 
 def test_a_page_of_another_origin_can_neither_read_nor_write(cluster: LocalCluster) -> None:

@@ -241,7 +241,7 @@ def test_an_edit_replaces_only_the_value_that_the_user_has_seen(
         assert [item.key for item in client.range("edit/", prefix=True)] == [b"edit/a"]
 
 
-def test_the_activity_shows_holders_waiters_and_dead_jobs(
+def test_the_activity_shows_holders_waiters_and_dead_messages(
     cluster: LocalCluster, open_page: Open
 ) -> None:
     def shows(section: str, *cells: str) -> None:
@@ -267,7 +267,12 @@ def test_the_activity_shows_holders_waiters_and_dead_jobs(
                 shows("locks", "^shop/<b>$", process, process)
                 shows("leaders", "^shop/chief$", process, "–")
                 shows("jobs", "^shop/migrationonce$", "done", "–", "^ok")
-                shows("queues", "^shop/mails1 job waiting$", process, "1 dead job.*1 attempt: <img")
+                shows(
+                    "queues",
+                    "^shop/mails1 message waiting$",
+                    process,
+                    "1 dead message.*1 attempt: <img",
+                )
                 shows("leases", "of 10.min left", process, "shop/")
             assert page.locator("main img, main script, main b").count() == 0
 

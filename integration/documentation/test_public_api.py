@@ -123,7 +123,7 @@ def test_a_repr_shows_the_name_and_the_state() -> None:
         assert repr(future) == "<Future pending>"
         pipeline.finish()
         queue.put("secret")
-        with lock, queue.take() as job, client.registry("r").register("w") as worker:
+        with lock, queue.take() as message, client.registry("r").register("w") as worker:
             shown = {
                 "<Lock 'a' held>": lock,
                 "<Election 'e' not held>": client.election("e"),
@@ -131,7 +131,7 @@ def test_a_repr_shows_the_name_and_the_state() -> None:
                 "<Future done>": future,
                 "<Pipeline with 1 requests, window=512>": pipeline,
                 "<Queue 'q'>": queue,
-                f"<Job {job.key!r} attempts=1 held>": job,
+                f"<QueueMessage {message.key!r} attempts=1 held>": message,
                 "<Registry 'r'>": client.registry("r"),
                 "<Registration b'r/#workers/w' held>": worker,
                 "<Counter 'c'>": client.counter("c"),

@@ -13,13 +13,13 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 
 from fault_runs.recipe_users import (
-    JobWorker,
     Leases,
     LockHolder,
     MachineUser,
     Member,
     NumberTaker,
     Planner,
+    QueueWorker,
 )
 from fault_runs.workers import Plan, PutCounter, Registers, RoundLog, Shared, Watcher, Worker
 
@@ -33,7 +33,7 @@ KINDS: tuple[tuple[str, type[Worker]], ...] = (
     ("lease", Leases),
     ("lock", LockHolder),
     ("planner", Planner),
-    ("jobs", JobWorker),
+    ("messages", QueueWorker),
     ("machine", MachineUser),
     ("numbers", NumberTaker),
     ("member", Member),

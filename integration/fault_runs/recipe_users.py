@@ -28,16 +28,16 @@ from metastore.client.errors import (
 from metastore.client.machines import follower
 from metastore.testing.histories.history import Outcome
 
-PLANNER, JOBS, MACHINE = "planner", "jobs", "machine"
+PLANNER, MESSAGES, MACHINE = "planner", "messages", "machine"
 NUMBERS, REGISTRY = "numbers", "registry"
 TTL_S = 4
-ATTEMPTS_MAX = 2  # so that some jobs become dead jobs
+ATTEMPTS_MAX = 2  # so that some messages become dead messages
 RETURN_S = 20.0  # after the faults, until a mirror must show a worker
 ADDED, DONE, DOUBTFUL = "added", "done", "doubtful"
 
 
 class GivenUp(Exception):
-    """The worker fails its job on purpose."""
+    """The worker fails its message on purpose."""
 
 
 class Planner(Worker):
@@ -71,24 +71,24 @@ class Planner(Worker):
             note(self._path, [*holding[:3], max(surely_from, surely_to)])
 
 
-class JobWorker(Worker):
-    """Adds jobs, and does the jobs of all workers."""
+class QueueWorker(Worker):
+    """Adds messages, and processes the messages of all workers."""
 
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
-        self._path = self.shared.plan.history / f"{self.name}.jobs"
-        self._queue = self.client.queue(JOBS, ttl_s=TTL_S, max_attempts=ATTEMPTS_MAX)
+        self._path = self.shared.plan.history / f"{self.name}.messages"
+        self._queue = self.client.queue(MESSAGES, ttl_s=TTL_S, max_attempts=ATTEMPTS_MAX)
 
     def step(self) -> None:
         try:
-            if self.rng.random() < 0.4:  # failed jobs return, and the queue must not grow
+            if self.rng.random() < 0.4:  # failed messages return, and the queue must not grow
                 self._add()
             else:
                 self._do()
         except GivenUp:
-            self.shared.counts["jobs failed"] += 1
+            self.shared.counts["messages failed"] += 1
         except MetastoreError as error:
-            self.shared.counts[f"job: {type(error).__name__}"] += 1
+            self.shared.counts[f"message: {type(error).__name__}"] += 1
 
     def _add(self) -> None:
         self._count += 1
@@ -97,23 +97,23 @@ class JobWorker(Worker):
         note(self._path, [ADDED, name])
 
     def _do(self) -> None:
-        job = self._queue.take(timeout_s=1)
-        if job is None:
+        message = self._queue.take(timeout_s=1)
+        if message is None:
             return
-        outcome = DOUBTFUL  # another worker may do the job as well
+        outcome = DOUBTFUL  # another worker may process the message as well
         try:
-            with job:
+            with message:
                 self.shared.stopping.wait(self.rng.uniform(0, 0.5))
                 if self.rng.random() < 0.2:
                     raise GivenUp
             outcome = DONE
-            self.shared.counts["jobs done"] += 1
+            self.shared.counts["messages done"] += 1
         except GivenUp:
             outcome = ""
             raise
         finally:
             if outcome:
-                note(self._path, [outcome, job.text])
+                note(self._path, [outcome, message.text])
 
 
 class NumberTaker(Worker):
@@ -217,14 +217,14 @@ class MachineUser(Worker):
 def check_recipes(history: Path, client: Client) -> list[str]:
     """Returns the problems that the records of all workers show. The load must have ended."""
     leaderships = [Holding(*line) for line in notes(history, "leaderships")]
-    left = client.range(f"{JOBS}/#jobs/", prefix=True).items
-    dead = client.queue(JOBS).dead_jobs()
+    left = client.range(f"{MESSAGES}/#messages/", prefix=True).items
+    dead = client.queue(MESSAGES).dead_messages()
     with client.state_machine(MACHINE, Tally()) as replica:
         tally = replica.read(lambda machine: machine)
     return [
         *check_commands(notes(history, "commands"), tally),
         *check_holdings(leaderships),
-        *check_jobs(notes(history, "jobs"), {job.text for job in (*left, *dead)}),
+        *check_messages(notes(history, "messages"), {message.text for message in (*left, *dead)}),
         *check_numbers([n for (n,) in notes(history, "numbers")], client.counter(NUMBERS).value()),
     ]
 
@@ -238,9 +238,9 @@ def check_numbers(numbers: Sequence[int], last: int) -> list[str]:
     return problems
 
 
-def check_jobs(lines: Iterable[Sequence[str]], left: Collection[str]) -> list[str]:
-    """Checks that every added job was done, or is queued or dead, and that none was done twice for
-    certain."""
+def check_messages(lines: Iterable[Sequence[str]], left: Collection[str]) -> list[str]:
+    """Checks that every added message was done, or is queued or dead, and that none was done twice
+    for certain."""
     names: defaultdict[str, Counter[str]] = defaultdict(Counter)
     for kind, name in lines:
         names[kind][name] += 1
@@ -248,9 +248,9 @@ def check_jobs(lines: Iterable[Sequence[str]], left: Collection[str]) -> list[st
     twice = [name for name, count in names[DONE].items() if count > 1]
     back = names[DONE].keys() & set(left)
     return [
-        *(f"the job {name} is lost" for name in sorted(lost)),
-        *(f"the job {name} was done twice" for name in sorted(twice)),
-        *(f"the job {name} is in the queue although it is done" for name in sorted(back)),
+        *(f"the message {name} is lost" for name in sorted(lost)),
+        *(f"the message {name} was done twice" for name in sorted(twice)),
+        *(f"the message {name} is in the queue although it is done" for name in sorted(back)),
     ]
 
 

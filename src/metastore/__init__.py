@@ -84,7 +84,7 @@ if TYPE_CHECKING:
     from metastore.client.recipes.lock import Lock, Semaphore
     from metastore.client.recipes.mirror import Mirror, MirrorEvent
     from metastore.client.recipes.registry import Registration, Registry
-    from metastore.client.recipes.work_queue import DeadJob, Job, Queue
+    from metastore.client.recipes.work_queue import DeadMessage, Queue, QueueMessage
     from metastore.client.results import (
         AddResult,
         AlarmList,
@@ -120,7 +120,7 @@ __all__ = [
     "Compacted",
     "Comparison",
     "Counter",
-    "DeadJob",
+    "DeadMessage",
     "DeleteResult",
     "Election",
     "ErrorResult",
@@ -129,7 +129,6 @@ __all__ = [
     "Future",
     "HashResult",
     "InvalidRequest",
-    "Job",
     "KeyValue",
     "Leader",
     "Leadership",
@@ -152,6 +151,7 @@ __all__ = [
     "ProgrammingError",
     "PutResult",
     "Queue",
+    "QueueMessage",
     "RaftStatus",
     "RangeResult",
     "Registration",

@@ -20,8 +20,8 @@ from metastore.client.recipes.lock import AsyncSemaphore as Semaphore
 from metastore.client.recipes.mirror import AsyncMirror as Mirror
 from metastore.client.recipes.registry import AsyncRegistration as Registration
 from metastore.client.recipes.registry import AsyncRegistry as Registry
-from metastore.client.recipes.work_queue import AsyncJob as Job
 from metastore.client.recipes.work_queue import AsyncQueue as Queue
+from metastore.client.recipes.work_queue import AsyncQueueMessage as QueueMessage
 from metastore.embedded.aio import open
 
 __all__ = [
@@ -30,7 +30,6 @@ __all__ = [
     "Client",
     "Counter",
     "Election",
-    "Job",
     "Leader",
     "Leadership",
     "Lease",
@@ -38,6 +37,7 @@ __all__ = [
     "Mirror",
     "PeriodicJob",
     "Queue",
+    "QueueMessage",
     "Registration",
     "Registry",
     "ReplicatedMachine",

@@ -1,4 +1,4 @@
-"""The checks of the recipes find lost and doubled jobs and commands."""
+"""The checks of the recipes find lost and doubled messages and commands."""
 
 import pytest
 from fault_runs.recipe_users import (
@@ -7,7 +7,7 @@ from fault_runs.recipe_users import (
     DOUBTFUL,
     Tally,
     check_commands,
-    check_jobs,
+    check_messages,
     check_numbers,
 )
 
@@ -28,10 +28,10 @@ ONE = [ADDED, "a/1"]
         ([ONE, [DONE, "a/1"]], ["a/1"], "although it is done"),
     ],
 )
-def test_jobs_are_done_once_unless_their_worker_was_in_doubt(
+def test_messages_are_done_once_unless_their_worker_was_in_doubt(
     lines: list[list[str]], left: list[str], problem: str
 ) -> None:
-    found = check_jobs(lines, left)
+    found = check_messages(lines, left)
     assert bool(found) == bool(problem)
     assert all(problem in one for one in found)
 

@@ -568,12 +568,12 @@ class Client(BaseClient):
         return Counter(self, key)
 
     def queue(self, name: str | bytes, **options: Unpack[QueueOptions]) -> Queue:
-        """Returns a queue of jobs. The options apply to the jobs that this object takes.
+        """Returns a queue of messages. The options apply to the messages that this object takes.
 
-        ttl_s: the seconds after which the job of a failed process returns to the queue. Default:
-        10.
-        max_attempts: a job that has failed so often becomes a dead job. None means no limit.
+        ttl_s: the seconds after which the message of a failed process returns to the queue.
             Default: 10.
+        max_attempts: a message that has failed so often becomes a dead message. None means no
+            limit. Default: 10.
         retry_delay_s: the seconds between the first failure and the next attempt, 0 or at least 2.
             The delay doubles with each failure, up to an hour. Default: 2.
         """

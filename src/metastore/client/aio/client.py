@@ -341,7 +341,7 @@ class Client(BaseClient):
         return AsyncCounter(self, key)
 
     def queue(self, name: str | bytes, **options: Unpack[QueueOptions]) -> AsyncQueue:
-        """Returns a queue of jobs. The options are those of the threaded client."""
+        """Returns a queue of messages. The options are those of the threaded client."""
         check_options("queue", options, QueueOptions)
         return AsyncQueue(self, name, **options)
 
@@ -451,7 +451,7 @@ class AsyncBackend(Backend):
         )
 
     def caller(self) -> object:
-        # A weak reference, because a task keeps its result in memory, which can be a job.
+        # A weak reference, because a task keeps its result in memory, which can be a message.
         with suppress(RuntimeError):  # a thread without a loop can check a lock
             return weakref.ref(asyncio.current_task() or self)
         return None

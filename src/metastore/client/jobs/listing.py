@@ -25,7 +25,7 @@ from metastore.client.jobs.schedule import to_datetime
 from metastore.client.paging import read_all, scan_pages
 from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.lock_queue import label_or_none, name_or_none
-from metastore.client.recipes.work_queue import DeadJob, decode_dead_job, queue_prefix
+from metastore.client.recipes.work_queue import DeadMessage, decode_dead_message, queue_prefix
 from metastore.client.results import (
     BatchResult,
     KeyValue,
@@ -37,9 +37,9 @@ from metastore.client.results import (
 from metastore.transport.protocol.schema import Operation
 
 BATCH_OPERATIONS = 500
-JOB_BYTES = 2000  # the part of a dead job that a listing contains
+MESSAGE_BYTES = 2000  # the part of a dead message that a listing contains
 _JOB_ROLE = "job"
-_IN_QUEUE = re.compile(rb"(.+)/#(?:jobs|taken|attempts|dead|errors)/[0-9]{20}\Z", re.DOTALL)
+_IN_QUEUE = re.compile(rb"(.+)/#(?:messages|taken|attempts|dead|errors)/[0-9]{20}\Z", re.DOTALL)
 
 
 class ListingBackend(Protocol):
@@ -118,7 +118,7 @@ class LeaseInfo:
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """A job of a queue that a worker has taken, or that waits for its next attempt."""
+    """A message of a queue that a worker has taken, or that waits for its next attempt."""
 
     key: bytes
     is_delayed: bool
@@ -129,7 +129,7 @@ class Claim:
 
 @dataclass(frozen=True, slots=True)
 class QueueInfo:
-    """`claims` and `dead_jobs` contain only the first ones. Idle workers leave no trace in the
+    """`claims` and `dead_messages` contain only the first ones. Idle workers leave no trace in the
     store."""
 
     name: bytes
@@ -137,7 +137,7 @@ class QueueInfo:
     claim_count: int
     dead_count: int
     claims: tuple[Claim, ...]
-    dead_jobs: tuple[DeadJob, ...]
+    dead_messages: tuple[DeadMessage, ...]
 
 
 def read_locks(client: HasBackend, prefix: bytes = b"") -> list[LockInfo]:
@@ -202,36 +202,38 @@ class Listing:
         return sorted(jobs, key=lambda job: (job.namespace, job.name, job.schedule))
 
     async def queue_names(self) -> list[bytes]:
-        """Returns the names of the queues that have jobs. Searches the keys."""
+        """Returns the names of the queues that have messages. Searches the keys."""
         keys = [item.key for item in await self._search()]
         keys += (key for lease in await self.leases() for key in lease.keys)
         names = {found[1] for found in map(_IN_QUEUE.match, keys) if found}
         return sorted(name for name in names if (name + b"/").startswith(self._prefix))
 
     async def queue(self, name: bytes, rows_max: int) -> QueueInfo:
-        """Returns a queue with at most `rows_max` claims, and as many dead jobs."""
-        jobs, taken, dead, errors = (
-            queue_prefix(name, kind) for kind in ("jobs", "taken", "dead", "errors")
+        """Returns a queue with at most `rows_max` claims, and as many dead messages."""
+        messages, taken, dead, errors = (
+            queue_prefix(name, kind) for kind in ("messages", "taken", "dead", "errors")
         )
-        all_jobs, claimed, given_up = await self._ranges(
+        all_messages, claimed, given_up = await self._ranges(
             ops.range(prefix, prefix=True, keys_only=True, limit=rows_max)
-            for prefix in (jobs, taken, dead)
+            for prefix in (messages, taken, dead)
         )
-        leases, claims, dead_jobs = await self._leases_by_id(), [], []
+        leases, claims, dead_messages = await self._leases_by_id(), [], []
         for item in claimed:
             lease = leases.get(item.lease)
             host, pid = (lease.host, lease.pid) if lease else (None, None)
             # A worker that fails writes the claim again, under the lease of the delay.
-            key = jobs + item.key.removeprefix(taken)
+            key = messages + item.key.removeprefix(taken)
             claims.append(Claim(key, item.version > 1, item.lease, host, pid))
         keys = [key for one in given_up for key in (one.key, errors + one.key.removeprefix(dead))]
         found = await self._ranges(map(ops.get, keys))
-        for job, report in zip(found[::2], found[1::2], strict=True):
-            if job and report:
-                dead_jobs.append(decode_dead_job(job[0].key, job[0].value[:JOB_BYTES], report[0]))
-        waiting_count = max(0, all_jobs.count - claimed.count)
+        for message, report in zip(found[::2], found[1::2], strict=True):
+            if message and report:
+                dead_messages.append(
+                    decode_dead_message(message[0].key, message[0].value[:MESSAGE_BYTES], report[0])
+                )
+        waiting_count = max(0, all_messages.count - claimed.count)
         return QueueInfo(
-            name, waiting_count, claimed.count, given_up.count, tuple(claims), tuple(dead_jobs)
+            name, waiting_count, claimed.count, given_up.count, tuple(claims), tuple(dead_messages)
         )
 
     async def leases(self) -> list[LeaseInfo]:

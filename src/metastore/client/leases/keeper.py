@@ -1,6 +1,6 @@
 """Looks after all leases of one client: renews them, removes stray keys, and ends them at `close`.
 
-Locks, jobs and registrations with the same time to live share one lease. This lease lives on after
+Locks, messages and registrations with the same time to live share one lease. It lives on after
 a release, so a key that the client has failed to delete would stay. After each keep-alive, the
 keeper therefore compares the keys of the lease with its entries. A key without an entry is deleted,
 whatever has left it behind. An entry without its key is reported as lost.

@@ -1,4 +1,4 @@
-"""The client's record of one lease, and of the locks, jobs and registrations that use it.
+"""The client's record of one lease, and of the locks, messages and registrations that use it.
 
 The client treats a lease as ended before the cluster does. The client counts the time to live from
 the moment when it *sent* the last confirmed keep-alive, by a clock that cannot be set. The cluster
@@ -104,8 +104,8 @@ class Owner(Protocol):
 
 
 class LeaseEntry:
-    """One acquisition: the key of a lock, of a taken job or of a registration. The entry of a Lease
-    object has no key. `caller` identifies the thread or the asyncio task that has made it."""
+    """One acquisition: the key of a lock, of a taken message or of a registration. The entry of a
+    Lease object has no key. `caller` identifies the thread or the asyncio task that has made it."""
 
     def __init__(self, owner: Owner, lease: LeaseState, caller: object) -> None:
         self.owner = weakref.ref(owner)
@@ -117,7 +117,7 @@ class LeaseEntry:
         self.revision = 0  # at which the key was written, or 0 if this is not confirmed
         self.writes_after = math.inf  # a revision, while the write of the key is in flight
         self.ending: Operation | None = None  # releases the entry, and does no harm if repeated
-        self.is_held = False  # the program has got the lock, the job and so on
+        self.is_held = False  # the program has got the lock, the message and so on
         self.is_in_block = False  # of a `with` statement
         self.protects_work = True  # after an early release, two processes could do the same work
         self.unwanted_since = math.inf

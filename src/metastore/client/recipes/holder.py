@@ -1,4 +1,4 @@
-"""The base of all objects that hold an entry under a lease: locks, jobs, registrations and more.
+"""The base of all objects that hold an entry under a lease: locks, messages, and more.
 
 Python can raise KeyboardInterrupt at the start of any function, and asyncio can cancel any `await`.
 So an object gives up its entry first, with a plain assignment to `_entry`, and only then tries to

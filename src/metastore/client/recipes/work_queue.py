@@ -1,15 +1,17 @@
-"""Queues of jobs: each job is given to one worker, and returns to the queue if the worker fails.
+"""Queues: each message is given to one worker, and returns to the queue if the worker fails.
 
-    name/#jobs/<id>       the job; the id is the next number of a sequence
+    name/#messages/<id>   the message; the id is the next number of a sequence
     name/#taken/<id>      its claim, under the lease of a worker or of the delay before a retry
     name/#attempts/<id>   how often it was claimed
-    name/#dead/<id>       a job without attempts left, and name/#errors/<id> its last failure
+    name/#dead/<id>       a message without attempts left, and name/#errors/<id> its last failure
 
-Adding, taking and ending a job are one request each, however many clients do so at the same time.
+Adding, taking and ending a message are one request each, however many clients do so at the same
+time.
 
-A job can be done twice. A worker can be paused for longer than its lease, and continue when another
-worker has taken the job. `job.check()` and `job.done()` then raise LeaseLost. Use the
-`fencing_token` of the job if the work changes something outside of this store (see lock.py).
+A message can be processed twice. A worker can be paused for longer than its lease, and continue
+when another worker has taken the message. `message.check()` and `message.done()` then raise
+LeaseLost. Use the `fencing_token` of the message if the work changes something outside of this
+store (see lock.py).
 """
 
 import json
@@ -56,21 +58,24 @@ REASON_CHARACTERS_MAX = 1000
 
 ATTEMPTS_MAX = 10
 RETRY_DELAY_S = 2
-JOB_BYTES_MAX = 1536 * 1024  # so that the request that moves it to the dead jobs is not too large
-# All idle workers see a new job. One that has come too late for it waits a random time before its
-# next claim, so that a job does not cost one request for each idle worker.
+MESSAGE_BYTES_MAX = (
+    1536 * 1024
+)  # so that the request that moves it to the dead messages is not too large
+# All idle workers see a new message. One that has come too late for it waits a random time before
+# its next claim, so that a message does not cost one request for each idle worker.
 BACKOFFS_MS = (0, 20, 100, 500)
 NO_RESULT = "its worker has ended or lost its lease, without a result"
 
 
 def queue_prefix(name: bytes, kind: str) -> bytes:
-    # With the "#", the prefix contains no queue such as `name/jobs`, and no key `name/jobs/#17`.
+    # With the "#", the prefix contains no queue such as `name/messages`, and no key
+    # `name/messages/#17`.
     return b"%s/#%s/" % (name, kind.encode())
 
 
 @dataclass(frozen=True, slots=True)
 class QueueRules:
-    """The options of one queue, and the prefixes of its keys. The id of a job follows each
+    """The options of one queue, and the prefixes of its keys. The id of a message follows each
     prefix."""
 
     name: bytes
@@ -87,8 +92,8 @@ class QueueRules:
 
 
 @dataclass(frozen=True, slots=True)
-class DeadJob(HasValue):
-    """A job that has used up its attempts. `reason` describes the last failure."""
+class DeadMessage(HasValue):
+    """A message that has used up its attempts. `reason` describes the last failure."""
 
     key: bytes
     value: bytes
@@ -96,25 +101,25 @@ class DeadJob(HasValue):
     reason: str
 
 
-def decode_dead_job(key: bytes, value: bytes, report: KeyValue) -> DeadJob:
+def decode_dead_message(key: bytes, value: bytes, report: KeyValue) -> DeadMessage:
     """If another program has written the report, its text becomes the reason."""
     with suppress(ValueError, RecursionError):
         match report.json():
             case {"attempts": int(attempts), "reason": str(reason)}:
-                return DeadJob(key, value, attempts, reason)
-    return DeadJob(key, value, 0, report.value[:REASON_CHARACTERS_MAX].decode(errors="replace"))
+                return DeadMessage(key, value, attempts, reason)
+    return DeadMessage(key, value, 0, report.value[:REASON_CHARACTERS_MAX].decode(errors="replace"))
 
 
-class BaseJob(Holder, HasValue):
-    """The part that the jobs of the threaded and the asyncio client share."""
+class BaseMessage(Holder, HasValue):
+    """The part that the messages of the threaded and the asyncio client share."""
 
-    _kind = "job"
-    _is_pinned = False  # without the object, the program can never end the job
-    _not_held = "this job has ended, or was taken before a fork; take the next one"
+    _kind = "message"
+    _is_pinned = False  # without the object, the program can never end the message
+    _not_held = "this message has ended, or was taken before a fork; take the next one"
 
     key: bytes = b""
     value: bytes
-    attempts: int = 0  # how often the job has been taken, this time included
+    attempts: int = 0  # how often the message has been taken, this time included
     fencing_token: int  # greater than the tokens of all earlier workers
 
     def __init__(self, backend: Backend, rules: QueueRules) -> None:
@@ -128,21 +133,21 @@ class BaseJob(Holder, HasValue):
 
     @property
     def is_held(self) -> bool:
-        """False when the job has ended, or when another worker may have taken it."""
+        """False when the message has ended, or when another worker may have taken it."""
         return self._is_valid
 
     def check(self) -> None:
-        """Raises LeaseLost if another worker may have taken the job."""
+        """Raises LeaseLost if another worker may have taken the message."""
         self._held.check()
 
     async def _claim(self) -> bool:
-        """Makes this object the first free job. Returns False if there is none."""
-        jobs, taken, attempts = map(self._rules.prefix, ("jobs", "taken", "attempts"))
+        """Makes this object the first free message. Returns False if there is none."""
+        messages, taken, attempts = map(self._rules.prefix, ("messages", "taken", "attempts"))
 
         async def claim(entry: LeaseEntry) -> bool:
             def make() -> list[Operation]:
                 entry.lease.counts[taken] = attempts
-                return [ops.claim(jobs, taken, counts=attempts, lease=entry.lease)]
+                return [ops.claim(messages, taken, counts=attempts, lease=entry.lease)]
 
             results = await self._keeper.write(entry, make, self._backend.perform)
             claimed = decode_only(results, ClaimResult)
@@ -150,7 +155,7 @@ class BaseJob(Holder, HasValue):
             if claimed.item is None:
                 entry.forget()
                 return False
-            self._id = claimed.item.key.removeprefix(jobs)
+            self._id = claimed.item.key.removeprefix(messages)
             self.key = self._backend.namespace.short_key(claimed.item.key)
             self.value, self.attempts = claimed.item.value, claimed.count
             entry.confirm(self._key_of("taken"), claimed.revision)
@@ -168,10 +173,11 @@ class BaseJob(Holder, HasValue):
             entry.check()
 
     def _removal(self) -> list[Operation]:
-        # The job goes first, so that waiting workers do not take the end of the claim for a chance.
-        return [ops.delete(self._key_of(kind)) for kind in ("jobs", "attempts", "taken")]
+        # The message goes first, so that waiting workers do not take the end of the claim for a
+        # chance.
+        return [ops.delete(self._key_of(kind)) for kind in ("messages", "attempts", "taken")]
 
-    async def _give_back(self, entry: LeaseEntry) -> None:
+    async def _release(self, entry: LeaseEntry) -> None:
         await self._finish(entry, undoing(entry.lease, entry.key))
 
     async def _fail(self, entry: LeaseEntry, reason: str) -> None:
@@ -185,13 +191,13 @@ class BaseJob(Holder, HasValue):
         report = json.dumps({"attempts": self.attempts, "reason": reason[:REASON_CHARACTERS_MAX]})
         puts = [ops.put(self._key_of("dead"), self.value), ops.put(self._key_of("errors"), report)]
         await self._finish(entry, [*self._removal(), *map(from_reserve, puts)])
-        LOG.warning("a job is dead key=%r attempts=%d: %.200s", self.key, self.attempts, reason)
+        LOG.warning("a message is dead key=%r attempts=%d: %.200s", self.key, self.attempts, reason)
 
     def _begin_block(self) -> None:
         self._held.is_in_block = True
 
     async def _end_block(self, entry: LeaseEntry | None, error: BaseException | None) -> None:
-        if (entry := self._own(entry)) is None:  # the block has ended the job itself
+        if (entry := self._own(entry)) is None:  # the block has ended the message itself
             return
         if error is None:
             await self._finish(entry, self._removal())
@@ -209,27 +215,27 @@ class BaseJob(Holder, HasValue):
         warnings.warn(f"{text}; keep the object, or use `with`", ResourceWarning, stacklevel=2)
 
 
-class Job(BaseJob):
-    """A job that this client has taken. The end of a `with` block calls `done`, or `fail` if the
-    block has raised an exception.
+class QueueMessage(BaseMessage):
+    """A message that this client has taken. The end of a `with` block calls `done`, or `fail` if
+    the block has raised an exception.
 
-    Each of the three endings raises LeaseLost if another worker may have taken the job in the
+    Each of the three endings raises LeaseLost if another worker may have taken the message in the
     meantime. After Unavailable or OutcomeUnknown, the client repeats the request in the background
-    as long as it holds the job.
+    as long as it holds the message.
     """
 
     def done(self) -> None:
-        """Removes the job from the queue."""
+        """Removes the message from the queue."""
         run(self._finish(self._detach(), self._removal()))
 
     def fail(self, reason: str = "") -> None:
-        """Returns the job to the queue after a delay. After the last attempt, moves it to the dead
-        jobs, together with the reason."""
+        """Returns the message to the queue after a delay. After the last attempt, moves it to the
+        dead messages, together with the reason."""
         run(self._fail(self._detach(), str(reason)))
 
-    def give_back(self) -> None:
-        """Returns the job to the queue at once. This attempt does not count."""
-        run(self._give_back(self._detach()))
+    def release(self) -> None:
+        """Returns the message to the queue at once. This attempt does not count."""
+        run(self._release(self._detach()))
 
     def __enter__(self) -> Self:
         self._begin_block()
@@ -240,8 +246,8 @@ class Job(BaseJob):
         run(self._end_block(entry, error))
 
 
-class AsyncJob(BaseJob):
-    """The job of the asyncio client, which has the methods of Job as coroutines."""
+class AsyncQueueMessage(BaseMessage):
+    """The message of the asyncio client, which has the methods of QueueMessage as coroutines."""
 
     async def done(self) -> None:
         await self._finish(self._detach(), self._removal())
@@ -249,8 +255,8 @@ class AsyncJob(BaseJob):
     async def fail(self, reason: str = "") -> None:
         await self._fail(self._detach(), str(reason))
 
-    async def give_back(self) -> None:
-        await self._give_back(self._detach())
+    async def release(self) -> None:
+        await self._release(self._detach())
 
     async def __aenter__(self) -> Self:
         self._begin_block()
@@ -261,7 +267,7 @@ class AsyncJob(BaseJob):
         await self._end_block(entry, error)
 
 
-AnyJob = TypeVar("AnyJob", bound=BaseJob)
+AnyMessage = TypeVar("AnyMessage", bound=BaseMessage)
 
 
 class QueueOptions(TypedDict, total=False):
@@ -272,10 +278,10 @@ class QueueOptions(TypedDict, total=False):
     retry_delay_s: int
 
 
-class BaseQueue(ProcessBound, Generic[AnyJob]):
+class BaseQueue(ProcessBound, Generic[AnyMessage]):
     """The part that the queues of the threaded and the asyncio client share."""
 
-    _job_class: type[AnyJob]
+    _message_class: type[AnyMessage]
 
     def __init__(
         self,
@@ -294,82 +300,90 @@ class BaseQueue(ProcessBound, Generic[AnyJob]):
         self._name = name
         whole_name = self._backend.namespace.whole_key(name, "name")
         self._rules = QueueRules(whole_name, ttl_s, max_attempts, retry_delay_s)
-        self._jobs, self._taken = self._rules.prefix("jobs"), self._rules.prefix("taken")
+        self._messages, self._taken = self._rules.prefix("messages"), self._rules.prefix("taken")
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._name!r}>"
 
     async def _put(self, data: bytes) -> bytes:
-        if len(data) > JOB_BYTES_MAX:
-            text = f"the job has {len(data)} bytes, and at most {JOB_BYTES_MAX} are allowed; "
+        if len(data) > MESSAGE_BYTES_MAX:
+            text = (
+                f"the message has {len(data)} bytes, and at most {MESSAGE_BYTES_MAX} are allowed; "
+            )
             raise InvalidRequest(text + "store the data elsewhere, and put its name into the queue")
-        results = await self._backend.perform([ops.put_next(self._jobs, data)])
+        results = await self._backend.perform([ops.put_next(self._messages, data)])
         return self._backend.namespace.short_key(decode_only(results, PutResult).key or b"")
 
-    async def _take(self, timeout_s: float | None) -> AnyJob | None:
+    async def _take(self, timeout_s: float | None) -> AnyMessage | None:
         check_timeout(timeout_s)
         deadline = math.inf if timeout_s is None else self._backend.now() + timeout_s
-        keys, misses = (self._jobs, prefix_range(self._taken)[1]), 0
-        while not (job := await self._claim())._entry and self._backend.now() < deadline:
+        keys, misses = (self._messages, prefix_range(self._taken)[1]), 0
+        while not (message := await self._claim())._entry and self._backend.now() < deadline:
             with suppress(Compacted):  # then claim again
-                async with self._backend.watch(*keys, job._revision + 1) as watch:
-                    while await self._is_one_free(watch, job._revision, misses, deadline):
-                        if (job := await self._claim())._entry:
-                            return job
+                async with self._backend.watch(*keys, message._revision + 1) as watch:
+                    while await self._is_one_free(watch, message._revision, misses, deadline):
+                        if (message := await self._claim())._entry:
+                            return message
                         misses += 1
                     break
-        return job if job._entry else None
+        return message if message._entry else None
 
-    async def _claim(self) -> AnyJob:
-        """Returns a job, which has no entry if none was free."""
+    async def _claim(self) -> AnyMessage:
+        """Returns a message, which has no entry if none was free."""
         while True:
-            job, attempts_max = (
-                self._job_class(self._backend, self._rules),
+            message, attempts_max = (
+                self._message_class(self._backend, self._rules),
                 self._rules.max_attempts,
             )
-            if not await job._claim() or attempts_max is None or job.attempts <= attempts_max:
-                return job
-            job.attempts -= 1
+            if (
+                not await message._claim()
+                or attempts_max is None
+                or message.attempts <= attempts_max
+            ):
+                return message
+            message.attempts -= 1
             with suppress(LeaseLost):
-                await job._fail(job._detach(), NO_RESULT)
+                await message._fail(message._detach(), NO_RESULT)
 
     async def _is_one_free(
         self, watch: EventSource, revision: int, misses: int, deadline: float
     ) -> bool:
-        """Waits until a job has become free after `revision`, and no other worker has claimed it
-        during the backoff. Returns False at the deadline."""
+        """Waits until a message has become free after `revision`, and no other worker has claimed
+        it during the backoff. Returns False at the deadline."""
         now, randbelow = self._backend.now, self._backend.keeper.environment.randbelow
         backoff_s = randbelow(BACKOFFS_MS[min(misses, len(BACKOFFS_MS) - 1)] + 1) / 1000
         free: set[bytes] = set()
         ended, claim_at = b"", deadline
         while (event := await watch.get(claim_at - now())) is not None:
             key, is_put = event.item.key, event.kind == "put"
-            is_job = key.startswith(self._jobs)
-            if event.item.mod_revision <= revision or not (is_job or key.startswith(self._taken)):
+            is_message = key.startswith(self._messages)
+            if event.item.mod_revision <= revision or not (
+                is_message or key.startswith(self._taken)
+            ):
                 continue
-            job_id = key.rpartition(b"/")[2]
-            if is_job and not is_put:
-                ended = job_id
-            if is_job == is_put and job_id != ended:  # a new job, or the end of a claim
-                free.add(job_id)
+            message_id = key.rpartition(b"/")[2]
+            if is_message and not is_put:
+                ended = message_id
+            if is_message == is_put and message_id != ended:  # a new message, or the end of a claim
+                free.add(message_id)
             else:
-                free.discard(job_id)
+                free.discard(message_id)
             claim_at = min(claim_at, now() + backoff_s) if free else deadline
             if now() >= claim_at:
                 break
         return bool(free)
 
     async def _count(self) -> int:
-        return (await self._backend.range(*prefix_range(self._jobs), count_only=True)).count
+        return (await self._backend.range(*prefix_range(self._messages), count_only=True)).count
 
-    async def _dead_jobs(self) -> list[DeadJob]:
-        jobs, reports = await self._read("dead"), await self._read("errors")
+    async def _dead_messages(self) -> list[DeadMessage]:
+        messages, reports = await self._read("dead"), await self._read("errors")
         return [
-            decode_dead_job(
-                self._backend.namespace.short_key(item.key), item.value, reports[job_id]
+            decode_dead_message(
+                self._backend.namespace.short_key(item.key), item.value, reports[message_id]
             )
-            for job_id, item in jobs.items()
-            if job_id in reports  # otherwise it was put back in between
+            for message_id, item in messages.items()
+            if message_id in reports  # otherwise it was requeued in between
         ]
 
     async def _read(self, kind: str) -> dict[bytes, KeyValue]:
@@ -377,77 +391,83 @@ class BaseQueue(ProcessBound, Generic[AnyJob]):
         _, items = await read_all(self._backend.range, *keys)
         return {item.key.removeprefix(keys[0]): item for item in items}
 
-    async def _end_dead(self, job: DeadJob, *, is_put_back: bool) -> bool:
+    async def _end_dead(self, message: DeadMessage, *, is_requeued: bool) -> bool:
         dead = self._rules.prefix("dead")
-        key = self._backend.namespace.whole_key(job.key) if isinstance(job, DeadJob) else b""
+        key = (
+            self._backend.namespace.whole_key(message.key)
+            if isinstance(message, DeadMessage)
+            else b""
+        )
         if not key.startswith(dead):
-            raise InvalidRequest(f"job must be one of dead_jobs() of this queue, not {job!r:.60}")
+            raise InvalidRequest(
+                f"message must be one of dead_messages() of this queue, not {message!r:.60}"
+            )
         report = self._rules.prefix("errors") + key.removeprefix(dead)
         changes: list[Operation] = [ops.delete(key), ops.delete(report)]
-        changes += [ops.put_next(self._jobs, job.value)] * is_put_back
+        changes += [ops.put_next(self._messages, message.value)] * is_requeued
         return (await self._backend.txn(create_revision(key) > 0, changes)).succeeded
 
 
-class Queue(BaseQueue[Job]):
-    """A queue of jobs. Each job is a value of this store, so it is limited to 1.5 MiB.
+class Queue(BaseQueue[QueueMessage]):
+    """A queue of messages. Each message is a value of this store, so it is limited to 1.5 MiB.
 
         client.queue("mails").put("to: ann")
-        while (job := client.queue("mails").take(timeout_s=60)) is not None:
-            with job:
-                send(job.text)
+        while (message := client.queue("mails").take(timeout_s=60)) is not None:
+            with message:
+                send(message.text)
 
-    Any thread can use a queue. docs/python/recipes.md describes when a job is done twice.
+    Any thread can use a queue. docs/python/recipes.md describes when a message is processed twice.
     """
 
-    _job_class = Job
+    _message_class = QueueMessage
 
     def put(self, value: str | bytes | None = None, *, json: object = NOT_GIVEN) -> bytes:
-        """Adds a job at the end of the queue, and returns its key. `json` is an object to store as
-        JSON in place of `value`."""
+        """Adds a message at the end of the queue, and returns its key. `json` is an object to store
+        as JSON in place of `value`."""
         return run(self._put(to_value(value, json)))
 
-    def take(self, timeout_s: float | None = None) -> Job | None:
-        """Waits for a job and takes it. Returns None if there is no job within `timeout_s` seconds.
-        If `timeout_s` is None, there is no limit."""
+    def take(self, timeout_s: float | None = None) -> QueueMessage | None:
+        """Waits for a message and takes it. Returns None if there is no message within `timeout_s`
+        seconds. If `timeout_s` is None, there is no limit."""
         return run(self._take(timeout_s))
 
     def count(self) -> int:
-        """Returns the number of jobs that wait, are taken or are delayed."""
+        """Returns the number of messages that wait, are taken or are delayed."""
         return run(self._count())
 
-    def dead_jobs(self) -> list[DeadJob]:
-        """Returns the jobs that have used up their attempts, in the order of the queue."""
-        return run(self._dead_jobs())
+    def dead_messages(self) -> list[DeadMessage]:
+        """Returns the messages that have used up their attempts, in the order of the queue."""
+        return run(self._dead_messages())
 
-    def put_back(self, job: DeadJob) -> bool:
-        """Adds a dead job at the end of the queue, with all its attempts. Returns False if another
-        client has already put it back or discarded it."""
-        return run(self._end_dead(job, is_put_back=True))
+    def requeue(self, message: DeadMessage) -> bool:
+        """Adds a dead message at the end of the queue, with all its attempts. Returns False if
+        another client has already requeued or discarded it."""
+        return run(self._end_dead(message, is_requeued=True))
 
-    def discard(self, job: DeadJob) -> bool:
-        """Deletes a dead job. Returns False if it does not exist any more."""
-        return run(self._end_dead(job, is_put_back=False))
+    def discard(self, message: DeadMessage) -> bool:
+        """Deletes a dead message. Returns False if it does not exist any more."""
+        return run(self._end_dead(message, is_requeued=False))
 
 
-class AsyncQueue(BaseQueue[AsyncJob]):
+class AsyncQueue(BaseQueue[AsyncQueueMessage]):
     """The queue of the asyncio client, which has the methods of Queue as coroutines."""
 
-    _job_class = AsyncJob
+    _message_class = AsyncQueueMessage
 
     async def put(self, value: str | bytes | None = None, *, json: object = NOT_GIVEN) -> bytes:
         return await self._put(to_value(value, json))
 
-    async def take(self, timeout_s: float | None = None) -> AsyncJob | None:
+    async def take(self, timeout_s: float | None = None) -> AsyncQueueMessage | None:
         return await self._take(timeout_s)
 
     async def count(self) -> int:
         return await self._count()
 
-    async def dead_jobs(self) -> list[DeadJob]:
-        return await self._dead_jobs()
+    async def dead_messages(self) -> list[DeadMessage]:
+        return await self._dead_messages()
 
-    async def put_back(self, job: DeadJob) -> bool:
-        return await self._end_dead(job, is_put_back=True)
+    async def requeue(self, message: DeadMessage) -> bool:
+        return await self._end_dead(message, is_requeued=True)
 
-    async def discard(self, job: DeadJob) -> bool:
-        return await self._end_dead(job, is_put_back=False)
+    async def discard(self, message: DeadMessage) -> bool:
+        return await self._end_dead(message, is_requeued=False)

@@ -80,9 +80,9 @@ def queues(client: Client) -> object:
     queue = client.queue("a", max_attempts=1)
     keys = [queue.put("first"), queue.put("second")]
     queue.take(1).fail("why")
-    with queue.take(1) as job:
-        dead = queue.dead_jobs()
-    return keys, job.key, dead, queue.put_back(dead[0]), queue.count(), client.range(*ALL_KEYS)
+    with queue.take(1) as message:
+        dead = queue.dead_messages()
+    return keys, message.key, dead, queue.requeue(dead[0]), queue.count(), client.range(*ALL_KEYS)
 
 
 def registries(client: Client) -> object:

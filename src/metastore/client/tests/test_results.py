@@ -18,9 +18,9 @@ def test_every_way_to_store_a_value_takes_json(simulated: SimulatedCluster, valu
     with client.pipeline() as pipeline:
         pipeline.put("d", json=value)
     assert [item.json() for item in client.range("", prefix=True)] == [value] * 4
-    client.queue("jobs").put(json=value)
-    with client.queue("jobs").take(timeout_s=1) as job:
-        assert job.json() == value
+    client.queue("messages").put(json=value)
+    with client.queue("messages").take(timeout_s=1) as message:
+        assert message.json() == value
 
 
 @pytest.mark.parametrize(

@@ -41,7 +41,7 @@ function listsOf({ locks, leaders, jobs, queues, leases, searched_keys }) {
     section("Locks", locks, ["Name", "Held by", "Waiting"], lockRow),
     section("Leaders", leaders, ["Election", "Leader", "Waiting"], lockRow),
     section("Jobs", jobs, ["Name", "Process", "Waiting", "Last result"], jobRow),
-    section("Queues", queues, ["Name", "Taken", "Dead jobs"], queueRow),
+    section("Queues", queues, ["Name", "Taken", "Dead messages"], queueRow),
     section("Leases", leases, ["Lease", "Held by", "Keys"], leaseRow),
   ];
 }
@@ -117,23 +117,23 @@ function resultOf({ outcome, started, duration_s, error }) {
 
 const reason = (text) => el("small", { class: "reason", title: text }, text);
 
-function queueRow({ name, waiting_count, claim_count, dead_count, claims, dead_jobs }) {
+function queueRow({ name, waiting_count, claim_count, dead_count, claims, dead_messages }) {
   const text = keyText(name);
   const idOf = (key) => key.replace(/^.*#0*/, "#");
-  const jobLink = (key) => el("a", { href: addressOfKey(key), class: "id" }, idOf(key));
+  const messageLink = (key) => el("a", { href: addressOfKey(key), class: "id" }, idOf(key));
   const claim = (one) =>
-    line(jobLink(keyText(one.key)), one.is_delayed ? note("waits for a retry") : who(one));
+    line(messageLink(keyText(one.key)), one.is_delayed ? note("waits for a retry") : who(one));
   const dead = ({ key, value, attempts, reason: why }) => [
-    line(jobLink(keyText(key)), el("span", { class: "text" }, keyText(value))),
+    line(messageLink(keyText(key)), el("span", { class: "text" }, keyText(value))),
     reason(`${counted(attempts, "attempt")}: ${why}`),
   ];
   const all = addressOf({ view: "keys", prefix: `${text}/#dead/` });
   return [
-    [folderLink(`${text}/`, text), note(`${counted(waiting_count, "job")} waiting`)],
+    [folderLink(`${text}/`, text), note(`${counted(waiting_count, "message")} waiting`)],
     lines({ ...claims, count: claim_count }, claim),
     [
-      dead_count > 0 && line(el("a", { href: all, class: "bad" }, counted(dead_count, "dead job"))),
-      lines({ ...dead_jobs, count: dead_count }, dead),
+      dead_count > 0 && line(el("a", { href: all, class: "bad" }, counted(dead_count, "dead message"))),
+      lines({ ...dead_messages, count: dead_count }, dead),
     ],
   ];
 }

@@ -30,7 +30,7 @@ RECIPES: dict[str, Callable[[Client], Any]] = {
     "lock": lambda client: client.lock("r"),
     "election": lambda client: client.election("r"),
     "lock with a given lease": lambda client: client.lock("r", lease=lease_of(client)),
-    "job": lambda client: client.queue("q", max_attempts=None, retry_delay_s=0).take(),
+    "message": lambda client: client.queue("q", max_attempts=None, retry_delay_s=0).take(),
     "registration": lambda client: client.registry("r").register("a"),
 }
 EACH_RECIPE = pytest.mark.parametrize("recipe", RECIPES.values(), ids=list(RECIPES))
@@ -39,7 +39,7 @@ EACH_RECIPE = pytest.mark.parametrize("recipe", RECIPES.values(), ids=list(RECIP
 @pytest.fixture
 def client(simulated: SimulatedCluster) -> Client:
     client = simulated.client()
-    client.queue("q").put("a job")
+    client.queue("q").put("a message")
     return client
 
 
@@ -76,16 +76,16 @@ def test_a_failed_release_is_repeated(
     assert held(client) == []
 
 
-def test_a_job_whose_end_failed_is_not_done_twice(
+def test_a_message_whose_end_failed_is_not_done_twice(
     simulated: SimulatedCluster, client: Client
 ) -> None:
-    with pytest.raises(Unavailable), RECIPES["job"](client):
+    with pytest.raises(Unavailable), RECIPES["message"](client):
         fail_next(client, Unavailable("no node"))
     simulated.run_for(0.2)
     assert keys_of(client) == []
 
 
-@pytest.mark.parametrize("name", sorted(RECIPES.keys() - {"job"}))
+@pytest.mark.parametrize("name", sorted(RECIPES.keys() - {"message"}))
 def test_an_entry_stays_if_the_program_drops_its_object(
     simulated: SimulatedCluster, client: Client, name: str
 ) -> None:
@@ -109,9 +109,9 @@ def test_a_dropped_registration_that_its_client_has_replaced_does_not_return(
     assert held(client) == []
 
 
-def test_a_dropped_job_returns(simulated: SimulatedCluster, client: Client) -> None:
+def test_a_dropped_message_returns(simulated: SimulatedCluster, client: Client) -> None:
     with pytest.warns(ResourceWarning, match="was dropped while it was held"):
-        hold(client, RECIPES["job"])
+        hold(client, RECIPES["message"])
     simulated.run_for(0.2)
     assert held(client) == []
 
@@ -162,7 +162,7 @@ def test_ctrl_c_at_any_point_leaves_nothing_held(
             if is_ours and not is_in_event(frame) and next(calls) == number:
                 raise KeyboardInterrupt(frame.f_code.co_name)
 
-        client.queue("q").put("a job")
+        client.queue("q").put("a message")
         used: Any = None
         has_entered = False
         sys.settrace(interrupt)
@@ -234,7 +234,7 @@ def test_close_releases_everything_at_once(
         hold(client, recipe)
 
 
-@pytest.mark.parametrize("name", ["lock", "lock with a given lease", "job"])
+@pytest.mark.parametrize("name", ["lock", "lock with a given lease", "message"])
 def test_close_leaves_what_a_block_still_uses_to_its_ttl(
     simulated: SimulatedCluster, client: Client, name: str
 ) -> None:
@@ -252,14 +252,14 @@ def test_a_full_store_serves_locks_and_can_be_emptied_by_its_workers(
     simulated: SimulatedCluster, client: Client
 ) -> None:
     queue = client.queue("q", max_attempts=2, retry_delay_s=2)
-    queue.put("another job")
+    queue.put("another message")
     alarm = (int(Op.ALARM_CHANGE), int(Alarm.NOSPACE), True)
-    for end in ("give_back", "fail", "done", "fail"):
+    for end in ("release", "fail", "done", "fail"):
         client.batch([alarm])  # the leader clears it again, because the store is nearly empty
         refused, _ = client.batch([ops.put("k", ""), ops.get("k")], return_errors=True)
         assert "space exceeded" in refused.message  # type: ignore[union-attr]
         with client.lock("r"):
-            job = queue.take(timeout_s=5)
+            message = queue.take(timeout_s=5)
             client.batch([alarm])
-            getattr(job, end)()
-    assert (queue.count(), len(queue.dead_jobs())) == (0, 1)
+            getattr(message, end)()
+    assert (queue.count(), len(queue.dead_messages())) == (0, 1)

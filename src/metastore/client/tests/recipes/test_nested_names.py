@@ -8,7 +8,9 @@ from metastore import Client
 from metastore.client.machines import follower
 from metastore.testing import SimulatedCluster
 
-PARTS = "a parts log log/commands log/marks workers parties parties/state jobs taken attempts dead"
+PARTS = (
+    "a parts log log/commands log/marks workers parties parties/state messages taken attempts dead"
+)
 
 
 class Total:
@@ -34,7 +36,7 @@ def use_every_recipe(client: Client, name: str, stack: ExitStack) -> None:
     assert not client.barrier(name, 2).wait(0)
     assert client.barrier(name, 1).wait(0)
     assert client.queue(name).take(0) is None
-    client.queue(name).put("a job")
+    client.queue(name).put("a message")
     stack.enter_context(client.registry(name).register("plain"))
     with client.registry(name).mirror() as mirror:
         assert list(mirror) == list(client.registry(name).workers()) == ["plain"]

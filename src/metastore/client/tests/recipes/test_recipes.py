@@ -28,8 +28,8 @@ def test_recipes_of_one_name_do_not_mix_their_data(simulated: SimulatedCluster) 
     client = simulated.client()
     with client.lock("mails"), client.registry("mails").register("host-a"):
         other = client.registry("mails/workers").register("host-b")
-        client.queue("mails").put("a job")
-        client.queue("mails/jobs").put("another job")
+        client.queue("mails").put("a message")
+        client.queue("mails/jobs").put("another message")
         assert list(client.registry("mails").workers()) == ["host-a"]
         assert client.queue("mails").count() == 1
         assert not client.barrier("mails", 2).wait(0.1), "the holder of the lock was counted"

@@ -10,7 +10,7 @@ from metastore.testing.simulator.simulation import Violation
 
 @dataclass(order=True, slots=True)
 class Attempt:
-    """One `take` of a job. `ending` is the method that the worker has called, or ""."""
+    """One `take` of a message. `ending` is the method that the worker has called, or ""."""
 
     fencing_token: int
     number: int
@@ -39,7 +39,7 @@ class Ledger:
     """The methods raise Violation. With `trusts_clocks`, no lease ends early."""
 
     def __init__(self, *, trusts_clocks: bool) -> None:
-        self.added_jobs: set[str] = set()  # acknowledged
+        self.added_messages: set[str] = set()  # acknowledged
         self.attempts: defaultdict[str, list[Attempt]] = defaultdict(list)
         self.adds_count = 0  # of the counter, with any outcome
         self.numbers: set[int] = set()
@@ -49,7 +49,7 @@ class Ledger:
         self._commands: list[int] = []  # the longest state of any replica
 
     def on_held(self, name: str, token: int, is_held: Callable[[], bool], limit: int = 1) -> None:
-        """Records a new holder of a lock, a leadership or a job."""
+        """Records a new holder of a lock, a leadership or a message."""
         if not self._trusts_clocks:
             return
         holders = self._holders[name]
@@ -76,25 +76,26 @@ class Ledger:
             if applied[place - 1 : place] != [command]:
                 raise Violation(f"the command {command} is not at place {place} of {applied}")
 
-    def check_jobs(self, stored: Sequence[str], attempts_max: int) -> None:
-        """`stored` are the jobs that are queued or dead at the end."""
+    def check_messages(self, stored: Sequence[str], attempts_max: int) -> None:
+        """`stored` are the messages that are queued or dead at the end."""
         copies = Counter(stored)
-        for job in sorted({*self.added_jobs, *self.attempts, *stored}):
-            attempts = sorted(self.attempts[job])
+        for message in sorted({*self.added_messages, *self.attempts, *stored}):
+            attempts = sorted(self.attempts[message])
             done = [attempt for attempt in attempts if attempt.ending == "done"]
             mistakes = {
-                "is lost": not (copies[job] or done),
-                "is stored twice": copies[job] > 1,
+                "is lost": not (copies[message] or done),
+                "is stored twice": copies[message] > 1,
                 "has returned after `done`": any(
-                    one.is_confirmed and (copies[job] or one is not attempts[-1]) for one in done
+                    one.is_confirmed and (copies[message] or one is not attempts[-1])
+                    for one in done
                 ),
                 "has a wrong number of attempts": any(
                     not 1 <= one.number <= attempts_max for one in attempts
                 )
                 or any(
-                    b.number < a.number + (a.ending != "give_back") for a, b in pairwise(attempts)
+                    b.number < a.number + (a.ending != "release") for a, b in pairwise(attempts)
                 ),
             }
             for mistake, is_made in mistakes.items():
                 if is_made:
-                    raise Violation(f"the job {job} {mistake}: {attempts}")
+                    raise Violation(f"the message {message} {mistake}: {attempts}")

@@ -86,7 +86,7 @@ class RecipeUser(Agent):
     def start(self) -> None:
         self._backend = backend = SimulatedBackend(self.turning, self.keeper, self._on_request)
         delay_s = self.rng.choice((0, 2))
-        self._jobs = AsyncQueue(
+        self._messages = AsyncQueue(
             backend, "queue", ttl_s=self._ttl_s, max_attempts=ATTEMPTS_MAX, retry_delay_s=delay_s
         )
         self._meeting = AsyncBarrier(backend, "barrier", PROCESSES, self._ttl_s)
@@ -161,7 +161,7 @@ class RecipeUser(Agent):
             await getattr(self, f"_{name}")()
         except MetastoreError as error:
             if isinstance(error, RequestRefused) and error.code == Code.RESOURCE_EXHAUSTED:
-                name = "queue" if name == "producer" else name  # a full store gets no new jobs
+                name = "queue" if name == "producer" else name  # a full store gets no new messages
             elif isinstance(error.__cause__, MachineStopped):
                 raise
             elif self.driver.is_closed or isinstance(
@@ -202,20 +202,22 @@ class RecipeUser(Agent):
     async def _producer(self) -> None:
         await self._pause(1.0)  # so that workers often wait
         name = str(next(self._ids))
-        await self._jobs.put(name)
-        self._ledger.added_jobs.add(name)
+        await self._messages.put(name)
+        self._ledger.added_messages.add(name)
 
     async def _queue(self) -> None:
-        job = await self._jobs.take()
-        if job is None:
-            raise Violation("`take` without a time limit has returned no job")
-        attempt = Attempt(job.fencing_token, job.attempts)
-        self._ledger.attempts[job.text].append(attempt)
-        async with job:
-            self._ledger.on_held(f"the job {job.text}", job.fencing_token, lambda: job.is_held)
+        message = await self._messages.take()
+        if message is None:
+            raise Violation("`take` without a time limit has returned no message")
+        attempt = Attempt(message.fencing_token, message.attempts)
+        self._ledger.attempts[message.text].append(attempt)
+        async with message:
+            self._ledger.on_held(
+                f"the message {message.text}", message.fencing_token, lambda: message.is_held
+            )
             await self._pause(0.5)
-            attempt.ending = self.rng.choice(("done", "done", "done", "fail", "give_back"))
-            await getattr(job, attempt.ending)()
+            attempt.ending = self.rng.choice(("done", "done", "done", "fail", "release"))
+            await getattr(message, attempt.ending)()
             attempt.is_confirmed = True
 
     async def _counter(self) -> None:
@@ -272,12 +274,14 @@ class RecipeUser(Agent):
         """Compares the ledger with the store, after all processes have stopped."""
 
         async def check() -> None:
-            # One read, because a job can become a dead job at any time.
+            # One read, because a message can become a dead message at any time.
             found = await self._backend.range(b"queue/", b"queue0")
-            jobs = [
-                one.text for one in found.items if one.key.split(b"/")[1] in (b"#jobs", b"#dead")
+            messages = [
+                one.text
+                for one in found.items
+                if one.key.split(b"/")[1] in (b"#messages", b"#dead")
             ]
-            self._ledger.check_jobs(jobs, ATTEMPTS_MAX)
+            self._ledger.check_messages(messages, ATTEMPTS_MAX)
             if "replica" in self.rounds:
                 async with AsyncReplicatedMachine(self._backend, "machine", Commands()) as new:
                     new._follower.save_commands = SAVE_COMMANDS

@@ -8,7 +8,7 @@ import pytest
 
 from metastore.client.machines.follower import Follower
 from metastore.client.recipes.lock_queue import QueueView
-from metastore.client.recipes.work_queue import BaseJob
+from metastore.client.recipes.work_queue import BaseMessage
 from metastore.testing.simulator.options import Options
 from metastore.testing.simulator.run import Run
 
@@ -29,15 +29,15 @@ def test_cancelled_workers_leave_no_claim_under_their_shared_lease() -> None:
     assert not first_violation(replace(CALM, size=1, fault_s=10.0, recipes=("queue",)), 3)
 
 
-async def _drop(job: BaseJob, entry: Any, *_: object) -> None:
-    await job._finish(entry, job._removal())
+async def _drop(message: BaseMessage, entry: Any, *_: object) -> None:
+    await message._finish(entry, message._removal())
 
 
 @pytest.mark.parametrize(
     ("recipe", "defect", "expected"),
     [
         ("lock", (QueueView, "before", lambda *_: ()), "holders .* at once"),
-        ("queue", (BaseJob, "_fail", _drop), "is lost"),
+        ("queue", (BaseMessage, "_fail", _drop), "is lost"),
         ("replica", (Follower, "_restore", lambda *_: None), "differ|not at place|twice"),
     ],
 )

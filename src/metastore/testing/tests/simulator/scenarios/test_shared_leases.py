@@ -80,7 +80,7 @@ def test_a_barrier_does_not_count_a_party_twice_that_was_cancelled_and_waits_aga
     program.run(main())
 
 
-def test_a_job_is_done_if_its_request_fails_while_the_keeper_lists_the_keys(
+def test_a_message_is_done_if_its_request_fails_while_the_keeper_lists_the_keys(
     program: Program,
 ) -> None:
     backend, perform = program.backend, program.backend.keeper.perform
@@ -90,15 +90,15 @@ def test_a_job_is_done_if_its_request_fails_while_the_keeper_lists_the_keys(
 
     async def main() -> None:
         queue = AsyncQueue(backend, "queue", ttl_s=TTL_S)
-        await queue.put("job")
-        job = await queue.take()
-        assert job is not None
+        await queue.put("message")
+        message = await queue.take()
+        assert message is not None
 
         async def perform_for_the_keeper(operations: Any, deadline: float) -> Any:
-            if operations[0][0] == Op.LEASE_TIME_TO_LIVE and job.is_held:
+            if operations[0][0] == Op.LEASE_TIME_TO_LIVE and message.is_held:
                 backend.perform = fail
                 with suppress(Unavailable):
-                    await job.done()
+                    await message.done()
                 del backend.perform
             return await perform(operations, deadline)
 
