@@ -1,8 +1,8 @@
 """Runs one node as a process: settings, logs, identity, engine, loop, signals and exit code.
 
-`python -m metastore.node` and `metastore serve` call `main`. After every failure, the last line on
-standard error describes the failure, and the exit code shows its class. This module does not retry
-anything, because retries are the task of the supervisor.
+`python -m metastore.node` calls `main`, and `metastore serve` calls `run`. After every failure, the
+last line on standard error describes the failure, and the exit code shows its class. This module
+does not retry anything, because retries are the task of the supervisor.
 """
 
 import faulthandler
@@ -13,7 +13,7 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import Callable, MutableMapping, Sequence
+from collections.abc import Callable, Mapping, MutableMapping, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
 from types import FrameType
@@ -24,8 +24,8 @@ from metastore.base.service_manager import WATCHDOG_SHARE, ServiceManager
 from metastore.node import logs, opening
 from metastore.node.exit_codes import NodeExitCode, describe
 from metastore.node.runtime.node import Node
-from metastore.node.settings.schema import Settings
-from metastore.node.settings.sources import load, unknown_variables
+from metastore.node.settings.schema import NodeSettingsInvalid, Settings
+from metastore.node.settings.sources import from_flags, parse_flags, unknown_variables
 
 if TYPE_CHECKING:
     from metastore.node.runtime.loop import NodeLoop
@@ -101,13 +101,20 @@ def _describe(leader_id: int) -> str:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Runs the node until a stop is requested, and returns the exit code.
+    """Like `run`, for the arguments after the program name. If `argv` is None, uses sys.argv."""
+    try:
+        flags = parse_flags(sys.argv[1:] if argv is None else argv)
+    except NodeSettingsInvalid as error:
+        return int(log_failure(error))
+    return run(flags)
 
-    `argv` contains the arguments without the program name. If `argv` is None, sys.argv is used."""
-    arguments = list(sys.argv[1:] if argv is None else argv)
+
+def run(flags: Mapping[str, Any]) -> int:
+    """Runs the node until a stop is requested, and returns the exit code. `flags` has the values
+    of the command line by the names of their settings."""
     settings = None
     try:
-        settings = load(arguments, os.environ)
+        settings = from_flags(flags, os.environ)
         return int(run_node(settings, os.environ))
     except Exception as error:
         return int(log_failure(error, settings))

@@ -5,28 +5,23 @@ docs/operations/settings.md are generated from the schema. So there is almost no
 settings here.
 """
 
-import argparse
-import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import MISSING, Field
 from pathlib import Path
 from types import UnionType
-from typing import Any, NoReturn, get_args
+from typing import Any, get_args
 
+import click
+
+from metastore.node.command_line import flag_name
 from metastore.node.settings.checks import complete
 from metastore.node.settings.schema import NodeSettingsInvalid, Origins, Settings, schema
 from metastore.node.settings.values import DEFAULT_CLUSTER, Choice
+from metastore.transport.encryption.tokens import without_secrets
 from metastore.transport.protocol.member_ops import TEXT_CHARACTERS_MAX
 
 PREFIX = "METASTORE_"
 CONFIG_VARIABLE = PREFIX + "CONFIG"
-_CONFIG_HELP = f"A TOML file with settings ({CONFIG_VARIABLE})."
-_EXAMPLES = """\
-Examples:
-  metastore serve --data-dir ./node-1
-  metastore serve --config /etc/metastore.toml
-  metastore doctor --config /etc/metastore.toml     # checks the settings before the start
-"""
 # Variables of the client and its commands, which have the same prefix and can be set in the same
 # shell.
 _WORDS = ("GATEWAY_", "ENDPOINTS", "TIMEOUT", "PYTHON", "CRASH_")
@@ -34,12 +29,23 @@ _LOCK_WORDS = ("LOCK_KEY", "FENCING_TOKEN")  # set for programs that `metastore 
 _CLIENT_VARIABLES = tuple(PREFIX + word for word in (*_WORDS, "URL", *_LOCK_WORDS))
 
 FILE_TYPES = {"int": "number", "str": "text", "bool": "true/false", "Path": "path"}
+_FILE_NAME = click.Path(readable=False)  # only for the completion in a shell
 
 
 def load(argv: Sequence[str], environment: Mapping[str, str]) -> Settings:
     """Returns the checked settings. Raises NodeSettingsInvalid, or SystemExit(0) after `--help`."""
-    flags = vars(parser().parse_args(list(argv)))
-    return combine([*stored(flags.pop("config", None), environment), ("flag", flags)])
+    return from_flags(parse_flags(argv), environment)
+
+
+def from_flags(flags: Mapping[str, Any], environment: Mapping[str, str]) -> Settings:
+    """Like `load`, for flags that click has parsed with `options`."""
+    given = given_flags(flags)
+    return combine([*stored(given.pop("config", None), environment), ("flag", given)])
+
+
+def given_flags(flags: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns only the flags that were on the command line."""
+    return {name: value for name, value in flags.items() if value not in (None, ())}
 
 
 def stored(config: str | None, environment: Mapping[str, str]) -> list[tuple[str, dict[str, Any]]]:
@@ -80,50 +86,39 @@ def parse_sources(
     return values, origins
 
 
-def parser() -> argparse.ArgumentParser:
-    result = _Parser(
-        prog="metastore serve",
-        description="Runs one node. Each setting can be in the file, in the environment as "
-        f"{PREFIX}NAME, or as a flag; flags win over the environment, which wins over the file.",
-        epilog=_EXAMPLES,
-        formatter_class=_HelpFormatter,
-        argument_default=argparse.SUPPRESS,
-        allow_abbrev=False,
-    )
-    result.add_argument("--config", metavar="FILE", help=_CONFIG_HELP)
-    for entry in schema():
-        names = [_flag_name(entry)]
-        options: dict[str, Any] = {"dest": entry.name, "help": _help(entry).replace("%", "%%")}
-        if entry.metadata["item"]:
-            options |= {"action": "append", "metavar": entry.metadata["item"]}
-        elif _type_name(entry) == "bool":
-            options |= {"nargs": "?", "const": True, "metavar": "true|false"}
-        elif isinstance(entry.metadata["parse"], Choice):
-            options |= {"metavar": "|".join(entry.metadata["parse"].words)}
-        else:
-            options |= {"metavar": _type_name(entry).upper()}
-        result.add_argument(*names, **options)
-    return result
+def options(option_class: type[click.Option] = click.Option) -> list[click.Parameter]:
+    """Returns `--config` and one option for each setting. The options have no defaults and do not
+    check their values, because the other sources need the same checks."""
+    config_help = f"A TOML file with settings ({CONFIG_VARIABLE})."
+    config = click.Option(["--config"], metavar="FILE", type=_FILE_NAME, help=config_help)
+    return [config, *(_option(entry, option_class) for entry in schema())]
 
 
-def flags() -> Iterator[tuple[str, str]]:
-    """Yields the flags, each with its help text."""
-    yield "--config", _CONFIG_HELP
-    for entry in schema():
-        yield _flag_name(entry), _help(entry)
+def _option(entry: Field[Any], option_class: type[click.Option]) -> click.Option:
+    parse, type_name = entry.metadata["parse"], _type_name(entry)
+    details: dict[str, Any] = {"metavar": type_name.upper()}
+    if entry.metadata["item"]:
+        details = {"metavar": entry.metadata["item"], "multiple": True}
+    elif type_name == "bool":
+        details = {"metavar": "[true|false]", "is_flag": False, "flag_value": "true"}
+    elif isinstance(parse, Choice):
+        details = {"metavar": "|".join(parse.words)}
+    elif type_name == "Path":
+        details["type"] = _FILE_NAME
+    return option_class([flag_name(entry.name)], help=_help(entry), **details)
 
 
-class _HelpFormatter(argparse.HelpFormatter):
-    """Wraps the description, and keeps the lines of the examples."""
-
-    def _fill_text(self, text: str, width: int, indent: str) -> str:
-        return text if text == _EXAMPLES else super()._fill_text(text, width, indent)
-
-
-class _Parser(argparse.ArgumentParser):
-    def error(self, message: str) -> NoReturn:
-        message = re.sub(r"\b[0-9a-fA-F]{64}\b", "<secret>", message)  # in place of its file
-        raise NodeSettingsInvalid("flag", "command line", message, "flags as --help lists them")
+def parse_flags(argv: Sequence[str]) -> dict[str, Any]:
+    """Returns the values of `options` by name. Raises NodeSettingsInvalid, or SystemExit(0) after
+    `--help`."""
+    command = click.Command(None, params=options(), help="Run one node, like `metastore serve`.")
+    try:
+        return command.make_context("python -m metastore.node", list(argv)).params
+    except click.exceptions.Exit:
+        raise SystemExit(0) from None
+    except click.UsageError as error:
+        message, expected = without_secrets(error.format_message()), "flags as --help lists them"
+        raise NodeSettingsInvalid("flag", "command line", message, expected) from None
 
 
 def read_file(path: Path) -> dict[str, Any]:
@@ -174,10 +169,6 @@ def _parse(source: str, key: str, raw: object) -> Any:
         return entry.metadata["parse"](raw)
     except ValueError as error:
         raise NodeSettingsInvalid(source, key, raw, str(error)) from None
-
-
-def _flag_name(entry: Field[Any]) -> str:
-    return "--" + entry.name.replace("_", "-")
 
 
 def _type_name(entry: Field[Any]) -> str:
@@ -237,7 +228,7 @@ def settings_page() -> str:
             f"{entry.metadata['help']}",
             "",
             f"* Type: {kind}; default: {_default_text(entry)}",
-            f"* Flag `{_flag_name(entry)}`, variable `{PREFIX}{entry.name.upper()}`",
+            f"* Flag `{flag_name(entry.name)}`, variable `{PREFIX}{entry.name.upper()}`",
             f"* Wrong values: {entry.metadata['wrong']}",
         ]
     return "\n".join(lines) + "\n"

@@ -62,6 +62,11 @@ def without_tokens(message: str) -> str:
     )
 
 
+def without_secrets(message: str) -> str:
+    """Like `without_tokens`, and also hides a secret that was given in place of its file."""
+    return re.sub(r"\b[0-9a-fA-F]{64}\b", "<secret>", without_tokens(message))
+
+
 def parse_url(url: str) -> Url:
     """Returns the parts of a URL, without checking the addresses. Raises UrlInvalid."""
     url = url.strip()

@@ -8,7 +8,7 @@ import pytest
 
 from metastore.node.settings import sources
 from metastore.node.settings.schema import NodeSettingsInvalid, Settings, parse_cluster_id, schema
-from metastore.node.settings.sources import load, parser, settings_page, unknown_variables
+from metastore.node.settings.sources import load, settings_page, unknown_variables
 from metastore.node.settings.values import ListedMember
 
 REQUIRED = ["--node-id", "1", "--data-dir", "data"]
@@ -249,13 +249,17 @@ def test_the_help_lists_every_setting(capsys: pytest.CaptureFixture[str]) -> Non
     assert "--members ADDRESS,..." in shown
     assert "--join ADDRESS" in shown
     assert "--secret-file PATH" in shown
+    assert "--sync always|interval|never" in shown
+
+
+def test_a_secret_in_place_of_a_flag_is_not_repeated_in_the_error() -> None:
+    assert "<secret>" in str(refusal("ab" * 32))
 
 
 def test_every_setting_has_a_description_and_the_effect_of_wrong_values() -> None:
     for entry in schema():
         assert entry.metadata["help"].endswith("."), entry.name
         assert entry.metadata["wrong"].endswith("."), entry.name
-    assert parser().format_help()
 
 
 def test_the_settings_page_of_the_documentation_is_current() -> None:
@@ -268,10 +272,3 @@ def test_the_settings_page_of_the_documentation_is_current() -> None:
 def test_a_member_is_printed_in_the_format_of_the_settings() -> None:
     member = ListedMember(1, "tcp://a:1", "tcp://a:2", "tcp://a:3", "tcp://a:4")
     assert str(member) == "1=a:1"
-
-
-def test_the_help_shows_the_name_of_the_command_and_the_accepted_values() -> None:
-    text = parser().format_help()
-    assert text.startswith("usage: metastore serve ")
-    assert "--log-level debug|info|warning|error" in text
-    assert "--sync always|interval|never" in text

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from metastore.gateway.process import main
-from metastore.gateway.settings import GatewaySettings, read_settings
+from metastore.gateway.settings import GatewaySettings, settings_of
 from metastore.node import etcd_gateway
 from metastore.node.etcd_gateway import check_installed, command_of, environment_of
 from metastore.node.settings.gateway import EtcdSettings
@@ -76,7 +76,7 @@ def test_the_settings_of_the_gateway_are_passed_as_command_line_options() -> Non
     )
     command = command_of(settings, [f"tcp://[::]:{port}" for port in (5, 6, 7, 8)])
     assert command[:4] == [sys.executable, "-P", "-m", "metastore.gateway"]
-    received = read_settings.main(command[4:], standalone_mode=False)
+    received = settings_of(main.make_context("gateway", list(command[4:])).params)
     for field in fields(EtcdSettings):
         assert getattr(received, field.name) == getattr(settings, field.name)
     assert (received.node, received.log_level) == ("127.0.0.1:5", "debug")
@@ -96,7 +96,7 @@ def test_the_settings_of_the_gateway_are_passed_as_command_line_options() -> Non
 def test_a_separate_gateway_refuses_invalid_options(
     given: str, message: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert main(["--node", "a", given]) == 2
+    assert main(["--node", "a", given], standalone_mode=False) == 2
     assert message in capsys.readouterr().err
 
 

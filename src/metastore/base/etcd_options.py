@@ -10,6 +10,7 @@ TOKEN_TTL_S = 300
 BCRYPT_COST = 10
 BCRYPT_COST_MIN, BCRYPT_COST_MAX = 4, 31
 LEARNERS_MAX = 1
+CONNECTIONS_MAX = 10_000  # of one gateway
 TLS_VERSIONS = ("TLS1.2", "TLS1.3")
 
 _VERSION = re.compile(r"3\.(0|[1-9][0-9]?)\.(0|[1-9][0-9]{0,3})")

@@ -1,6 +1,7 @@
 """The `metastore` command. A subcommand is imported only when it is used.
 
 main           the table of subcommands, and the handling of errors
+options        the options before the name of a command
 addresses      creates a client from options, variables or ./cluster.json
 folder         the option --dir for a folder of `metastore.open`, and `stop`
 exit_codes     the exit code of each error, and how a command reports a problem

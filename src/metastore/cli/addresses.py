@@ -6,18 +6,22 @@ priority over the other variables.
 """
 
 import json
+import time
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 import click
 from click.core import ParameterSource
 
-from metastore.cli.folder import reach_folder
+from metastore.cli.exit_codes import warn
+from metastore.cli.folder import POLL_INTERVAL_S, existing_folder, last_start
+from metastore.cli.options import global_options
 from metastore.client.client import Client
 from metastore.client.connections.client_keys import ClientSecurity, read_security
 from metastore.client.errors import InvalidRequest
 from metastore.client.target import URL_VARIABLE, url_of_environment_or_none
+from metastore.embedded import files
+from metastore.embedded.attachment import Attachment
 from metastore.transport.addresses import DEFAULT_ADDRESS
 from metastore.transport.encryption.tokens import Token, Url, format_url, is_url
 
@@ -46,7 +50,7 @@ def open_client(
     try:
         return Client(
             endpoints if token is None else format_url(token, endpoints),
-            timeout_s=ctx.obj["timeout_s"],
+            timeout_s=global_options(ctx).timeout_s,
             is_pinned=is_pinned,
             secret_file=_find_secret_file(ctx),
         )
@@ -59,7 +63,7 @@ def given_timeout(ctx: click.Context) -> float | None:
     call uses its own default."""
     source = ctx.find_root().get_parameter_source("timeout_s")
     is_given = source not in (None, ParameterSource.DEFAULT)
-    return float(ctx.obj["timeout_s"]) if is_given else None
+    return global_options(ctx).timeout_s if is_given else None
 
 
 def find_security(ctx: click.Context) -> ClientSecurity | None:
@@ -73,9 +77,10 @@ def find_security(ctx: click.Context) -> ClientSecurity | None:
 
 
 def _find_secret_file(ctx: click.Context) -> str:
-    if given := _option(ctx, "secret_file"):
-        return str(given)
-    if ctx.obj["folder"] is not None:
+    given = global_options(ctx).secret_file
+    if given and not _is_ignored(ctx, "secret_file"):
+        return given
+    if global_options(ctx).folder is not None:
         return reach_folder(ctx).secret_file
     cluster = read_cluster_or_none(ctx)
     return "" if cluster is None else cluster.secret_file
@@ -98,26 +103,27 @@ def _url_or_none(ctx: click.Context) -> Url | None:
 
 
 def _names_a_place(ctx: click.Context) -> bool:
-    return ctx.obj["cluster"] is not None or ctx.obj["folder"] is not None
+    options = global_options(ctx)
+    return options.cluster is not None or options.folder is not None
 
 
-def _option(ctx: click.Context, name: str) -> Any:
-    """Returns the value of a global option. With --cluster, --dir or METASTORE_URL, its variable
-    is ignored, because it may belong to another cluster or user."""
+def _is_ignored(ctx: click.Context, name: str) -> bool:
+    """Returns whether a global option comes from a variable that does not apply. With --cluster,
+    --dir or METASTORE_URL, the variable may belong to another cluster or user."""
     is_variable = ctx.find_root().get_parameter_source(name) is ParameterSource.ENVIRONMENT
-    is_replaced = is_variable and (_names_a_place(ctx) or _url_or_none(ctx))
-    return None if is_replaced else ctx.obj[name]
+    return is_variable and (_names_a_place(ctx) or _url_or_none(ctx) is not None)
 
 
 def find_endpoints(ctx: click.Context) -> list[str]:
-    given = [part.strip() for text in _option(ctx, "endpoints") or () for part in text.split(",")]
+    texts = () if _is_ignored(ctx, "endpoints") else global_options(ctx).endpoints
+    given = [part.strip() for text in texts for part in text.split(",")]
     given = [part for part in given if part]
     if any(map(is_url, given)):
         text = f"put a URL into {URL_VARIABLE}, because other users can see the arguments"
         raise click.UsageError(f"--endpoints takes addresses; {text}", ctx)
     if given:
         return given
-    if ctx.obj["folder"] is not None:
+    if global_options(ctx).folder is not None:
         reached = reach_folder(ctx)
         return [reached.address, *reached.others]
     if url := _url_or_none(ctx):
@@ -129,12 +135,13 @@ def find_endpoints(ctx: click.Context) -> list[str]:
 def read_cluster_or_none(ctx: click.Context) -> ClusterFile | None:
     """Returns the contents of the cluster.json that applies, or None. Raises click.UsageError if
     the file is invalid."""
-    if ctx.obj["folder"] is not None:
+    options = global_options(ctx)
+    if options.folder is not None:
         return None
-    if ctx.obj["cluster"] is not None:
-        path = Path(ctx.obj["cluster"])
+    if options.cluster is not None:
+        path = Path(options.cluster)
         path = path / CLUSTER_FILE if path.is_dir() else path
-    elif not ctx.obj["endpoints"] and not _url_or_none(ctx) and Path(CLUSTER_FILE).is_file():
+    elif not options.endpoints and not _url_or_none(ctx) and Path(CLUSTER_FILE).is_file():
         path = Path(CLUSTER_FILE)
     else:
         return None
@@ -153,3 +160,40 @@ def read_cluster_or_none(ctx: click.Context) -> ClusterFile | None:
     if not found.addresses:
         raise click.UsageError(f"{path} names no nodes; give --endpoints", ctx)
     return found
+
+
+def reach_folder(ctx: click.Context) -> files.LastStart:
+    """Returns the address of the folder's node. Starts a sole node for the time of the command. A
+    member that was stopped stays so, and the result then leads to the other members."""
+    options = global_options(ctx)
+    if options.reached is None:
+        folder = existing_folder(ctx)
+        last = last_start(folder)
+        if (link := files.connect_or_none(folder)) is not None:
+            link.close()
+        is_sole = not last.others
+        if link is not None or is_sole or (folder / files.REFUSAL).exists():
+            attachment = Attachment(folder, {})
+            ctx.find_root().call_on_close(attachment.close)
+            # The node names its members. The listed addresses can belong to another store.
+            last = last._replace(
+                address=attachment.address, secret_file=attachment.secret_file, others=[]
+            )
+            if is_sole and ctx.info_name in ("status", "doctor", "ready"):
+                if link is None:
+                    warn("the node did not run, so this command started it")
+                _wait_until_ready(last, options.timeout_s)
+        options.reached = last
+    return options.reached
+
+
+def _wait_until_ready(started: files.LastStart, limit_s: float) -> None:
+    """A node listens before it leads. Without this wait, a command would report its own start as a
+    problem."""
+    deadline = time.monotonic() + limit_s
+    with Client(started.address, secret_file=started.secret_file, timeout_s=limit_s) as client:
+        while time.monotonic() < deadline:
+            details = (one.details for one in client.admin.status().values())
+            if all(one and not one["waits_for"] for one in details):
+                return
+            time.sleep(POLL_INTERVAL_S)

@@ -9,6 +9,7 @@ from pathlib import Path
 import click
 
 from metastore.cli.exit_codes import fail, warn
+from metastore.cli.options import global_options
 from metastore.client.errors import NodeStopped
 from metastore.embedded import files
 
@@ -47,49 +48,11 @@ def remember(folder: Path, **settings: str) -> None:
     files.write_last_start(folder, last._replace(settings=last.settings | settings))
 
 
-def reach_folder(ctx: click.Context) -> files.LastStart:
-    """Returns the address of the folder's node. Starts a sole node for the time of the command. A
-    member that was stopped stays so, and the result then leads to the other members."""
-    from metastore.embedded.attachment import Attachment
-
-    if "reached" not in ctx.obj:
-        folder = _existing_folder(ctx)
-        last = last_start(folder)
-        if (link := files.connect_or_none(folder)) is not None:
-            link.close()
-        is_sole = not last.others
-        if link is not None or is_sole or (folder / files.REFUSAL).exists():
-            attachment = Attachment(folder, {})
-            ctx.find_root().call_on_close(attachment.close)
-            # The node names its members. The listed addresses can belong to another store.
-            last = last._replace(
-                address=attachment.address, secret_file=attachment.secret_file, others=[]
-            )
-            if is_sole and ctx.info_name in ("status", "doctor", "ready"):
-                if link is None:
-                    warn("the node did not run, so this command started it")
-                _wait_until_ready(last, ctx.obj["timeout_s"])
-        ctx.obj["reached"] = last
-    reached: files.LastStart = ctx.obj["reached"]
-    return reached
-
-
-def _wait_until_ready(started: files.LastStart, limit_s: float) -> None:
-    """A node listens before it leads. Without this wait, a command would report its own start as a
-    problem."""
-    from metastore.client.client import Client
-
-    deadline = time.monotonic() + limit_s
-    with Client(started.address, secret_file=started.secret_file, timeout_s=limit_s) as client:
-        while time.monotonic() < deadline:
-            details = (one.details for one in client.admin.status().values())
-            if all(one and not one["waits_for"] for one in details):
-                return
-            time.sleep(POLL_INTERVAL_S)
-
-
-def _existing_folder(ctx: click.Context) -> Path:
-    folder: Path = ctx.obj["folder"]
+def existing_folder(ctx: click.Context) -> Path:
+    """Returns the folder of --dir. Raises click.UsageError if it has no store."""
+    folder = global_options(ctx).folder
+    if folder is None:
+        ctx.fail(f"name the folder: metastore --dir FOLDER {ctx.info_name}")
     if not os.path.exists(folder / files.DATA):
         text = f"there is no store in {folder}; a program creates it with metastore.open"
         raise click.UsageError(text, ctx)
@@ -108,9 +71,7 @@ def stop(ctx: click.Context) -> None:
     cluster runs until this command. Stop the programs that have opened the folder first, because
     they start the node again.
     """
-    if ctx.obj["folder"] is None:
-        ctx.fail("name the folder: metastore --dir FOLDER stop")
-    folder = _existing_folder(ctx)
+    folder = existing_folder(ctx)
     users = stop_node(folder)
     if users is None:
         (folder / files.CONTROL).unlink(missing_ok=True)  # of a killed node

@@ -1,11 +1,10 @@
 """The `metastore` command: its subcommands and the handling of errors.
 
-A subcommand is imported only when it is used. Therefore --help is fast, and only `serve` and the
-offline tools import the node.
+A subcommand is imported only when it is used. Therefore --help is fast, and a command such as `get`
+does not import the node.
 """
 
 import contextlib
-import gc
 import math
 import os
 import sys
@@ -21,7 +20,10 @@ from metastore import __version__
 from metastore.base.private_files import make_new_files_private
 from metastore.base.standard_streams import open_missing_streams
 from metastore.cli.exit_codes import ExitCode, exit_code_of
+from metastore.cli.folder import use_folder
+from metastore.cli.options import GlobalOptions
 from metastore.client.errors import MetastoreError
+from metastore.transport.encryption.tokens import without_secrets, without_tokens
 
 # By name: the module and function of a subcommand, and its summary in --help.
 SUBCOMMANDS = {
@@ -119,7 +121,7 @@ class LazyGroup(click.Group):
             example = f"metastore {name} … {ctx.invoked_subcommand} …"
             raise click.UsageError(f"put {name} before the command: {example}", error.ctx) from None
         except click.UsageError as error:
-            if (hidden := _without_tokens(error.message)) != error.message:
+            if (hidden := without_secrets(error.message)) != error.message:
                 raise click.UsageError(hidden, error.ctx) from None
             raise
         except MetastoreError as error:
@@ -194,27 +196,18 @@ def cli(
     timeout_s: float,
 ) -> None:
     """A replicated metadata store: run nodes, and read and write keys."""
-    gc.enable()  # the subcommand has been imported; see `main`
-    ctx.obj = {
-        "endpoints": endpoints,
-        "cluster": cluster,
-        "secret_file": secret_file,
-        "timeout_s": timeout_s,
-        "folder": None if folder is None else Path(folder).absolute(),
-    }
-    if folder is not None:
-        from metastore.cli.folder import use_folder
-
+    path = None if folder is None else Path(folder).absolute()
+    ctx.obj = GlobalOptions(endpoints, cluster, path, secret_file, timeout_s)
+    if path is not None:
         if cluster or ctx.get_parameter_source("endpoints") is ParameterSource.COMMANDLINE:
             ctx.fail("--dir names the store already; leave --cluster and --endpoints out")
-        use_folder(ctx, ctx.obj["folder"])
+        use_folder(ctx, path)
 
 
 def main() -> None:
     """Runs the `metastore` console script."""
     open_missing_streams()
     make_new_files_private()
-    gc.disable()  # modules contain no garbage, so each collection would only delay the start
     try:
         cli(prog_name="metastore")
     except BrokenPipeError:  # the output was closed while a usage error was printed
@@ -222,19 +215,12 @@ def main() -> None:
     finally:
         _flush_or_abandon(sys.stdout)
         _flush_or_abandon(sys.stderr)
-        gc.freeze()  # or the interpreter examines all modules several times before it exits
-
-
-def _without_tokens(text: str) -> str:
-    from metastore.transport.encryption.tokens import without_tokens  # imports zmq, which is slow
-
-    return without_tokens(text)
 
 
 def _complain(text: str) -> None:
     """Prints an error. If the standard error is closed, only the exit code reports the error."""
     with contextlib.suppress(OSError):
-        click.echo(f"metastore: {_without_tokens(text)}", err=True)
+        click.echo(f"metastore: {without_tokens(text)}", err=True)
 
 
 def _flush_or_abandon(stream: TextIO) -> None:

@@ -13,7 +13,6 @@ from collections.abc import Iterator
 import click
 
 from metastore.cli.main import cli
-from metastore.cli.terminal.forwarding import ForwardingCommand
 
 EXAMPLE = "\b"  # click keeps the lines of a paragraph after this character
 _HEAD = """\
@@ -29,7 +28,7 @@ def page() -> str:
     """Returns the whole page."""
     context = click.Context(cli, info_name="metastore")
     lines = [_HEAD, ".SH SYNOPSIS", f".B metastore\n{_text(_usage(cli, context))}"]
-    lines += [".SH DESCRIPTION", *_description(cli), f".PP\n{_text(cli.epilog or '')}"]
+    lines += [".SH DESCRIPTION", *_paragraphs(cli.help), *_paragraphs(cli.epilog)]
     lines += [".SH OPTIONS", *_options(cli, context), ".SH COMMANDS"]
     for name in cli.list_commands(context):
         lines += _command(name, cli.get_command(context, name), context)
@@ -42,10 +41,9 @@ def _command(name: str, command: click.Command | None, parent: click.Context) ->
         return
     context = click.Context(command, parent=parent, info_name=name)
     yield f".SS {_text(f'{context.command_path} {_usage(command, context)}')}"
-    yield from _description(command)
+    yield from _paragraphs(command.help)
     yield from _options(command, context)
-    if command.epilog:
-        yield f".PP\n{_text(command.epilog)}"
+    yield from _paragraphs(command.epilog)
     if isinstance(command, click.Group):
         for inner_name in command.list_commands(context):
             yield from _command(inner_name, command.get_command(context, inner_name), context)
@@ -55,8 +53,8 @@ def _usage(command: click.Command, context: click.Context) -> str:
     return " ".join(filter(None, command.collect_usage_pieces(context)))
 
 
-def _description(command: click.Command) -> Iterator[str]:
-    for paragraph in re.split(r"\n\s*\n", inspect.cleandoc(command.help or "")):
+def _paragraphs(text: str | None) -> Iterator[str]:
+    for paragraph in re.split(r"\n\s*\n", inspect.cleandoc(text)) if text else ():
         if paragraph.lstrip().startswith(EXAMPLE):
             example = paragraph.lstrip().removeprefix(EXAMPLE).strip("\n")
             yield f".PP\n.RS 4\n.nf\n{_text(example)}\n.fi\n.RE"
@@ -69,9 +67,6 @@ def _options(command: click.Command, context: click.Context) -> Iterator[str]:
         record = parameter.get_help_record(context)
         if record is not None and "--help" not in parameter.opts:
             yield f".TP\n.B {_text(record[0])}\n{_text(' '.join(record[1].split()))}"
-    if isinstance(command, ForwardingCommand):
-        for name, text in command.flags():
-            yield f".TP\n.B {_text(name)}\n{_text(text)}"
 
 
 def _text(text: str) -> str:

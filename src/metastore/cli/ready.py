@@ -5,25 +5,29 @@ of the node, so it needs no options of its own.
 """
 
 import os
+from collections.abc import Mapping
+from typing import Any
 
 import click
 import zmq
 
+from metastore.cli.addresses import reach_folder
 from metastore.cli.exit_codes import ExitCode, fail, warn
-from metastore.cli.folder import reach_folder
+from metastore.cli.options import UnlistedOption, global_options
 from metastore.client.cluster.status_client import ask_statuses
 from metastore.client.connections.client_keys import ClientSecurity, read_security
 from metastore.client.errors import InvalidRequest
 from metastore.health import rules
 from metastore.health.findings import WARNING, Finding
 from metastore.health.verdict import ALL_ALARMS, judge_node, why_unhealthy
+from metastore.node.settings.schema import NodeSettingsInvalid
+from metastore.node.settings.sources import from_flags, options
 from metastore.transport.addresses import parse_bind_address, parse_node_address
 
 
-@click.command(context_settings={"ignore_unknown_options": True})
-@click.argument("arguments", nargs=-1, type=click.UNPROCESSED, metavar="[OPTIONS OF SERVE]")
+@click.command(params=options(UnlistedOption), options_metavar="[OPTIONS OF SERVE]")
 @click.pass_context
-def ready(ctx: click.Context, arguments: tuple[str, ...]) -> None:
+def ready(ctx: click.Context, /, **flags: Any) -> None:
     """Check whether the node on this machine has caught up and can serve writes.
 
     \b
@@ -36,8 +40,8 @@ def ready(ctx: click.Context, arguments: tuple[str, ...]) -> None:
     Exit codes: 0 ready; 1 the node runs, but is not ready; 2 wrong settings; 3 the node does not
     answer.
     """
-    address, security, node_id = _find_node(ctx, arguments)
-    limit_s = ctx.obj["timeout_s"]
+    address, security, node_id = _find_node(ctx, flags)
+    limit_s = global_options(ctx).timeout_s
     answer = ask_statuses(zmq.Context.instance(), [address], limit_s, security)[address]
     node_id = answer.get("node_id") or node_id  # the cluster can have given another one
     name = f"node {node_id}" if node_id else "the node"
@@ -61,17 +65,14 @@ def _is_broken_gateway(finding: Finding) -> bool:
 
 
 def _find_node(
-    ctx: click.Context, arguments: tuple[str, ...]
+    ctx: click.Context, flags: Mapping[str, Any]
 ) -> tuple[str, ClientSecurity | None, int]:
     """Returns the status socket of the node, the keys for it, and its id if that is known."""
-    from metastore.node.settings.schema import NodeSettingsInvalid
-    from metastore.node.settings.sources import load
-
     try:
-        if ctx.obj["folder"] is not None:
+        if global_options(ctx).folder is not None:
             reached = reach_folder(ctx)
             return parse_node_address(reached.address).status, read_security(reached.secret_file), 0
-        settings = load(arguments, os.environ)
+        settings = from_flags(flags, os.environ)
         address = str(parse_bind_address(settings.binds.status).seen_from_here)
         return address, read_security(settings.secret_file), settings.node_id
     except (NodeSettingsInvalid, InvalidRequest) as error:

@@ -1,33 +1,24 @@
-"""`metastore serve` runs one node in this process. The node is imported only then."""
+"""`metastore serve` runs one node in this process."""
 
-from collections.abc import Iterable
+from typing import Any
 
 import click
 
-from metastore.cli.terminal.forwarding import (
-    FORWARDED,
-    ForwardingCommand,
-    forwarded_argument,
-)
+from metastore.node import process
+from metastore.node.settings import sources
 
 
-def settings() -> Iterable[tuple[str, str]]:
-    """Returns the options of `metastore serve`, each with its help text."""
-    from metastore.node.settings.sources import flags
-
-    return flags()
-
-
-@click.command(cls=ForwardingCommand, flags=settings, context_settings=FORWARDED)
-@forwarded_argument()
+@click.command(params=sources.options())
 @click.pass_context
-def serve(ctx: click.Context, arguments: tuple[str, ...]) -> None:
+def serve(ctx: click.Context, /, **flags: Any) -> None:
     """Run one node of a cluster.
 
     \b
-    metastore serve --node-id 1 --data-dir ./node-1
+    metastore serve --data-dir ./node-1
     metastore serve --config /etc/metastore.toml
-    """
-    from metastore.node.process import main
 
-    ctx.exit(main(list(arguments)) or 0)
+    Each setting can be in the file, in a variable METASTORE_NAME, or a flag. Flags take precedence
+    over variables, and variables over the file. `metastore doctor` checks the settings before the
+    start.
+    """
+    ctx.exit(process.run(flags))

@@ -18,12 +18,12 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from metastore.base import system
+from metastore.base.etcd_options import CONNECTIONS_MAX
 from metastore.base.tls import Tls, TlsFiles
 from metastore.etcd.calls import Caller
 from metastore.etcd.http2.frames import PREFACE
 from metastore.transport.addresses import TLS_SCHEMES, check_socket_path, socket_path_or_none
 
-CONNECTIONS_MAX = 10_000
 BACKLOG = 1024  # connections that wait to be accepted
 # For the headers of the first HTTP/1.1 request, or the preface of HTTP/2. The TLS handshake has the
 # same time in addition.

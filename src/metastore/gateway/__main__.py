@@ -3,7 +3,6 @@
 import gc
 import os
 import signal
-import sys
 
 from metastore.base.private_files import make_new_files_private
 from metastore.base.standard_streams import open_missing_streams
@@ -35,4 +34,4 @@ if __name__ == "__main__":
 
     gc.freeze()
     gc.enable()
-    sys.exit(main(sys.argv[1:]))
+    main()

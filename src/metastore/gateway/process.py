@@ -1,8 +1,8 @@
 """Runs the gateway as a process: options, signals and exit codes.
 
-`python -m metastore.gateway` and `metastore gateway` call
-`main`. The gateway stores no lasting data, so it stops quickly. At its end, the gateway accepts no
-new connections, ends its streams, and gives running calls a moment to finish.
+`python -m metastore.gateway` calls `main`, and `metastore gateway` calls `run`. The gateway stores
+no lasting data, so it stops quickly. At its end, the gateway accepts no new connections, ends its
+streams, and gives running calls a moment to finish.
 """
 
 import asyncio
@@ -11,8 +11,9 @@ import logging
 import os
 import signal
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping
 from contextlib import AsyncExitStack, suppress
+from typing import Any
 
 import click
 
@@ -23,23 +24,26 @@ from metastore.client.errors import InvalidRequest
 from metastore.etcd.access.tokens import TokenSpecInvalid
 from metastore.etcd.calls import ApiError
 from metastore.gateway.server import start_gateway
-from metastore.gateway.settings import GatewaySettings, GatewaySettingsInvalid, read_settings
+from metastore.gateway.settings import OPTIONS, GatewaySettings, GatewaySettingsInvalid, settings_of
 
 EXIT_OK, EXIT_CONFIGURATION, EXIT_NETWORK = 0, 2, 5  # the same codes as the node's
 
 _log = logging.getLogger("metastore.etcd")
 
 
-def main(argv: Sequence[str]) -> int:
+@click.command(params=[*OPTIONS])
+@click.pass_context
+def main(ctx: click.Context, /, **options: Any) -> None:
+    """Serve the etcd API for one node, like `metastore gateway`."""
+    ctx.exit(run(options))
+
+
+def run(options: Mapping[str, Any]) -> int:
     """Serves until SIGTERM or SIGINT arrives, and returns the exit code."""
     try:
-        settings = read_settings.main(list(argv), "metastore gateway", standalone_mode=False)
-        if isinstance(settings, GatewaySettings):  # not with --help
-            log_lines.configure(settings.log_level, settings.log_format, is_root=True)
-            asyncio.run(_serve(settings, ServiceManager(os.environ)))
-    except click.ClickException as error:
-        error.show(sys.stderr)
-        return EXIT_CONFIGURATION
+        settings = settings_of(options)
+        log_lines.configure(settings.log_level, settings.log_format, is_root=True)
+        asyncio.run(_serve(settings, ServiceManager(os.environ)))
     except (GatewaySettingsInvalid, TlsFilesInvalid, TokenSpecInvalid, InvalidRequest) as error:
         return _failed(error, EXIT_CONFIGURATION)
     except (OSError, ApiError) as error:  # the port is in use, or the node was not reached

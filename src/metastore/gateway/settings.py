@@ -1,9 +1,11 @@
 """The options of `metastore gateway`: the `etcd` settings of a node, and a few more.
 
-The values come from the command line and from METASTORE_GATEWAY_* variables.
+The values come from the command line and from METASTORE_GATEWAY_* variables. This module works
+without the extra [etcd], because the help of `metastore` imports it.
 """
 
 import re
+from collections.abc import Mapping
 from dataclasses import MISSING, Field, dataclass, fields
 from pathlib import Path
 from typing import Any
@@ -11,7 +13,7 @@ from typing import Any
 import click
 
 from metastore.base import log_lines
-from metastore.etcd.listener import CONNECTIONS_MAX
+from metastore.base.etcd_options import CONNECTIONS_MAX
 from metastore.node.settings.gateway import EtcdSettings, gateway_flag, parse_gateway_urls
 from metastore.node.settings.values import (
     Choice,
@@ -99,18 +101,14 @@ def _option(field: "Field[Any]") -> click.Option:
 OPTIONS = sorted(map(_option, fields(GatewaySettings)), key=lambda option: not option.required)
 
 
-@click.command(params=[*OPTIONS])
-def read_settings(**given: Any) -> GatewaySettings:
-    """The etcd v3 API of one node, for clients of etcd: gRPC and JSON over HTTP on one port.
-
-    \b
-    metastore gateway --node 10.0.0.1
-    """
+def settings_of(given: Mapping[str, Any]) -> GatewaySettings:
+    """Returns the settings for the values that click has parsed with OPTIONS. Raises
+    GatewaySettingsInvalid."""
     values = {}
     for field in fields(GatewaySettings):
         try:
             if given[field.name] not in (None, ()):
                 values[field.name] = field.metadata["parse"](given[field.name])
         except ValueError as error:
-            raise click.UsageError(f"{gateway_flag(field.name)}: expected {error}") from None
+            raise GatewaySettingsInvalid(f"{gateway_flag(field.name)}: expected {error}") from None
     return GatewaySettings(**values)

@@ -10,6 +10,7 @@ import zmq
 
 from metastore.cli.addresses import find_endpoints, find_security, open_client
 from metastore.cli.exit_codes import ExitCode, fail
+from metastore.cli.options import global_options
 from metastore.cli.terminal.outputs import (
     STANDARD_OUTPUT,
     output_argument,
@@ -21,6 +22,8 @@ from metastore.client import ops
 from metastore.client.cluster.backups import BackupFacts, fetch_backup
 from metastore.client.errors import Unavailable
 from metastore.client.target import parse_endpoints
+from metastore.node.offline.directory import BAD, is_damage
+from metastore.node.offline.restore import check_backup
 
 
 @click.command()
@@ -91,7 +94,7 @@ def _fetch_from_any_node(
                     file,
                     check=_check,
                     is_current=is_current,
-                    silence_s=ctx.obj["timeout_s"],
+                    silence_s=global_options(ctx).timeout_s,
                     patience_s=patience_s,
                     security=security,
                     progress=lambda done, total: show("fetching", done, total),
@@ -103,9 +106,6 @@ def _fetch_from_any_node(
 
 def _check(path: Path) -> None:
     """Reads and verifies the backup. Raises Unavailable if the backup is damaged."""
-    from metastore.node.offline.directory import BAD, is_damage
-    from metastore.node.offline.restore import check_backup
-
     try:
         check_backup(path, lambda description, done, total: None)
     except BAD as error:

@@ -8,6 +8,7 @@ import click
 
 from metastore.cli.addresses import given_timeout, open_client
 from metastore.cli.exit_codes import ExitCode, fail, warn
+from metastore.cli.options import global_options
 from metastore.cli.terminal.printing import (
     TABLE,
     make_table,
@@ -148,7 +149,7 @@ def _hash_of(ctx: click.Context, node_id: int, address: str, revision: int) -> d
     """Returns the row of one node, with its hash or a problem. Waits until the node has reached the
     revision."""
     row = {"node_id": node_id, "address": address}
-    deadline = time.monotonic() + ctx.obj["timeout_s"]
+    deadline = time.monotonic() + global_options(ctx).timeout_s
     with open_client(ctx, is_pinned=True, endpoint=address) as client:
         while True:
             try:

@@ -1,6 +1,7 @@
 """`metastore dashboard` serves a page that shows the cluster in a browser.
 
-The nodes need no etcd gateway. The server is imported only when the command runs.
+The nodes need no etcd gateway. The server needs the extra [etcd], so it is imported only when the
+command runs.
 """
 
 import asyncio

@@ -8,9 +8,10 @@ import errno
 import os
 import ssl
 import stat
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime
 from pathlib import Path
+from typing import Any
 
 from metastore.base import system
 from metastore.base.certificates import end_of_certificate
@@ -24,7 +25,7 @@ from metastore.node.opening import check_engine
 from metastore.node.settings import this_machine
 from metastore.node.settings.checks import is_loopback
 from metastore.node.settings.schema import NodeSettingsInvalid, PackageMissing, Settings
-from metastore.node.settings.sources import load, unknown_variables
+from metastore.node.settings.sources import from_flags, unknown_variables
 from metastore.node.storage.identity import DataDirectoryLocked, DataDirectoryUnusable
 from metastore.transport.addresses import check_listening, parse_bind_address
 from metastore.transport.errors import ListenFailed, SecretFileInvalid
@@ -80,10 +81,10 @@ def check_reachable(settings: Settings) -> Iterator[Finding]:
 DESCRIPTORS_BESIDE_CLIENTS = 512
 
 
-def check_start(arguments: Sequence[str], environment: Mapping[str, str]) -> Iterator[Finding]:
+def check_start(flags: Mapping[str, Any], environment: Mapping[str, str]) -> Iterator[Finding]:
     """Yields what is wrong with the settings, which are given as for `metastore serve`."""
     try:
-        settings = load(arguments, environment)
+        settings = from_flags(flags, environment)
         check_engine(settings)
         check_installed(settings)
     except PackageMissing as error:

@@ -1,27 +1,28 @@
-"""The command `metastore doctor`. Checks that need the node are imported only when they run."""
+"""The command `metastore doctor`."""
 
 import os
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from pathlib import Path
+from typing import Any
 
 import click
 
 from metastore.cli.cluster.status import EXIT_CODES, limit_s, view_cluster
-from metastore.cli.serve import settings
-from metastore.cli.terminal.forwarding import ForwardingCommand, forwarded_argument
+from metastore.cli.doctor.before_start import check_start
+from metastore.cli.doctor.data_directory import check_backups, check_directory
+from metastore.cli.options import UnlistedOption
 from metastore.cli.terminal.printing import TABLE, output_option, write_document
 from metastore.client.cluster.certificates import served_ends
 from metastore.health.findings import Finding
 from metastore.health.verdict import Verdict, judge
+from metastore.node.settings.sources import given_flags, options
 
 HOUR_S = 3600
 
 
-@click.command(
-    cls=ForwardingCommand, flags=settings, context_settings={"ignore_unknown_options": True}
-)
-@forwarded_argument("[DATA_DIR | SETTINGS...]")
+@click.command(params=options(UnlistedOption))
+@click.argument("directory", metavar="[DATA_DIR]", required=False, type=click.Path(readable=False))
 @click.option(
     "--backups",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
@@ -41,10 +42,12 @@ HOUR_S = 3600
 @click.pass_context
 def doctor(
     ctx: click.Context,
-    arguments: tuple[str, ...],
+    /,
+    directory: str | None,
     backups: Path | None,
     backup_hours: float,
     output: str,
+    **flags: Any,
 ) -> None:
     """Find problems, and show what to do: in a running cluster, in the settings of a node before
     its start, or in the data directory of a stopped node.
@@ -55,27 +58,22 @@ def doctor(
     metastore doctor /var/lib/metastore         # a data directory
     metastore doctor --backups /srv/backups     # the cluster and its backups
 
-    SETTINGS are the options of `metastore serve`. The command also checks the ports, the addresses,
-    the keys, the certificate, the disk and the limits of this machine. Run it as the user that runs
-    the node.
+    With any option of `metastore serve`, the command checks these settings. It then also checks the
+    ports, the addresses, the keys, the certificate, the disk and the limits of this machine. Run it
+    as the user that runs the node.
 
     Exit codes: 0 there is nothing to do; 1 something needs attention; 3 no client can write, the
     node cannot start, or the data are damaged.
     """
-    if not arguments:
-        subject, found = _check_cluster(ctx)
-    elif len(arguments) == 1 and not arguments[0].startswith("-"):
-        from metastore.cli.doctor.data_directory import check_directory
-
-        subject = arguments[0]
-        found = [*check_directory(Path(subject))]
+    if given_flags(flags):
+        if directory is not None:
+            ctx.fail("give either DATA_DIR or the options of `metastore serve`")
+        subject, found = "the settings of the node", [*check_start(flags, os.environ)]
+    elif directory is not None:
+        subject, found = directory, [*check_directory(Path(directory))]
     else:
-        from metastore.cli.doctor.before_start import check_start
-
-        subject, found = "the settings of the node", [*check_start(arguments, os.environ)]
+        subject, found = _check_cluster(ctx)
     if backups is not None:
-        from metastore.cli.doctor.data_directory import check_backups
-
         found += check_backups(backups, backup_hours * HOUR_S)
     verdict = Verdict.of(found)
     if output == TABLE:

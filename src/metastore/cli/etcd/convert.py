@@ -1,9 +1,8 @@
 """`metastore convert` converts a backup to an etcd snapshot, for a return to etcd or for etcd's
 tools.
 
-The offline tools of the node are imported only when the command runs. The gateway also runs this
-command, in a separate process. The gateway must not read the files of engines itself. Sorting a
-million keys in one of its threads would also delay all its clients.
+The gateway also runs this command, in a separate process. The gateway must not read the files of
+engines itself. Sorting a million keys in one of its threads would also delay all its clients.
 """
 
 from pathlib import Path
@@ -18,6 +17,8 @@ from metastore.cli.terminal.outputs import (
     report,
 )
 from metastore.cli.terminal.printing import progress_bar
+from metastore.node.offline.directory import BAD, is_damage, text_of
+from metastore.node.offline.etcd.export import export_snapshot
 
 
 @click.command(
@@ -37,9 +38,6 @@ def convert(ctx: click.Context, backup: Path, target: Path) -> None:
     `etcdutl snapshot restore` creates an etcd from it. TARGET is created when it is complete. With
     -, the command writes to the standard output.
     """
-    from metastore.node.offline.directory import BAD, is_damage, text_of
-    from metastore.node.offline.etcd.export import export_snapshot
-
     with output_path(target) as path:
         try:
             with progress_bar() as show:

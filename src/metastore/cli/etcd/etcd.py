@@ -5,29 +5,26 @@ node and the cluster, in the data directory or at a running cluster.
 """
 
 import os
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
 import click
 
+from metastore import __version__
 from metastore.base.etcd_options import ETCD_VERSION
 from metastore.cli.etcd.etcd_flags import (
     PEER_CERTIFICATES,
-    REFUSED,
-    USED,
-    USED_SWITCHES,
     WITHOUT_EFFECT,
+    options,
     read_flags,
+    stable_name,
 )
-from metastore.cli.etcd.etcd_mapping import MemberLayout, data_dir, layout_of, node_arguments
-from metastore.cli.terminal.forwarding import (
-    FORWARDED,
-    ForwardingCommand,
-    forwarded_argument,
-)
+from metastore.cli.etcd.etcd_mapping import MemberLayout, data_dir, layout_of, node_settings
 from metastore.client.client import Client
 from metastore.client.errors import Unavailable
+from metastore.node import process
+from metastore.node.storage.identity import IDENTITY_FILE, DataDirectoryForeign, read_identity
 
 ASK_S = 15.0
 STATUS_S = 3.0  # a member that is down delays the start by this time
@@ -42,53 +39,67 @@ class MemberIds(NamedTuple):
     cluster_id: int | str
 
 
-def _flags() -> Iterable[tuple[str, str]]:
-    for name, default in USED.items():
-        yield f"--{name}", f"As in etcd.  [default: {default or 'empty'}]"
-    for name in USED_SWITCHES:
-        yield f"--{name}", "As in etcd.  [default: false]"
+def _print_version(ctx: click.Context, _: click.Parameter, is_given: bool) -> None:
+    if is_given and not ctx.resilient_parsing:
+        version = os.environ.get("METASTORE_ETCD_VERSION") or ETCD_VERSION
+        click.echo(f"etcd Version: {version}\nmetastore Version: {__version__}")
+        ctx.exit()
 
 
-@click.command(cls=ForwardingCommand, flags=_flags, context_settings=FORWARDED)
-@forwarded_argument()
+@click.command(
+    params=options(),
+    context_settings={
+        "help_option_names": ["-h", "-help", "--help"],
+        "token_normalize_func": stable_name,
+    },
+    epilog=f"Accepted, and without an effect that clients could see: {', '.join(WITHOUT_EFFECT)}."
+    "\n\nRefused, unless METASTORE_SECRET_FILE encrypts the traffic between nodes: https peer "
+    f"URLs, {', '.join(PEER_CERTIFICATES)}.",
+)
+@click.option(
+    "--version",
+    "-version",
+    is_flag=True,
+    is_eager=True,
+    expose_value=False,
+    callback=_print_version,
+    help="Show the version of etcd that the gateway reports, and exit.",
+)
 @click.pass_context
-def etcd(ctx: click.Context, arguments: tuple[str, ...]) -> None:
-    """Run a node in the place of an etcd, with the flags and the ETCD_* variables of etcd.
+def etcd(ctx: click.Context, /, **given: tuple[str, ...]) -> None:
+    """Run a node and its gateway in the place of an etcd, with the flags of etcd.
 
     \b
     metastore etcd --name n1 --data-dir ./n1 \\
         --listen-client-urls http://127.0.0.1:2379 \\
         --advertise-client-urls http://127.0.0.1:2379
+
+    Every flag can also be a variable: ETCD_NAME for --name. The flags of etcd 3.5 are also accepted
+    with experimental- before the name. Settings without a flag of etcd come from METASTORE_*
+    variables, as with `metastore serve`: METASTORE_ENGINE=rocksdb, for example.
+
+    Nodes reach each other at the port of the peer URL, and at three more above it (+3000, +6000,
+    +9000): registration, status, snapshots. With METASTORE_SECRET_FILE, these ports are encrypted,
+    and +3000 also serves the clients of MetaStore.
     """
-    if arguments and arguments[0].lstrip("-") in ("h", "help"):
-        click.echo(_help())
-        return
-    if arguments and arguments[0].lstrip("-") == "version":
-        from metastore import __version__
-
-        version = os.environ.get("METASTORE_ETCD_VERSION") or ETCD_VERSION
-        click.echo(f"etcd Version: {version}\nmetastore Version: {__version__}")
-        return
-    from metastore.node.process import main
-
-    flags = read_flags(arguments, os.environ)
+    flags = read_flags(given, os.environ)
     layout = layout_of(flags)
     directory = Path(data_dir(flags))
     secret_file = os.environ.get("METASTORE_SECRET_FILE") or None
-    command = [*node_arguments(flags, layout, *_member_ids(layout, directory, secret_file))]
-    flags.remarks += _replaced_variables(command, os.environ)
+    settings = node_settings(flags, layout, *_member_ids(layout, directory, secret_file))
+    flags.remarks += _replaced_variables(settings, os.environ)
     if secret_file and not flags["trusted-ca-file"]:
         flags.remarks.append(_NEEDS_TOKENS)
     for remark in flags.remarks:
         click.echo(f"metastore etcd: {remark}", err=True)
-    ctx.exit(main(command) or 0)
+    ctx.exit(process.run(settings))
 
 
-def _replaced_variables(command: Sequence[str], environ: Mapping[str, str]) -> Iterator[str]:
+def _replaced_variables(settings: Iterable[str], environ: Mapping[str, str]) -> Iterator[str]:
     """Yields a remark for each METASTORE_* variable without an effect, because a flag of etcd
     determines the same setting."""
-    for option in dict.fromkeys(part for part in command if part.startswith("--")):
-        variable = f"METASTORE_{option[2:].replace('-', '_').upper()}"
+    for name in settings:
+        variable = f"METASTORE_{name.upper()}"
         if environ.get(variable):
             yield f"{variable} has no effect: the value follows from etcd's flags"
 
@@ -96,8 +107,6 @@ def _replaced_variables(command: Sequence[str], environ: Mapping[str, str]) -> I
 def _member_ids(layout: MemberLayout, directory: Path, secret_file: str | None) -> MemberIds:
     """Returns the ids of the node and the cluster. If the node was started before, these are the
     ids of its last start. As in etcd, the flags about the cluster apply only at the first start."""
-    from metastore.node.storage.identity import IDENTITY_FILE, DataDirectoryForeign, read_identity
-
     file = directory / IDENTITY_FILE
     if file.exists():
         try:
@@ -133,39 +142,3 @@ def _ask_the_cluster(layout: MemberLayout, secret_file: str | None) -> MemberIds
     raise click.UsageError(
         f"the cluster has no member at {layout.peer_urls}: add it first (`etcdctl member add`)"
     )
-
-
-def _help() -> str:
-    return "\n".join((_HELP, *_described(), "", _AFTERWARDS))
-
-
-def _described() -> Sequence[str]:
-    lines = [f"  --{name} {default!r}" for name, default in USED.items()]
-    lines += [f"  --{name} 'false'" for name in USED_SWITCHES]
-    lines += [
-        "",
-        "Accepted, and without an effect that clients could see:",
-        "  " + ", ".join(WITHOUT_EFFECT),
-    ]
-    lines += ["", "Refused, unless METASTORE_SECRET_FILE encrypts the traffic between nodes:"]
-    lines += ["  " + ", ".join(("https peer URLs", *PEER_CERTIFICATES))]
-    lines += ["", "Refused, except with the default of etcd:"]
-    return [*lines, *(f"  --{name} {one.default!r}: {one.advice}" for name, one in REFUSED.items())]
-
-
-_HELP = """Usage: metastore etcd [flags]
-
-Starts a node and its gateway where a script would start etcd. Every flag may also be given as a
-variable: ETCD_NAME for --name. --config-file FILE reads all of them from etcd's YAML file.
-Nodes reach each other at the port of the peer URL and at three more
-above it (+3000, +6000, +9000): registration, status, snapshots. With METASTORE_SECRET_FILE, these
-ports are encrypted, and +3000 also serves the clients of MetaStore.
-
-Example:
-  metastore etcd --name n1 --data-dir ./n1 \\
-    --listen-client-urls http://127.0.0.1:2379 \\
-    --advertise-client-urls http://127.0.0.1:2379
-
-Flags, with their defaults (those of etcd 3.5 also with experimental- before the name):"""
-_AFTERWARDS = """The node's own settings that have no flag of etcd's are taken from METASTORE_*
-variables, as with `metastore serve`: METASTORE_ENGINE=rocksdb, METASTORE_SECRET_FILE=…"""

@@ -1,8 +1,8 @@
 """Parses the flags and ETCD_* variables of etcd, and its configuration file.
 
-Used by etcd.py. The syntax is that of Go: one dash or two, `=` or a space, and a switch without a
-value is true. As in etcd, the command line has priority over the environment. This module does not
-depend on the node.
+Used by etcd.py. The options for click follow the syntax of Go: one dash or two, `=` or a space, and
+a switch without a value is true. As in etcd, the command line has priority over the environment.
+This module does not depend on the node.
 
 The tables list the flags of etcd 3.4 to 3.7. A flag that changes what clients see has its effect,
 or is refused. Many flags lost the prefix `experimental-` in 3.6, and are accepted with it, too.
@@ -11,7 +11,7 @@ or is refused. Many flags lost the prefix `experimental-` in 3.6, and are accept
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import click
 
@@ -221,9 +221,32 @@ class EtcdFlags:
         return self.values[name] == "true"
 
 
-def read_flags(arguments: Sequence[str], environ: Mapping[str, str]) -> EtcdFlags:
-    """Reads the flags. Raises click.UsageError for a flag that etcd does not have, or that
-    MetaStore does not support."""
+def options() -> list[click.Parameter]:
+    """Returns an option for each flag of etcd."""
+    texts = {name: f"[default: {default}]" if default else "" for name, default in USED.items()}
+    texts = {name: f"As in etcd.  {texts.get(name, '')}" for name in (*USED, *USED_SWITCHES)}
+    texts[CONFIG_FILE] = "Read all flags from this YAML file of etcd."
+    for name, fixed in REFUSED.items():
+        texts[name] = f"Refused unless it is {fixed.default or 'empty'}: {fixed.advice}."
+    return [_option(name, texts.get(name)) for name in (*texts, *sorted(NAMES - texts.keys()))]
+
+
+def _option(name: str, help_text: str | None) -> click.Option:
+    details: dict[str, Any] = {"metavar": "VALUE"}
+    if name in SWITCHES:
+        details = {"metavar": "[true|false]", "is_flag": False, "flag_value": "true"}
+    spellings = [f"--{name}", f"-{name}"]
+    return click.Option(spellings, multiple=True, help=help_text, hidden=not help_text, **details)
+
+
+def stable_name(name: str) -> str:
+    """Returns the name that a flag has since etcd 3.6."""
+    return name.removeprefix(_EXPERIMENTAL)
+
+
+def read_flags(given: Mapping[str, Sequence[str]], environ: Mapping[str, str]) -> EtcdFlags:
+    """Combines the values that click has parsed with `options`, the variables and the file. Raises
+    click.UsageError for a flag that MetaStore does not support."""
     flags = EtcdFlags(dict(USED) | dict.fromkeys(USED_SWITCHES, "false"))
     flags.has_keys = bool(environ.get("METASTORE_SECRET_FILE"))
     names = {
@@ -232,8 +255,8 @@ def read_flags(arguments: Sequence[str], environ: Mapping[str, str]) -> EtcdFlag
         for prefix in ("", _EXPERIMENTAL)
     }
     from_environment = {names[name]: value for name, value in environ.items() if name in names}
-    options = _split(arguments)
-    file = dict(options).get(CONFIG_FILE) or from_environment.get(CONFIG_FILE)
+    pairs = [(name.replace("_", "-"), value) for name in given for value in given[name]]
+    file = dict(pairs).get(CONFIG_FILE) or from_environment.get(CONFIG_FILE)
     if file:
         flags.remarks.append(f"--config-file {file}: all other flags and variables are ignored")
         _take_file(flags, Path(file))
@@ -245,37 +268,15 @@ def read_flags(arguments: Sequence[str], environ: Mapping[str, str]) -> EtcdFlag
             _take(flags, names[variable], value, variable)
         elif variable.startswith(ENVIRONMENT) and variable != "ETCD_UNSUPPORTED_ARCH":
             flags.remarks.append(f"{variable} is not a variable of etcd and has no effect")
-    for name, value in options:
+    for name, value in pairs:
         _take(flags, name, value, f"--{name}")
     return flags
-
-
-def _split(arguments: Sequence[str]) -> Sequence[tuple[str, str]]:
-    """Returns (name, value) in order. A switch without a value has the value "true"."""
-    found: list[tuple[str, str]] = []
-    rest = list(arguments)
-    while rest:
-        argument = rest.pop(0)
-        written, equals, value = argument.lstrip("-").partition("=")
-        name = written.removeprefix(_EXPERIMENTAL)
-        if not argument.startswith("-") or not name:
-            raise click.UsageError(f"{argument!r} is not a valid flag")
-        if name not in NAMES:
-            raise click.UsageError(f"--{written} is not a known flag of etcd")
-        if not equals and name in SWITCHES:
-            value = "true"
-        elif not equals:
-            if not rest:
-                raise click.UsageError(f"--{written} needs a value")
-            value = rest.pop(0)
-        found.append((name, value))
-    return found
 
 
 def _take_file(flags: EtcdFlags, path: Path) -> None:
     """Reads the settings from etcd's configuration file, which is YAML."""
     try:
-        import yaml
+        import yaml  # of the extra [etcd]
     except ModuleNotFoundError:
         raise click.UsageError("--config-file needs `pip install metastore-raft[etcd]`") from None
     try:
@@ -285,7 +286,7 @@ def _take_file(flags: EtcdFlags, path: Path) -> None:
         raise click.UsageError(f"--config-file {path} cannot be read: {text}") from None
     if not isinstance(document, dict):
         raise click.UsageError(f"--config-file {path}: expected settings like `name: node1`")
-    settings = {str(name).removeprefix(_EXPERIMENTAL): value for name, value in document.items()}
+    settings = {stable_name(str(name)): value for name, value in document.items()}
     for section, prefix in _SECTIONS.items():
         values = settings.pop(section, None) or {}
         settings |= {f"{prefix}{name}": value for name, value in dict(values).items()}

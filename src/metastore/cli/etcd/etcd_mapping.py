@@ -9,6 +9,7 @@ import hashlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 from urllib.parse import urlsplit
 
 import click
@@ -24,16 +25,16 @@ _HOUR_MS = 3_600_000
 _PROGRESS_MS_MIN = 100  # etcd also raises a shorter interval to this one
 # Flags whose value becomes a setting unchanged. Without the flag, the METASTORE_* variable applies.
 _SAME_VALUES = {
-    "cert-file": "--etcd-cert-file",
-    "key-file": "--etcd-key-file",
-    "trusted-ca-file": "--etcd-trusted-ca-file",
-    "tls-min-version": "--etcd-tls-min-version",
-    "tls-max-version": "--etcd-tls-max-version",
-    "cipher-suites": "--etcd-cipher-suites",
-    "auth-token-ttl": "--etcd-auth-token-ttl-s",
-    "bcrypt-cost": "--etcd-bcrypt-cost",
-    "max-learners": "--etcd-learners-max",
-    "snapshot-catchup-entries": "--snapshot-trailing-entries",
+    "cert-file": "etcd_cert_file",
+    "key-file": "etcd_key_file",
+    "trusted-ca-file": "etcd_trusted_ca_file",
+    "tls-min-version": "etcd_tls_min_version",
+    "tls-max-version": "etcd_tls_max_version",
+    "cipher-suites": "etcd_cipher_suites",
+    "auth-token-ttl": "etcd_auth_token_ttl_s",
+    "bcrypt-cost": "etcd_bcrypt_cost",
+    "max-learners": "etcd_learners_max",
+    "snapshot-catchup-entries": "snapshot_trailing_entries",
 }
 _LEVELS = {"debug": "debug", "info": "info", "warn": "warning", "warning": "warning"}
 _LEVELS |= dict.fromkeys(("error", "dpanic", "panic", "fatal"), "error")
@@ -124,7 +125,7 @@ def _check_peer_tls(flags: EtcdFlags, has_https: bool) -> None:
 def initial_members_of(given: Mapping[str, str]) -> tuple[int, str, tuple[str, ...]]:
     """Returns the node id, the cluster id and the `--members` that `metastore etcd` uses for these
     values of flags. Raises click.UsageError if the flags are inconsistent."""
-    flags = read_flags([f"--{name}={value}" for name, value in given.items()], {})
+    flags = read_flags({name: [value] for name, value in given.items()}, {})
     flags.has_keys = True  # only the start needs the secret
     if "initial-advertise-peer-urls" not in given:
         parts = (part.partition("=") for part in flags["initial-cluster"].split(","))
@@ -174,24 +175,26 @@ def _place(flag: str, url: str) -> PeerHostPort:
     return PeerHostPort(host, port)
 
 
-def node_arguments(
+def node_settings(
     flags: EtcdFlags, layout: MemberLayout, node_id: int, cluster_id: int | str
-) -> Sequence[str]:
-    """Returns the arguments for `metastore serve`. Raises click.UsageError for an invalid
-    number."""
-    arguments = ["--node-id", str(node_id), "--name", layout.name, "--data-dir", data_dir(flags)]
-    arguments += ["--cluster-id", str(cluster_id), "--cluster-name", layout.token]
-    arguments += [
-        "--listen",
-        str(PeerHostPort(_bindable(layout.listen.host), layout.listen.port).addresses),
-    ]
+) -> dict[str, Any]:
+    """Returns the settings of the node by name. Raises click.UsageError for an invalid number."""
+    listen = PeerHostPort(_bindable(layout.listen.host), layout.listen.port)
+    settings = {
+        "node_id": node_id,
+        "name": layout.name,
+        "data_dir": data_dir(flags),
+        "cluster_id": cluster_id,
+        "cluster_name": layout.token,
+        "listen": str(listen.addresses),
+    }
     if layout.own.port:  # otherwise the node advertises the ports that the system assigns
-        arguments += ["--address", str(layout.own.addresses), "--etcd-peer-urls", layout.peer_urls]
+        settings |= {"address": str(layout.own.addresses), "etcd_peer_urls": layout.peer_urls}
     if layout.is_new and layout.own.port:
-        arguments += ["--members", ",".join(layout.initial_members(node_id))]
+        settings["members"] = layout.initial_members(node_id)
     elif not layout.is_new:
-        arguments += ["--join", ",".join(str(place.addresses) for place in layout.others)]
-    return [*arguments, *_gateway_arguments(flags), *_limits(flags), *_intervals(flags)]
+        settings["join"] = [str(place.addresses) for place in layout.others]
+    return settings | _gateway_settings(flags) | _limits(flags) | _intervals(flags)
 
 
 def data_dir(flags: EtcdFlags) -> str:
@@ -202,44 +205,47 @@ def _bindable(host: str) -> str:
     return "127.0.0.1" if host == "localhost" else host
 
 
-def _gateway_arguments(flags: EtcdFlags) -> Sequence[str]:
-    arguments: list[str] = []
-    for flag, option in (
-        ("listen-client-urls", "--etcd"),
-        ("listen-client-http-urls", "--etcd"),
-        ("listen-metrics-urls", "--etcd-metrics"),
+def _gateway_settings(flags: EtcdFlags) -> dict[str, Any]:
+    settings: dict[str, Any] = {
+        "etcd_auth_token": flags["auth-token"],
+        "insecure_plaintext": True,  # as with etcd, http URLs are not encrypted
+    }
+    has_tls = False
+    for flag, setting in (
+        ("listen-client-urls", "etcd"),
+        ("listen-client-http-urls", "etcd"),
+        ("listen-metrics-urls", "etcd_metrics"),
     ):
         for url in filter(None, flags[flag].split(",")):
-            arguments += [option, url]
+            settings.setdefault(setting, []).append(url)
+            has_tls |= url.startswith(("https:", "unixs:"))
     if "advertise-client-urls" in flags.given or "listen-client-urls" not in flags.given:
-        arguments += ["--etcd-advertise", flags["advertise-client-urls"]]
+        settings["etcd_advertise"] = flags["advertise-client-urls"]
     if flags["listen-client-http-urls"]:
         flags.remarks.append("--listen-client-http-urls: every client URL serves gRPC and HTTP")
-    for flag, option in _SAME_VALUES.items():
+    for flag, setting in _SAME_VALUES.items():
         if flag in flags.given and flags[flag]:
-            arguments += [option, flags[flag]]
+            settings[setting] = flags[flag]
     if flags.is_on("client-cert-auth"):
-        arguments += ["--etcd-client-cert-auth", "true"]
-    has_tls = any(url.startswith(("https:", "unixs:")) for url in arguments)
+        settings["etcd_client_cert_auth"] = True
     if not has_tls and (flags["cert-file"] or flags.is_on("client-cert-auth")):
         flags.remarks.append("no client URL begins with https, so certificates have no effect")
-    # As with etcd, http URLs are not encrypted.
-    return [*arguments, "--etcd-auth-token", flags["auth-token"], "--insecure-plaintext", "true"]
+    return settings
 
 
-def _limits(flags: EtcdFlags) -> Sequence[str]:
+def _limits(flags: EtcdFlags) -> dict[str, Any]:
     quota = _number(flags, "quota-backend-bytes") or _DEFAULT_QUOTA_BYTES
-    return [
-        *("--snapshot-entries", str(max(100, _number(flags, "snapshot-count")))),
-        *("--quota-bytes", str(max(0, quota))),  # in both systems, a negative value means no quota
-        *("--heartbeat-ms", str(_number(flags, "heartbeat-interval"))),
-        *("--election-timeout-ms", str(_number(flags, "election-timeout"))),
-        *_retention(flags),
-        *("--sync", "never" if flags.is_on("unsafe-no-fsync") else "always"),
-        *("--corruption-check-at-start", flags["initial-corrupt-check"]),
-        *("--log-level", _log_level(flags["log-level"])),
-        *("--log-format", flags["log-format"]),
-    ]
+    return {
+        "snapshot_entries": max(100, _number(flags, "snapshot-count")),
+        "quota_bytes": max(0, quota),  # in both systems, a negative value means no quota
+        "heartbeat_ms": _number(flags, "heartbeat-interval"),
+        "election_timeout_ms": _number(flags, "election-timeout"),
+        **_retention(flags),
+        "sync": "never" if flags.is_on("unsafe-no-fsync") else "always",
+        "corruption_check_at_start": flags.is_on("initial-corrupt-check"),
+        "log_level": _log_level(flags["log-level"]),
+        "log_format": flags["log-format"],
+    }
 
 
 def _log_level(text: str) -> str:
@@ -248,32 +254,31 @@ def _log_level(text: str) -> str:
     return _LEVELS[text.lower()]
 
 
-def _retention(flags: EtcdFlags) -> Sequence[str]:
-    """Returns the options for the automatic compaction. As in etcd, only one rule applies."""
+def _retention(flags: EtcdFlags) -> dict[str, int]:
+    """Returns the settings for the automatic compaction. As in etcd, only one rule applies."""
     flag, mode = "auto-compaction-retention", flags["auto-compaction-mode"] or "periodic"
     if mode not in ("periodic", "revision"):
         raise click.UsageError(f"--auto-compaction-mode {mode!r}: expected periodic or revision")
     if mode == "revision" or not flags[flag]:
-        return ["--auto-compact-revisions", str(_number(flags, flag) if flags[flag] else 0)]
+        return {"auto_compact_revisions": _number(flags, flag) if flags[flag] else 0}
     is_hours = flags[flag].isdecimal()
     age_ms = _number(flags, flag) * _HOUR_MS if is_hours else _duration_ms(flags, flag)
-    return [
-        "--auto-compact-revisions",
-        "0",
-        *(("--auto-compact-ms", str(age_ms)) if age_ms else ()),
-    ]
+    settings = {"auto_compact_revisions": 0}
+    if age_ms:
+        settings["auto_compact_ms"] = age_ms
+    return settings
 
 
-def _intervals(flags: EtcdFlags) -> Sequence[str]:
-    """Returns the options for the durations that were given. 0 means the default."""
-    arguments: list[str] = []
-    for flag, option, least_ms in (
-        ("watch-progress-notify-interval", "--etcd-watch-progress-ms", _PROGRESS_MS_MIN),
-        ("corrupt-check-time", "--corruption-check-ms", 1),
+def _intervals(flags: EtcdFlags) -> dict[str, int]:
+    """Returns the settings for the durations that were given. 0 means the default."""
+    settings = {}
+    for flag, setting, least_ms in (
+        ("watch-progress-notify-interval", "etcd_watch_progress_ms", _PROGRESS_MS_MIN),
+        ("corrupt-check-time", "corruption_check_ms", 1),
     ):
         if flag in flags.given and (interval_ms := _duration_ms(flags, flag)):
-            arguments += [option, str(max(least_ms, interval_ms))]
-    return arguments
+            settings[setting] = max(least_ms, interval_ms)
+    return settings
 
 
 def _duration_ms(flags: EtcdFlags, name: str) -> int:

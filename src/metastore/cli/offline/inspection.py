@@ -1,7 +1,4 @@
-"""`metastore inspect` and `verify` read a data directory or a backup, and never write.
-
-The offline tools of the node are imported only when a command runs.
-"""
+"""`metastore inspect` and `verify` read a data directory or a backup, and never write."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -18,6 +15,10 @@ from metastore.cli.terminal.printing import (
     progress_bar,
     write_item,
 )
+from metastore.node.offline.directory import BAD, NOT_READ, is_damage, text_of
+from metastore.node.offline.inspection import Selection, inspect_directory
+from metastore.node.offline.verify import Integrity, verify_directory, verify_file
+from metastore.node.settings.schema import parse_cluster_id
 
 
 @click.command(
@@ -36,9 +37,6 @@ def inspect(data_dir: Path, first: int, last: int, keys: bool, output: str) -> N
     \b
     metastore inspect /var/lib/metastore --from 1200 --keys
     """
-    from metastore.node.offline.directory import BAD, NOT_READ, is_damage, text_of
-    from metastore.node.offline.inspection import Selection, inspect_directory
-
     try:
         with progress_bar() as show:
             for kind, fields in inspect_directory(data_dir, Selection(first, last, keys), show):
@@ -94,10 +92,6 @@ def verify(path: Path, cluster_id: str | None, node_id: int | None, output: str)
     metastore verify /var/lib/metastore
     metastore verify monday.backup
     """
-    from metastore.node.offline.directory import NOT_READ, text_of
-    from metastore.node.offline.verify import Integrity, verify_directory, verify_file
-    from metastore.node.settings.schema import parse_cluster_id
-
     expected_id = None if cluster_id is None else parse_cluster_id(cluster_id)
     found = {Integrity.SOUND}
     try:

@@ -1,7 +1,4 @@
-"""`metastore restore` and `recover` prepare a data directory after a cluster was lost.
-
-The offline tools of the node are imported only when a command runs.
-"""
+"""`metastore restore` and `recover` prepare a data directory after a cluster was lost."""
 
 import os
 from collections.abc import Mapping, Sequence
@@ -10,10 +7,22 @@ from typing import Any, NamedTuple
 
 import click
 
+from metastore.cli.etcd.etcd_mapping import initial_members_of
 from metastore.cli.exit_codes import ExitCode, fail, warn
 from metastore.cli.folder import keep_stopped, remember
+from metastore.cli.options import global_options
 from metastore.cli.terminal.outputs import InputPath
 from metastore.cli.terminal.printing import progress_bar
+from metastore.node.offline import liveness
+from metastore.node.offline.directory import BAD, NOT_READ, is_damage, text_of
+from metastore.node.offline.etcd.bolt import is_etcd_snapshot
+from metastore.node.offline.recover import RecoveryRefused, RecoveryUnfinished, open_recovery
+from metastore.node.offline.restore import RestoreRefused, initial_members_in, new_identity
+from metastore.node.offline.restore import restore as restore_backup
+from metastore.node.settings.checks import placed
+from metastore.node.settings.schema import NodeSettingsInvalid, Settings, parse_cluster_id
+from metastore.node.settings.sources import parse_sources, stored
+from metastore.node.settings.values import DEFAULT_CLUSTER
 
 _OF_ETCD = ("name", "initial_cluster", "initial_cluster_token", "initial_advertise_peer_urls")
 _OF_SERVE = ("cluster_id", "node_id", "members")
@@ -124,15 +133,6 @@ def restore(
     FILE can also be an etcd snapshot
     (`etcdctl snapshot save`). Then revision and history are kept.
     """
-    from metastore.node.offline.directory import BAD, NOT_READ, is_damage, text_of
-    from metastore.node.offline.restore import (
-        RestoreRefused,
-        initial_members_in,
-        new_identity,
-        restore,
-    )
-    from metastore.node.settings.schema import parse_cluster_id
-
     target = _target(ctx, {name: value for name, value in flags.items() if value})
     try:
         identity = new_identity(parse_cluster_id(target.cluster_id), target.node_id, target.engine)
@@ -145,10 +145,12 @@ def restore(
     options: Any = {"bump_revision": bump_revision or 0, "skip_hash_check": skip_hash_check}
     try:
         with progress_bar() as show:
-            result = restore(file, target.data_dir, identity, initial_members, show, **options)
+            result = restore_backup(
+                file, target.data_dir, identity, initial_members, show, **options
+            )
     except (*NOT_READ, *BAD, RestoreRefused) as error:
         warn(f"nothing was restored: {text_of(error)}")
-        if ctx.obj["folder"] is not None and (target.data_dir / "identity").exists():
+        if global_options(ctx).folder is not None and (target.data_dir / "identity").exists():
             warn("restore into a new folder, and then give it the name of the old one with `mv`")
         is_refused = isinstance(error, RestoreRefused) or is_damage(error)
         ctx.exit(ExitCode.FAILED if is_refused else ExitCode.UNAVAILABLE)
@@ -162,14 +164,9 @@ def restore(
 
 def _target(ctx: click.Context, flags: Mapping[str, Any]) -> _Target:
     """Combines the flags that were given with the settings. Raises click.UsageError."""
-    from metastore.node.settings.checks import placed
-    from metastore.node.settings.schema import NodeSettingsInvalid, Settings
-    from metastore.node.settings.sources import parse_sources, stored
-    from metastore.node.settings.values import DEFAULT_CLUSTER
-
     try:
         # A folder keeps its own settings.
-        sources = stored(flags.get("config"), {} if ctx.obj["folder"] else os.environ)
+        sources = stored(flags.get("config"), {} if global_options(ctx).folder else os.environ)
         values, origins = parse_sources(sources)
         written = {key: raw for _, source in sources for key, raw in source.items()} | dict(flags)
         engine = written.get("engine", "memory")
@@ -194,8 +191,6 @@ def _target(ctx: click.Context, flags: Mapping[str, Any]) -> _Target:
 def _target_for_etcd(
     ctx: click.Context, flags: Mapping[str, Any], data_dir: Path | None, engine: str
 ) -> _Target:
-    from metastore.cli.etcd.etcd_mapping import initial_members_of
-
     if flags.keys() & _OF_SERVE:
         ctx.fail("use --name and --initial-cluster, or --cluster-id, --node-id and --members")
     given = {name.replace("_", "-"): flags[name] for name in _OF_ETCD if name in flags}
@@ -206,7 +201,7 @@ def _target_for_etcd(
 
 def _prepare_start(ctx: click.Context, target: _Target) -> str:
     """Returns how the restored node is started."""
-    if (folder := ctx.obj["folder"]) is not None:
+    if (folder := global_options(ctx).folder) is not None:
         remember(folder, cluster_id=target.cluster_id, engine=target.engine)
         return "the next program that opens the folder starts it"
     if target.etcd_name is None:
@@ -233,8 +228,6 @@ def _check_bump(
 ) -> None:
     """Raises click.UsageError if the revision would stay, although the file or a flag rules that
     out."""
-    from metastore.node.offline.etcd.bolt import is_etcd_snapshot
-
     if mark_compacted and not bump_revision:
         ctx.fail("--mark-compacted needs --bump-revision above 0")
     if bump_revision == 0 and not is_etcd_snapshot(file):
@@ -272,11 +265,8 @@ def recover(ctx: click.Context, data_dir: Path, node_id: int, force: bool, yes: 
     Writes that are not on this disk are lost. All other members are removed permanently.
     Afterwards, start the node and add new members.
     """
-    from metastore.node.offline.directory import BAD, NOT_READ
-    from metastore.node.offline.recover import RecoveryRefused, RecoveryUnfinished, open_recovery
-
-    if ctx.obj["folder"] is not None:
-        keep_stopped(ctx, ctx.obj["folder"])
+    if (folder := global_options(ctx).folder) is not None:
+        keep_stopped(ctx, folder)
     try:
         with (
             progress_bar() as show,
@@ -308,8 +298,6 @@ def recover(ctx: click.Context, data_dir: Path, node_id: int, force: bool, yes: 
 def _running_members(plan: Any) -> list[int]:
     """Prints how each of the other members answers. Returns the node ids of members with which the
     cluster may still run."""
-    from metastore.node.offline import liveness
-
     answers = liveness.ask(plan.others, plan.identity.cluster_id, liveness.TIMEOUT_S)
     for node_id, address, sign in answers:
         click.echo(f"node {node_id} ({address}) {sign.value}")

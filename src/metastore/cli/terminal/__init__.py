@@ -2,7 +2,6 @@
 
 printing    prints keys, events, tables and progress; the option -o
 json_lines  one line of JSON for each key
-forwarding  commands with the options of a node or a gateway
 outputs     FILE arguments, and how files are written
 interrupts  for commands that run until Ctrl-C
 """

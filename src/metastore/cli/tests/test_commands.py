@@ -268,12 +268,12 @@ def run_python(*arguments: str, **options: Any) -> "subprocess.CompletedProcess[
     return subprocess.run([sys.executable, *arguments], capture_output=True, timeout=60, **options)
 
 
-def test_help_does_not_import_zmq_rich_msgpack_or_the_node() -> None:
+def test_help_does_not_import_rich_the_client_or_the_node() -> None:
     script = (
         "import sys\n"
         "from metastore.cli.main import cli\n"
         "cli(['--help'], standalone_mode=False)\n"
-        "loaded = {'zmq', 'rich', 'msgpack', 'metastore.node'} & set(sys.modules)\n"
+        "loaded = {'rich', 'metastore.client.client', 'metastore.node'} & set(sys.modules)\n"
         "sys.exit(f'loaded {loaded}' if loaded else 0)\n"
     )
     done = run_python("-c", script)
@@ -284,7 +284,7 @@ def test_the_client_does_not_import_the_node_or_the_engines() -> None:
     script = (
         "import sys, metastore as c\n"
         "c.Client, c.Pipeline\n"
-        "from metastore.cli import bulk, keys, serve\n"
+        "from metastore.cli import bulk, keys\n"
         "from metastore.cli.cluster import status\n"
         "others = ('metastore.node', 'metastore.engines')\n"
         "loaded = [module for module in sys.modules if module.startswith(others)]\n"

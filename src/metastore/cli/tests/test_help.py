@@ -15,10 +15,8 @@ import pytest
 from click.testing import CliRunner
 
 from metastore.cli import manual
-from metastore.cli.etcd import gateway
 from metastore.cli.exit_codes import ExitCode
 from metastore.cli.main import cli
-from metastore.cli.terminal.forwarding import ForwardingCommand
 from metastore.cli.terminal.printing import make_table, table_text
 from metastore.node.exit_codes import NodeExitCode
 
@@ -77,15 +75,6 @@ def test_the_help_contains_an_example_and_a_text_for_each_option(
     for option in command.params:
         if isinstance(option, click.Option) and not option.hidden:
             assert option.help, option.opts
-    if isinstance(command, ForwardingCommand):
-        assert all(name.startswith("--") and text for name, text in command.flags())
-
-
-@pytest.mark.parametrize("name", ["serve", "gateway", "etcd"])
-def test_the_help_of_forwarding_commands_contains_an_example(name: str) -> None:
-    command = [sys.executable, "-m", "metastore.cli.main", name, "--help"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True)
-    assert f"\n  metastore {name} --" in done.stdout
 
 
 @pytest.mark.parametrize("width", WIDTHS)
@@ -209,12 +198,29 @@ def test_completing_a_command_name_imports_no_subcommand() -> None:
         "from metastore.cli.main import cli\n"
         "context = click.Context(cli)\n"
         "assert [item.value for item in cli.shell_complete(context, 'sta')] == ['status']\n"
-        "sys.exit(str([name for name in ('zmq', 'rich') if name in sys.modules] or ''))\n"
+        "sys.exit('metastore.cli.cluster.status' in sys.modules)\n"
     )
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True)
-    assert done.stderr.strip() == ""
+    subprocess.run([sys.executable, "-c", code], check=True)
 
 
-def test_completion_of_gateway_options_needs_no_extra(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(gateway, "find_spec", lambda name: None)
-    assert [*gateway.gateway.flags()] == []
+def test_the_help_of_all_commands_needs_no_extra() -> None:
+    code = (
+        "import sys\n"
+        "extras = ('aiohttp', 'bcrypt', 'google', 'jwt', 'ngh2', 'rocksdict', 'yaml')\n"
+        "sys.modules.update(dict.fromkeys(extras))\n"  # an import of them then fails
+        "from metastore.cli import manual\n"
+        "manual.page()\n"
+    )
+    subprocess.run([sys.executable, "-c", code], check=True)
+
+
+def test_the_options_of_serve_are_completed_for_doctor_but_not_listed() -> None:
+    _, doctor, context = next(found for found in commands() if found[0] == "doctor")
+    assert [item.value for item in doctor.shell_complete(context, "--quota")] == ["--quota-bytes"]
+    assert "--quota-bytes" not in doctor.get_help(context)
+
+
+def test_a_secret_in_place_of_an_option_is_not_repeated_in_the_error() -> None:
+    refused = CliRunner().invoke(cli, ["serve", "ab" * 32])
+    assert refused.exit_code == ExitCode.USAGE
+    assert "(<secret>)" in refused.stderr

@@ -16,7 +16,7 @@ from metastore.cli.doctor import disk
 from metastore.cli.doctor.before_start import check_reachable, check_start
 from metastore.cli.doctor.disk import check_disk, filesystem_of
 from metastore.health.findings import ERROR, NOTE, WARNING, Finding
-from metastore.node.settings.sources import load
+from metastore.node.settings.sources import load, parse_flags
 from metastore.node.storage.identity import open_data_directory
 from metastore.transport.encryption.secret import create_secret_file
 
@@ -46,18 +46,18 @@ def used_address() -> Iterator[str]:
 def test_good_settings_give_no_finding_and_leave_no_file(
     arguments: list[str], tmp_path: Path
 ) -> None:
-    assert [*check_start(arguments, NOTHING)] == []
+    assert [*check_start(parse_flags(arguments), NOTHING)] == []
     assert [*tmp_path.iterdir()] == []
 
 
 def test_a_variable_without_a_setting_is_a_warning(arguments: list[str]) -> None:
-    (found,) = check_start(arguments, {"METASTORE_HEARTBEATS": "1"})
+    (found,) = check_start(parse_flags(arguments), {"METASTORE_HEARTBEATS": "1"})
     assert (found.severity, "METASTORE_HEARTBEATS" in found.text) == (WARNING, True)
 
 
 def test_every_port_in_use_is_an_error(arguments: list[str], used_address: str) -> None:
     used = [f"--listen={used_address}+0+0+0", f"--etcd=http://{used_address[6:]}"]
-    found = [*check_start([*arguments, *used], NOTHING)]
+    found = [*check_start(parse_flags([*arguments, *used]), NOTHING)]
     assert [finding.severity for finding in found] == [ERROR]
     assert used_address in found[0].text
     assert found[0].advice == "stop the program that uses the port, or choose another port"
@@ -69,7 +69,7 @@ def test_the_ports_of_a_running_node_are_not_reported(
     settings = load([*arguments, f"--listen={used_address}+0+0+0"], NOTHING)
     directory = open_data_directory(settings.data_dir, settings.cluster_id, 1, "memory")
     try:
-        (found,) = check_start([*arguments, f"--listen={used_address}+0+0+0"], NOTHING)
+        (found,) = check_start(parse_flags([*arguments, f"--listen={used_address}+0+0+0"]), NOTHING)
     finally:
         directory.close()
     assert (found.severity, found.text.startswith("a node runs in")) == (NOTE, True)
@@ -78,7 +78,7 @@ def test_the_ports_of_a_running_node_are_not_reported(
 def test_a_directory_of_another_node_is_an_error(arguments: list[str]) -> None:
     settings = load(arguments, NOTHING)
     open_data_directory(settings.data_dir, settings.cluster_id, 1, "memory").close()
-    (found,) = check_start([*arguments, "--node-id=2"], NOTHING)
+    (found,) = check_start(parse_flags([*arguments, "--node-id=2"]), NOTHING)
     assert found == Finding(
         ERROR,
         f"{settings.data_dir} belongs to node_id 1, but the settings have 2",
@@ -91,9 +91,9 @@ def test_a_secret_file_that_others_can_read_is_an_error(
 ) -> None:
     create_secret_file(tmp_path / "secret")
     secured = [f"--secret-file={tmp_path}/secret"]
-    assert [*check_start([*arguments, *secured], NOTHING)] == []
+    assert [*check_start(parse_flags([*arguments, *secured]), NOTHING)] == []
     (tmp_path / "secret").chmod(0o644)
-    (found,) = check_start([*arguments, *secured], NOTHING)
+    (found,) = check_start(parse_flags([*arguments, *secured]), NOTHING)
     assert (found.severity, "run `chmod 600" in found.text) == (ERROR, True)
 
 
@@ -108,10 +108,10 @@ def test_the_end_of_a_certificate_is_reported_a_month_before(
     certificate, key = Authority(tmp_path).issue(tmp_path, "node", end=end)
     key.chmod(0o600)
     files = [f"--{socket_name}-cert-file={certificate}", f"--{socket_name}-key-file={key}"]
-    found = [*check_start([*arguments, *files], NOTHING)]
+    found = [*check_start(parse_flags([*arguments, *files]), NOTHING)]
     assert [finding.severity for finding in found] == severities
     key.chmod(0o644)
-    found = [*check_start([*arguments, *files], NOTHING)]
+    found = [*check_start(parse_flags([*arguments, *files]), NOTHING)]
     assert found[0].advice == f"run `chmod 600 {key}`"
 
 
@@ -122,7 +122,7 @@ def test_a_certificate_with_the_key_of_another_one_is_an_error(
     certificate, _ = authority.issue(tmp_path, "a")
     _, other_key = authority.issue(tmp_path, "b")
     files = [f"--etcd-cert-file={certificate}", f"--etcd-key-file={other_key}"]
-    (found,) = check_start([*arguments, *files], NOTHING)
+    (found,) = check_start(parse_flags([*arguments, *files]), NOTHING)
     assert (found.severity, found.advice) == (
         ERROR,
         "give both files of one pair, in the format PEM",
@@ -133,9 +133,9 @@ def test_a_low_limit_of_open_files_is_a_warning(
     arguments: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(resource, "getrlimit", lambda _: (1024, 4096))
-    (found,) = check_start(arguments, NOTHING)
+    (found,) = check_start(parse_flags(arguments), NOTHING)
     assert (found.severity, "may open 4096 files" in found.text) == (WARNING, True)
-    assert [*check_start([*arguments, "--connections-max=3000"], NOTHING)] == []
+    assert [*check_start(parse_flags([*arguments, "--connections-max=3000"]), NOTHING)] == []
 
 
 def test_members_that_only_this_machine_reaches_and_unknown_hosts_are_reported(
@@ -156,7 +156,7 @@ def test_members_that_only_this_machine_reaches_and_unknown_hosts_are_reported(
 
 def test_an_advertised_address_of_another_machine_is_a_note(arguments: list[str]) -> None:
     advertised = ["--address=192.0.2.1", "--insecure"]
-    insecure, address = check_start([*arguments, *advertised], NOTHING)
+    insecure, address = check_start(parse_flags([*arguments, *advertised]), NOTHING)
     assert (insecure.severity, address.severity) == (NOTE, NOTE)
     assert address.text == "this node advertises 192.0.2.1, which is not an address of this machine"
 

@@ -1,0 +1,34 @@
+"""Options that several commands share."""
+
+from dataclasses import dataclass
+from pathlib import Path
+
+import click
+
+from metastore.embedded.files import LastStart
+
+
+@dataclass
+class GlobalOptions:
+    """The options before the name of the command. The addresses module combines them with the
+    variables and with cluster.json."""
+
+    endpoints: tuple[str, ...]
+    cluster: str | None
+    folder: Path | None  # absolute
+    secret_file: str | None
+    timeout_s: float
+    reached: LastStart | None = None  # the node of `folder`, after `reach_folder`
+
+
+def global_options(ctx: click.Context) -> GlobalOptions:
+    options: GlobalOptions = ctx.obj
+    return options
+
+
+class UnlistedOption(click.Option):
+    """An option that the shell completes, but that --help does not list. `doctor` and `ready` use
+    it for the many options of `serve`."""
+
+    def get_help_record(self, ctx: click.Context) -> None:
+        return None
