@@ -29,10 +29,8 @@ def test_the_status_reports_a_copied_node_until_the_copy_stops(
         return [found.text for found in judge(answers).findings if found.severity != "note"]
 
     eventually("the cluster is healthy", lambda: not problems())
-    command = cluster.command(3)
-    command[command.index("--data-dir") + 1] = str(copy)
     address = "127.0.0.1:" + "+".join(map(str, free_ports(len(SOCKETS))))
-    command[command.index("--listen") + 1] = address
+    command = cluster.command(3, data_dir=copy, listen=address)
     process = NodeProcess(cluster.folder / "copy.log")
     process.start(command, cluster.environment(3))
     try:

@@ -68,8 +68,7 @@ def test_a_node_with_another_cluster_id_is_refused_by_the_contacted_members(
 ) -> None:
     cluster = make_cluster(3)
     cluster.start(1, 2)
-    command = cluster.command(3)
-    command[command.index("--cluster-id") + 1] = "another"
+    command = cluster.command(3, cluster_id="another")
     line = last_line(command, NodeExitCode.CONFIGURATION)
     assert "cluster" in line
     assert address_for_client(cluster.address(1, "client")) in line

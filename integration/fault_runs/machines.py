@@ -6,7 +6,8 @@ a `Machines` object. The exception is the monitor, which reads process ids and l
 
 import os
 import shutil
-from collections.abc import Iterable, Mapping
+import sys
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
 from hardware.small_disks import DiskRefused, SmallDisk
@@ -95,17 +96,12 @@ class Machines(NodeProcesses):
         aside.write_text(f"{off_s:+d}\n")
         aside.rename(self.clock_file(node_id))
 
-    def command(self, node_id: int) -> list[str]:
-        command = super().command(node_id)
-        if self._clock_library is not None:
-            at = command.index("metastore.node")
-            command[at - 1 : at + 1] = [str(WRAPPER)]
-            # `env` must follow the command that enters the disk's namespace, so that only the node
-            # loads the library.
-            preload = ["env", f"LD_PRELOAD={self._clock_library}"]
-            at = len(self.around.get(node_id, ()))
-            command[at:at] = preload
-        return command
+    def program(self, node_id: int) -> Sequence[str]:
+        if self._clock_library is None:
+            return super().program(node_id)
+        # `env` follows the command that enters the disk's namespace, so that only the node loads
+        # the library.
+        return ["env", f"LD_PRELOAD={self._clock_library}", sys.executable, str(WRAPPER)]
 
     def environment(self, node_id: int) -> Mapping[str, str]:
         own = dict(super().environment(node_id))

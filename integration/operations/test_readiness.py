@@ -30,7 +30,7 @@ class ManagedProcesses(NodeProcesses):
 
 
 def ready(cluster: NodeProcesses, node_id: int) -> "subprocess.CompletedProcess[str]":
-    options = cluster.command(node_id)[3:]  # without `python -m metastore.node`
+    options = cluster.command(node_id)[len(cluster.program(node_id)) :]
     command = [sys.executable, "-m", "metastore.cli.main", "--timeout", "2", "ready"]
     return subprocess.run([*command, *options], capture_output=True, text=True)
 

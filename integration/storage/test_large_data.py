@@ -46,9 +46,9 @@ class LimitedNodes(NodeProcesses):
 
     limit_bytes = 0
 
-    def command(self, node_id: int) -> list[str]:
-        program = [sys.executable, memory_limit.__file__]
-        return [*program, str(self.limit_bytes), *super().command(node_id)]
+    def program(self, node_id: int) -> list[str]:
+        limiter = [sys.executable, memory_limit.__file__]
+        return [*limiter, str(self.limit_bytes), *super().program(node_id)]
 
 
 def peak_bytes(pid: int) -> int:

@@ -23,6 +23,7 @@ from metastore.cli.local.status import agreed_leader
 from metastore.client.cluster.etcd_endpoints import DISTANCES
 from metastore.client.cluster.status_client import ask_statuses
 from metastore.client.connections.client_keys import ClientSecurity
+from metastore.node.command_line import PROGRAM, node_command
 from metastore.node.exit_codes import NodeExitCode
 from metastore.testing.node_process import NodeFailed, NodeProcess
 from metastore.testing.ports import LOOPBACK, free_ports
@@ -159,24 +160,35 @@ class NodeProcesses:
     def client(self, **options: Any) -> Client:
         return Client(self.endpoints, context=self.context, **self.client_options | options)
 
-    def command(self, node_id: int) -> list[str]:
-        command = [*self.around.get(node_id, ()), sys.executable]
+    def program(self, node_id: int) -> Sequence[str]:
+        """Returns the part of a node's command before its flags."""
         if node_id in self.faults:
-            command += [str(FAULTY_NODE), *self.faults[node_id], "--"]
-        else:
-            command += ["-m", "metastore.node"]
-        command += ["--node-id", str(node_id), "--engine", self.engine]
-        command += ["--data-dir", str(self.data_dir(node_id)), "--cluster-id", self.folder.name]
-        command += ["--address", self.shown(node_id), "--listen", self.endpoint(node_id)]
-        for (here, other), port in self.peer_port_seen_by.items():
-            if here == node_id:
-                command += ["--dial", f"{other}=tcp://{LOOPBACK}:{port}"]
-        own = self.node_options.get(node_id, self.options)
+            return [sys.executable, str(FAULTY_NODE), *self.faults[node_id], "--"]
+        return PROGRAM
+
+    def settings(self, node_id: int) -> dict[str, object]:
+        links = self.peer_port_seen_by.items()
+        settings: dict[str, object] = {
+            "node_id": node_id,
+            "engine": self.engine,
+            "data_dir": self.data_dir(node_id),
+            "cluster_id": self.folder.name,
+            "address": self.shown(node_id),
+            "listen": self.endpoint(node_id),
+            "dial": [f"{to}=tcp://{LOOPBACK}:{port}" for (at, to), port in links if at == node_id],
+        }
         if node_id in self.joining:
-            command += ["--join", ",".join(self.shown(n) for n in self.others(node_id))]
-            return [*command, *self.joining[node_id], *own]
+            return settings | {"join": ",".join(map(self.shown, self.others(node_id)))}
         members = ",".join(f"{other}={self.shown(other)}" for other in self.initial_members)
-        return [*command, "--members", members, *own]
+        return settings | {"members": members}
+
+    def command(self, node_id: int, **changed_settings: object) -> list[str]:
+        return [
+            *self.around.get(node_id, ()),
+            *node_command(self.settings(node_id) | changed_settings, self.program(node_id)),
+            *self.joining.get(node_id, ()),
+            *self.node_options.get(node_id, self.options),
+        ]
 
     def start(self, *node_ids: int) -> None:
         """Starts the given nodes, or all nodes, and waits until each node has logged its start.

@@ -18,6 +18,7 @@ from benchmark.servers import LOOPBACK, Member, Servers
 
 from metastore import Client
 from metastore.client.cluster.status_client import ask_statuses
+from metastore.node.command_line import node_command
 from metastore.transport.addresses import NodeAddress
 from metastore.transport.free_ports import random_ports
 
@@ -99,10 +100,14 @@ class MetaStore(Comparable):
         self._nodes = [NodeAddress.at(LOOPBACK, ports[4 * n : 4 * n + 4]) for n in range(3)]
         self._endpoints = [node.client for node in self._nodes]
         self.addresses = [str(node) for node in self._nodes]
-        command = [*self._prefix, sys.executable, "-m", "metastore.node", "--cluster-id", "bench"]
-        command += ["--engine", self._engine, "--quota-bytes", "0"]
-        command += ["--members", ",".join(self.addresses)]
-        return [[*command, "--node-id", str(n), "--data-dir", f"{folder}/{n}"] for n in (1, 2, 3)]
+        settings = {
+            "cluster_id": "bench",
+            "engine": self._engine,
+            "quota_bytes": 0,
+            "members": ",".join(self.addresses),
+        }
+        own = [{"node_id": n, "data_dir": folder / str(n)} for n in (1, 2, 3)]
+        return [[*self._prefix, *node_command(settings | one)] for one in own]
 
     def _member_or_none(self, place: int) -> Member | None:
         address = self._nodes[place].status

@@ -8,7 +8,6 @@ processes. Long-running test harnesses can override four methods: `data_dir`, `e
 import os
 import shutil
 import signal
-import sys
 import tempfile
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -17,6 +16,7 @@ from typing import Literal, TypeAlias, get_args
 
 from metastore import Client
 from metastore.base.private_files import DIRECTORY_MODE
+from metastore.node.command_line import node_command
 from metastore.testing.guardian import GUARDIAN
 from metastore.testing.links import Wiring
 from metastore.testing.node_process import NodeProcess
@@ -92,43 +92,28 @@ def address_of(port: int) -> str:
     return f"tcp://{LOOPBACK}:{port}"
 
 
-def command_of(
+def address_settings(
     place: NodePorts,
     places: Mapping[int, NodePorts],
     shown: Mapping[int, Mapping[str, int]],
     dials: Mapping[int, int],
-) -> list[str]:
-    """Returns the command that starts a node.
+) -> dict[str, object]:
+    """Returns the settings with which a node listens and finds the other nodes.
 
     `places` are the addresses of all nodes. `shown` contains, by node id, the ports that other
     processes must use instead of the node's own ports. `dials` contains, by node id, the ports on
     which this node reaches the peer sockets of other nodes through links."""
-    command = [sys.executable, "-P", "-m", "metastore.node", "--node-id", str(place.node_id)]
-
     addresses = {node_id: places[node_id].node_address(shown.get(node_id)) for node_id in places}
-    command += ["--address", addresses[place.node_id], "--listen", place.node_address()]
+    settings: dict[str, object] = {
+        "address": addresses[place.node_id],
+        "listen": place.node_address(),
+        "dial": [f"{node_id}={address_of(port)}" for node_id, port in dials.items()],
+    }
     if place.bootstraps:
-        initial_members = (
-            f"{n}={address}" for n, address in addresses.items() if places[n].bootstraps
-        )
-        command += ["--members", ",".join(initial_members)]
-    else:
-        others = (address for n, address in addresses.items() if n != place.node_id)
-        command += ["--join", ",".join(others), "--role", place.role]
-    for node_id, port in dials.items():
-        command += ["--dial", f"{node_id}={address_of(port)}"]
-    return command
-
-
-def arguments_of(settings: Mapping[str, object]) -> list[str]:
-    """Returns settings as command line arguments. For a list, the flag is repeated."""
-    arguments: list[str] = []
-    for name, value in settings.items():
-        values: Iterable[object] = value if isinstance(value, list | tuple) else (value,)
-        for item in values:
-            text = str(item).lower() if isinstance(item, bool) else str(item)
-            arguments += [f"--{name.replace('_', '-')}", text]
-    return arguments
+        members = (f"{n}={address}" for n, address in addresses.items() if places[n].bootstraps)
+        return settings | {"members": ",".join(members)}
+    others = (address for n, address in addresses.items() if n != place.node_id)
+    return settings | {"join": ",".join(others), "role": place.role}
 
 
 def checked_settings(settings: Mapping[str, object]) -> dict[str, object]:
@@ -283,20 +268,24 @@ class Nodes:
         """Returns the command that starts a node."""
         self._check([node_id])
         place, wiring = self._places[node_id], self._wiring
-        command = command_of(
+        addresses = address_settings(
             place,
             self._places,
             shown={} if wiring is None else {n: wiring.shown_ports(n) for n in wiring.node_ids},
             dials={} if wiring is None else wiring.dials(node_id),
         )
-        command += ["--cluster-id", self._cluster_id, "--engine", self.engine]
-        command += ["--data-dir", str(self.data_dir(node_id))]
-        if self.secret_file is not None:
-            command += ["--secret-file", str(self.secret_file)]
-        if self._has_etcd:
-            command += ["--etcd", place.etcd_url]
-        command += arguments_of({**self.settings, **place.settings})
-        return [*self.around(node_id), *command, *self.options(node_id)]
+        settings = {
+            "node_id": node_id,
+            "cluster_id": self._cluster_id,
+            "engine": self.engine,
+            "data_dir": self.data_dir(node_id),
+            "secret_file": self.secret_file,
+            "etcd": place.etcd_url if self._has_etcd else None,
+            **addresses,
+            **self.settings,
+            **place.settings,
+        }
+        return [*self.around(node_id), *node_command(settings), *self.options(node_id)]
 
     # Processes
 

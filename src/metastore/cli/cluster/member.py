@@ -24,6 +24,7 @@ from metastore.client.arguments import Level
 from metastore.client.errors import MetastoreError
 from metastore.client.members import MemberRole
 from metastore.client.results import Member
+from metastore.node.command_line import node_command
 from metastore.transport.protocol.member_ops import PRIORITY_MAX, MemberState, Role
 
 COLUMNS = ("node", "role", "state", "leads", "priority", "address", "name")
@@ -59,16 +60,17 @@ def _serve_line(member: Member, members: Sequence[Member], cluster_id: int, has_
         for other in members
         if other.node_id != member.node_id and other.state != MemberState.AWAITED
     ]
-    arguments = ["metastore", "serve", "--node-id", str(member.node_id)]
-    arguments += ["--cluster-id", str(cluster_id), "--data-dir", "DATA_DIR"]
-    arguments += ["--join", ",".join(endpoints)]
-    if member.role != Role.VOTER:
-        arguments += ["--role", member.role]
-    # After a restore, the cluster does not know the address of a member that was never started.
-    arguments += ["--address", member.address or "ADDRESS"]
-    if has_keys:
-        arguments += ["--secret-file", "SECRET_FILE"]
-    return shlex.join(arguments)
+    settings = {
+        "node_id": member.node_id,
+        "cluster_id": cluster_id,
+        "data_dir": "DATA_DIR",
+        "join": ",".join(endpoints),
+        "role": None if member.role == Role.VOTER else member.role,
+        # After a restore, the cluster does not know the address of a member that was never started.
+        "address": member.address or "ADDRESS",
+        "secret_file": "SECRET_FILE" if has_keys else None,
+    }
+    return shlex.join(node_command(settings, program=("metastore", "serve")))
 
 
 def _voters(members: Iterable[Member]) -> str:

@@ -7,7 +7,6 @@ a reboot or a long time, another process may have the same id.
 import os
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -18,6 +17,7 @@ import psutil
 
 from metastore.base.private_files import opener
 from metastore.cli.local.layout import ClusterLayout, NodeLayout
+from metastore.node.command_line import MODULE, node_command
 
 STOP_SECONDS = 5.0  # between SIGTERM and SIGKILL; a node should exit within two
 _POLL_SECONDS = 0.05
@@ -62,17 +62,18 @@ class LoggedProcess(subprocess.Popen[bytes]):
 
 
 def command(layout: ClusterLayout, node: NodeLayout) -> list[str]:
-    members = ",".join(f"{member.node_id}={member.address}" for member in layout.nodes)
-    return [
-        *(sys.executable, "-m", "metastore.node"),
-        *("--node-id", str(node.node_id)),
-        *("--cluster-id", layout.cluster_id),
-        *("--data-dir", node.data_dir),
-        *("--engine", layout.engine),
-        *(("--etcd", node.etcd, "--etcd-advertise", node.etcd) if node.etcd else ()),
-        *("--members", members),
-        *(("--secret-file", layout.secret_file) if layout.secret_file else ()),
-    ]
+    settings = {
+        "node_id": node.node_id,
+        "cluster_id": layout.cluster_id,
+        "data_dir": node.data_dir,
+        "engine": layout.engine,
+        "members": ",".join(f"{member.node_id}={member.address}" for member in layout.nodes),
+    }
+    if node.etcd:
+        settings |= {"etcd": node.etcd, "etcd_advertise": node.etcd}
+    if layout.secret_file:
+        settings["secret_file"] = layout.secret_file
+    return node_command(settings)
 
 
 def start(layout: ClusterLayout, node: NodeLayout, extra: Sequence[str] = ()) -> LoggedProcess:
@@ -83,7 +84,7 @@ def start(layout: ClusterLayout, node: NodeLayout, extra: Sequence[str] = ()) ->
 
 def is_running(node: NodeLayout) -> bool:
     line = _command_line(node.pid) if node.pid > 0 else ()
-    return "metastore.node" in line and node.data_dir in line
+    return MODULE in line and node.data_dir in line
 
 
 def _command_line(pid: int) -> Sequence[str]:

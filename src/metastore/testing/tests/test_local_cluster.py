@@ -15,7 +15,7 @@ import pytest
 
 from metastore import ALL_KEYS, Client, OutcomeUnknown, Unavailable
 from metastore.testing import LocalCluster, NodeFailed
-from metastore.testing.nodes import arguments_of, checked_settings
+from metastore.testing.nodes import checked_settings
 from metastore.testing.waiting import eventually
 
 
@@ -293,12 +293,6 @@ def test_a_cluster_with_a_secret_serves_only_its_own_clients() -> None:
             stranger.get("key", timeout_s=1)
         cluster.reset()
         assert cluster.client().get("key") is None
-
-
-def test_settings_become_flags() -> None:
-    settings = {"quota_bytes": 5, "insecure": True, "etcd_metrics": ["a", "b"]}
-    flags = "--quota-bytes 5 --insecure true --etcd-metrics a --etcd-metrics b"
-    assert arguments_of(settings) == flags.split()
 
 
 def test_the_files_in_settings_do_not_depend_on_a_later_working_directory() -> None:

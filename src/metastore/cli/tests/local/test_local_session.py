@@ -26,7 +26,7 @@ def _stub_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     real = processes.command
 
     def stubbed(laid: ClusterLayout, node: NodeLayout) -> list[str]:
-        return [sys.executable, str(STUB), *real(laid, node)[2:]]
+        return [sys.executable, str(STUB), *real(laid, node)[3:]]
 
     monkeypatch.setattr(processes, "command", stubbed)
 
