@@ -104,5 +104,5 @@ def test_commands_run_transactions_manage_leases_and_compare_the_hashes_of_nodes
     assert shell("get", "worker").returncode == 1
     assert shell("lease", "ttl", lease).returncode == 1
 
-    compared = shell("hash")
+    compared = shell("check", "--hash")
     assert (compared.returncode, "all 3 nodes agree" in compared.stdout) == (0, True)

@@ -5,9 +5,11 @@ import urllib.error
 import urllib.request
 
 import pytest
+from click.testing import CliRunner
 from opened_folders import Programs, next_line, nodes_below
 
 import metastore
+from metastore.cli.main import cli
 
 
 def test_commands_reach_the_node_and_start_it_if_necessary(
@@ -18,7 +20,7 @@ def test_commands_reach_the_node_and_start_it_if_necessary(
     assert "has stopped" in programs.command("stop").stdout
     assert not nodes_below(programs.root)
     assert "does not run" in programs.command("stop").stdout
-    assert programs.command("verify").returncode == 0
+    assert programs.command("inspect", "--verify").returncode == 0
     monkeypatch.setenv("METASTORE_URL", "metastore://192.0.2.1")
     status = programs.command("status")
     assert "healthy" in status.stdout
@@ -39,6 +41,15 @@ def test_a_misspelled_folder_is_not_created(programs: Programs) -> None:
     assert done.returncode == 2
     assert "there is no store in" in done.stderr
     assert not os.listdir(programs.root)
+
+
+def test_a_folder_in_place_of_a_data_directory_gets_a_hint(programs: Programs) -> None:
+    programs.open()
+    folder = str(programs.root / "data")
+    for name, *options in (["recover", "--node-id", "1"], ["inspect"]):
+        refused = CliRunner().invoke(cli, [name, folder, *options])
+        assert refused.exit_code == 2
+        assert f"metastore --dir {folder} {name}" in refused.stderr
 
 
 def test_a_backup_is_restored_into_another_folder(programs: Programs) -> None:

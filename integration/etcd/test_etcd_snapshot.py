@@ -119,7 +119,7 @@ def test_metastore_can_restore_and_serve_a_snapshot_of_a_real_etcd(
     fill(other)
     file = tmp_path / "snapshot"
     done("etcdctl", "--endpoints", other, "snapshot", "save", file)
-    assert "of an etcd" in done("metastore", "verify", file)
+    assert "of an etcd" in done("metastore", "inspect", "--verify", file)
     cluster = make_gateways(1)
     done(
         "metastore", "restore", file, "--data-dir", cluster.data_dir(1), "--node-id", 1,
@@ -200,4 +200,4 @@ def test_restoring_a_damaged_etcd_snapshot_fails_without_creating_a_data_directo
     assert refused.returncode == 1
     assert "nothing was restored" in refused.stderr
     assert not (tmp_path / "new").exists()
-    assert run("metastore", "verify", file).returncode == 1
+    assert run("metastore", "inspect", "--verify", file).returncode == 1

@@ -1,4 +1,4 @@
-"""A node, its gateway and `verify` work if they can write only to the data directory, as in a
+"""A node, its gateway and `inspect` work if they can write only to the data directory, as in a
 container with a read-only root.
 """
 
@@ -48,7 +48,7 @@ def test_a_node_its_gateway_and_the_verify_command_write_only_to_the_data_direct
     with urllib.request.urlopen(request, timeout=30) as answer:
         assert "blob" in json.loads(answer.readline())["result"]
     cluster.stop()
-    command = [sys.executable, "-m", "metastore.cli.main", "verify", tmp_path / "data"]
+    command = [sys.executable, "-m", "metastore.cli.main", "inspect", "--verify", tmp_path / "data"]
     done = subprocess.run([*read_only, *command], capture_output=True, check=False)
     assert done.returncode == 0, done.stderr
     assert sorted(path.name for path in (tmp_path / "data" / "rocksdb").iterdir()) == [

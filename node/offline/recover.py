@@ -271,7 +271,8 @@ class Recovery:
             with open_contents(self._path, self.plan.identity.engine, self._progress) as contents:
                 is_new = contents.stored().applied == self.plan.after
         except Exception as error:
-            return f"whether {node} is recovered cannot be read ({error}): run `metastore verify`"
+            advice = "run `metastore inspect --verify`"
+            return f"whether {node} is recovered cannot be read ({error}): {advice}"
         return f"{node} IS recovered, it is the only member now: start it" if is_new else ""
 
     def _remove_leftovers(self, kept: Path) -> None:

@@ -356,7 +356,7 @@ def _lock_after_readers(descriptor: int, path: Path) -> None:
             fcntl.flock(descriptor, fcntl.LOCK_UN)
         if time.monotonic() >= deadline:
             raise DataDirectoryLocked(
-                f"data directory {path} is being read by a command such as `metastore verify`; "
+                f"data directory {path} is being read by a command such as `metastore inspect`; "
                 "start the node when this command has ended"
             )
         time.sleep(READERS_PAUSE_S)

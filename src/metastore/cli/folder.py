@@ -2,6 +2,7 @@
 
 import fcntl
 import os
+import shlex
 import socket
 import time
 from pathlib import Path
@@ -25,12 +26,18 @@ def use_folder(ctx: click.Context, folder: Path) -> None:
     data = {"data_dir": folder / files.DATA}
     secret = {"file": last_start(folder).secret_file or folder / files.SECRET}
     ctx.default_map = {
-        "inspect": data,
         "recover": data,
-        "verify": {"path": folder / files.DATA},
+        "inspect": {"path": folder / files.DATA},
         "restore": data | {"node_id": 1},
         "secret": {"rotate": secret, "finish": secret},
     }
+
+
+def refuse_folder(ctx: click.Context, path: Path) -> None:
+    """Raises click.UsageError if a folder of `metastore.open` was given as a data directory."""
+    if os.path.exists(path / files.LAST_START):
+        command = f"metastore --dir {shlex.quote(str(path))} {ctx.info_name} …"
+        ctx.fail(f"{path} is a folder of metastore.open, not a data directory; run `{command}`")
 
 
 def last_start(folder: Path) -> files.LastStart:

@@ -25,47 +25,60 @@ from metastore.cli.options import GlobalOptions
 from metastore.client.errors import MetastoreError
 from metastore.transport.encryption.tokens import without_secrets, without_tokens
 
-# By name: the module and function of a subcommand, and its summary in --help.
-SUBCOMMANDS = {
-    "local": ("local.command:local", "Start a cluster on this machine, for development."),
-    "new": ("new.command:new", "Create a small service as a starting point for yours."),
-    "serve": ("serve:serve", "Run one node of a cluster."),
-    "stop": ("folder:stop", "Stop the node of a folder (--dir)."),
-    "ready": ("ready:ready", "Check whether the node on this machine has caught up."),
-    "gateway": ("etcd.gateway:gateway", "Serve the etcd API for a node that runs elsewhere."),
-    "etcd": ("etcd.etcd:etcd", "Run a node with the flags of etcd."),
-    "put": ("keys:put", "Store a value under a key."),
-    "get": ("keys:get", "Print the value of a key, or of many keys."),
-    "del": ("keys:delete", "Delete a key, or all keys with a prefix."),
-    "txn": ("txn:txn", "Change several keys at one revision if conditions are true."),
-    "watch": ("keys:watch", "Print changes as they happen."),
-    "lease": ("leases:lease", "Grant, renew, show and revoke leases."),
-    "lock": ("lock:lock", "Run a command while a lock is held."),
-    "locks": ("activity:locks", "Show who holds each lock, and who waits."),
-    "jobs": ("activity:jobs", "Show where each job runs, and its last result."),
-    "elect": ("lock:elect", "Stand for an election, or watch one."),
-    "compact": ("cluster.check:compact", "Delete old versions from before a revision."),
-    "check": ("cluster.check:check", "Compare the data of all replicas."),
-    "hash": ("cluster.check:hash_", "Compare the checksums of the keys of all nodes."),
-    "status": ("cluster.status:status", "Show every node, and whether the cluster is healthy."),
-    "doctor": ("doctor.command:doctor", "Find problems, and show what to do."),
-    "dashboard": ("cluster.dashboard:dashboard", "Show the cluster and its keys in a browser."),
-    "member": ("cluster.member:member", "Show and change the members of the cluster."),
-    "transfer": ("cluster.member:transfer", "Transfer the leadership to another node."),
-    "load": ("bulk:load", "Store keys and values from a file of JSON lines."),
-    "dump": ("bulk:dump", "Print keys and values as JSON lines."),
-    "backup": ("cluster.backup:backup", "Save all data of a running cluster to a file."),
-    "restore": ("offline.restore:restore", "Create a member of a new cluster from a backup."),
-    "convert": ("etcd.convert:convert", "Convert a backup to an etcd snapshot."),
-    "recover": ("offline.restore:recover", "Continue with one node after a majority is lost."),
-    "token": ("cluster.tokens:token", "Create, list and revoke the tokens of programs."),
-    "secret": ("cluster.secret:secret", "Create or rotate the secret of a cluster."),
-    "verify": (
-        "offline.inspection:verify",
-        "Check the data directory of a stopped node, or a backup.",
-    ),
-    "inspect": ("offline.inspection:inspect", "Show the data directory of a stopped node."),
+# The sections of --help. For each command: its module and function, and its summary.
+SECTIONS = {
+    "Develop an application": {
+        "local": ("local.command:local", "Start a cluster on this machine, for development."),
+        "new": ("new.command:new", "Create a small service as a starting point for yours."),
+        "jobs": ("activity:jobs", "Show where each job runs, and its last result."),
+        "locks": ("activity:locks", "Show who holds each lock, and who waits."),
+        "dashboard": ("cluster.dashboard:dashboard", "Show keys, jobs and nodes in a browser."),
+        "stop": ("folder:stop", "Stop the node of a folder (--dir)."),
+    },
+    "Keys": {
+        "get": ("keys:get", "Print the value of a key, or of many keys."),
+        "put": ("keys:put", "Store a value under a key."),
+        "del": ("keys:delete", "Delete a key, or all keys with a prefix."),
+        "watch": ("keys:watch", "Print changes as they happen."),
+        "txn": ("txn:txn", "Change several keys at one revision if conditions are true."),
+        "load": ("bulk:load", "Store keys and values from a file of JSON lines."),
+        "dump": ("bulk:dump", "Print keys and values as JSON lines."),
+    },
+    "Locks and leases": {
+        "lock": ("lock:lock", "Run a command while a lock is held."),
+        "elect": ("lock:elect", "Stand for an election, or watch one."),
+        "lease": ("leases:lease", "Grant, renew, show and revoke leases."),
+    },
+    "Run a cluster": {
+        "serve": ("serve:serve", "Run one node of a cluster."),
+        "member": ("cluster.member:member", "Show and change the members of the cluster."),
+        "transfer": ("cluster.member:transfer", "Transfer the leadership to another node."),
+        "secret": ("cluster.secret:secret", "Create or rotate the secret of a cluster."),
+        "token": ("cluster.tokens:token", "Create, list and revoke the tokens of programs."),
+        "compact": ("cluster.check:compact", "Delete old versions from before a revision."),
+    },
+    "Check a cluster": {
+        "status": ("cluster.status:status", "Show every node, and whether the cluster is healthy."),
+        "doctor": ("doctor.command:doctor", "Find problems, and show what to do."),
+        "ready": ("ready:ready", "Check whether the node on this machine has caught up."),
+        "check": ("cluster.check:check", "Compare the data of all replicas."),
+        "inspect": (
+            "offline.inspection:inspect",
+            "Show or verify the data of a stopped node, or a backup.",
+        ),
+    },
+    "Backup and recovery": {
+        "backup": ("cluster.backup:backup", "Save all data of a running cluster to a file."),
+        "restore": ("offline.restore:restore", "Create a member of a new cluster from a backup."),
+        "recover": ("offline.restore:recover", "Continue with one node if a majority is lost."),
+    },
+    "In place of etcd": {
+        "etcd": ("etcd.etcd:etcd", "Run a node with the flags of etcd."),
+        "gateway": ("etcd.gateway:gateway", "Serve the etcd API for a node that runs elsewhere."),
+        "convert": ("etcd.convert:convert", "Convert a backup to an etcd snapshot."),
+    },
 }
+SUBCOMMANDS = {name: entry for section in SECTIONS.values() for name, entry in section.items()}
 
 
 class LazyGroup(click.Group):
@@ -91,8 +104,12 @@ class LazyGroup(click.Group):
         return [*found, *click.Command.shell_complete(self, ctx, incomplete)]
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        with formatter.section("Commands"):
-            formatter.write_dl([(name, summary) for name, (_, summary) in SUBCOMMANDS.items()])
+        width = max(map(len, SUBCOMMANDS))  # the same in all sections
+        for title, section in SECTIONS.items():
+            with formatter.section(title):
+                formatter.write_dl(
+                    [(name.ljust(width), text) for name, (_, text) in section.items()]
+                )
 
     def make_context(self, *arguments: Any, **options: Any) -> click.Context:
         """Parses the arguments. Handles a closed output while --help is printed."""

@@ -1,4 +1,4 @@
-"""`metastore check` and `hash` compare the replicas, and `compact` deletes old revisions."""
+"""`metastore check` compares the replicas, and `compact` deletes old revisions."""
 
 import time
 from dataclasses import asdict
@@ -23,6 +23,8 @@ from metastore.client.results import ReplicaCheck
 from metastore.transport.addresses import address_for_client
 from metastore.transport.protocol.schema import Alarm, Code
 
+RETRY_S = 0.05  # seconds to wait for a node that has not reached the revision yet
+
 
 @click.command()
 @output_option
@@ -31,20 +33,40 @@ from metastore.transport.protocol.schema import Alarm, Code
     is_flag=True,
     help="Clear all alarms and let all replicas serve clients again, without a comparison.",
 )
+@click.option(
+    "--hash",
+    "only_hash",
+    is_flag=True,
+    help="Compare only the checksums of the keys at one revision. This stops no replica.",
+)
+@number_option(
+    "--rev", "revision", metavar="REVISION", help="The revision for --hash.  [default: the newest]"
+)
 @click.pass_context
-def check(ctx: click.Context, output: str, disarm: bool) -> None:
+def check(ctx: click.Context, output: str, disarm: bool, only_hash: bool, revision: int) -> None:
     """Compare the data of all replicas as of one log entry. A replica that differs from the
     majority stops serving clients.
 
     \b
     metastore check
+    metastore check --hash --rev 1200
 
     The cluster also does this every corruption_check_ms. Exits with 1 if a replica differs, and
     with 3 if one does not answer.
     """
+    if disarm and only_hash:
+        ctx.fail("give either --disarm or --hash")
+    if revision and not only_hash:
+        ctx.fail("--rev needs --hash")
     if disarm:
         _disarm(ctx)
-        return
+    elif only_hash:
+        _compare_hashes(ctx, revision, output)
+    else:
+        _compare_replicas(ctx, output)
+
+
+def _compare_replicas(ctx: click.Context, output: str) -> None:
     with open_client(ctx) as client:
         found = client.admin.check_replicas(timeout_s=given_timeout(ctx))
     if output == TABLE:
@@ -91,38 +113,7 @@ def _disarm(ctx: click.Context) -> None:
         click.echo("there is no alarm")
 
 
-RETRY_S = 0.05  # seconds to wait for a node that has not reached the revision yet
-
-
-@click.command()
-@click.argument("revision", type=click.IntRange(min=1))
-@click.option("--physical", is_flag=True, help="Wait until the nodes have freed the space.")
-@click.pass_context
-def compact(ctx: click.Context, revision: int, physical: bool) -> None:
-    """Delete old versions of keys from before REVISION. Current values stay.
-
-    \b
-    metastore compact 100000
-    """
-    with open_client(ctx) as client:
-        client.admin.compact(revision, physical=physical)
-    write_line(b"compacted %d" % revision)
-
-
-@click.command("hash")
-@number_option(
-    "--rev", "revision", metavar="REVISION", help="The revision to compare.  [default: the newest]"
-)
-@output_option
-@click.pass_context
-def hash_(ctx: click.Context, revision: int, output: str) -> None:
-    """Compare the checksums of the keys of all nodes at one revision.
-
-    \b
-    metastore hash --rev 1200
-
-    Exits with 1 if two nodes differ, and with 3 if a node does not answer.
-    """
+def _compare_hashes(ctx: click.Context, revision: int, output: str) -> None:
     with open_client(ctx) as client:
         nodes = [node for node in client.admin.known_nodes() if node.client]
         revision = revision or client.admin.hash().hash_revision
@@ -164,3 +155,18 @@ def _hash_of(ctx: click.Context, node_id: int, address: str, revision: int) -> d
             if time.monotonic() >= deadline:
                 return row | {"problem": f"it has not reached revision {revision}"}
             time.sleep(RETRY_S)
+
+
+@click.command()
+@click.argument("revision", type=click.IntRange(min=1))
+@click.option("--physical", is_flag=True, help="Wait until the nodes have freed the space.")
+@click.pass_context
+def compact(ctx: click.Context, revision: int, physical: bool) -> None:
+    """Delete old versions of keys from before REVISION. Current values stay.
+
+    \b
+    metastore compact 100000
+    """
+    with open_client(ctx) as client:
+        client.admin.compact(revision, physical=physical)
+    write_line(b"compacted %d" % revision)

@@ -17,10 +17,12 @@ from metastore.node.storage.identity import IDENTITY_FILE, DataDirectoryForeign,
 _SEVERITIES = {Integrity.WARNING: NOTE, Integrity.UNREAD: ERROR, Integrity.DAMAGED: ERROR}
 _ADVICE = {
     Integrity.WARNING: "there is nothing to do: the node repairs this when it starts",
-    Integrity.UNREAD: "check the permissions and the disk, then run `metastore verify {path}`",
+    Integrity.UNREAD: (
+        "check the permissions and the disk, then run `metastore inspect --verify {path}`"
+    ),
     Integrity.DAMAGED: (
-        "keep the directory, and run `metastore verify {path}`; if the other nodes have a "
-        "majority, start the node with an empty data_dir"
+        "keep the directory, and run `metastore inspect --verify {path}`; if the other nodes have "
+        "a majority, start the node with an empty data_dir"
     ),
 }
 _NO_NODE = "check the path; for a folder with backups, use `metastore doctor --backups DIR`"
@@ -70,7 +72,7 @@ def _no_progress(_: str, __: int, ___: int) -> None:
 
 def check_backups(folder: Path, age_s_max: float) -> Iterator[Finding]:
     """Yields a finding if the newest backup in the folder is too old, or if there is none. Reads
-    only the beginning of a file; `metastore verify` reads all of it."""
+    only the beginning of a file; `metastore inspect --verify` reads all of it."""
     try:
         files = [(path.stat().st_mtime, path) for path in folder.iterdir() if path.is_file()]
     except OSError as error:

@@ -1,6 +1,6 @@
 """The commands for the data directory of a stopped node. The code is in node/offline.
 
-inspection  `metastore inspect` shows the contents, and `metastore verify` checks them
+inspection  `metastore inspect` shows the contents, or verifies them
 restore     `metastore restore` creates a member of a new cluster from a backup, and
             `metastore recover` continues with one node after the loss of a majority
 """

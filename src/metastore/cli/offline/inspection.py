@@ -1,4 +1,4 @@
-"""`metastore inspect` and `verify` read a data directory or a backup, and never write."""
+"""`metastore inspect` reads a data directory or a backup, and never writes."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -7,6 +7,7 @@ from typing import Any
 import click
 
 from metastore.cli.exit_codes import ExitCode, fail
+from metastore.cli.folder import refuse_folder
 from metastore.cli.terminal.outputs import InputPath
 from metastore.cli.terminal.printing import (
     TABLE,
@@ -22,24 +23,57 @@ from metastore.node.settings.schema import parse_cluster_id
 
 
 @click.command(
-    epilog="Exit codes: 0 shown, 1 the data are damaged (see `verify`), 3 the data could not be "
-    "read, a node uses the directory, or the engine is not installed."
+    epilog="Exit codes: 0 shown or sound (warnings included), 1 damaged, 3 a file could not be "
+    "read, there was no room for temporary files, a node uses the directory, or its engine is not "
+    "installed."
 )
-@click.argument("data_dir", type=click.Path(exists=True, file_okay=False, path_type=Path))
+@click.argument("path", metavar="DATA_DIR|FILE", type=InputPath(dir_okay=True))
 @number_option("--from", "first", metavar="INDEX", help="Show log entries from this index on.")
 @number_option("--to", "last", metavar="INDEX", help="Show log entries up to this index.")
 @click.option("--keys", is_flag=True, help="Show all current keys as well.")
+@click.option("--verify", is_flag=True, help="Check all data instead of showing them.")
+@click.option("--cluster-id", metavar="NAME", help="The cluster id that --verify expects.")
+@click.option("--node-id", type=int, metavar="ID", help="The node id that --verify expects.")
 @output_option
-def inspect(data_dir: Path, first: int, last: int, keys: bool, output: str) -> None:
+@click.pass_context
+def inspect(
+    ctx: click.Context,
+    path: Path,
+    first: int,
+    last: int,
+    keys: bool,
+    verify: bool,
+    cluster_id: str | None,
+    node_id: int | None,
+    output: str,
+) -> None:
     """Show the data directory of a stopped node: identity, votes, snapshots, log entries, leases
     and sessions.
 
     \b
     metastore inspect /var/lib/metastore --from 1200 --keys
+    metastore inspect --verify /var/lib/metastore
+    metastore inspect --verify monday.backup
+
+    With --verify, the command checks the log, the snapshots and the state. It prints the first
+    damaged place of each part with its file and byte or its index. It repairs nothing and writes
+    nothing. A backup FILE is always verified.
     """
+    refuse_folder(ctx, path)
+    if verify or path.is_file():
+        if first or last or keys:
+            ctx.fail("--from, --to and --keys work only on a data directory, and without --verify")
+        _verify(path, cluster_id, node_id, output)
+    else:
+        if cluster_id is not None or node_id is not None:
+            ctx.fail("--cluster-id and --node-id need --verify")
+        _show(path, Selection(first, last, keys), output)
+
+
+def _show(data_dir: Path, selection: Selection, output: str) -> None:
     try:
         with progress_bar() as show:
-            for kind, fields in inspect_directory(data_dir, Selection(first, last, keys), show):
+            for kind, fields in inspect_directory(data_dir, selection, show):
                 if output != TABLE:
                     write_item({"kind": kind, **fields}, output)
                     continue
@@ -73,25 +107,7 @@ def _value(value: Any) -> str:
     return f"[{', '.join(map(str, value))}]" if isinstance(value, list | tuple) else str(value)
 
 
-@click.command(
-    epilog="Exit codes: 0 sound (warnings included), 1 damaged, 3 not verified: a file could not "
-    "be read, there was no room for temporary files, a node runs in the directory, or its engine "
-    "is not installed."
-)
-@click.argument("path", metavar="DATA_DIR|FILE", type=InputPath(dir_okay=True))
-@click.option("--cluster-id", metavar="NAME", help="The expected cluster id.")
-@click.option("--node-id", type=int, metavar="ID", help="The expected node id.")
-@output_option
-def verify(path: Path, cluster_id: str | None, node_id: int | None, output: str) -> None:
-    """Check the log, the snapshots and the state of a stopped node, or a backup FILE.
-
-    The command prints the first damaged place of each part with its file and byte or its index. It
-    repairs nothing and writes nothing.
-
-    \b
-    metastore verify /var/lib/metastore
-    metastore verify monday.backup
-    """
+def _verify(path: Path, cluster_id: str | None, node_id: int | None, output: str) -> None:
     expected_id = None if cluster_id is None else parse_cluster_id(cluster_id)
     found = {Integrity.SOUND}
     try:

@@ -9,7 +9,7 @@ import click
 
 from metastore.cli.etcd.etcd_mapping import initial_members_of
 from metastore.cli.exit_codes import ExitCode, fail, warn
-from metastore.cli.folder import keep_stopped, remember
+from metastore.cli.folder import keep_stopped, refuse_folder, remember
 from metastore.cli.options import global_options
 from metastore.cli.terminal.outputs import InputPath
 from metastore.cli.terminal.printing import progress_bar
@@ -265,6 +265,7 @@ def recover(ctx: click.Context, data_dir: Path, node_id: int, force: bool, yes: 
     Writes that are not on this disk are lost. All other members are removed permanently.
     Afterwards, start the node and add new members.
     """
+    refuse_folder(ctx, data_dir)
     if (folder := global_options(ctx).folder) is not None:
         keep_stopped(ctx, folder)
     try:

@@ -118,6 +118,12 @@ def test_a_common_option_after_the_command_gets_a_hint(command: list[str]) -> No
     assert "No such option" in unknown.stderr
 
 
+def test_the_help_lists_the_commands_for_applications_before_those_for_operators() -> None:
+    text = CliRunner().invoke(cli, ["--help"]).stdout
+    marks = ("Develop an application:", "\n  jobs ", "Run a cluster:", "\n  serve ")
+    assert sorted(marks, key=text.index) == [*marks]
+
+
 def test_the_guide_names_every_command() -> None:
     guide = (GUIDE / "commands.md").read_text()
     names = cli.list_commands(click.Context(cli))

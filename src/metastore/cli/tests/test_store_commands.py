@@ -105,32 +105,32 @@ def answer_hashes(cluster: Any, hashes: list[Any]) -> None:
     cluster.answers[schema.Op.HASH] = lambda _: hashes.pop(0) if len(hashes) > 1 else hashes[0]
 
 
-def test_hash_compares_every_node_at_one_revision(make_cluster: Any, run: Run) -> None:
+def test_check_hash_compares_every_node_at_one_revision(make_cluster: Any, run: Run) -> None:
     cluster = make_cluster(2, leader_id=1)
     endpoints = ("--endpoints", cluster[1].address)
     behind = [schema.Code.OUT_OF_RANGE, schema.FUTURE_REVISION]
     answer_hashes(cluster, [[0, 9, 0xAB, -1, 9], behind, [0, 9, 0xAB, -1, 9]])
-    found = run(*endpoints, "hash")
+    found = run(*endpoints, "check", "--hash")
     assert found.exit_code == 0
     assert "all 2 nodes agree at revision 9" in found.stdout
     assert found.stdout.count("000000ab") == 2
     assert {operations[0] for _, operations in cluster[2].requests} == {(schema.Op.HASH, 9)}
 
 
-def test_hash_exits_with_1_if_nodes_differ_and_with_3_if_a_node_was_not_compared(
+def test_check_hash_exits_with_1_if_nodes_differ_and_with_3_if_a_node_was_not_compared(
     make_cluster: Any, run: Run
 ) -> None:
     cluster = make_cluster(2, leader_id=1)
     endpoints = ("--endpoints", cluster[1].address, "--timeout", "0.3")
     answer_hashes(cluster, [[0, 9, 1, -1, 9], [0, 9, 2, -1, 9]])
-    found = run(*endpoints, "hash", "--rev", "9")
+    found = run(*endpoints, "check", "--hash", "--rev", "9")
     assert (found.exit_code, "the nodes differ at revision 9" in found.stderr) == (1, True)
     answer_hashes(cluster, [[schema.Code.OUT_OF_RANGE, schema.FUTURE_REVISION]])
-    found = run(*endpoints, "hash", "--rev", "9")
+    found = run(*endpoints, "check", "--hash", "--rev", "9")
     assert (found.exit_code, "has not reached revision 9" in found.stderr) == (3, True)
     answer_hashes(cluster, [[schema.Code.OUT_OF_RANGE, schema.COMPACTED]])
-    assert run(*endpoints, "hash", "--rev", "9").exit_code == 1
+    assert run(*endpoints, "check", "--hash", "--rev", "9").exit_code == 1
     answer_hashes(cluster, [[0, 9, 1, -1, 9]])
     cluster[2].stop()
-    found = run(*endpoints, "hash", "--rev", "9")
+    found = run(*endpoints, "check", "--hash", "--rev", "9")
     assert (found.exit_code, "node 2 was not compared" in found.stderr) == (3, True)

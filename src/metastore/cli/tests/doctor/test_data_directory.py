@@ -47,7 +47,7 @@ def test_damage_is_an_error_with_the_next_step(segment: Path, tmp_path: Path) ->
     segment.write_bytes(data)
     (found,) = check_directory(tmp_path)
     assert found.severity == ERROR
-    assert f"`metastore verify {tmp_path}`" in found.advice
+    assert f"`metastore inspect --verify {tmp_path}`" in found.advice
 
 
 def test_a_directory_without_an_identity_is_an_error(tmp_path: Path) -> None:

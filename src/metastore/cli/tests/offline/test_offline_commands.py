@@ -33,7 +33,7 @@ def test_a_restored_backup_can_be_verified_and_inspected(backup: Path, tmp_path:
     assert made.exit_code == 0, made.output
     assert "node 1 of cluster 'new', 2 keys, revision 3" in made.stdout
     assert "start it with --cluster-id new --engine memory" in made.stdout
-    sound = run("verify", tmp_path / "data", "--cluster-id", "new", "--node-id", 1)
+    sound = run("inspect", "--verify", tmp_path / "data", "--cluster-id", "new", "--node-id", 1)
     assert sound.exit_code == 0, sound.output
     assert all(line.startswith("sound ") for line in sound.stdout.splitlines())
     shown = run("inspect", tmp_path / "data", "--keys")
@@ -141,7 +141,7 @@ def test_restore_refuses_a_damaged_backup_and_verify_reports_the_damage(
 ) -> None:
     backup.write_bytes(backup.read_bytes()[:-3])
     assert restore(backup, tmp_path / "data").exit_code == 1
-    found = run("verify", backup)
+    found = run("inspect", "--verify", backup)
     assert found.exit_code == 1
     assert f"the file ends too early, at byte {backup.stat().st_size}" in found.stdout
 
@@ -155,8 +155,8 @@ def test_an_unreadable_file_causes_exit_code_3_and_is_not_reported_as_damaged(
         file.unlink()
         file.symlink_to("/proc/self/mem")  # every read fails, for root as well
     for done in (
-        run("verify", backup),
-        run("verify", tmp_path / "data"),
+        run("inspect", "--verify", backup),
+        run("inspect", "--verify", tmp_path / "data"),
         run("inspect", tmp_path / "data"),
         run("convert", backup, tmp_path / "made"),
         restore(backup, tmp_path / "made"),
@@ -170,17 +170,23 @@ def test_verify_and_inspect_exit_with_1_for_wrong_data_and_with_3_for_data_in_us
     backup: Path, tmp_path: Path
 ) -> None:
     restore(backup, tmp_path / "data")
-    assert run("verify", tmp_path / "data", "--node-id", 2).exit_code == 1
-    assert run("verify", tmp_path).exit_code == 1
+    assert run("inspect", "--verify", tmp_path / "data", "--node-id", 2).exit_code == 1
+    assert run("inspect", "--verify", tmp_path).exit_code == 1
     assert run("inspect", tmp_path).exit_code == 1
     import fcntl
 
     with (tmp_path / "data" / "lock").open("rb") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        for command in ("verify", "inspect"):
-            refused = run(command, tmp_path / "data")
+        for options in ([], ["--verify"]):
+            refused = run("inspect", tmp_path / "data", *options)
             assert refused.exit_code == 3
             assert "stop that node first" in refused.stderr
+
+
+def test_inspect_refuses_options_that_would_have_no_effect(backup: Path, tmp_path: Path) -> None:
+    assert run("inspect", backup, "--keys").exit_code == 2
+    assert run("inspect", tmp_path, "--verify", "--from", 3).exit_code == 2
+    assert "need --verify" in run("inspect", tmp_path, "--node-id", 1).stderr
 
 
 def test_recover_reports_a_recovered_node_even_if_a_later_step_fails(

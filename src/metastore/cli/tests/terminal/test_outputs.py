@@ -89,7 +89,7 @@ def test_convert_can_write_an_etcd_snapshot_to_the_standard_output(folder: Path)
     done = command("convert", "backup", "-")
     assert done.exit_code == 0, done.stderr
     (folder / "snapshot").write_bytes(done.stdout_bytes)
-    assert command("verify", "snapshot").exit_code == 0
+    assert command("inspect", "snapshot").exit_code == 0
     assert not (folder / "-").exists()
 
 
@@ -104,7 +104,7 @@ def test_output_to_a_symbolic_link_keeps_the_link_and_a_directory_is_refused(fol
     (folder / "link").symlink_to("real")
     assert command("convert", "backup", "link").exit_code == 0
     assert (folder / "link").is_symlink()
-    assert command("verify", "real").exit_code == 0
+    assert command("inspect", "real").exit_code == 0
     for words in (("backup",), ("convert", "backup"), ("secret", "create")):
         refused = command(*words, folder)
         assert (refused.exit_code, "is a directory" in refused.stderr) == (2, True)
@@ -131,10 +131,10 @@ def test_load_can_print_acknowledged_keys_to_the_standard_output(run: Any, tmp_p
     assert os.listdir(tmp_path) == []
 
 
-@pytest.mark.parametrize("name", ["verify", "restore", "convert"])
+@pytest.mark.parametrize("name", ["inspect", "restore", "convert"])
 def test_a_fifo_as_input_is_refused_since_it_can_be_read_only_once(folder: Path, name: str) -> None:
     os.mkfifo(folder / "fifo")
-    more = {"convert": ["made"], "verify": []}
+    more = {"convert": ["made"], "inspect": []}
     new = ["--data-dir", "made", "--cluster-id", "new", "--node-id", 1]
     refused = command(name, "fifo", *more.get(name, new))
     assert refused.exit_code == 2
