@@ -5,12 +5,12 @@ node can start meanwhile, but a second tool can read as well. A tool that change
 takes an exclusive lock with `alone`.
 """
 
-import fcntl
 import os
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
 
+from metastore.base import file_locks
 from metastore.engines.contract import StorageDamaged, StorageFailed
 from metastore.engines.rocksdb.binding import EngineMissing
 from metastore.node.offline.contents import Contents, MemoryContents, Progress
@@ -42,15 +42,13 @@ def held(path: Path, *, alone: bool = False) -> Iterator[None]:
         yield
         return
     try:
-        try:
-            fcntl.flock(descriptor, (fcntl.LOCK_EX if alone else fcntl.LOCK_SH) | fcntl.LOCK_NB)
-        except BlockingIOError:
+        if not file_locks.try_lock(descriptor, shared=not alone):
             holder = os.pread(descriptor, 32, 0).decode(errors="replace").strip() or "unknown"
             raise DataDirectoryLocked(
                 f"{path} is in use by process {holder}, so its files can change at any time; "
                 "stop that node first (for a copy of a running node's data there is `metastore "
                 "backup`)"
-            ) from None
+            )
         yield
     finally:
         os.close(descriptor)

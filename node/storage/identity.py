@@ -9,7 +9,6 @@ refuses it (membership/registration.py). Each has an exit code.
 """
 
 import errno
-import fcntl
 import json
 import os
 import secrets
@@ -21,7 +20,7 @@ from dataclasses import asdict, astuple, replace
 from pathlib import Path
 from typing import Any
 
-from metastore.base import system
+from metastore.base import file_locks, system
 from metastore.base.decoding import checked
 from metastore.base.private_files import keep_mode
 from metastore.base.quick_dataclass import quick_dataclass
@@ -237,7 +236,7 @@ class DataDirectory:
     def close(self) -> None:
         """Releases the lock. Further calls have no effect."""
         if self._lock_file >= 0:
-            fcntl.flock(self._lock_file, fcntl.LOCK_UN)  # a new child may still have a copy
+            file_locks.unlock(self._lock_file)
             os.close(self._lock_file)
             self._lock_file = -1
 
@@ -328,13 +327,6 @@ def _lock(path: Path) -> int:
         _lock_after_readers(descriptor, path)
         os.ftruncate(descriptor, 0)
         os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
-    except BlockingIOError:
-        holder = os.pread(descriptor, 32, 0).decode(errors="replace").strip() or "unknown"
-        os.close(descriptor)
-        raise DataDirectoryLocked(
-            f"data directory {path} is in use by process {holder}; stop that node, or give this "
-            "one a data_dir of its own"
-        ) from None
     except BaseException:
         os.close(descriptor)
         raise
@@ -342,18 +334,19 @@ def _lock(path: Path) -> int:
 
 
 def _lock_after_readers(descriptor: int, path: Path) -> None:
-    """Takes the lock. Raises BlockingIOError if another node has it.
+    """Takes the lock. Raises DataDirectoryLocked if another node has it.
 
     Waits for commands that only read the directory. Otherwise, a `metastore doctor` at the wrong
     moment would end the node with an exit code after which no supervisor restarts it."""
     deadline = time.monotonic() + READERS_S_MAX
-    while True:
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            return
-        except BlockingIOError:
-            fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)  # fails if a node has the lock
-            fcntl.flock(descriptor, fcntl.LOCK_UN)
+    while not file_locks.try_lock(descriptor):
+        if not file_locks.try_lock(descriptor, shared=True):  # only a node excludes readers
+            holder = os.pread(descriptor, 32, 0).decode(errors="replace").strip() or "unknown"
+            raise DataDirectoryLocked(
+                f"data directory {path} is in use by process {holder}; stop that node, or give "
+                "this one a data_dir of its own"
+            )
+        file_locks.unlock(descriptor)
         if time.monotonic() >= deadline:
             raise DataDirectoryLocked(
                 f"data directory {path} is being read by a command such as `metastore inspect`; "

@@ -9,11 +9,10 @@ import re
 import secrets
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from fcntl import LOCK_EX, LOCK_NB, flock
 from pathlib import Path
 from typing import BinaryIO
 
-from metastore.base import system
+from metastore.base import file_locks, system
 from metastore.base.private_files import keep_mode, opener
 
 UNFINISHED = ".unfinished"  # a temporary file is named TARGET.xxxxxxxx.unfinished (8 hex digits)
@@ -55,7 +54,7 @@ def _new_file(target: Path) -> tuple[Path, BinaryIO]:
         path = target.with_name(f"{target.name}.{secrets.token_hex(4)}{UNFINISHED}")
         file = open(path, "xb+", opener=opener)  # noqa: SIM115
         with suppress(OSError):  # without locks in the file system, no process removes such files
-            flock(file, LOCK_EX)
+            file_locks.lock(file.fileno())
         if path.exists():
             return path, file
         file.close()  # another process removed the file before the lock was set
@@ -65,8 +64,8 @@ def _remove_left_over(target: Path) -> None:
     name = re.compile(re.escape(target.name) + r"\.[0-9a-f]{8}" + re.escape(UNFINISHED))
     for path in target.parent.iterdir():
         if name.fullmatch(path.name):
-            # An OSError means that another process still writes the file or has just renamed it, or
-            # that the file system has no locks.
+            # An OSError means that another process has just renamed the file, or that the file
+            # system has no locks.
             with suppress(OSError), path.open("rb+") as file:
-                flock(file, LOCK_EX | LOCK_NB)
-                path.unlink()
+                if file_locks.try_lock(file.fileno()):
+                    path.unlink()

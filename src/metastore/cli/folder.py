@@ -1,6 +1,5 @@
 """The option `--dir`, with which commands work on a folder of `metastore.open`, and `stop`."""
 
-import fcntl
 import os
 import shlex
 import socket
@@ -9,6 +8,7 @@ from pathlib import Path
 
 import click
 
+from metastore.base import file_locks
 from metastore.cli.exit_codes import fail, warn
 from metastore.cli.options import global_options
 from metastore.client.errors import NodeStopped
@@ -95,14 +95,11 @@ def keep_stopped(ctx: click.Context, folder: Path) -> None:
     """Stops the node. Until the command ends, the programs that use the folder cannot start it."""
     lock = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     ctx.call_on_close(lambda: os.close(lock))
-    while True:
-        try:
-            return fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            if stop_node(folder) is None:
-                time.sleep(POLL_INTERVAL_S)
-            else:
-                warn("the node was stopped; the programs that use the folder start it again later")
+    while not file_locks.try_lock(lock):
+        if stop_node(folder) is None:
+            time.sleep(POLL_INTERVAL_S)
+        else:
+            warn("the node was stopped; the programs that use the folder start it again later")
 
 
 def stop_node(folder: Path) -> list[int] | None:

@@ -5,7 +5,6 @@ node ends. A thread waits for this end, so a member of a cluster comes back even
 only to other nodes.
 """
 
-import fcntl
 import logging
 import os
 import select
@@ -20,6 +19,7 @@ from pathlib import Path
 from weakref import WeakSet
 
 from metastore import __version__
+from metastore.base import file_locks
 from metastore.base.system import peer_process_id
 from metastore.client.errors import BindFailed, MetastoreError, NodeStopped, SettingsInvalid
 from metastore.client.leases.lease_state import LeaseState
@@ -231,15 +231,13 @@ def _turn(folder: Path) -> Iterator[bool]:
             status = folder.stat()
             os.fchown(descriptor, status.st_uid, status.st_gid)
         try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except OSError as error:
-            has_turn = not isinstance(error, BlockingIOError)
-        else:
+            has_turn = file_locks.try_lock(descriptor)
+        except OSError:  # the file system has no locks
             has_turn = True
         yield has_turn
     finally:
         with suppress(OSError):
-            fcntl.flock(descriptor, fcntl.LOCK_UN)  # a forked process may have a copy
+            file_locks.unlock(descriptor)
         os.close(descriptor)
 
 

@@ -7,7 +7,6 @@ The process works inside the folder, with relative paths. If somebody deletes or
 and opens a new one with the same name, this node cannot write into it.
 """
 
-import fcntl
 import gc
 import json
 import os
@@ -20,6 +19,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
+from metastore.base import file_locks
 from metastore.base.private_files import DIRECTORY_MODE
 from metastore.embedded import files
 
@@ -75,8 +75,7 @@ def _lock() -> int:
     lock = os.open(".", os.O_RDONLY | os.O_DIRECTORY)  # somebody could delete a lock file
     deadline = time.monotonic() + LOCK_S_MAX
     while time.monotonic() < deadline:
-        with suppress(BlockingIOError):
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        if file_locks.try_lock(lock):
             return lock
         if files.connect_or_none(Path()) is not None:
             sys.exit()

@@ -6,7 +6,6 @@ version is written to a temporary file under a lock and then renamed. A reader t
 an incomplete file. This module starts no processes.
 """
 
-import fcntl
 import json
 import os
 import secrets
@@ -14,6 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
+from metastore.base import file_locks
 from metastore.base.private_files import keep_mode
 from metastore.transport.addresses import NodeAddress, parse_node_address
 from metastore.transport.free_ports import HOST, PORTS_PER_NODE, is_free
@@ -148,7 +148,7 @@ def update(directory: Path, pids: Mapping[int, int], removed_id: int = 0) -> Clu
     """Writes process ids, by node id, to cluster.json, and deletes the node `removed_id` from it.
     A lock makes this safe if another --start runs."""
     with (directory / ".cluster.lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+        file_locks.lock(lock.fileno())
         layout = read(directory)
         if layout is None:
             raise LayoutFailed(f"{directory}/cluster.json was deleted")
