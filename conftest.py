@@ -1,6 +1,5 @@
 """Settings for all tests of this repository."""
 
-import gc
 import os
 import signal
 import tempfile
@@ -38,22 +37,6 @@ quick_dataclass.enforces_frozen = True
 system.allow_descriptors(1024)  # as on Linux; macOS starts with 256
 if len(tempfile.gettempdir()) > 20:  # as on macOS; tests put Unix sockets into tmp_path
     os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", "/tmp")
-
-
-def pytest_collectstart() -> None:
-    gc.disable()  # nearly all objects of this phase stay
-
-
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Tests that rarely wait come last. The seeds of run_tests.py use the pauses of the others."""
-    busy = {"documentation", "frameworks", "node", "sabotaging", "scripts", "simulator", "systems"}
-    items.sort(key=lambda item: not busy.isdisjoint(item.nodeid.partition("::")[0].split("/")))
-
-
-def pytest_collection_finish() -> None:
-    gc.freeze()  # or every full collection scans the objects of thousands of tests
-    gc.set_threshold(10_000)  # the default of 700 slows down the simulations
-    gc.enable()
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

@@ -4,13 +4,9 @@ import sys
 
 from metastore.base.private_files import make_new_files_private
 from metastore.base.standard_streams import open_missing_streams
-from metastore.node import gc_tuning
+from metastore.node.process import main
 
 if __name__ == "__main__":
     open_missing_streams()
     make_new_files_private()
-    gc_tuning.disable_while_loading()
-
-    from metastore.node.process import main
-
     sys.exit(main())

@@ -1,6 +1,6 @@
 """Excludes the state of a node from Python's garbage collector.
 
-process.py uses this module around the start. system_environment.py uses this module when a snapshot
+opening.py uses this module around the start. system_environment.py uses this module when a snapshot
 was saved or has replaced the state, and during a large delete. Reference counting frees nearly all
 objects of a node, and the collector only finds reference cycles. A full collection examines the
 dict of all keys, and all threads must wait. With a million keys, a full collection took 140 to
@@ -14,8 +14,8 @@ import gc
 def disable_while_loading() -> None:
     """Disables the collector until freeze_and_enable is called.
 
-    Modules and a state that are being loaded contain no garbage. The collector would examine
-    them again each time they have grown by a quarter."""
+    A state that is being loaded contains no garbage. The collector would examine it again each
+    time it has grown by a quarter."""
     gc.disable()
 
 

@@ -7,7 +7,6 @@ The process works inside the folder, with relative paths. If somebody deletes or
 and opens a new one with the same name, this node cannot write into it.
 """
 
-import gc
 import json
 import os
 import signal
@@ -41,7 +40,6 @@ class StillRefused(Exception):
 def main(folder: Path, inherited: list[int]) -> NoReturn:
     """`inherited` has the lock and the control socket if this process replaces another node."""
     start = files.Start(*json.loads(os.environ.pop(files.START_VARIABLE)))
-    gc.disable()  # until the node has opened; see node/gc_tuning.py
     os.umask(0o077)
     signal.pthread_sigmask(signal.SIG_SETMASK, [])
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)

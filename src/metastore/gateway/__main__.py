@@ -1,6 +1,5 @@
 """Runs `python -m metastore.gateway`, which serves the etcd API of one node. See process.py."""
 
-import gc
 import os
 import signal
 
@@ -27,11 +26,8 @@ if __name__ == "__main__":
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     open_missing_streams()  # before gRPC is loaded, which opens file descriptors
     make_new_files_private()
-    gc.disable()  # modules contain no garbage, so each collection would only delay the start
     _import_aiohttp()
 
     from metastore.gateway.process import main
 
-    gc.freeze()
-    gc.enable()
     main()

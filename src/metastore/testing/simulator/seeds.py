@@ -3,13 +3,12 @@
 Uses run.py. The report of a failing seed contains the command that replays it.
 """
 
-import gc
 import logging
 import multiprocessing
 import os
+import signal
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
 
 from metastore.testing.simulator.options import Options, draw
 from metastore.testing.simulator.run import Run, RunResult
@@ -60,32 +59,21 @@ def play(seed: int | str) -> RunResult:
     return Run(seed, options=draw(seed)).play()
 
 
-def _play_and_collect(play: Callable[[int], RunResult], seed: int) -> RunResult:
-    """Plays one seed and then collects garbage. The objects of a run become garbage only when the
-    run ends. Collecting earlier would cost a tenth of the time."""
-    outcome = play(seed)
-    gc.collect()
-    return outcome
-
-
 def play_all(
     seeds: Sequence[int], workers: int = 1, play: Callable[[int], RunResult] = play
 ) -> Iterator[RunResult]:
     """Yields the outcomes as they become available. With several workers, their order is arbitrary.
     Closing the generator ends the workers."""
     with multiprocessing.get_context("fork").Pool(max(1, workers), _begin_worker) as pool:
-        yield from pool.imap_unordered(partial(_play_and_collect, play), seeds, chunksize=4)
+        yield from pool.imap_unordered(play, seeds, chunksize=4)
 
 
 def _begin_worker() -> None:
     """Ignores SIGINT in a worker. The parent process handles the interrupt and ends the workers."""
-    import signal
 
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     os.nice(1)
     logging.getLogger("metastore.client").setLevel(logging.ERROR)  # faults cause many warnings
-    gc.freeze()  # or the collection after each seed examines all modules
-    gc.disable()
 
 
 def failures(outcomes: Iterable[RunResult]) -> Iterator[str]:
