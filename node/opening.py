@@ -10,6 +10,10 @@ from typing import TYPE_CHECKING, cast
 
 from metastore import __version__
 from metastore.engines.durable_log import DurableLog
+from metastore.engines.memory.store import MemoryStore
+from metastore.engines.memory.wal import WriteAheadLog
+from metastore.engines.rocksdb.binding import EngineMissing
+from metastore.engines.rocksdb.store import RocksStore
 from metastore.engines.store import Store
 from metastore.node import gc_tuning, logs
 from metastore.node.access.node_keys import NodeSecurity, read_security
@@ -17,17 +21,18 @@ from metastore.node.etcd_gateway import GatewayProcess, check_installed, command
 from metastore.node.logs import Logger
 from metastore.node.member_record import MemberRecord
 from metastore.node.membership.enrollment import alone_or_none
+from metastore.node.runtime.loop import NodeLoop
+from metastore.node.runtime.node import Node
+from metastore.node.runtime.system_environment import Sockets, SystemEnvironment
 from metastore.node.settings.checks import with_node_id
 from metastore.node.settings.schema import NodeSettingsInvalid, PackageMissing, Settings
 from metastore.node.storage.identity import IDENTITY_FILE, DataDirectory, open_data_directory
+from metastore.node.storage.rocksdb_log_check import check_database
 from metastore.transport.addresses import check_listening
 
 if TYPE_CHECKING:
     from metastore.base.tls import Tls
     from metastore.node.monitoring.metrics_server import MetricsServer
-    from metastore.node.runtime.loop import NodeLoop
-    from metastore.node.runtime.node import Node
-    from metastore.node.runtime.system_environment import Sockets
 
 DIRECTORY_CHECK_TICKS = 10  # between two checks of the data directory and its free space
 INSTALL_HINT = "pip install metastore-raft[rocksdb]"
@@ -85,9 +90,6 @@ def open_engine(settings: Settings, directory: DataDirectory) -> tuple[Store, Du
     StorageFailed if the data cannot be opened."""
     if settings.engine == "rocksdb":
         return _open_rocksdb(settings, directory)
-    from metastore.engines.memory.store import MemoryStore
-    from metastore.engines.memory.wal import WriteAheadLog
-
     log = directory.path / "wal"
     directory.check_log(log)
     store = MemoryStore(directory.path / "snapshots", node_id=settings.node_id)
@@ -95,10 +97,6 @@ def open_engine(settings: Settings, directory: DataDirectory) -> tuple[Store, Du
 
 
 def _open_rocksdb(settings: Settings, directory: DataDirectory) -> tuple[Store, DurableLog]:
-    from metastore.engines.rocksdb.binding import EngineMissing
-    from metastore.engines.rocksdb.store import RocksStore
-    from metastore.node.storage.rocksdb_log_check import check_database
-
     path = directory.path / "rocksdb"
     directory.check_log(path / "database")  # the snapshots beside it are no log
     try:
@@ -119,7 +117,7 @@ def open_loops(
     settings: Settings,
     directory: DataDirectory,
     security: NodeSecurity | None,
-) -> Iterator["NodeLoop"]:
+) -> Iterator[NodeLoop]:
     """Opens the node and yields its loop, which the caller must run or end.
 
     The first loop of a node without data only asks for its place in a cluster. Its id and the
@@ -143,12 +141,8 @@ def _open_loop(
     directory: DataDirectory,
     security: NodeSecurity | None,
     initial_members: Sequence[MemberRecord],
-) -> "NodeLoop":
+) -> NodeLoop:
     gc_tuning.disable_while_loading()
-    from metastore.node.runtime.loop import NodeLoop
-    from metastore.node.runtime.node import Node
-    from metastore.node.runtime.system_environment import SystemEnvironment
-
     logger = logs.get_logger(node_id=settings.node_id)
     store, raft_log = open_engine(settings, directory)
     with ExitStack() as undo:
@@ -182,12 +176,12 @@ def _metrics_tls_or_none(settings: Settings) -> "Tls | None":
     cert_file, key_file = settings.metrics_cert_file, settings.metrics_key_file
     if not settings.metrics or cert_file is None or key_file is None:
         return None
-    from metastore.base.tls import Tls, TlsFiles
+    from metastore.base.tls import Tls, TlsFiles  # most nodes never load `ssl`
 
     return Tls(TlsFiles(cert_file=cert_file, key_file=key_file))
 
 
-def make_metrics_server(settings: Settings, loop: "NodeLoop", logger: Logger) -> "MetricsServer":
+def make_metrics_server(settings: Settings, loop: NodeLoop, logger: Logger) -> "MetricsServer":
     """Returns the server for the metrics of the node, a context manager. Raises ListenFailed."""
     # Most nodes serve no metrics, and asyncio takes some megabytes.
     from metastore.node.monitoring.metrics_server import MetricsServer
@@ -198,13 +192,13 @@ def make_metrics_server(settings: Settings, loop: "NodeLoop", logger: Logger) ->
 
 def make_gateway(
     settings: Settings,
-    loop: "NodeLoop",
+    loop: NodeLoop,
     logger: Logger,
     on_ready: Callable[[], None] = lambda: None,
 ) -> GatewayProcess:
     """Returns the etcd gateway of the node, a context manager that keeps it running."""
     command = command_of(settings, loop.node.sockets.with_ports(settings.binds))
-    private_id = cast("Sockets", loop.node.sockets).clients.private_id
+    private_id = cast(Sockets, loop.node.sockets).clients.private_id
     gateway = GatewayProcess(
         command,
         logger,
@@ -230,12 +224,12 @@ def log_start(settings: Settings, directory: DataDirectory, logger: Logger) -> N
     )
 
 
-def directory_check(directory: DataDirectory) -> Callable[["Node"], None]:
+def directory_check(directory: DataDirectory) -> Callable[[Node], None]:
     """Returns a function for NodeLoop.run. It checks regularly that the data directory still
     exists, and how much space is free."""
     checked_tick = 0
 
-    def check(node: "Node") -> None:
+    def check(node: Node) -> None:
         nonlocal checked_tick
         if node.ticks.count >= checked_tick + DIRECTORY_CHECK_TICKS:
             checked_tick = node.ticks.count

@@ -17,18 +17,16 @@ from collections.abc import Callable, Mapping, MutableMapping, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
 from types import FrameType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from metastore.base import log_lines, system
 from metastore.base.service_manager import WATCHDOG_SHARE, ServiceManager
 from metastore.node import logs, opening
 from metastore.node.exit_codes import NodeExitCode, describe
+from metastore.node.runtime.loop import NodeLoop
 from metastore.node.runtime.node import Node
 from metastore.node.settings.schema import NodeSettingsInvalid, Settings
 from metastore.node.settings.sources import from_flags, parse_flags, unknown_variables
-
-if TYPE_CHECKING:
-    from metastore.node.runtime.loop import NodeLoop
 
 WAITING_S = 10.0  # between two requests for more time while the node is not ready
 
@@ -138,7 +136,7 @@ def log_failure(error: Exception, settings: Settings | None = None) -> NodeExitC
 def run_node(
     settings: Settings,
     variables: MutableMapping[str, str],
-    on_open: Callable[["NodeLoop"], None] = lambda loop: None,
+    on_open: Callable[[NodeLoop], None] = lambda loop: None,
 ) -> NodeExitCode:
     """Runs the node until SIGTERM or SIGINT. Calls `on_open` when the sockets listen, and again if
     the node is opened a second time. Raises the errors that exit_codes.py describes."""

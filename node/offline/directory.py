@@ -14,6 +14,7 @@ from metastore.base import file_locks
 from metastore.engines.contract import StorageDamaged, StorageFailed
 from metastore.engines.rocksdb.binding import EngineMissing
 from metastore.node.offline.contents import Contents, MemoryContents, Progress
+from metastore.node.offline.rocksdb_contents import open_rocksdb
 from metastore.node.storage.identity import (
     IDENTITY_FILE,
     LOCK_FILE,
@@ -93,8 +94,6 @@ def open_contents(path: Path, engine: str, progress: Progress) -> AbstractContex
     """Opens the contents of a data directory that no node uses. Raises what the methods of Contents
     raise, and EngineMissing if the binding for RocksDB is not installed."""
     if engine == "rocksdb":
-        from metastore.node.offline.rocksdb_contents import open_rocksdb
-
         return open_rocksdb(path / "rocksdb", progress)
     return nullcontext(MemoryContents(path, progress))
 

@@ -19,6 +19,7 @@ from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.engines.meta_rows import MetaRow
+from metastore.engines.rocksdb.store import RocksStore
 from metastore.engines.sessions import REPLY_ROW, SESSION_ROW
 from metastore.engines.snapshots.snapshot_format import (
     SnapshotHeader,
@@ -217,8 +218,6 @@ def opened_engine(data_dir: Path, identity: Identity) -> Iterator[tuple[Store, D
     StorageFailed or EngineMissing."""
     folder = data_dir / LOG_FOLDERS[identity.engine]
     if identity.engine == "rocksdb":
-        from metastore.engines.rocksdb.store import RocksStore
-
         with closing(RocksStore(folder, node_id=identity.node_id)) as database:
             yield database, database.raft_log
     else:

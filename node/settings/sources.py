@@ -5,8 +5,10 @@ docs/operations/settings.md are generated from the schema. So there is almost no
 settings here.
 """
 
+import tomllib
 from collections.abc import Mapping, Sequence
 from dataclasses import MISSING, Field
+from difflib import get_close_matches
 from pathlib import Path
 from types import UnionType
 from typing import Any, get_args
@@ -123,8 +125,6 @@ def parse_flags(argv: Sequence[str]) -> dict[str, Any]:
 
 def read_file(path: Path) -> dict[str, Any]:
     """Returns the raw values of a TOML file. Raises NodeSettingsInvalid."""
-    import tomllib  # slow to load, and many nodes have no file
-
     try:
         with path.open("rb") as file:
             return tomllib.load(file)
@@ -159,8 +159,6 @@ def _read_environment(environment: Mapping[str, str]) -> dict[str, str]:
 def _parse(source: str, key: str, raw: object) -> Any:
     entry = next((entry for entry in schema() if entry.name == key), None)
     if entry is None:
-        from difflib import get_close_matches  # slow to load
-
         names = [entry.name for entry in schema()]
         similar = get_close_matches(key, names, n=1)
         examples = f", such as {similar[0]}" if similar else f": {', '.join(names)}"

@@ -74,8 +74,8 @@ def run_with(
             )
             return loop.node
 
-        monkeypatch.setattr("metastore.node.runtime.node.Node", make_node)
-        monkeypatch.setattr("metastore.node.runtime.loop.NodeLoop", lambda node: loop)
+        monkeypatch.setattr(opening, "Node", make_node)
+        monkeypatch.setattr(opening, "NodeLoop", lambda node: loop)
         return process.main(["--node-id", "1", "--data-dir", str(data_dir), *ANY_PORTS]), data_dir
 
     return run
@@ -354,7 +354,6 @@ from metastore.node import process
 from metastore.node.runtime import loop, system_environment
 import metastore.engines.memory.store, metastore.engines.memory.wal
 large = "asyncio importlib.metadata prometheus_client psutil rich ssl".split()
-large += "difflib tempfile tomllib".split()
 sys.exit(" ".join(name for name in large if name in sys.modules) or 0)
 """
     subprocess.run([sys.executable, "-c", code], check=True)

@@ -9,6 +9,7 @@ must not change the umask. Such code passes `opener` and `DIRECTORY_MODE` instea
 
 import os
 import stat
+import tempfile
 from pathlib import Path
 
 DIRECTORY_MODE = 0o700
@@ -51,8 +52,6 @@ def keep_mode(descriptor: int, replaced: Path) -> None:
 def temporary_folder(fallback: Path) -> Path:
     """Returns the system's folder for temporary files. Returns `fallback` if the process cannot
     write to any such folder, for example in a container with a read-only root file system."""
-    import tempfile  # slow to load, and a node without a gateway does not need it
-
     try:
         return Path(tempfile.gettempdir())
     except FileNotFoundError:

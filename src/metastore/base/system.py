@@ -13,7 +13,9 @@ import resource
 import select
 import socket
 import struct
+import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
@@ -207,8 +209,6 @@ def short_path(path: Path) -> Iterator[str]:
     if len(os.fsencode(path)) <= SOCKET_PATH_BYTES_MAX:
         yield str(path)
         return
-    import tempfile  # rarely needed, and slow to load
-
     with tempfile.TemporaryDirectory(dir="/tmp") as folder:  # TMPDIR can be too long itself
         os.symlink(path.parent, f"{folder}/to")
         yield f"{folder}/to/{path.name}"
@@ -219,8 +219,6 @@ def boot_name() -> bytes:
     try:
         name = Path("/proc/sys/kernel/random/boot_id").read_bytes()
     except OSError:
-        import subprocess
-
         command = ["/usr/sbin/sysctl", "-n", "kern.bootsessionuuid"]
         try:
             return subprocess.run(command, capture_output=True, check=True).stdout

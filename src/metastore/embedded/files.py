@@ -10,8 +10,7 @@ A message is one line with a JSON object. Its key "kind" says what the other key
     failed    from the node: the name of an `error` of errors.py, and its `text`; `is_refused` if
               it must not be started again
 
-A release must understand `attach` and Start of all other releases, so that it can take over. This
-module imports little, because a new node must listen before the other users try to start it.
+A release must understand `attach` and Start of all other releases, so that it can take over.
 """
 
 import json
@@ -20,6 +19,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from metastore.base.atomic_files import atomic_write
 from metastore.base.system import NO_SIGPIPE, short_path
 
 CONTROL = "control"  # the Unix socket
@@ -92,8 +92,6 @@ def read_last_start(folder: Path) -> LastStart:
 
 def write_last_start(folder: Path, last: LastStart) -> None:
     """Raises OSError."""
-    from metastore.base.atomic_files import atomic_write
-
     if last.secret_file == secret_in(folder, SECRET):
         last = last._replace(secret_file=SECRET)
     with atomic_write(folder / LAST_START) as file:

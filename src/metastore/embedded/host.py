@@ -1,7 +1,7 @@
 """The process of a folder's node: `python -P -m metastore.embedded.host FOLDER`.
 
-It takes the lock and listens at the control socket before it imports the node. So all users wait
-at this socket, and all of them receive the cause if the start fails.
+It takes the lock and listens at the control socket before it opens the node. So all users wait at
+this socket, and all of them receive the cause if the start fails.
 
 The process works inside the folder, with relative paths. If somebody deletes or renames the folder
 and opens a new one with the same name, this node cannot write into it.
@@ -15,16 +15,32 @@ import sys
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, NoReturn
+from typing import NoReturn
 
 from metastore.base import file_locks
+from metastore.base.atomic_files import atomic_write
 from metastore.base.private_files import DIRECTORY_MODE
 from metastore.embedded import files
-
-if TYPE_CHECKING:
-    from metastore.node.runtime.loop import NodeLoop
-    from metastore.node.settings.schema import Settings
+from metastore.embedded.control import Control
+from metastore.node.exit_codes import NodeExitCode, describe
+from metastore.node.opening import check_start
+from metastore.node.process import log_failure, run_node
+from metastore.node.runtime.loop import NodeLoop
+from metastore.node.settings.schema import NodeSettingsInvalid, Settings, schema
+from metastore.node.settings.sources import combine, read_file
+from metastore.node.storage.identity import (
+    FINAL_REFUSALS,
+    IDENTITY_FILE,
+    DataDirectoryForeign,
+    JoinRefused,
+    read_identity,
+)
+from metastore.transport.addresses import NodeAddress, address_for_client, parse_bind_address
+from metastore.transport.encryption.secret import file_content, new_secret
+from metastore.transport.errors import ListenFailed
+from metastore.transport.free_ports import random_address
 
 LOCK_S_MAX = 50.0  # for the node before this one to stop
 POLL_INTERVAL_S = 0.01
@@ -95,8 +111,6 @@ class Host:
     """Runs the node once, with the remembered settings and those of `start`."""
 
     def __init__(self, folder: Path, start: files.Start, listener: socket.socket) -> None:
-        from metastore.embedded.control import Control
-
         self._folder = folder
         self._start = start
         self._last = files.LastStart({}, "", "", [])
@@ -122,9 +136,6 @@ class Host:
     def _note_refusal(self, error: Exception) -> files.Message:
         """Records a refusal by the cluster, and forgets the settings that have led to it. Returns
         what the users must know of this."""
-        from metastore.base.atomic_files import atomic_write
-        from metastore.node.storage.identity import FINAL_REFUSALS, JoinRefused
-
         news: files.Message = {}
         if not self._control.is_started or not isinstance(error, (*FINAL_REFUSALS, JoinRefused)):
             return news
@@ -148,10 +159,6 @@ class Host:
         return news
 
     def _run_node(self) -> None:
-        from metastore.node.process import run_node
-        from metastore.transport.errors import ListenFailed
-        from metastore.transport.free_ports import random_address
-
         # The same ports as before keep the URLs of tokens valid. Another folder may have them now.
         is_placed = bool(_only(_PLACING, self._last.settings))
         address = (not is_placed and self._last.address) or random_address()
@@ -166,9 +173,7 @@ class Host:
                     raise
             address = random_address()
 
-    def _on_open(self, loop: "NodeLoop") -> None:
-        from metastore.transport.addresses import NodeAddress, address_for_client
-
+    def _on_open(self, loop: NodeLoop) -> None:
         settings, board = loop.node.settings, loop.node.status_board
         others = [str(m.addresses) for m in settings.members if m.node_id != settings.node_id]
         others += map(address_for_client, settings.join)
@@ -195,8 +200,6 @@ class Host:
     def _differs(self, start: files.Start) -> bool | files.Message:
         """Returns whether the settings of a user change those of the node. Returns a failure if
         they are wrong, so that a mistake does not stop a node that runs."""
-        from metastore.node.opening import check_start
-
         merged = _merged(self._last, start)
         differs = _without_empty(merged) != _without_empty(self._given)
         try:
@@ -212,8 +215,6 @@ class Host:
 
 def _merged(last: files.LastStart, start: files.Start) -> dict[str, str]:
     """Returns the settings for this start. Empty values stay, as a record of a deliberate reset."""
-    from metastore.node.settings.schema import schema
-
     # The user of a member must never get a store of its own because the folder has lost its list.
     remembered = last.settings
     is_forgotten = _only(_PLACING, start.known) == last.forgotten
@@ -235,8 +236,6 @@ def _only(names: Sequence[str], settings: dict[str, str]) -> dict[str, str]:
 def _check_not_copy_of_member(last: files.LastStart, settings: dict[str, str]) -> None:
     """Raises DataDirectoryForeign if this folder would take the place of a member whose own folder
     is still there. While that member is stopped, the cluster could not tell them apart."""
-    from metastore.node.storage.identity import IDENTITY_FILE, DataDirectoryForeign, read_identity
-
     if not last.others or _only(_PLACING, settings) != _only(_PLACING, last.settings):
         return
     own, original = (Path(folder, files.DATA, IDENTITY_FILE) for folder in ("", last.folder))
@@ -257,13 +256,9 @@ def _check_not_refused(settings: dict[str, str]) -> None:
             raise StillRefused(refusal["text"])
 
 
-def _load(given: dict[str, str], address: str) -> "Settings":
+def _load(given: dict[str, str], address: str) -> Settings:
     """Returns the settings of the node. Unless they say otherwise, it listens at `address`, and has
     the secret of the folder."""
-    from dataclasses import replace
-
-    from metastore.node.settings.sources import combine, read_file
-
     config = given.get("config")
     own = {name: value for name, value in given.items() if value and name != "config"}
     sources = [(f"file {config}", read_file(Path(config)))] if config else []
@@ -279,11 +274,7 @@ def _load(given: dict[str, str], address: str) -> "Settings":
     return replace(settings, data_dir=Path(files.DATA))  # relative; see the top of this module
 
 
-def _create_files(settings: "Settings") -> None:
-    from metastore.base.atomic_files import atomic_write
-    from metastore.node.settings.schema import NodeSettingsInvalid
-    from metastore.transport.encryption.secret import file_content, new_secret
-
+def _create_files(settings: Settings) -> None:
     if not (ignored := Path(".gitignore")).exists():
         ignored.write_text("*\n")  # the secret must not be committed
     if settings.secret_file == Path(files.SECRET) and not settings.secret_file.exists():
@@ -295,15 +286,10 @@ def _create_files(settings: "Settings") -> None:
 
 
 def _seen_from_here(socket_address: str) -> str:
-    from metastore.transport.addresses import parse_bind_address
-
     return str(parse_bind_address(socket_address).seen_from_here)
 
 
 def _failure_of(error: Exception, *, logs: bool) -> files.Message:
-    from metastore.node.exit_codes import NodeExitCode, describe
-    from metastore.node.process import log_failure
-
     if isinstance(error, StillRefused):
         return {"error": "NodeStopped", "text": str(error), "is_refused": True}
     if logs:

@@ -131,6 +131,7 @@ def _addresses_of_other_machines(folder: Path, settings: dict[str, str]) -> list
         folder / files.DATA
     ):
         return []
+    # The node is a large package, and most programs that open a folder never need it.
     from metastore.node.settings.schema import NodeSettingsInvalid, NotAMember
     from metastore.node.settings.sources import load
 

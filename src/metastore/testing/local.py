@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Self, TypeVar
 
 import zmq
 
-from metastore import ALL_KEYS, Client, ops
+from metastore import ALL_KEYS, Client, aio, ops
 from metastore.client.client import TIMEOUT_S
 from metastore.client.cluster.node_status import StatusReply, decode_status
 from metastore.client.cluster.status_client import ask_statuses
@@ -159,11 +159,9 @@ class LocalCluster(Nodes):
         is_pinned: bool = False,
         use_sessions: bool = True,
         secret_file: str | os.PathLike[str] | None = None,
-    ) -> "aio.Client":
+    ) -> aio.Client:
         """Returns an asyncio client. Use the client as `async with cluster.aio_client() as
         client`."""
-        from metastore import aio
-
         return aio.Client(
             self._places_of_clients(node_ids),
             timeout_s=timeout_s,

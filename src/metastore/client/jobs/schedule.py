@@ -4,6 +4,9 @@ import math
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Protocol
+from zoneinfo import ZoneInfo
+
+from cronsim import CronSim, CronSimError
 
 from metastore.client.errors import InvalidRequest
 
@@ -50,8 +53,6 @@ class Cron:
     slew = 0.5  # the time of day matters more than the pace
 
     def __init__(self, expression: str, zone: tzinfo) -> None:
-        from cronsim import CronSimError
-
         self._expression = " ".join(expression.split())
         self.text = f"{self._expression} {zone}"
         self.zone = zone
@@ -74,8 +75,6 @@ class Cron:
         return next(tick for tick in ticks if tick <= time_ms)
 
     def _ticks(self, time_ms: int, *, is_reversed: bool) -> Iterator[int]:
-        from cronsim import CronSim
-
         start = datetime.fromtimestamp(time_ms // 1000, self.zone)
         found = CronSim(self._expression, start, reverse=is_reversed)
         return (round(tick.timestamp()) * 1000 for tick in found)
@@ -101,8 +100,6 @@ def _to_zone(timezone: str | tzinfo) -> tzinfo:
         return timezone
     if timezone == "UTC":  # works without a database of time zones
         return UTC
-    from zoneinfo import ZoneInfo
-
     try:
         return ZoneInfo(timezone)
     except (KeyError, OSError, TypeError, ValueError):
