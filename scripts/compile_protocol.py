@@ -14,6 +14,7 @@ import environment
 FOLDER = environment.ROOT / "src" / "metastore" / "etcd" / "protocol"
 SOURCES = (
     "rpc.proto",
+    "lease.proto",
     "lock.proto",
     "election.proto",
     "health.proto",

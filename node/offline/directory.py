@@ -25,10 +25,15 @@ from metastore.node.storage.identity import (
     read_identity,
 )
 
+
+class ProtobufMissing(Exception):
+    """Raised if an etcd snapshot must be read or written, but protobuf is not installed."""
+
+
 LOG_FOLDERS = {"memory": "wal", "rocksdb": "rocksdb"}
 _LOGS = {"memory": "wal", "rocksdb": "rocksdb/database"}  # the snapshots beside it are no log
 # Raised before any data are read.
-NOT_READ = (DataDirectoryLocked, DataDirectoryUnusable, EngineMissing)
+NOT_READ = (DataDirectoryLocked, DataDirectoryUnusable, EngineMissing, ProtobufMissing)
 BAD = (DataDirectoryForeign, StorageDamaged, StorageFailed, OSError, MemoryError)
 
 
@@ -96,6 +101,16 @@ def open_contents(path: Path, engine: str, progress: Progress) -> AbstractContex
     if engine == "rocksdb":
         return open_rocksdb(path / "rocksdb", progress)
     return nullcontext(MemoryContents(path, progress))
+
+
+def check_protobuf() -> None:
+    """Raises ProtobufMissing unless the modules that convert etcd's snapshots can be imported."""
+    try:
+        import google.protobuf  # noqa: F401
+    except ImportError:
+        raise ProtobufMissing(
+            "etcd snapshots need the package protobuf: run pip install 'metastore-raft[etcd]'"
+        ) from None
 
 
 def is_damage(error: BaseException) -> bool:

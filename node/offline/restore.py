@@ -32,8 +32,7 @@ from metastore.engines.store import Store
 from metastore.node.member_record import MemberRecord, Membership, first_membership, membership_of
 from metastore.node.membership.address_book import to_record
 from metastore.node.offline.contents import Progress, ReadingFiles
-from metastore.node.offline.directory import LOG_FOLDERS
-from metastore.node.offline.etcd.adoption import adopt_snapshot
+from metastore.node.offline.directory import LOG_FOLDERS, check_protobuf
 from metastore.node.offline.etcd.bolt import check_hash, is_etcd_snapshot
 from metastore.node.raft.model import NO_NODE
 from metastore.node.settings.values import NODE_ID_MAX, number_from, parse_member, split_list
@@ -99,13 +98,16 @@ def restore(
     keeps its revision and its old versions, as in etcd's own restore.
 
     Raises RestoreRefused, StorageDamaged if the backup is damaged or incomplete, StorageFailed,
-    EngineMissing, OSError, and what new_data_directory raises. After an error the directory is as
-    it was before."""
+    EngineMissing, ProtobufMissing, OSError, and what new_data_directory raises. After an error the
+    directory is as it was before."""
     _check_listed(identity.node_id, members)
     if not is_etcd_snapshot(backup):
         start = _new_start(check_backup(backup, progress), backup, members, bump_revision)
         with new_data_directory(data_dir, identity):
             return _fill(data_dir, identity, backup, start, progress)
+    check_protobuf()
+    from metastore.node.offline.etcd.adoption import adopt_snapshot
+
     if not skip_hash_check:
         check_hash(backup, progress)
     with new_data_directory(data_dir, identity):

@@ -26,6 +26,7 @@ from metastore.node.offline.contents import (
 )
 from metastore.node.offline.directory import (
     BAD,
+    check_protobuf,
     held,
     identity_of,
     is_damage,
@@ -33,7 +34,6 @@ from metastore.node.offline.directory import (
     open_contents,
     text_of,
 )
-from metastore.node.offline.etcd.adoption import check_snapshot
 from metastore.node.offline.etcd.bolt import check_hash, is_etcd_snapshot
 from metastore.node.raft.model import ConfigurationChange, EntryType
 from metastore.node.storage.identity import DataDirectoryForeign, Identity
@@ -90,9 +90,12 @@ def verify_directory(
 
 
 def verify_file(path: Path, progress: Progress) -> Iterator[CheckedPart]:
-    """Checks one file: a snapshot, a backup or an etcd snapshot."""
+    """Checks one file: a snapshot, a backup or an etcd snapshot. Raises ProtobufMissing."""
     try:
         if is_etcd_snapshot(path):
+            check_protobuf()
+            from metastore.node.offline.etcd.adoption import check_snapshot
+
             check_hash(path, progress)
             origin, header = "of an etcd, ", check_snapshot(path, progress)
         else:

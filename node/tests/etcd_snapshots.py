@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
+from metastore.etcd.protocol.messages import leasepb, mvcc
 from metastore.node.offline.etcd import buckets
 from metastore.node.offline.etcd.bolt import BoltWriter
-from metastore.node.offline.etcd.messages import encode, encode_key_value, encode_lease
 from metastore.node.offline.restore import Restored, new_identity, restore
 from metastore.node.tests.bootstrap import initial_members
 from metastore.node.tests.data_directories import CLUSTER_ID, LEASE, NODE_ID, quiet
@@ -27,16 +27,24 @@ def put(
     version: int = 1,
     lease: int = 0,
 ) -> tuple[bytes, bytes]:
-    record = (key, value, create or revision, revision, version, lease)
-    return buckets.encode_revision(revision, place), encode_key_value(record)
+    record = mvcc.KeyValue(
+        key=key,
+        value=value,
+        create_revision=create or revision,
+        mod_revision=revision,
+        version=version,
+        lease=lease,
+    )
+    return buckets.encode_revision(revision, place), record.SerializeToString()
 
 
 def deletion(key: bytes, revision: int, place: int = 0) -> tuple[bytes, bytes]:
-    return buckets.encode_revision(revision, place, is_deletion=True), encode((1, key))
+    name = buckets.encode_revision(revision, place, is_deletion=True)
+    return name, mvcc.KeyValue(key=key).SerializeToString()
 
 
 def lease(number: int, ttl_s: int) -> tuple[bytes, bytes]:
-    return buckets.LEASE_ID.pack(number), encode_lease(number, ttl_s, 0)
+    return buckets.LEASE_ID.pack(number), leasepb.Lease(ID=number, TTL=ttl_s).SerializeToString()
 
 
 def meta(index: int = 20, term: int = 3, compacted: int = 0, scheduled: int = 0) -> Items:

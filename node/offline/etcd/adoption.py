@@ -11,6 +11,8 @@ from operator import itemgetter
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from google.protobuf.message import DecodeError
+
 from metastore.base.external_sort import ExternalSorter
 from metastore.engines.contract import SnapshotMeta, StorageDamaged
 from metastore.engines.files import Files
@@ -34,12 +36,12 @@ from metastore.engines.records import (
 from metastore.engines.snapshots.snapshot_format import Order, SnapshotHeader, write_snapshot
 from metastore.engines.state import State
 from metastore.engines.validation import LEASE_TTL_MAX_S
+from metastore.etcd.protocol.messages import leasepb, mvcc
 from metastore.node.member_record import Membership
 from metastore.node.offline.contents import Progress
 from metastore.node.offline.etcd import buckets
 from metastore.node.offline.etcd.auth import read_auth
 from metastore.node.offline.etcd.bolt import BoltReader
-from metastore.node.offline.etcd.messages import BadMessage, decode_key_value, decode_lease
 
 _PROGRESS_CHANGES = 1000
 _META = {buckets.CONSISTENT_INDEX, buckets.TERM, buckets.FINISHED_COMPACT}
@@ -105,7 +107,7 @@ class _EtcdContent:
         self._read_leases()
         try:
             read_auth(reader, self.state.auth)
-        except BadMessage as error:
+        except (DecodeError, ValueError) as error:
             raise StorageDamaged(f"{snapshot}: {error}") from None
 
     def revisions(self) -> Iterator[tuple[int, Sequence[KeyValue]]]:
@@ -152,8 +154,8 @@ class _EtcdContent:
         for count, (name, value) in enumerate(reader.items(buckets.KEY)):
             try:
                 revision, _, is_deletion = buckets.decode_revision(name)
-                record = decode_key_value(value)
-            except (BadMessage, ValueError) as error:
+                record = _decode_record(value)
+            except (DecodeError, ValueError) as error:
                 raise self._damaged(name, str(error)) from None
             if is_deletion:
                 record = tombstone(record[KEY], revision)
@@ -169,9 +171,10 @@ class _EtcdContent:
         """Adds the leases with their full time to live, as etcd does after a restore."""
         for name, value in self._reader.items(buckets.LEASE):
             try:
-                lease, ttl_s = decode_lease(value)
-            except BadMessage as error:
+                stored = leasepb.Lease.FromString(value)
+            except DecodeError as error:
                 raise self._damaged(name, str(error)) from None
+            lease, ttl_s = stored.ID, stored.TTL
             if buckets.LEASE_ID.pack(lease) != name or not lease:
                 raise self._damaged(name, f"a lease {lease:x} of another name")
             if len(self.state.leases) >= LEASES_MAX:
@@ -203,6 +206,16 @@ class _EtcdContent:
 
     def _damaged(self, name: bytes, problem: str) -> StorageDamaged:
         return StorageDamaged(f"{self._snapshot}: entry {name!r}: {problem}")
+
+
+def _decode_record(data: bytes) -> KeyValue:
+    """Raises DecodeError, or ValueError if the record has values that etcd never writes."""
+    kv = mvcc.KeyValue.FromString(data)
+    if not kv.key:
+        raise ValueError("an empty key")
+    if min(kv.create_revision, kv.mod_revision, kv.version) < 0:
+        raise ValueError("a negative revision")
+    return (kv.key, kv.value, kv.create_revision, kv.mod_revision, kv.version, kv.lease)
 
 
 def _order(rows: Iterable[tuple[Any, ...]]) -> Iterator[Order]:

@@ -19,11 +19,11 @@ from metastore.engines.records import VALUE, KeyValue, is_tombstone
 from metastore.engines.sessions import REPLY_ROW, SESSION_ROW
 from metastore.engines.snapshots.snapshot_format import Order, SnapshotHeader, SnapshotReader
 from metastore.engines.state import State
+from metastore.etcd.protocol.messages import leasepb, mvcc
 from metastore.node.offline.contents import Progress, ReadingFiles
 from metastore.node.offline.etcd import buckets
 from metastore.node.offline.etcd.auth import write_auth
 from metastore.node.offline.etcd.bolt import BoltWriter, new_snapshot_file
-from metastore.node.offline.etcd.messages import encode, encode_key_value, encode_lease
 
 _PROGRESS_CHANGES = 1000  # between two progress reports
 _Row = tuple[int, KeyValue]
@@ -89,10 +89,14 @@ def _changes(
 def _change(revision: int, position: int, record: KeyValue) -> tuple[bytes, bytes]:
     """Returns the name and the value of a change in etcd's bucket. For a deletion, etcd stores only
     the key."""
+    key, value, create, mod, version, lease = record
     if is_tombstone(record):
         name = buckets.encode_revision(revision, position, is_deletion=True)
-        return name, encode((1, record[RECORD_KEY]))
-    return buckets.encode_revision(revision, position), encode_key_value(record)
+        return name, mvcc.KeyValue(key=key).SerializeToString()
+    stored = mvcc.KeyValue(
+        key=key, value=value, create_revision=create, mod_revision=mod, version=version, lease=lease
+    )
+    return buckets.encode_revision(revision, position), stored.SerializeToString()
 
 
 def _meta(header: SnapshotHeader) -> Iterator[tuple[bytes, bytes]]:
@@ -119,4 +123,5 @@ def _leases(state: State) -> Iterator[tuple[bytes, bytes]]:
     for name, lease in sorted((buckets.LEASE_ID.pack(lease), lease) for lease in leases.ids()):
         found = leases.get(lease)
         if found is not None:
-            yield name, encode_lease(lease, found.ttl_s, found.remaining_s)
+            stored = leasepb.Lease(ID=lease, TTL=found.ttl_s, RemainingTTL=found.remaining_s)
+            yield name, stored.SerializeToString()

@@ -20,12 +20,12 @@ from metastore.engines.snapshots.snapshot_format import (
 )
 from metastore.engines.state import State
 from metastore.engines.store import Store
+from metastore.etcd.protocol.messages import auth
 from metastore.node.member_record import Membership
 from metastore.node.offline.etcd import adoption, buckets, export
 from metastore.node.offline.etcd.adoption import adopt_snapshot
 from metastore.node.offline.etcd.bolt import BoltReader, BoltWriter, check_hash, is_etcd_snapshot
 from metastore.node.offline.etcd.export import export_snapshot
-from metastore.node.offline.etcd.messages import encode
 from metastore.node.offline.restore import RestoreRefused, opened_engine
 from metastore.node.offline.verify import Integrity, verify_directory, verify_file
 from metastore.node.storage.identity import open_data_directory
@@ -151,7 +151,7 @@ def test_exported_changes_of_one_revision_keep_their_order_and_mark_deletions(
             (5, 1, False),
             (5, 2, False),
         ]
-        assert dict(found)[5, 0, True] == encode((1, b"c"))
+        assert dict(found)[5, 0, True] == b"\x0a\x01c"  # only the key
         known = dict(reader.items(b"meta"))
         assert known[b"finishedCompactRev"] == buckets.encode_revision(2, 0)
         assert known[b"consistent_index"] == buckets.U64.pack(40)
@@ -308,17 +308,35 @@ def test_a_database_without_a_hash_is_accepted_only_with_skip_hash_check(tmp_pat
         ([(b"\0" * 16, b"")], {}, "17 bytes"),
         ([(b"\0" * 17, b"")], {}, "no revision"),
         ([(b"\xff" * 8 + b"_" + bytes(8), b"")], {}, "no revision"),
-        ([(buckets.encode_revision(2, 0), b"\xff")], {}, "does not end"),
+        ([(buckets.encode_revision(2, 0), b"\xff")], {}, "parsing message"),
         ([(buckets.encode_revision(3, 0), etcd.put(b"k", b"", 2)[1])], {}, "of revision 2"),
         ([etcd.put(b"k", b"", 2, create=3)], {}, "of revision 2"),
-        ([(buckets.encode_revision(2, 0), encode((1, b"k"), (2, 2), (3, 2)))], {}, "version 0"),
+        ([etcd.put(b"k", b"", 2, version=0)], {}, "version 0"),
+        ([etcd.put(b"k", b"", 2, version=-1)], {}, "negative revision"),
+        ([etcd.put(b"", b"", 2)], {}, "empty key"),
+        ([], {"authUsers": [(b"u", b"\xff")]}, "parsing message"),
         ([], {"lease": [(b"12345678", etcd.lease(5, 9)[1])]}, "another name"),
-        ([], {"lease": [(b"12345678", b"\xff")]}, "does not end"),
+        ([], {"lease": [(b"12345678", b"\xff")]}, "parsing message"),
         ([], {"meta": [(b"consistent_index", b"\xff" * 8)]}, "no number"),
         ([], {"meta": [(b"finishedCompactRev", b"12")]}, "17 bytes"),
-        ([], {"authUsers": [(b"u", encode((1, b"other")))]}, "name of another"),
-        ([], {"authRoles": [(b"r", encode((1, b"r"), (2, encode((1, 7)))))]}, "no permission"),
-        ([], {"authUsers": [(b"\xff", encode((1, b"\xff")))]}, "no text"),
+        (
+            [],
+            {"authUsers": [(b"u", auth.User(name=b"other").SerializeToString())]},
+            "name of another",
+        ),
+        (
+            [],
+            {
+                "authRoles": [
+                    (
+                        b"r",
+                        auth.Role(name=b"r", keyPermission=[{"permType": 7}]).SerializeToString(),
+                    )
+                ]
+            },
+            "no permission",
+        ),
+        ([], {"authUsers": [(b"\xff", auth.User(name=b"\xff").SerializeToString())]}, "no text"),
         ([], {"auth": [(b"authRevision", b"1")]}, "no number"),
     ],
 )

@@ -17,8 +17,13 @@ from metastore.cli.terminal.outputs import (
     report,
 )
 from metastore.cli.terminal.printing import progress_bar
-from metastore.node.offline.directory import BAD, is_damage, text_of
-from metastore.node.offline.etcd.export import export_snapshot
+from metastore.node.offline.directory import (
+    BAD,
+    ProtobufMissing,
+    check_protobuf,
+    is_damage,
+    text_of,
+)
 
 
 @click.command(
@@ -38,6 +43,13 @@ def convert(ctx: click.Context, backup: Path, target: Path) -> None:
     `etcdutl snapshot restore` creates an etcd from it. TARGET is created when it is complete. With
     -, the command writes to the standard output.
     """
+    try:
+        check_protobuf()
+    except ProtobufMissing as error:
+        click.echo(f"metastore: nothing was converted: {error}", err=True)
+        ctx.exit(ExitCode.UNAVAILABLE)
+    from metastore.node.offline.etcd.export import export_snapshot
+
     with output_path(target) as path:
         try:
             with progress_bar() as show:

@@ -33,6 +33,7 @@ _packages = _load()
 # Typed as Any, because the classes exist only at run time.
 mvcc: Any = _packages["mvccpb"]
 auth: Any = _packages["authpb"]
+leasepb: Any = _packages["leasepb"]
 rpc: Any = _packages["etcdserverpb"]
 lock: Any = _packages["v3lockpb"]
 election: Any = _packages["v3electionpb"]

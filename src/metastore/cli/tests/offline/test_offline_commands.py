@@ -2,11 +2,13 @@
 
 import json
 import socket
+import sys
 from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
 
+from metastore.cli.exit_codes import ExitCode
 from metastore.cli.main import cli
 from metastore.cli.offline.inspection import lines_of
 from metastore.client.tests.stored_backups import write_backup
@@ -276,3 +278,20 @@ def test_inspect_prints_a_log_entry_and_its_requests_on_separate_lines() -> None
         "entry 4 of term 2: normal, 9 bytes, not known to be committed",
         "    put 'a' = '1'; delete 'b'",
     ]
+
+
+def test_commands_for_etcd_snapshots_name_the_extra_if_protobuf_is_missing(
+    backup: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    snapshot = tmp_path / "etcd.db"
+    assert run("convert", backup, snapshot).exit_code == 0
+    monkeypatch.setitem(sys.modules, "google.protobuf", None)
+    for failed in (
+        run("convert", backup, tmp_path / "other.db"),
+        run("inspect", "--verify", snapshot),
+        restore(snapshot, tmp_path / "data", "--members", "1"),
+    ):
+        assert failed.exit_code == ExitCode.UNAVAILABLE
+        assert "pip install 'metastore-raft[etcd]'" in failed.stderr
+    assert not (tmp_path / "data").exists()
+    assert restore(backup, tmp_path / "data", "--members", "1").exit_code == 0
