@@ -69,13 +69,9 @@ def fields_of(thing: Any) -> dict[str, object]:
 @cache
 def public_things() -> list[Any]:
     """Returns the exported classes and functions, and the classes of all that they return."""
-    found = [getattr(one, name) for one in (metastore, aio, testing) for name in one.__all__]
-    for module in (metastore.ops, metastore.members):
-        functions = inspect.getmembers(module, inspect.isfunction)
-        found += [
-            one for name, one in functions if name[0] != "_" and inspect.getmodule(one) is module
-        ]
-    found = [thing for thing in dict.fromkeys(found) if callable(thing)]
+    modules = (metastore, aio, metastore.ops, metastore.members, testing)
+    found = [getattr(module, name) for module in modules for name in module.__all__]
+    found = [one for one in dict.fromkeys(found) if inspect.isclass(one) or inspect.isfunction(one)]
     for thing in found:  # grows meanwhile
         results = [hints_of(function).get("return") for function in functions_of(thing)]
         for part in parts_of([*results, *fields_of(thing).values()]):

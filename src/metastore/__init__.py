@@ -29,205 +29,180 @@ if find_spec("fcntl") is None:
 
 __version__ = "0.1.0"
 
+# The public names, first for type checkers and editors. `as` marks a name as exported.
 if TYPE_CHECKING:
-    from metastore import aio, members, ops
-    from metastore.client.admin import Admin
-    from metastore.client.arguments import ALL_KEYS, prefix_range
-    from metastore.client.client import Client
-    from metastore.client.cluster.node_status import NodeStatus, RaftStatus
-    from metastore.client.comparisons import (
-        Comparison,
-        create_revision,
-        lease_of,
-        mod_revision,
-        value,
-        version,
-    )
-    from metastore.client.errors import (
-        BatchError,
-        BindFailed,
-        ClientClosed,
-        ClientMisused,
-        ClusterCorrupt,
-        CommandRejected,
-        Compacted,
-        FailedItem,
-        InvalidRequest,
-        LeaseLost,
-        MachineStopped,
-        MetastoreError,
-        NodeStopped,
-        NotRaftLeader,
-        OperationalError,
-        OutcomeUnknown,
-        PermissionDenied,
-        ProgrammingError,
-        ReplicaCorrupt,
-        RequestRefused,
-        ResponseTooLarge,
-        SettingsInvalid,
-        TimedOut,
-        Unavailable,
-        WrongCluster,
-        WrongVersion,
-    )
-    from metastore.client.jobs.function import Tick
-    from metastore.client.jobs.periodic import PeriodicJob
-    from metastore.client.machines.machine import StateMachine
-    from metastore.client.machines.replicated import ReplicatedMachine
-    from metastore.client.pipeline import Future, Pipeline
-    from metastore.client.recipes.barrier import Barrier
-    from metastore.client.recipes.counter import Counter
-    from metastore.client.recipes.election import Election
-    from metastore.client.recipes.leader import Leader, Leadership
-    from metastore.client.recipes.lease import Lease
-    from metastore.client.recipes.lock import Lock, Semaphore
-    from metastore.client.recipes.mirror import Mirror, MirrorEvent
-    from metastore.client.recipes.registry import Registration, Registry
-    from metastore.client.recipes.work_queue import DeadMessage, Queue, QueueMessage
-    from metastore.client.results import (
-        AddResult,
-        AlarmList,
-        ClaimResult,
-        DeleteResult,
-        ErrorResult,
-        HashResult,
-        KeyValue,
-        Member,
-        PutResult,
-        RangeResult,
-        TimeToLive,
-        TxnResult,
-    )
-    from metastore.client.tokens import TokenInfo
-    from metastore.client.watch import Event, Revision, Watch
-    from metastore.embedded.opening import open
-
-__all__ = [
-    "ALL_KEYS",
-    "AddResult",
-    "Admin",
-    "AlarmList",
-    "Barrier",
-    "BatchError",
-    "BindFailed",
-    "ClaimResult",
-    "Client",
-    "ClientClosed",
-    "ClientMisused",
-    "ClusterCorrupt",
-    "CommandRejected",
-    "Compacted",
-    "Comparison",
-    "Counter",
-    "DeadMessage",
-    "DeleteResult",
-    "Election",
-    "ErrorResult",
-    "Event",
-    "FailedItem",
-    "Future",
-    "HashResult",
-    "InvalidRequest",
-    "KeyValue",
-    "Leader",
-    "Leadership",
-    "Lease",
-    "LeaseLost",
-    "Lock",
-    "MachineStopped",
-    "Member",
-    "MetastoreError",
-    "Mirror",
-    "MirrorEvent",
-    "NodeStatus",
-    "NodeStopped",
-    "NotRaftLeader",
-    "OperationalError",
-    "OutcomeUnknown",
-    "PeriodicJob",
-    "PermissionDenied",
-    "Pipeline",
-    "ProgrammingError",
-    "PutResult",
-    "Queue",
-    "QueueMessage",
-    "RaftStatus",
-    "RangeResult",
-    "Registration",
-    "Registry",
-    "ReplicaCorrupt",
-    "ReplicatedMachine",
-    "RequestRefused",
-    "ResponseTooLarge",
-    "Revision",
-    "Semaphore",
-    "SettingsInvalid",
-    "StateMachine",
-    "Tick",
-    "TimeToLive",
-    "TimedOut",
-    "TokenInfo",
-    "TxnResult",
-    "Unavailable",
-    "Watch",
-    "WrongCluster",
-    "WrongVersion",
-    "__version__",
-    "aio",
-    "create_revision",
-    "lease_of",
-    "members",
-    "mod_revision",
-    "open",
-    "ops",
-    "prefix_range",
-    "value",
-    "version",
-]
+    from metastore import aio as aio
+    from metastore import members as members
+    from metastore import ops as ops
+    from metastore.client.admin import Admin as Admin
+    from metastore.client.arguments import ALL_KEYS as ALL_KEYS
+    from metastore.client.arguments import prefix_range as prefix_range
+    from metastore.client.client import Client as Client
+    from metastore.client.cluster.node_status import NodeStatus as NodeStatus
+    from metastore.client.cluster.node_status import RaftStatus as RaftStatus
+    from metastore.client.comparisons import Comparison as Comparison
+    from metastore.client.comparisons import create_revision as create_revision
+    from metastore.client.comparisons import lease_of as lease_of
+    from metastore.client.comparisons import mod_revision as mod_revision
+    from metastore.client.comparisons import value as value
+    from metastore.client.comparisons import version as version
+    from metastore.client.errors import BatchError as BatchError
+    from metastore.client.errors import BindFailed as BindFailed
+    from metastore.client.errors import ClientClosed as ClientClosed
+    from metastore.client.errors import ClientMisused as ClientMisused
+    from metastore.client.errors import ClusterCorrupt as ClusterCorrupt
+    from metastore.client.errors import CommandRejected as CommandRejected
+    from metastore.client.errors import Compacted as Compacted
+    from metastore.client.errors import FailedItem as FailedItem
+    from metastore.client.errors import InvalidRequest as InvalidRequest
+    from metastore.client.errors import LeaseLost as LeaseLost
+    from metastore.client.errors import MachineStopped as MachineStopped
+    from metastore.client.errors import MetastoreError as MetastoreError
+    from metastore.client.errors import NodeStopped as NodeStopped
+    from metastore.client.errors import NotRaftLeader as NotRaftLeader
+    from metastore.client.errors import OperationalError as OperationalError
+    from metastore.client.errors import OutcomeUnknown as OutcomeUnknown
+    from metastore.client.errors import PermissionDenied as PermissionDenied
+    from metastore.client.errors import ProgrammingError as ProgrammingError
+    from metastore.client.errors import ReplicaCorrupt as ReplicaCorrupt
+    from metastore.client.errors import RequestRefused as RequestRefused
+    from metastore.client.errors import ResponseTooLarge as ResponseTooLarge
+    from metastore.client.errors import SettingsInvalid as SettingsInvalid
+    from metastore.client.errors import TimedOut as TimedOut
+    from metastore.client.errors import Unavailable as Unavailable
+    from metastore.client.errors import WrongCluster as WrongCluster
+    from metastore.client.errors import WrongVersion as WrongVersion
+    from metastore.client.jobs.function import Tick as Tick
+    from metastore.client.jobs.periodic import PeriodicJob as PeriodicJob
+    from metastore.client.machines.machine import StateMachine as StateMachine
+    from metastore.client.machines.replicated import ReplicatedMachine as ReplicatedMachine
+    from metastore.client.pipeline import Future as Future
+    from metastore.client.pipeline import Pipeline as Pipeline
+    from metastore.client.recipes.barrier import Barrier as Barrier
+    from metastore.client.recipes.counter import Counter as Counter
+    from metastore.client.recipes.election import Election as Election
+    from metastore.client.recipes.leader import Leader as Leader
+    from metastore.client.recipes.leader import Leadership as Leadership
+    from metastore.client.recipes.lease import Lease as Lease
+    from metastore.client.recipes.lock import Lock as Lock
+    from metastore.client.recipes.lock import Semaphore as Semaphore
+    from metastore.client.recipes.mirror import Mirror as Mirror
+    from metastore.client.recipes.mirror import MirrorEvent as MirrorEvent
+    from metastore.client.recipes.registry import Registration as Registration
+    from metastore.client.recipes.registry import Registry as Registry
+    from metastore.client.recipes.work_queue import DeadMessage as DeadMessage
+    from metastore.client.recipes.work_queue import Queue as Queue
+    from metastore.client.recipes.work_queue import QueueMessage as QueueMessage
+    from metastore.client.results import AddResult as AddResult
+    from metastore.client.results import AlarmList as AlarmList
+    from metastore.client.results import ClaimResult as ClaimResult
+    from metastore.client.results import DeleteResult as DeleteResult
+    from metastore.client.results import ErrorResult as ErrorResult
+    from metastore.client.results import HashResult as HashResult
+    from metastore.client.results import KeyValue as KeyValue
+    from metastore.client.results import Member as Member
+    from metastore.client.results import PutResult as PutResult
+    from metastore.client.results import RangeResult as RangeResult
+    from metastore.client.results import TimeToLive as TimeToLive
+    from metastore.client.results import TxnResult as TxnResult
+    from metastore.client.tokens import TokenInfo as TokenInfo
+    from metastore.client.watch import Event as Event
+    from metastore.client.watch import Revision as Revision
+    from metastore.client.watch import Watch as Watch
+    from metastore.embedded.opening import open as open
 
 _SUBMODULES = ("aio", "members", "ops")
-_MODULES = (
-    "client.errors",
-    "client.results",
-    "client.tokens",
-    "client.arguments",
-    "client.comparisons",
-    "client.client",
-    "client.pipeline",
-    "client.admin",
-    "client.cluster.node_status",
-    "client.recipes.lease",
-    "client.recipes.lock",
-    "client.recipes.election",
-    "client.recipes.leader",
-    "client.recipes.work_queue",
-    "client.recipes.registry",
-    "client.recipes.mirror",
-    "client.recipes.counter",
-    "client.recipes.barrier",
-    "client.jobs.function",
-    "client.jobs.periodic",
-    "client.machines.machine",
-    "client.machines.replicated",
-    "client.watch",
-    "embedded.opening",
-)
+_MODULE_OF = {
+    "Admin": "client.admin",
+    "ALL_KEYS": "client.arguments",
+    "prefix_range": "client.arguments",
+    "Client": "client.client",
+    "NodeStatus": "client.cluster.node_status",
+    "RaftStatus": "client.cluster.node_status",
+    "Comparison": "client.comparisons",
+    "create_revision": "client.comparisons",
+    "lease_of": "client.comparisons",
+    "mod_revision": "client.comparisons",
+    "value": "client.comparisons",
+    "version": "client.comparisons",
+    "BatchError": "client.errors",
+    "BindFailed": "client.errors",
+    "ClientClosed": "client.errors",
+    "ClientMisused": "client.errors",
+    "ClusterCorrupt": "client.errors",
+    "CommandRejected": "client.errors",
+    "Compacted": "client.errors",
+    "FailedItem": "client.errors",
+    "InvalidRequest": "client.errors",
+    "LeaseLost": "client.errors",
+    "MachineStopped": "client.errors",
+    "MetastoreError": "client.errors",
+    "NodeStopped": "client.errors",
+    "NotRaftLeader": "client.errors",
+    "OperationalError": "client.errors",
+    "OutcomeUnknown": "client.errors",
+    "PermissionDenied": "client.errors",
+    "ProgrammingError": "client.errors",
+    "ReplicaCorrupt": "client.errors",
+    "RequestRefused": "client.errors",
+    "ResponseTooLarge": "client.errors",
+    "SettingsInvalid": "client.errors",
+    "TimedOut": "client.errors",
+    "Unavailable": "client.errors",
+    "WrongCluster": "client.errors",
+    "WrongVersion": "client.errors",
+    "Tick": "client.jobs.function",
+    "PeriodicJob": "client.jobs.periodic",
+    "StateMachine": "client.machines.machine",
+    "ReplicatedMachine": "client.machines.replicated",
+    "Future": "client.pipeline",
+    "Pipeline": "client.pipeline",
+    "Barrier": "client.recipes.barrier",
+    "Counter": "client.recipes.counter",
+    "Election": "client.recipes.election",
+    "Leader": "client.recipes.leader",
+    "Leadership": "client.recipes.leader",
+    "Lease": "client.recipes.lease",
+    "Lock": "client.recipes.lock",
+    "Semaphore": "client.recipes.lock",
+    "Mirror": "client.recipes.mirror",
+    "MirrorEvent": "client.recipes.mirror",
+    "Registration": "client.recipes.registry",
+    "Registry": "client.recipes.registry",
+    "DeadMessage": "client.recipes.work_queue",
+    "Queue": "client.recipes.work_queue",
+    "QueueMessage": "client.recipes.work_queue",
+    "AddResult": "client.results",
+    "AlarmList": "client.results",
+    "ClaimResult": "client.results",
+    "DeleteResult": "client.results",
+    "ErrorResult": "client.results",
+    "HashResult": "client.results",
+    "KeyValue": "client.results",
+    "Member": "client.results",
+    "PutResult": "client.results",
+    "RangeResult": "client.results",
+    "TimeToLive": "client.results",
+    "TxnResult": "client.results",
+    "TokenInfo": "client.tokens",
+    "Event": "client.watch",
+    "Revision": "client.watch",
+    "Watch": "client.watch",
+    "open": "embedded.opening",
+}
 
-
-def __dir__() -> list[str]:
-    return sorted({*globals(), *__all__})
-
-
-# A type checker that sees this function would accept misspelled names.
+# A type checker that sees this part would accept misspelled names.
 if not TYPE_CHECKING:
+    __all__ = ["__version__", *_SUBMODULES, *_MODULE_OF]
 
     def __getattr__(name: str) -> Any:
         if name in _SUBMODULES:
             return import_module(f"metastore.{name}")
-        if name in __all__:
-            for module_name in _MODULES:
-                module = import_module(f"metastore.{module_name}")
-                if hasattr(module, name):
-                    return getattr(module, name)
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        if name not in _MODULE_OF:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        found = getattr(import_module(f"metastore.{_MODULE_OF[name]}"), name)
+        globals()[name] = found  # later accesses do not reach this function
+        return found
+
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *__all__})

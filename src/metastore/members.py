@@ -1,8 +1,5 @@
-"""The module metastore.client.members under the name `metastore.members`."""
+"""The membership changes for `client.admin.member_change`, such as `members.remove(2)`."""
 
-import sys
+from metastore.client.members import Change, MemberRole, add, promote, remove, update
 
-from metastore.client import members
-from metastore.client.members import *  # noqa: F403  (for type checkers)
-
-sys.modules[__name__] = members
+__all__ = ["Change", "MemberRole", "add", "promote", "remove", "update"]

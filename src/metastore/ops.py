@@ -1,8 +1,41 @@
-"""The module metastore.client.ops under the name `metastore.ops`."""
+"""The operations for `Client.txn` and `Client.batch`, such as `ops.put("k", "v")`."""
 
-import sys
+from metastore.client.ops import (
+    Operation,
+    add,
+    alarms,
+    claim,
+    compact,
+    delete,
+    get,
+    hash,
+    lease_grant,
+    lease_keep_alive,
+    lease_revoke,
+    lease_time_to_live,
+    leases,
+    put,
+    put_next,
+    range,
+    txn,
+)
 
-from metastore.client import ops
-from metastore.client.ops import *  # noqa: F403  (for type checkers)
-
-sys.modules[__name__] = ops
+__all__ = [
+    "Operation",
+    "add",
+    "alarms",
+    "claim",
+    "compact",
+    "delete",
+    "get",
+    "hash",
+    "lease_grant",
+    "lease_keep_alive",
+    "lease_revoke",
+    "lease_time_to_live",
+    "leases",
+    "put",
+    "put_next",
+    "range",
+    "txn",
+]

@@ -103,7 +103,7 @@ def check_timeout(timeout_s: float | None) -> None:
     negative number, the time limit has already passed."""
     if timeout_s is not None and not _is_number(timeout_s):
         text = f"timeout_s must be a number of seconds, not {_as_text(timeout_s)}"
-        raise InvalidRequest(text + "; a lock takes blocking=False" * (timeout_s is False))
+        raise InvalidRequest(text)
 
 
 def check_default_timeout(timeout_s: float) -> None:

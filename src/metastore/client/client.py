@@ -9,9 +9,10 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from datetime import timedelta, tzinfo
 from functools import partial
-from typing import Any, Self, TypeVar, Unpack
+from typing import Any, Self, TypeVar, Unpack, cast
 
 import zmq
 
@@ -29,6 +30,7 @@ from metastore.client.arguments import (
     to_level,
 )
 from metastore.client.comparisons import Comparison
+from metastore.client.connections.client_keys import ClientSecurity
 from metastore.client.connections.connection import PendingRequest, decode_call
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Driver, Predicate
@@ -46,7 +48,7 @@ from metastore.client.jobs.periodic import (
 from metastore.client.leases.background import BackgroundEnvironment
 from metastore.client.leases.keeper import RELEASE_S, Keeper, in_use_except_by
 from metastore.client.machines.replicated import GivenMachine, ReplicatedMachine
-from metastore.client.namespace import WHOLE_STORE
+from metastore.client.namespace import WHOLE_STORE, Namespace
 from metastore.client.ops import Operation
 from metastore.client.paging import scan_pages
 from metastore.client.pipeline import WINDOW_COUNT, Pipeline
@@ -89,15 +91,28 @@ REQUEST_BYTES_MAX = schema.REQUEST_BYTES_MAX - HEADER_BYTES_MAX
 T = TypeVar("T")
 
 
+@dataclass(frozen=True, slots=True)
+class Scope:
+    """Takes the place of the endpoints for a client that uses the connections of another one."""
+
+    origin: "BaseClient"
+    namespace: Namespace
+
+
 class BaseClient(ProcessBound):
     """The state that the threaded and the asyncio client both have. It sends nothing."""
 
-    _namespace = WHOLE_STORE
-    _origin: Self | None = None  # in a namespace, the client that the program has created
+    _namespace: Namespace
+    _origin: Self | None  # in a namespace, the client that the program has created
+    _environment: BackgroundEnvironment
+    _security: ClientSecurity | None
+    _discovery: Discovery
+    _driver: Driver
+    _keeper: Keeper
 
     def __init__(
         self,
-        endpoints: str | Sequence[str] | Target | None = None,
+        endpoints: str | Sequence[str] | Target | Scope | None = None,
         *,
         timeout_s: float = TIMEOUT_S,
         is_pinned: bool = False,
@@ -109,12 +124,24 @@ class BaseClient(ProcessBound):
         check_default_timeout(timeout_s)
         self._timeout_s = timeout_s
         self._use_sessions = use_sessions
-        self._environment = environment = environment or SocketEnvironment(context)
-        target = find_target(endpoints, secret_file)
-        self._security = target.security
-        self._discovery = Discovery(target.endpoints, is_pinned)
-        self._driver = Driver(self._environment, self._discovery, self._security)
-        self._keeper = Keeper(self._driver, environment, timeout_s)
+        if isinstance(endpoints, Scope):
+            origin = cast("Self", endpoints.origin)
+            self._origin = origin
+            self._namespace = endpoints.namespace
+            self._environment = origin._environment
+            self._security = origin._security
+            self._discovery = origin._discovery
+            self._driver = origin._driver
+            self._keeper = origin._keeper
+        else:
+            self._origin = None
+            self._namespace = WHOLE_STORE
+            self._environment = environment or SocketEnvironment(context)
+            target = find_target(endpoints, secret_file)
+            self._security = target.security
+            self._discovery = Discovery(target.endpoints, is_pinned)
+            self._driver = Driver(self._environment, self._discovery, self._security)
+            self._keeper = Keeper(self._driver, self._environment, timeout_s)
         self._set_up()
 
     def _set_up(self) -> None:
@@ -133,10 +160,8 @@ class BaseClient(ProcessBound):
         nested. A namespace shares the connections and the leases of this client, and ends with
         it. Its own `close` does nothing. Only a token can prevent access to the other keys.
         """
-        scoped = object.__new__(type(self))
-        vars(scoped).update(vars(self))
-        scoped._namespace, scoped._origin = self._namespace.nested(prefix), self._origin or self
-        return scoped
+        scope = Scope(self._origin or self, self._namespace.nested(prefix))
+        return type(self)(scope, timeout_s=self._timeout_s, use_sessions=self._use_sessions)
 
     def _limit(self, timeout_s: float | None) -> float:
         """Returns the seconds that a call may take. Raises InvalidRequest if `timeout_s` is not a

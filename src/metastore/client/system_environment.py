@@ -90,8 +90,9 @@ class SocketEnvironment:
             if (found := reference()) is not None and found.calls_count:
                 found.driver.wake()
 
-        arguments = (reference, wake_ups)
-        threading.Thread(target=_run, args=arguments, name="metastore-leases", daemon=True).start()
+        threading.Thread(
+            target=_run, args=(reference, wake_ups), name="metastore-leases", daemon=True
+        ).start()
         return wake
 
     def repeat(self, act: Callable[[], bool], pause_s: float) -> None:

@@ -335,8 +335,11 @@ def make_stream(
         raise InvalidRequest("key must not be empty; prefix=True watches all keys")
     if end and end != b"\0" and end <= start:
         raise InvalidRequest("range_end must be greater than key, or the range is empty")
-    flags = bool(prev_kv) * WatchFlag.PREV_KV | bool(progress) * WatchFlag.PROGRESS
-    flags |= WatchFlag.CURRENT
+    flags: int = WatchFlag.CURRENT
+    if prev_kv:
+        flags |= WatchFlag.PREV_KV
+    if progress:
+        flags |= WatchFlag.PROGRESS
     for name in [filters] if isinstance(filters, str) else filters:
         if name not in FILTERS:
             raise InvalidRequest(f"filters must be of {', '.join(FILTERS)}, not {name!r}")

@@ -41,7 +41,7 @@ def _recording(initialize: Any, cluster: LocalCluster, clients: ExitStack) -> An
     @wraps(initialize)
     def record(client: Client | aio.Client, *arguments: Any, **options: Any) -> None:
         initialize(client, *arguments, **options)
-        if _belongs_to(client, cluster):
+        if client._origin is None and _belongs_to(client, cluster):
             clients.callback(_close, client)
 
     return record

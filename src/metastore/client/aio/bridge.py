@@ -87,7 +87,8 @@ class WriteWindow:
 
     def release(self, call: PendingRequest) -> None:
         """Ends the turn of the call, so that the next write can be sent."""
-        self._served_count += call.is_done and call.error is None
+        if call.is_done and call.error is None:
+            self._served_count += 1
         self._pass_on()
 
     def _pass_on(self) -> None:

@@ -84,8 +84,10 @@ class Client(BaseClient):
     ClientMisused if another event loop uses the client.
     """
 
+    _bridge: Bridge
+
     def _set_up(self) -> None:
-        self._bridge = Bridge(self._driver)
+        self._bridge = Bridge(self._driver) if self._origin is None else self._origin._bridge
 
     @property
     def admin(self) -> AsyncAdmin:
@@ -224,8 +226,10 @@ class Client(BaseClient):
         Raises InvalidRequest if an argument is wrong.
         """
         ops.lease_grant(ttl_s, lease_id)  # raises here instead of at the `await`
-        arguments = (ttl_s, lease_id, keep_alive, on_lost, timeout_s)
-        return Opening(partial(AsyncLease._grant, self._make_backend(), *arguments))
+        backend = self._make_backend()
+        return Opening(
+            lambda: AsyncLease._grant(backend, ttl_s, lease_id, keep_alive, on_lost, timeout_s)
+        )
 
     async def time_to_live(
         self, lease: ops.LeaseLike, *, keys: bool = False, timeout_s: float | None = None

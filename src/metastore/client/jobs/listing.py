@@ -347,7 +347,9 @@ def _job_info(namespace: bytes, name: bytes, record: Record, queue: Sequence[Key
     last = _run_info(record.last, record.last.outcome) if record.last else None
     if record.current is not None and not is_written:
         last = _run_info(record.current, "interrupted")
-    since_ms = (record.leading_since_ms or (current.started_ms if current else 0)) * is_written
+    since_ms = 0
+    if is_written:
+        since_ms = record.leading_since_ms or (current.started_ms if current else 0)
     is_done = not record.schedule and record.is_done
     return JobInfo(
         namespace,

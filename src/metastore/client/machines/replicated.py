@@ -91,7 +91,8 @@ class BaseReplicatedMachine(ProcessBound, ForkAware):
 
     def __repr__(self) -> str:
         kind = type(self._follower.machine).__name__
-        return f"<{type(self).__name__} {self._name!r} of a {kind}{' closed' * self._is_closed}>"
+        closed = " closed" if self._is_closed else ""
+        return f"<{type(self).__name__} {self._name!r} of a {kind}{closed}>"
 
     @abstractmethod
     async def _locked(self, work: Callable[[], Awaitable[Value]]) -> Value:

@@ -9,7 +9,7 @@ import weakref
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Self
+from typing import Self, TypeVar
 
 from metastore.client import ops
 from metastore.client.arguments import check_ttl, prefix_range, to_bytes, to_name
@@ -172,6 +172,9 @@ class AsyncRegistration(BaseRegistration):
         await self.close()
 
 
+AnyRegistration = TypeVar("AnyRegistration", bound=BaseRegistration)
+
+
 class BaseRegistry(ProcessBound):
     """The part that the registries of the threaded and the asyncio client share."""
 
@@ -184,15 +187,15 @@ class BaseRegistry(ProcessBound):
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._name!r}>"
 
-    def _checked(
-        self, worker: str, value: str | bytes, ttl_s: int
-    ) -> tuple[Backend, bytes, bytes, int]:
-        """Returns the arguments of a registration."""
+    def _make_registration(
+        self, kind: type[AnyRegistration], worker: str, value: str | bytes, ttl_s: int
+    ) -> AnyRegistration:
+        """Returns a registration that is not open yet."""
         check_ttl(ttl_s)
         if not isinstance(worker, str) or "/" in worker:
             raise InvalidRequest(f"worker must be text without a slash, not {worker!r:.60}")
         key = self._backend.namespace.whole_key(self._prefix + to_name(worker, "worker"))
-        return self._backend, key, to_bytes(value, "value"), ttl_s
+        return kind(self._backend, key, to_bytes(value, "value"), ttl_s)
 
     async def _workers(self) -> Mapping[str, KeyValue]:
         namespace = self._backend.namespace
@@ -223,7 +226,7 @@ class Registry(BaseRegistry):
 
         ttl_s: the time in seconds after which a failed worker disappears. Default: 10.
         """
-        return run(Registration(*self._checked(worker, value, ttl_s))._open())
+        return run(self._make_registration(Registration, worker, value, ttl_s)._open())
 
     def workers(self) -> Mapping[str, KeyValue]:
         """Returns the current workers by name."""
@@ -240,8 +243,7 @@ class AsyncRegistry(BaseRegistry):
     def register(
         self, worker: str, value: str | bytes = b"", *, ttl_s: int = TTL_S
     ) -> Opening[AsyncRegistration]:
-        arguments = self._checked(worker, value, ttl_s)
-        return Opening(lambda: AsyncRegistration(*arguments)._open())
+        return Opening(self._make_registration(AsyncRegistration, worker, value, ttl_s)._open)
 
     async def workers(self) -> Mapping[str, KeyValue]:
         return await self._workers()

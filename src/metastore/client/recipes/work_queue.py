@@ -404,7 +404,8 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
             )
         report = self._rules.prefix("errors") + key.removeprefix(dead)
         changes: list[Operation] = [ops.delete(key), ops.delete(report)]
-        changes += [ops.put_next(self._messages, message.value)] * is_requeued
+        if is_requeued:
+            changes.append(ops.put_next(self._messages, message.value))
         return (await self._backend.txn(create_revision(key) > 0, changes)).succeeded
 
 

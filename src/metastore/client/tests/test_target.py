@@ -1,7 +1,9 @@
 """The endpoints of a client and their host names, its log, and the names of the package."""
 
 import importlib.metadata
+import inspect
 import logging
+import re
 import socket
 import subprocess
 import sys
@@ -88,12 +90,17 @@ def test_the_package_exports_the_names_of_the_client_and_a_version() -> None:
         metastore.Cleint  # noqa: B018
 
 
+def test_type_checkers_see_the_names_that_the_package_exports() -> None:
+    declared = re.findall(r"\b(\w+) as \1\b", inspect.getsource(metastore))
+    assert sorted([*declared, "__version__"]) == sorted(metastore.__all__)
+
+
 def test_the_public_modules_can_be_imported_in_either_way() -> None:
     code = """
-import metastore.ops, metastore.client.ops
+import metastore.ops
 from metastore import members
 from metastore.members import remove
-assert metastore.ops is metastore.client.ops and members.remove is remove and metastore.aio.Client
+assert metastore.ops.put and members.remove is remove and metastore.aio.Client
 """
     subprocess.run([sys.executable, "-c", code], check=True)
 

@@ -248,6 +248,10 @@ def test_a_lock_that_does_not_block_returns_at_once_and_never_runs_its_block(
     began = simulated.now
     assert not make(blocking=False).acquire()
     assert not make(timeout_s=60).acquire(blocking=False)
+    assert not make().acquire(False)  # as in threading
+    assert not make().acquire(True, 0.1)
+    with pytest.raises(InvalidRequest, match="blocking must be"):
+        make().acquire(5)  # no time limit
     with pytest.raises(TimedOut, match="'a' was not free; try"), make(blocking=False):
         pytest.fail("the block has run without the lock")
     assert simulated.now - began < 0.5
