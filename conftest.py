@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from hypothesis import settings
 
-from metastore.base import quick_dataclass, system
+from metastore.base import system
 
 # Removed from the environment, because some tests start a pytest of their own.
 EXPECTED_SKIPS = os.environ.pop("METASTORE_EXPECTED_SKIPS", "")
@@ -33,7 +33,6 @@ os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
 # the processes that they stop with SIGINT would keep running.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
-quick_dataclass.enforces_frozen = True
 system.allow_descriptors(1024)  # as on Linux; macOS starts with 256
 if len(tempfile.gettempdir()) > 20:  # as on macOS; tests put Unix sockets into tmp_path
     os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", "/tmp")

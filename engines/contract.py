@@ -6,7 +6,8 @@ Engines import nothing from `node`. The types of the node match these protocols 
 from collections.abc import Sequence
 from typing import Protocol, TypeAlias, runtime_checkable
 
-from metastore.base.quick_dataclass import quick_dataclass
+from msgspec import Struct
+
 from metastore.engines.records import KeyValue
 from metastore.transport.protocol.raft_status import RaftStatus as RaftStatus
 
@@ -39,8 +40,7 @@ class LogEntry(Protocol):
     def data(self) -> bytes: ...
 
 
-@quick_dataclass(frozen=True, slots=True)
-class LogRecord:
+class LogRecord(Struct, frozen=True):
     """A log entry that DurableLog.recover returns."""
 
     term: int
@@ -49,8 +49,7 @@ class LogRecord:
     data: bytes
 
 
-@quick_dataclass(frozen=True, slots=True)
-class SnapshotMeta:
+class SnapshotMeta(Struct, frozen=True):
     """Identifies a snapshot of the state after the entry at `index`.
 
     `configuration` is the cluster configuration at this index, as bytes that engines do not decode.
@@ -61,8 +60,7 @@ class SnapshotMeta:
     configuration: bytes = b""
 
 
-@quick_dataclass(frozen=True, slots=True)
-class RecoveredLog:
+class RecoveredLog(Struct, frozen=True):
     """The durable content of a Raft log.
 
     `hard_state` is (term, voted_for, commit_index). `entries` follow the index of `snapshot`."""
@@ -100,8 +98,7 @@ class EntryUnreadable(StorageDamaged):
         )
 
 
-@quick_dataclass(frozen=True, slots=True)
-class Applied:
+class Applied(Struct, frozen=True):
     """The replies to the requests of one applied entry, in the order of the requests.
 
     Each reply is encoded by schema.encode_results, or is SKIPPED."""
@@ -117,8 +114,7 @@ KeySpan: TypeAlias = tuple[bytes, bytes]
 """The keys from the first to the last one, both included."""
 
 
-@quick_dataclass(frozen=True, slots=True)
-class LeaseChange:
+class LeaseChange(Struct, frozen=True):
     """A change that the lease clock of the node must process, in the order of application.
 
     `ttl_s` is 0 if the lease no longer exists. Otherwise, the lease expires `ttl_s` seconds after

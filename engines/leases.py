@@ -4,15 +4,14 @@ This module uses no clock, so its state is the same on every replica. The leader
 and proposes a log entry when a lease has expired.
 """
 
+import struct
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import field
 from heapq import heappop, heappush
-from struct import Struct
-from struct import error as StructError
 from typing import Protocol
 
-from metastore.base.quick_dataclass import quick_dataclass
+from msgspec import Struct, field
+
 from metastore.engines.contract import LeaseChange, StorageDamaged
 from metastore.engines.meta_rows import decode_owner, encode_owner, in_order
 from metastore.engines.records import Sliced
@@ -42,15 +41,14 @@ LEASE_ROW = b"lease/"
 LEASED_ROW = b"leased/"
 
 _OK = int(Code.OK)
-_ID = Struct(">q")
-_LEASE = Struct(">qqqB")
-_STAMP = Struct(">qqq")
+_ID = struct.Struct(">q")
+_LEASE = struct.Struct(">qqqB")
+_STAMP = struct.Struct(">qqq")
 _IS_OWN, _HAS_STAMP = 1, 2  # the flags in the meta row of a lease
 _U64 = (1 << 64) - 1
 
 
-@quick_dataclass(slots=True)
-class StoredLease:
+class StoredLease(Struct):
     """One lease.
 
     `renewed_at` is the index of the log entry that granted the lease or last renewed it. This index
@@ -293,7 +291,7 @@ class Leases:
                     leased.append(name[len(LEASED_ROW) :])
             for name in sorted(leased):
                 self._leases[_ID.unpack_from(name)[0]].keys.append(name[_ID.size :])
-        except (KeyError, StructError, ValueError):
+        except (KeyError, struct.error, ValueError):
             raise StorageDamaged(f"an invalid row of a lease: {name!r}") from None
         self.changes = {lease: kept.to_live_s for lease, kept in sorted(self._leases.items())}
         self.emptied = [lease for lease in self.changes if self._leases[lease].is_emptied]
@@ -449,7 +447,7 @@ def _encode(lease: StoredLease) -> bytes:
 
 
 def _decode(value: bytes) -> StoredLease:
-    """Raises StructError or ValueError if `_encode` has not made the value."""
+    """Raises struct.error or ValueError if `_encode` has not made the value."""
     ttl_s, renewed_at, remaining_s, flags = _LEASE.unpack_from(value)
     lease, end = StoredLease(ttl_s, renewed_at, remaining_s, bool(flags & _IS_OWN)), _LEASE.size
     if flags & _HAS_STAMP:

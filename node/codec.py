@@ -16,9 +16,9 @@ from itertools import pairwise
 from typing import Annotated, Any, NamedTuple, TypeAlias
 
 import msgpack
+from msgspec import Struct
 
 from metastore.base import decoding
-from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.snapshots.digests import DIGEST_BYTES
 from metastore.node.member_record import Membership
 from metastore.node.raft import messages as m
@@ -317,8 +317,7 @@ _Field = tuple[str, Callable[[Any], Any] | None, Callable[[Any], Any] | None]
 _ENTRY_TYPES = tuple(EntryType)
 
 
-@quick_dataclass(frozen=True, slots=True)
-class _Shape:
+class _Shape(Struct, frozen=True):
     tag: int
     fields: tuple[_Field, ...] = ()
     check: Callable[[Any], None] | None = None

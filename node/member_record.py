@@ -7,13 +7,13 @@ members. All nodes that applied the same entries have the same list.
 
 import hashlib
 from collections.abc import Iterable, Sequence
-from dataclasses import astuple, field, replace
 from typing import NamedTuple
 
 import msgpack
+from msgspec import Struct, field
+from msgspec.structs import astuple, replace
 
 from metastore.base.decoding import Unsigned, checked, unpack
-from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.contract import EntryUnreadable, LogEntry, SnapshotMeta, StorageDamaged
 from metastore.node.raft.changes import Changer, ChangeRefused, restore
 from metastore.node.raft.model import ConfigurationChange, ConfigurationState
@@ -29,8 +29,7 @@ class RecordDamaged(Exception):
     """The bytes are not a member list that this version can decode."""
 
 
-@quick_dataclass(frozen=True, slots=True)
-class MemberRecord:
+class MemberRecord(Struct, frozen=True):
     """One member.
 
     `role` is the intended role. A future voter is a learner in the Raft configuration until it has
@@ -68,8 +67,7 @@ class MemberRecord:
         return self.role != Role.LEARNER
 
 
-@quick_dataclass(frozen=True, slots=True)
-class Membership:
+class Membership(Struct, frozen=True):
     """The member list after one log entry.
 
     `members` contains all members in the configuration and the awaited ones, in the order of their
@@ -177,7 +175,7 @@ class Membership:
 
     def encode(self) -> bytes:
         """Returns the list as bytes, for the field `configuration` of a SnapshotMeta."""
-        return bytes(msgpack.packb((_FORMAT, *astuple(self))))
+        return bytes(msgpack.packb((_FORMAT, *astuple(self)), default=astuple))
 
     @classmethod
     def decode(cls, data: bytes) -> "Membership":

@@ -3,8 +3,7 @@
 
 Each file is an interaction, quorum or confchange file. Its commands determine the kind. The script
 prints the first difference of each failed file and ends with `N passed, N failed`. Exit code 0: all
-files passed; 1: a file failed or could not be read; 2: wrong arguments. The script needs only
-Python, because it can import the packages from the folders of the checkout.
+files passed; 1: a file failed or could not be read; 2: wrong arguments.
 """
 
 import argparse
@@ -12,14 +11,17 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
+import environment
+
 ROOT = Path(__file__).resolve().parent.parent
-sys.path[:0] = [str(ROOT / "integration"), str(ROOT / "src")]
+sys.path.insert(0, str(ROOT / "integration"))
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n\n")[0])
     parser.add_argument("paths", nargs="+", type=Path, metavar="FILE_OR_FOLDER")
     paths = parser.parse_args(arguments).paths
+    environment.enter()
     from conformance.runner import find_files, run_file
 
     counts = {True: 0, False: 0}

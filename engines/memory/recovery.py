@@ -10,7 +10,8 @@ from collections.abc import Sequence
 from itertools import pairwise
 from pathlib import Path
 
-from metastore.base.quick_dataclass import quick_dataclass
+from msgspec import Struct
+
 from metastore.engines.contract import LogRecord, RecoveredLog, SnapshotMeta, StorageDamaged
 from metastore.engines.durable_log import recovered_log
 from metastore.engines.files import UNFINISHED, Files
@@ -126,8 +127,7 @@ class Replay:
         return recovered_log(self.hard_state, self.snapshot, self.entries, *warnings)
 
 
-@quick_dataclass(slots=True)
-class Segment:
+class Segment(Struct):
     """One segment file. `highest_index` is that of all its entries, overwritten ones included."""
 
     path: Path
@@ -145,8 +145,7 @@ def create_segment(directory: Path, files: Files, start: SegmentStart) -> Segmen
     return Segment(path, start.sequence, len(record))
 
 
-@quick_dataclass(frozen=True, slots=True)
-class RecoveredSegments:
+class RecoveredSegments(Struct, frozen=True):
     """A recovered log and its segments. `hard_state` is the last one in the segments. The commit
     index in `hard_state` can be past the end of the log; the one in `log` is corrected."""
 

@@ -22,7 +22,8 @@ from collections.abc import Iterator
 from enum import IntEnum
 from typing import NamedTuple
 
-from metastore.base.quick_dataclass import quick_dataclass
+from msgspec import Struct
+
 from metastore.engines.contract import SnapshotMeta
 
 FORMAT_VERSION = 1
@@ -61,8 +62,7 @@ class SegmentRecord(NamedTuple):
     payload: bytes
 
 
-@quick_dataclass(frozen=True, slots=True)
-class SegmentStart:
+class SegmentStart(Struct, frozen=True):
     """The state of the log before the first record of a segment. Earlier segments can be removed
     because this state is stored in the segment."""
 

@@ -17,8 +17,8 @@ from collections.abc import Callable, Iterable, Iterator
 from zlib import crc32
 
 import msgpack
+from msgspec import Struct
 
-from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.contract import SnapshotMeta, StorageDamaged, StorageFailed
 from metastore.engines.meta_rows import SCALARS_ROW, MetaRow, Scalars, decode_scalars
 from metastore.engines.records import KeyValue, visible
@@ -36,8 +36,7 @@ BYTES_AT_ONCE = 1 << 20
 _NEVER_COMPACTED = -1  # the compact revision that etcd returns if there was no compaction
 
 
-@quick_dataclass(frozen=True, slots=True)
-class Digest:
+class Digest(Struct, frozen=True):
     """The digest of the state after the entry `applied`.
 
     `value` does not cover `applied.configuration`, which contains the members."""
@@ -46,8 +45,7 @@ class Digest:
     value: bytes
 
 
-@quick_dataclass(frozen=True, slots=True)
-class FrozenState:
+class FrozenState(Struct, frozen=True):
     """The input of a digest or a hash. Only the thread that computes it may read the iterables."""
 
     applied: SnapshotMeta

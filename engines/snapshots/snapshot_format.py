@@ -29,9 +29,9 @@ from pathlib import Path
 from typing import Any, BinaryIO, Self, TypeAlias
 
 import msgpack
+from msgspec import Struct
 
 from metastore.base.decoding import unpack
-from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.contract import SnapshotMeta, StorageDamaged
 from metastore.engines.files import Files
 from metastore.engines.meta_rows import MetaRow
@@ -163,8 +163,7 @@ Order: TypeAlias = tuple[int, Sequence[bytes]]
 """A revision with several changes, and the changed keys in the order of the changes."""
 
 
-@quick_dataclass(frozen=True, slots=True)
-class SnapshotHeader:
+class SnapshotHeader(Struct, frozen=True):
     """The log position, the configuration and the revisions of the state in the file."""
 
     meta: SnapshotMeta
@@ -172,8 +171,7 @@ class SnapshotHeader:
     compacted_revision: int
 
 
-@quick_dataclass(slots=True)
-class SnapshotFooter:
+class SnapshotFooter(Struct):
     """The totals of the file. `version_bytes` is the sum of record_bytes over all versions. This is
     the size of a store that contains only this snapshot."""
 

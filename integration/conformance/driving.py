@@ -4,7 +4,6 @@ This is one of two modules with commands. interaction.py contains the table of a
 core receives input only from these steps and from the directives of a file.
 """
 
-import dataclasses
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 
@@ -18,6 +17,7 @@ from conformance.environment import (
     level_named,
 )
 from conformance.text import describe_message, describe_ready
+from msgspec.structs import replace
 
 from metastore.node.raft.messages import Message, StorageAppend, StorageApply
 from metastore.node.raft.model import RaftError
@@ -90,7 +90,7 @@ def _process_apply(env: Environment, node: Node) -> None:
 
 
 def _write_processing(env: Environment, work: StorageAppend | StorageApply) -> None:
-    silent = dataclasses.replace(work, responses=())
+    silent = replace(work, responses=())
     env.output.write(f"Processing:\n{describe_message(silent)}\n")
 
 

@@ -12,8 +12,9 @@ from collections.abc import Callable, Sequence
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
+from msgspec import Struct
+
 from metastore.base import decoding
-from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.store import Store
 from metastore.node.access import strangers
 from metastore.node.logs import Logger
@@ -177,8 +178,7 @@ def _reading(key: bytes, range_end: bytes) -> Sequence[schema.Operation]:
     return (auth(AuthAction.CHECK, int(Need.READ), key, range_end),)
 
 
-@quick_dataclass(slots=True)
-class _Connection:
+class _Connection(Struct):
     """A connection in use. `key` is the public key of the client, or "" without a secret."""
 
     key: str

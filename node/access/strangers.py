@@ -8,7 +8,7 @@ A member proves itself by the random id of its data directory. So the node shows
 stranger. Only between `member add` and the first start can anybody claim a member, as in etcd.
 """
 
-from dataclasses import replace
+from msgspec.structs import replace
 
 from metastore.node.member_record import Membership
 from metastore.node.membership.enrollment import id_for

@@ -12,8 +12,8 @@ from collections.abc import Collection, Mapping
 from enum import StrEnum
 
 import msgpack
+from msgspec import Struct
 
-from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.snapshots.digests import DIGEST_BYTES, UNREADABLE, Digest
 from metastore.node.member_record import Membership, RecordDamaged
 
@@ -26,8 +26,7 @@ class Agreement(StrEnum):
     OTHER_FORMAT = "other format"  # another release computed the digest
 
 
-@quick_dataclass(frozen=True, slots=True)
-class ReplicaDigest:
+class ReplicaDigest(Struct, frozen=True):
     """The digest that one replica sent."""
 
     format: int

@@ -7,7 +7,8 @@ message then passes the same admission and the same request handler as any other
 import struct
 from collections.abc import Callable, Sequence
 
-from metastore.base.quick_dataclass import quick_dataclass
+from msgspec import Struct
+
 from metastore.node import codec
 from metastore.node.raft.model import RaftRole
 from metastore.node.raft.node import RaftCore
@@ -20,8 +21,7 @@ _IDENTITY = struct.Struct(f">10sQ{codec.INSTANCE_ID_BYTES}s")
 FRAME_OVERHEAD_BYTES = 256  # maximum size of a payload without the answer in it
 
 
-@quick_dataclass(slots=True)
-class _Sender:
+class _Sender(Struct):
     """The requests from one process of another node. All numbers up to `last` are settled: their
     requests were accepted, or are permanently lost. `is_open` is True if no request from `start` to
     `last` is missing."""

@@ -9,7 +9,8 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
-from metastore.base.quick_dataclass import quick_dataclass
+from msgspec import Struct
+
 from metastore.node import codec
 from metastore.node.codec import MalformedMessage
 from metastore.node.raft.model import NO_NODE
@@ -34,8 +35,7 @@ class ForwardedRequest(NamedTuple):
     request: bytes
 
 
-@quick_dataclass(slots=True)
-class _SentRequest:
+class _SentRequest(Struct):
     waiter: Waiter
     size_bytes: int
     expires_tick: int

@@ -12,10 +12,11 @@ different directories at the same address. docs/decisions/0019 has the argument.
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
 from itertools import count
 
-from metastore.base.quick_dataclass import quick_dataclass
+from msgspec import Struct
+from msgspec.structs import replace
+
 from metastore.node.member_record import MemberRecord, Membership, first_membership
 from metastore.node.membership.address_book import to_record
 from metastore.node.settings.schema import Settings
@@ -31,8 +32,7 @@ HAS_NO_DATA = "a node without data answers"
 OTHER_LIST = "a node without data and with another setting `members` answers"
 
 
-@quick_dataclass(frozen=True, slots=True)
-class Enrolled:
+class Enrolled(Struct, frozen=True):
     """The place of this node. `initial_members` contains the members of the new cluster, with their
     directories. It is empty if the node joins a cluster that exists. `joins` then identifies this
     cluster. Several may have offered a place, but the node never registers with another one."""

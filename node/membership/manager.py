@@ -12,7 +12,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Protocol
 
-from metastore.base.quick_dataclass import quick_dataclass
+from msgspec import Struct
+
 from metastore.node import logs
 from metastore.node.member_record import Membership, decode_change
 from metastore.node.membership.enrollment import HAS_NO_DATA, id_for
@@ -64,8 +65,7 @@ class Connections(Protocol):
     def on_join(self, node_id: int, directory_id: int, peer: str) -> None: ...
 
 
-@quick_dataclass(slots=True)
-class _Pending:
+class _Pending(Struct):
     """The change that this leader proposed, and the clients that wait for it."""
 
     index: int

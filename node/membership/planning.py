@@ -5,9 +5,10 @@ and what the leader knows about the other members.
 """
 
 from collections.abc import Callable, Collection, Iterable, Sequence
-from dataclasses import replace
 
-from metastore.base.quick_dataclass import quick_dataclass
+from msgspec import Struct
+from msgspec.structs import replace
+
 from metastore.node.member_record import MemberRecord, Membership, encode_edits
 from metastore.node.raft.model import Change, ChangeType, ConfigurationChange, Transition
 from metastore.node.settings.values import MEMBERS_MAX, NODE_ID_MAX
@@ -37,8 +38,7 @@ from metastore.transport.protocol.schema import Code
 from metastore.transport.protocol.versions import FIRST_VERSION
 
 
-@quick_dataclass(frozen=True, slots=True)
-class ChangePlan:
+class ChangePlan(Struct, frozen=True):
     """A change to propose. `leaves` contains the members that the change removes from the
     configuration. If the leader is one of them, it must first transfer its leadership."""
 

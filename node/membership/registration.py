@@ -22,9 +22,9 @@ from itertools import islice
 from typing import Annotated, TypeAlias
 
 import zmq
+from msgspec import Struct
 
 from metastore.base.decoding import decode
-from metastore.base.quick_dataclass import quick_dataclass
 from metastore.node import logs
 from metastore.node.member_record import MemberRecord
 from metastore.node.membership.enrollment import Enrolled, list_digest, place_or_none
@@ -69,8 +69,7 @@ _NodeId: TypeAlias = Annotated[int, range(1, NODE_ID_MAX + 1)]
 _Places: TypeAlias = tuple[int, BootstrapId, list[tuple[_NodeId, int]]]
 
 
-@quick_dataclass(frozen=True, slots=True)
-class Registered:
+class Registered(Struct, frozen=True):
     """The leader's member list contains this node with its current addresses. `members` are all
     members."""
 
@@ -213,22 +212,19 @@ ONLY_FOREIGN = (
 _FOREIGN = (ErrorCode.WRONG_CLUSTER, ErrorCode.WRONG_VERSION)
 
 
-@quick_dataclass(frozen=True, slots=True)
-class PermanentRefusal:
+class PermanentRefusal(Struct, frozen=True):
     """A permanent refusal: RemovedFromCluster, LostData, OtherBootstrap or JoinRefused."""
 
     error: Exception
 
 
-@quick_dataclass(frozen=True, slots=True)
-class Asked:
+class Asked(Struct, frozen=True):
     """Reports that every known address was asked once more, without success."""
 
     reasons: str
 
 
-@quick_dataclass(frozen=True, slots=True)
-class Probed:
+class Probed(Struct, frozen=True):
     """The answers to a probe, by client address. Addresses that stayed silent are missing."""
 
     probe: Probe
@@ -239,16 +235,14 @@ Final: TypeAlias = Registered | Enrolled | PermanentRefusal
 Report: TypeAlias = Final | Asked | Probed
 
 
-@quick_dataclass(frozen=True, slots=True)
-class _Redirect:
+class _Redirect(Struct, frozen=True):
     """A redirect to the leader. `address` is "" if the address of the leader is not known."""
 
     address: str
     reason: str
 
 
-@quick_dataclass(frozen=True, slots=True)
-class _NotAccepted:
+class _NotAccepted(Struct, frozen=True):
     """This address did not accept the registration. A later attempt may succeed."""
 
     reason: str

@@ -7,10 +7,10 @@ health/ judges them. Elections do not depend on this module.
 import math
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import field
 from typing import Any
 
-from metastore.base.quick_dataclass import quick_dataclass
+from msgspec import Struct, field
+
 from metastore.engines.store import Store
 from metastore.health.findings import FREE_BYTES_URGENT
 from metastore.node.logs import Logger
@@ -35,8 +35,7 @@ UNSENT_S_MIN = 5.0  # seconds since the first of them; a new member may still be
 IDLE_S = 10.0  # without an entry; with the patience of the rules, an alert takes under a minute
 
 
-@quick_dataclass(slots=True)
-class _Event:
+class _Event(Struct):
     """The occurrences of one event since its last log line.
 
     `lost_s` is the total duration of the occurrences since the last line, in seconds.

@@ -4,9 +4,10 @@ Every piece has a kind and fields. The listing stops at the first piece that can
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import asdict
 from pathlib import Path
 from typing import Any, NamedTuple
+
+from msgspec.structs import asdict
 
 from metastore.engines.contract import LogRecord, RecoveredLog, SnapshotMeta
 from metastore.engines.records import KeyValue

@@ -11,10 +11,12 @@ import secrets
 import shutil
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from queue import Queue
 from typing import NamedTuple
+
+from msgspec.structs import replace
 
 from metastore.base import system
 from metastore.engines.contract import LogRecord, RecoveredLog, SnapshotMeta

@@ -7,9 +7,10 @@ recover.py takes the same steps, with a surviving disk as the source.
 
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
-from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
+
+from msgspec.structs import replace
 
 from metastore.engines.contract import SnapshotMeta
 from metastore.engines.durable_log import DurableLog

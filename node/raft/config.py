@@ -6,7 +6,8 @@ This module contains only values. No file, flag or environment variable is read 
 from enum import Enum
 from typing import Protocol
 
-from metastore.base.quick_dataclass import quick_dataclass
+from msgspec import Struct
+
 from metastore.node.raft.events import Tracer
 from metastore.node.raft.model import APPEND_THREAD, APPLY_THREAD, NO_LIMIT, NO_NODE
 from metastore.node.raft.storage import LogReader
@@ -26,8 +27,7 @@ class RandomSource(Protocol):
     def randrange(self, stop: int, /) -> int: ...
 
 
-@quick_dataclass(frozen=True, slots=True, kw_only=True)
-class RaftConfig:
+class RaftConfig(Struct, frozen=True, kw_only=True):
     """Settings of one Raft core. Sizes are in bytes and times are in ticks. 0 means "no limit" only
     for the settings with that comment."""
 

@@ -7,7 +7,8 @@ configurations, and proposals.py decides when they take effect.
 from collections.abc import Callable, Collection, Iterable, Mapping
 from enum import Enum
 
-from metastore.base.quick_dataclass import quick_dataclass
+from msgspec import Struct
+
 from metastore.node.raft.model import NO_LIMIT, ConfigurationState
 from metastore.node.raft.progress import Inflights, Progress
 
@@ -77,8 +78,7 @@ def _hex(ids: Iterable[int]) -> str:
     return "(" + " ".join(f"{node_id:x}" for node_id in sorted(ids)) + ")"
 
 
-@quick_dataclass(frozen=True, slots=True)
-class Configuration:
+class Configuration(Struct, frozen=True):
     """The voters and learners of a cluster. A joint configuration has two halves, `voters` and
     `voters_outgoing`; otherwise, `voters_outgoing` is empty. No node is both a voter and a learner.
     `learners_next` contains outgoing voters that become learners when the joint configuration is

@@ -1,6 +1,6 @@
 """CheckQuorum, leadership transfer and ForgetLeader (§3.10 and §6.2 of the dissertation)."""
 
-from dataclasses import replace
+from msgspec.structs import replace
 
 from metastore.node.raft.config import ReadOnly
 from metastore.node.raft.events import EventKind

@@ -6,44 +6,40 @@ logs. Local messages are never sent over the network.
 
 from typing import ClassVar
 
-from metastore.base.quick_dataclass import quick_dataclass
+from msgspec import Struct
+
 from metastore.node.raft.model import NO_NODE, Entry, HardState, Snapshot
 
 _NO_SNAPSHOT = Snapshot()
 
 
-@quick_dataclass(frozen=True, slots=True, kw_only=True)
-class Message:
+class Message(Struct, frozen=True, kw_only=True):
     name: ClassVar[str] = ""
     sender: int = NO_NODE
     to: int = NO_NODE
     term: int = 0
 
 
-@quick_dataclass(frozen=True, slots=True, kw_only=True)
-class Campaign(Message):
+class Campaign(Message, frozen=True, kw_only=True):
     """A local message that starts an election immediately."""
 
     name: ClassVar[str] = "MsgHup"
 
 
-@quick_dataclass(frozen=True, slots=True, kw_only=True)
-class SendHeartbeats(Message):
+class SendHeartbeats(Message, frozen=True, kw_only=True):
     """A local message that makes the leader send its heartbeats."""
 
     name: ClassVar[str] = "MsgBeat"
 
 
-@quick_dataclass(frozen=True, slots=True, kw_only=True)
-class CheckQuorum(Message):
+class CheckQuorum(Message, frozen=True, kw_only=True):
     """A local message that makes the leader check whether a quorum has replied since the last
     check."""
 
     name: ClassVar[str] = "MsgCheckQuorum"
 
 
-@quick_dataclass(frozen=True, slots=True, kw_only=True)
-class Propose(Message):
+class Propose(Message, frozen=True, kw_only=True):
     """Entries that the leader must append. The `index` and `term` of the entries are not set yet.
     The `term` of this message stays 0. `sender` is 0 if this node made the proposal."""
 
@@ -51,8 +47,7 @@ class Propose(Message):
     entries: tuple[Entry, ...] = ()
 
 
-@quick_dataclass(frozen=True, slots=True, kw_only=True)
-class AppendEntries(Message):
+class AppendEntries(Message, frozen=True, kw_only=True):
     name: ClassVar[str] = "MsgApp"
     prev_log_index: int = 0
     prev_log_term: int = 0
@@ -60,8 +55,7 @@ class AppendEntries(Message):
     commit_index: int = 0
 
 
-@quick_dataclass(frozen=True, slots=True, kw_only=True)
-class AppendEntriesReply(Message):
+class AppendEntriesReply(Message, frozen=True, kw_only=True):
     """The reply to AppendEntries or InstallSnapshot. If `rejected` is false, the follower's log
     matches the leader's log up to `index`. If `rejected` is true, `index` is the rejected
     prev_log_index. `hint_index` and `hint_term` then name the last entry at which both logs may
@@ -74,42 +68,36 @@ class AppendEntriesReply(Message):
     hint_term: int = 0
 
 
-@quick_dataclass(frozen=True, slots=True, kw_only=True)
-class RequestVote(Message):
+class RequestVote(Message, frozen=True, kw_only=True):
     name: ClassVar[str] = "MsgVote"
     last_log_index: int = 0
     last_log_term: int = 0
     forced: bool = False  # true in a leadership transfer; voters then ignore the leader lease
 
 
-@quick_dataclass(frozen=True, slots=True, kw_only=True)
-class RequestPreVote(Message):
+class RequestPreVote(Message, frozen=True, kw_only=True):
     name: ClassVar[str] = "MsgPreVote"
     last_log_index: int = 0
     last_log_term: int = 0
     forced: bool = False
 
 
-@quick_dataclass(frozen=True, slots=True, kw_only=True)
-class RequestVoteReply(Message):
+class RequestVoteReply(Message, frozen=True, kw_only=True):
     name: ClassVar[str] = "MsgVoteResp"
     rejected: bool = False
 
 
-@quick_dataclass(frozen=True, slots=True, kw_only=True)
-class RequestPreVoteReply(Message):
+class RequestPreVoteReply(Message, frozen=True, kw_only=True):
     name: ClassVar[str] = "MsgPreVoteResp"
     rejected: bool = False
 
 
-@quick_dataclass(frozen=True, slots=True, kw_only=True)
-class InstallSnapshot(Message):
+class InstallSnapshot(Message, frozen=True, kw_only=True):
     name: ClassVar[str] = "MsgSnap"
     snapshot: Snapshot = _NO_SNAPSHOT
 
 
-@quick_dataclass(frozen=True, slots=True, kw_only=True)
-class Heartbeat(Message):
+class Heartbeat(Message, frozen=True, kw_only=True):
     """A heartbeat of the leader. `read_sequence` is the newest number in the leader's ReadQueue, or
     0 if no read or lease needs a confirmation. The follower returns this number in its reply, which
     also confirms all earlier numbers.
@@ -124,8 +112,7 @@ class Heartbeat(Message):
     successors: tuple[int, ...] = ()
 
 
-@quick_dataclass(frozen=True, slots=True, kw_only=True)
-class HeartbeatReply(Message):
+class HeartbeatReply(Message, frozen=True, kw_only=True):
     """`promise_ms` is the time in which the follower certainly elects no other leader. It is 0 if
     the heartbeat did not ask for a promise."""
 
@@ -134,15 +121,13 @@ class HeartbeatReply(Message):
     promise_ms: int = 0
 
 
-@quick_dataclass(frozen=True, slots=True, kw_only=True)
-class ReportUnreachable(Message):
+class ReportUnreachable(Message, frozen=True, kw_only=True):
     """A local report that the last message to the node `sender` was not delivered."""
 
     name: ClassVar[str] = "MsgUnreachable"
 
 
-@quick_dataclass(frozen=True, slots=True, kw_only=True)
-class ReportSnapshot(Message):
+class ReportSnapshot(Message, frozen=True, kw_only=True):
     """A local report that the snapshot transfer to the node `sender` has ended. `rejected` is true
     if the transfer failed."""
 
@@ -150,27 +135,23 @@ class ReportSnapshot(Message):
     rejected: bool = False
 
 
-@quick_dataclass(frozen=True, slots=True, kw_only=True)
-class TransferLeadership(Message):
+class TransferLeadership(Message, frozen=True, kw_only=True):
     """A request to transfer leadership. `sender` is the id of the intended new leader."""
 
     name: ClassVar[str] = "MsgTransferLeader"
 
 
-@quick_dataclass(frozen=True, slots=True, kw_only=True)
-class TimeoutNow(Message):
+class TimeoutNow(Message, frozen=True, kw_only=True):
     name: ClassVar[str] = "MsgTimeoutNow"
 
 
-@quick_dataclass(frozen=True, slots=True, kw_only=True)
-class ForgetLeader(Message):
+class ForgetLeader(Message, frozen=True, kw_only=True):
     """Only for etcd's scenario files. A node uses succession.py."""
 
     name: ClassVar[str] = "MsgForgetLeader"
 
 
-@quick_dataclass(frozen=True, slots=True, kw_only=True)
-class ReadIndex(Message):
+class ReadIndex(Message, frozen=True, kw_only=True):
     """A request for the read index of a linearizable read. `term` stays 0. `context` is chosen by
     the caller and identifies the read."""
 
@@ -178,15 +159,13 @@ class ReadIndex(Message):
     context: bytes = b""
 
 
-@quick_dataclass(frozen=True, slots=True, kw_only=True)
-class ReadIndexReply(Message):
+class ReadIndexReply(Message, frozen=True, kw_only=True):
     name: ClassVar[str] = "MsgReadIndexResp"
     read_index: int = 0
     context: bytes = b""
 
 
-@quick_dataclass(frozen=True, slots=True, kw_only=True)
-class StorageAppend(Message):
+class StorageAppend(Message, frozen=True, kw_only=True):
     """An instruction to the append thread. The thread first makes the snapshot and the entries
     durable, then the hard state. After that, the thread sends `responses`. `hard_state` is None if
     the hard state has not changed."""
@@ -198,8 +177,7 @@ class StorageAppend(Message):
     responses: tuple["Message", ...] = ()
 
 
-@quick_dataclass(frozen=True, slots=True, kw_only=True)
-class StorageAppendReply(Message):
+class StorageAppendReply(Message, frozen=True, kw_only=True):
     """The append thread's reply to StorageAppend. If the log still contains the entry (`index`,
     `log_term`), all entries up to `index` are durable. `index` is 0 if the reply covers no
     entries."""
@@ -210,15 +188,13 @@ class StorageAppendReply(Message):
     snapshot: Snapshot | None = None
 
 
-@quick_dataclass(frozen=True, slots=True, kw_only=True)
-class StorageApply(Message):
+class StorageApply(Message, frozen=True, kw_only=True):
     name: ClassVar[str] = "MsgStorageApply"
     entries: tuple[Entry, ...] = ()
     responses: tuple["Message", ...] = ()
 
 
-@quick_dataclass(frozen=True, slots=True, kw_only=True)
-class StorageApplyReply(Message):
+class StorageApplyReply(Message, frozen=True, kw_only=True):
     name: ClassVar[str] = "MsgStorageApplyResp"
     entries: tuple[Entry, ...] = ()
 

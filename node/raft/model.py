@@ -4,10 +4,9 @@ This module contains plain values and the errors of the core, without decision l
 """
 
 from collections.abc import Sequence
-from dataclasses import field
 from enum import Enum, IntEnum
 
-from metastore.base.quick_dataclass import quick_dataclass
+from msgspec import Struct, field
 
 NO_NODE = 0
 # Reserved ids of the two storage threads in asynchronous mode; no node may use them.
@@ -98,8 +97,7 @@ class EntryType(IntEnum):
     CONFIGURATION = 2
 
 
-@quick_dataclass(frozen=True, slots=True)
-class Entry:
+class Entry(Struct, frozen=True):
     """One log entry. `data` is opaque for NORMAL entries. For the other types, `data` is an encoded
     ConfigurationChange."""
 
@@ -125,8 +123,7 @@ def total_bytes(entries: Sequence[Entry]) -> int:
     return payload_bytes(entries) + len(entries) * ENTRY_OVERHEAD_BYTES
 
 
-@quick_dataclass(frozen=True, slots=True)
-class HardState:
+class HardState(Struct, frozen=True):
     """State that must be durable before the node sends any reply that depends on it (see `PROMISES`
     in state.py)."""
 
@@ -139,14 +136,12 @@ class HardState:
         return not (self.term or self.voted_for or self.commit_index)
 
 
-@quick_dataclass(frozen=True, slots=True)
-class SoftState:
+class SoftState(Struct, frozen=True):
     leader_id: int = NO_NODE
     role: RaftRole = RaftRole.FOLLOWER
 
 
-@quick_dataclass(frozen=True, slots=True)
-class ConfigurationState:
+class ConfigurationState(Struct, frozen=True):
     """A configuration in the form that snapshots contain. All node ids are in ascending order."""
 
     voters: tuple[int, ...] = ()
@@ -156,8 +151,7 @@ class ConfigurationState:
     auto_leave: bool = False
 
 
-@quick_dataclass(frozen=True, slots=True)
-class Snapshot:
+class Snapshot(Struct, frozen=True):
     """A snapshot of the state up to and including `index`. Index 0 means that there is no snapshot.
     `data` may be empty if the runtime transfers the state separately, as files or chunks."""
 
@@ -180,14 +174,12 @@ class Transition(IntEnum):
     JOINT_EXPLICIT = 2  # joint configuration that is left by an empty change
 
 
-@quick_dataclass(frozen=True, slots=True)
-class Change:
+class Change(Struct, frozen=True):
     type: ChangeType
     node_id: int
 
 
-@quick_dataclass(frozen=True, slots=True)
-class ConfigurationChange:
+class ConfigurationChange(Struct, frozen=True):
     """A proposal to change the configuration. An empty proposal with the transition AUTO means
     "leave the joint configuration"."""
 
@@ -225,8 +217,7 @@ class ConfigurationChange:
         return cls(changes, Transition(data[0]), data[end:])
 
 
-@quick_dataclass(frozen=True, slots=True)
-class ReadState:
+class ReadState(Struct, frozen=True):
     """The read index of a linearizable read. The node may serve the read when last_applied >=
     read_index. `context` is the value that the caller passed with the read."""
 

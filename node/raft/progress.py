@@ -4,10 +4,11 @@ configuration.py keeps one Progress per node, and replication.py updates them.
 """
 
 from collections import deque
-from dataclasses import replace
 from enum import Enum
 
-from metastore.base.quick_dataclass import quick_dataclass
+from msgspec import Struct
+from msgspec.structs import replace
+
 from metastore.node.raft.model import RaftFailed
 
 
@@ -69,8 +70,7 @@ class Inflights:
         return twin
 
 
-@quick_dataclass(slots=True)
-class Progress:
+class Progress(Struct):
     """The replication progress of one peer. The peer's log matches the leader's log up to
     `match_index`. The next message starts at `next_index`, which is always higher than
     `match_index`."""

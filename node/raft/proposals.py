@@ -4,7 +4,7 @@ A proposal can change the configuration (§6; §4 of the dissertation). Such a c
 when its entry is applied, not when it is appended. At most one change is unapplied at any time.
 """
 
-from dataclasses import replace
+from msgspec.structs import replace
 
 from metastore.node.raft.changes import Changer
 from metastore.node.raft.events import EventKind, describe_change

@@ -98,12 +98,11 @@ LEADER: dict[type[m.Message], Handler] = EVERY_ROLE | {
     m.ReportSnapshot: snapshotting.on_report_snapshot,
     m.TransferLeadership: leadership.on_transfer_as_leader,
 }
-# By the value of the role, because Python needs a function call to find a member of an Enum.
-HANDLERS: dict[str, dict[type[m.Message], Handler]] = {
-    RaftRole.FOLLOWER.value: FOLLOWER,
-    RaftRole.PRE_CANDIDATE.value: CANDIDATE,
-    RaftRole.CANDIDATE.value: CANDIDATE,
-    RaftRole.LEADER.value: LEADER,
+HANDLERS: dict[RaftRole, dict[type[m.Message], Handler]] = {
+    RaftRole.FOLLOWER: FOLLOWER,
+    RaftRole.PRE_CANDIDATE: CANDIDATE,
+    RaftRole.CANDIDATE: CANDIDATE,
+    RaftRole.LEADER: LEADER,
 }
 FROM_A_LEADER = frozenset({m.AppendEntries, m.Heartbeat, m.InstallSnapshot})
 
@@ -117,7 +116,7 @@ class Raft(RaftState):
         has_other_term = message.term and message.term != self.term
         if has_other_term and self._observe_term(message) is TermCheck.STALE:
             return
-        HANDLERS[self.role._value_].get(type(message), drop)(self, message)
+        HANDLERS[self.role].get(type(message), drop)(self, message)
 
     def tick(self) -> None:
         """Advances the timers by one tick."""

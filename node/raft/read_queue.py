@@ -6,7 +6,8 @@ This module only stores data for one term of a leader and sends no messages.
 
 from collections import deque
 
-from metastore.base.quick_dataclass import quick_dataclass
+from msgspec import Struct
+
 from metastore.node.raft.messages import ReadIndex
 from metastore.node.raft.model import NO_LIMIT
 
@@ -15,8 +16,7 @@ from metastore.node.raft.model import NO_LIMIT
 ROUNDS_MAX = 64
 
 
-@quick_dataclass(frozen=True, slots=True)
-class PendingRead:
+class PendingRead(Struct, frozen=True):
     sequence: int
     read_index: int  # the commit index when the leader received the read
     request: ReadIndex

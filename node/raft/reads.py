@@ -4,7 +4,7 @@ Reads never enter the log. Only a leader that has committed an entry of its term
 leader must also prove that it still leads, by the heartbeat replies of a quorum or by its lease.
 """
 
-from dataclasses import replace
+from msgspec.structs import replace
 
 from metastore.node.raft.config import ReadOnly
 from metastore.node.raft.configuration import joint_commit

@@ -4,7 +4,8 @@ Some messages may be sent only after certain data is on disk. This module only d
 and its order, and does no input or output.
 """
 
-from metastore.base.quick_dataclass import quick_dataclass
+from msgspec import Struct
+
 from metastore.node.raft.events import EventKind
 from metastore.node.raft.messages import (
     Message,
@@ -28,8 +29,7 @@ from metastore.node.raft.proposals import maybe_leave_joint
 from metastore.node.raft.state import RaftState
 
 
-@quick_dataclass(frozen=True, slots=True)
-class Ready:
+class Ready(Struct, frozen=True):
     """The work that the core currently has for the driver.
 
     In sync mode, the driver first writes `hard_state`, `snapshot` and `entries`, with a sync if

@@ -8,11 +8,11 @@ file of a backup open, so the file stays complete even if the store deletes it.
 import hashlib
 import os
 from collections.abc import Callable
-from dataclasses import field
 from functools import partial
 from typing import TypeAlias
 
-from metastore.base.quick_dataclass import quick_dataclass
+from msgspec import Struct, field
+
 from metastore.engines.contract import SnapshotMeta
 from metastore.engines.files import Files
 from metastore.engines.snapshots.background import BackgroundWork
@@ -41,8 +41,7 @@ class _Stopped(Exception):
     """Raised on a thread of a backup if the node is stopping."""
 
 
-@quick_dataclass(frozen=True, slots=True)
-class BackupFile:
+class BackupFile(Struct, frozen=True):
     """An open, complete snapshot file and the description of its content."""
 
     descriptor: int
@@ -52,8 +51,7 @@ class BackupFile:
     sha256: bytes
 
 
-@quick_dataclass(frozen=True, slots=True)
-class BackupStepDone:
+class BackupStepDone(Struct, frozen=True):
     """A report to the loop that a thread has finished a piece of work for the backup `name`."""
 
     name: Name
@@ -61,8 +59,7 @@ class BackupStepDone:
     request_id: int  # of the request that started the work
 
 
-@quick_dataclass(slots=True)
-class _Backup:
+class _Backup(Struct):
     """A backup in progress. The backup first waits for a snapshot and its export. Then the client
     fetches the file.
 

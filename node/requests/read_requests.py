@@ -11,10 +11,10 @@ leadership, and then its successor (etcd#12342). Another thread computes a HASH.
 import math
 from collections import deque
 from collections.abc import Callable, Iterator
-from dataclasses import field
 from typing import Final, NamedTuple
 
-from metastore.base.quick_dataclass import quick_dataclass
+from msgspec import Struct, field
+
 from metastore.engines.reading.response_budget import (
     BudgetExceeded,
     Kept,
@@ -65,8 +65,7 @@ READ_TIMEOUT_TICKS = 50  # then refuse the read, because no quorum replied
 READS_BYTES_MAX = 64 << 20  # of all waiting reads, which can wait long without a quorum
 
 
-@quick_dataclass(slots=True)
-class ReadBatch:
+class ReadBatch(Struct):
     contexts: list[bytes]  # of all requests to the core for this batch
     requests: list[DecodedRequest]
     asked_tick: int
@@ -74,8 +73,7 @@ class ReadBatch:
     read_index: int | None = None
 
 
-@quick_dataclass(frozen=True, slots=True)
-class Hashed:
+class Hashed(Struct, frozen=True):
     """A report to the loop with the reply to all HASH requests that have this question."""
 
     question: Question
@@ -90,8 +88,7 @@ class LongRead(NamedTuple):
     kept: Kept
 
 
-@quick_dataclass(slots=True)
-class PendingReads:
+class PendingReads(Struct):
     """The waiting reads of one node.
 
     One read index serves all reads that arrived before the node requested it. At most one request

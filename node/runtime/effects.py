@@ -9,8 +9,9 @@ other messages go to the peers while the disk thread is still writing.
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import replace
 from typing import Protocol
+
+from msgspec.structs import replace
 
 from metastore.engines.contract import SnapshotMeta
 from metastore.engines.mvcc import DELETED_AT_ONCE

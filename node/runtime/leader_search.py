@@ -7,7 +7,8 @@ This module also starts the first election of a new cluster.
 """
 
 from collections.abc import Sequence
-from dataclasses import replace
+
+from msgspec.structs import replace
 
 from metastore.engines.store import Store
 from metastore.node.access.node_keys import NodeSecurity

@@ -14,9 +14,9 @@ from secrets import token_hex
 from typing import Any
 
 import zmq
+from msgspec import Struct
 
 from metastore.base import clock, system
-from metastore.base.quick_dataclass import quick_dataclass
 from metastore.engines.durable_log import DurableLog
 from metastore.engines.files import Files
 from metastore.node import gc_tuning
@@ -48,8 +48,7 @@ from metastore.transport.status_socket import StatusServer, anybody
 RECEIVED_FOLDER = "received"  # below the data directory; for snapshots that are being received
 
 
-@quick_dataclass(frozen=True, slots=True)
-class ThreadDied:
+class ThreadDied(Struct, frozen=True):
     """Reports to the loop that the thread of a socket has ended unexpectedly. The node must then
     stop."""
 
@@ -64,8 +63,7 @@ class ThreadDied:
         return RuntimeError(f"the thread {self.name!r} ended with {self.error!r}")
 
 
-@quick_dataclass(frozen=True, slots=True)
-class Sockets:
+class Sockets(Struct, frozen=True):
     """The loop owns `peers` and `clients`. The other sockets have their own threads."""
 
     peers: PeerTransport

@@ -16,7 +16,8 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from heapq import heapify, heappop, heappush
 
-from metastore.base.quick_dataclass import quick_dataclass
+from msgspec import Struct
+
 from metastore.engines.store import Store
 from metastore.node.raft.model import ProposalDropped, RaftRole
 from metastore.node.raft.node import RaftCore
@@ -32,8 +33,7 @@ _LEASE_STARTS = frozenset(map(int, (Op.LEASE_GRANT, Op.SHARED_LEASE_GRANT, Op.LE
 _AS, _EXTENDED_PUT, _TXN = int(Op.AS), int(Op.EXTENDED_PUT), int(Op.TXN)
 
 
-@quick_dataclass(slots=True)
-class _LeaseTimes:
+class _LeaseTimes(Struct):
     """The times of one lease.
 
     `queued_s` is the time under which the queue contains the lease. This time is never after the

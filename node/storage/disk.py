@@ -13,7 +13,8 @@ from collections.abc import Callable, Sequence
 from queue import Empty, SimpleQueue
 from typing import Literal, Protocol, TypeAlias
 
-from metastore.base.quick_dataclass import quick_dataclass
+from msgspec import Struct
+
 from metastore.engines.contract import SnapshotMeta
 from metastore.engines.durable_log import DurableLog
 from metastore.metrics.histogram import DURATION_BOUNDS_S, Histogram
@@ -23,8 +24,7 @@ LATENCIES_KEPT = 1024
 SyncMode: TypeAlias = Literal["always", "interval", "never"]
 
 
-@quick_dataclass(frozen=True, slots=True)
-class Append:
+class Append(Struct, frozen=True):
     """A job that writes the entries, the hard state and the snapshot metadata of `message` to the
     log.
 
@@ -37,21 +37,18 @@ class Append:
     must_last: bool = False
 
 
-@quick_dataclass(frozen=True, slots=True)
-class Compact:
+class Compact(Struct, frozen=True):
     snapshot: SnapshotMeta
 
 
-@quick_dataclass(frozen=True, slots=True)
-class Durable:
+class Durable(Struct, frozen=True):
     """A report to the loop that these appends are on disk, in this order. Their responses may now
     be sent."""
 
     messages: Sequence[StorageAppend]
 
 
-@quick_dataclass(frozen=True, slots=True)
-class DiskFailed:
+class DiskFailed(Struct, frozen=True):
     """A report to the loop that the disk thread has ended because of `error`.
 
     Appends that were not reported as durable before must be treated as lost."""

@@ -16,14 +16,15 @@ import shutil
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import asdict, astuple, replace
 from pathlib import Path
 from typing import Any
+
+from msgspec import Struct
+from msgspec.structs import asdict, astuple, replace
 
 from metastore.base import file_locks, system
 from metastore.base.decoding import checked
 from metastore.base.private_files import keep_mode
-from metastore.base.quick_dataclass import quick_dataclass
 from metastore.node.settings.values import DEFAULT_CLUSTER, parse_cluster_id
 from metastore.transport.peers.peer_handshake import BootstrapId
 
@@ -143,8 +144,7 @@ class JoinRefused(Exception):
     The text contains the reason that the cluster sent."""
 
 
-@quick_dataclass(frozen=True, slots=True)
-class Identity:
+class Identity(Struct, frozen=True):
     """The identity of a node, as stored in its data directory.
 
     `incarnation` is 1 at the first start and grows at each further one. `has_log` is True if an

@@ -8,7 +8,8 @@ This module handles all these cases before the core is created.
 
 from collections.abc import Sequence
 
-from metastore.base.quick_dataclass import quick_dataclass
+from msgspec import Struct
+
 from metastore.engines.contract import (
     EntryUnreadable,
     LogRecord,
@@ -68,8 +69,7 @@ class LogMirror(MemoryStorage):
         return lowest
 
 
-@quick_dataclass(frozen=True, slots=True)
-class Recovered:
+class Recovered(Struct, frozen=True):
     """The recovered state of a node.
 
     `membership` is the member list after the last applied entry. `committed` is the list after

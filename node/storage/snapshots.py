@@ -10,7 +10,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Protocol
 
-from metastore.base.quick_dataclass import quick_dataclass
+from msgspec import Struct
+
 from metastore.engines.contract import SnapshotMeta, StorageDamaged, StorageFailed
 from metastore.engines.files import Files
 from metastore.engines.store import Store
@@ -23,16 +24,14 @@ from metastore.node.storage.recovery import BOOTSTRAP_INDEX, LogMirror, to_meta,
 TRAILING_BYTES_SHARE = 4  # entries kept before a snapshot use at most this part of bytes_max
 
 
-@quick_dataclass(frozen=True, slots=True)
-class Saved:
+class Saved(Struct, frozen=True):
     """A report to the loop that the store has written the requested snapshot. After a failure,
     `error` is set."""
 
     error: Exception | None
 
 
-@quick_dataclass(frozen=True, slots=True)
-class Sent:
+class Sent(Struct, frozen=True):
     """A report to the loop that the transfer of a snapshot to a peer has ended. A failure without a
     `reason` is part of normal operation."""
 
@@ -41,8 +40,7 @@ class Sent:
     reason: str
 
 
-@quick_dataclass(frozen=True, slots=True)
-class Unusable:
+class Unusable(Struct, frozen=True):
     """A report to the loop that the store cannot read its own data or write a received snapshot.
 
     The node must stop. Otherwise, the node would try again and again to update itself or its peers,
@@ -51,8 +49,7 @@ class Unusable:
     error: StorageDamaged | StorageFailed
 
 
-@quick_dataclass(frozen=True, slots=True)
-class SnapshotReceived:
+class SnapshotReceived(Struct, frozen=True):
     """A report to the loop that a complete snapshot file has arrived and that the store has
     prepared it."""
 

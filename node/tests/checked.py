@@ -5,6 +5,8 @@ from dataclasses import replace
 from queue import Queue
 from typing import Any
 
+from msgspec import structs
+
 from metastore.engines.contract import SnapshotMeta
 from metastore.engines.snapshots.digests import DIGEST_FORMAT, Digest
 from metastore.node.codec import CaughtUp, DigestReport, decode_notice, encode_notice
@@ -57,12 +59,12 @@ class Checked:
         """
         members = self.node.members
         records = tuple(
-            replace(
+            structs.replace(
                 record, directory_id=directories.get(f"n{record.node_id}", 100 + record.node_id)
             )
             for record in members.membership.members
         )
-        members.membership = replace(members.membership, members=records)
+        members.membership = structs.replace(members.membership, members=records)
 
     def hear(self, *node_ids: int) -> None:
         for node_id in node_ids:

@@ -3,8 +3,9 @@ are lost."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import replace
 from pathlib import Path
+
+from msgspec.structs import replace
 
 from metastore.engines.contract import LogRecord
 from metastore.engines.store import Store

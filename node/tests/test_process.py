@@ -357,19 +357,3 @@ large = "asyncio importlib.metadata prometheus_client psutil rich ssl".split()
 sys.exit(" ".join(name for name in large if name in sys.modules) or 0)
 """
     subprocess.run([sys.executable, "-c", code], check=True)
-
-
-def test_the_imports_of_a_node_compile_the_methods_of_only_a_few_dataclasses() -> None:
-    """The standard decorator takes 2 ms for each class. A node has a hundred classes."""
-    code = """
-import dataclasses
-standard, compiled = dataclasses._process_class, []
-def counted(cls, has_init, *options):
-    compiled.extend([cls.__name__] * has_init)
-    return standard(cls, has_init, *options)
-dataclasses._process_class = counted
-from metastore.node import process
-from metastore.node.runtime import loop, system_environment
-assert 0 < len(compiled) < 40, compiled
-"""
-    subprocess.run([sys.executable, "-c", code], check=True)

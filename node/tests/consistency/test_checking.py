@@ -1,9 +1,9 @@
 """Comparisons of the replicas: when the leader starts one, and what the results cause."""
 
 from collections.abc import Callable
-from dataclasses import replace
 
 import pytest
+from msgspec.structs import replace
 
 from metastore.engines.snapshots.digests import UNREADABLE
 from metastore.node.codec import CaughtUp, DigestReport

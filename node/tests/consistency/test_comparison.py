@@ -1,9 +1,9 @@
 """Tests which replicas a comparison finds wrong, based on their digests."""
 
-from dataclasses import replace
 from itertools import product
 
 import pytest
+from msgspec.structs import replace
 
 from metastore.engines.snapshots.digests import UNREADABLE
 from metastore.node.consistency.comparison import (

@@ -1,7 +1,8 @@
 """Records and requests for membership tests. The addresses of a node follow from its id."""
 
-from dataclasses import replace
 from typing import Any
+
+from msgspec.structs import replace
 
 from metastore.node.member_record import MemberRecord, Membership, first_membership
 from metastore.node.raft.model import ConfigurationState

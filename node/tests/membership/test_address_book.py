@@ -2,7 +2,7 @@
 shows to clients.
 """
 
-from dataclasses import replace
+from msgspec.structs import replace
 
 from metastore.node.member_record import MemberRecord, Membership, first_membership
 from metastore.node.membership.address_book import AddressBook, own_record

@@ -1,9 +1,8 @@
 """The identity of a bootstrap: equal for all initial members of one cluster, different for
 others."""
 
-from dataclasses import replace
-
 import pytest
+from msgspec.structs import replace
 
 from metastore.node.member_record import Membership, first_membership
 from metastore.node.tests.membership.member_plans import planned, refusal

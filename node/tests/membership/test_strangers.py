@@ -1,8 +1,7 @@
 """Registrations at a node that serves only its gateway (node/access/strangers.py)."""
 
-from dataclasses import replace
-
 import pytest
+from msgspec.structs import replace
 
 from metastore.node.access.strangers import (
     NOT_ADDED,

@@ -7,11 +7,11 @@ import shutil
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from metastore.base.system import short_path
 from metastore.engines.contract import LogRecord

@@ -2,10 +2,10 @@
 removed.
 """
 
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from metastore.engines.files import Files
 from metastore.engines.snapshots.snapshot_format import SnapshotReader, write_snapshot

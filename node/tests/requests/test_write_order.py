@@ -6,10 +6,10 @@ The tests truncate the log at every byte, like a loss of unsynced writes, and re
 """
 
 from collections.abc import Callable, Iterator
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from metastore.engines.files import Files
 from metastore.engines.memory.wal import WriteAheadLog

@@ -2,7 +2,8 @@
 wait for the disk."""
 
 from collections.abc import Callable
-from dataclasses import replace
+
+from msgspec.structs import replace
 
 from metastore.node.raft.messages import (
     AppendEntries,

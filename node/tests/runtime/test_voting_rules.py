@@ -2,10 +2,10 @@
 the other members that its settings name."""
 
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.node.raft.messages import (

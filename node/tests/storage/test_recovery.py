@@ -3,10 +3,10 @@ log or refuses to start."""
 
 import shutil
 from collections.abc import Sequence
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from metastore.engines.contract import EntryUnreadable, LogRecord, SnapshotMeta, StorageDamaged
 from metastore.engines.memory.store import MemoryStore

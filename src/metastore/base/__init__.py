@@ -12,5 +12,4 @@ standard_streams   replaces standard streams that the caller has closed
 etcd_options       defaults and formats of the options of etcd
 tls, certificates  the certificates of servers for HTTP and gRPC, and when they expire
 decoding           decodes msgpack, and checks it against type annotations
-quick_dataclass    a decorator that keeps the start of a process short
 """

@@ -3,7 +3,7 @@
 Comments contain the name of the corresponding test of etcd's Raft library.
 """
 
-from dataclasses import replace
+from msgspec.structs import replace
 
 from metastore.node.raft.messages import Heartbeat, RequestPreVote, RequestPreVoteReply
 from metastore.node.raft.model import HardState, RaftRole

@@ -6,8 +6,9 @@ history. The steps are those of node/offline/, on simulated disks.
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import replace
 from pathlib import Path
+
+from msgspec.structs import replace
 
 from metastore.client.client import Client
 from metastore.client.errors import Compacted, LeaseLost

@@ -10,6 +10,8 @@ from dataclasses import replace
 from functools import partial, partialmethod
 from typing import Any, Protocol
 
+from msgspec import structs
+
 from metastore.engines.durable_log import DurableLog
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.memory.wal import WriteAheadLog
@@ -174,7 +176,9 @@ class SimulatedNode:
             rng = self.simulation.rng(f"settings {self.node_id}/{self.starts}")
             self.settings = replace(self.settings, **draw_node_settings(rng))
         self.ended_by = None
-        self.identity = replace(self.identity, incarnation=self._copied_starts + self.starts)
+        self.identity = structs.replace(
+            self.identity, incarnation=self._copied_starts + self.starts
+        )
         self._start_process(self._begin)
 
     def _start_process(self, begin: Callable[[], None]) -> None:
@@ -192,7 +196,9 @@ class SimulatedNode:
         enrolled = enrolled or alone_or_none(self.settings, self.identity)
         initial_members = () if enrolled is None else enrolled.initial_members
         if enrolled is not None:
-            self.identity = replace(self.identity, node_id=enrolled.node_id, joined=enrolled.joins)
+            self.identity = structs.replace(
+                self.identity, node_id=enrolled.node_id, joined=enrolled.joins
+            )
         store, raft_log = self._open_engine(self, process)
         environment = SimulatedEnvironment(
             self.node_id,
@@ -227,14 +233,14 @@ class SimulatedNode:
             # deletes one key.
             loop.node.effects.applying_s_per_turn = 0.0
             loop.node.effects.slice_keys = 1
-        self.identity = replace(self.identity, has_log=not loop.node.is_enrolling)
+        self.identity = structs.replace(self.identity, has_log=not loop.node.is_enrolling)
         self.loop = loop
         loop.begin()
         self._watchers.on_start(self)
         self._after_turn(loop)
 
     def _note_confirmed(self, digest: int) -> None:
-        self.identity = replace(self.identity, confirmed_list=digest)
+        self.identity = structs.replace(self.identity, confirmed_list=digest)
 
     def _wake_loop(self) -> None:
         if self.process is not None and self.loop is not None and not self._turn_is_due:

@@ -11,6 +11,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
+from msgspec import structs
 
 from metastore.node.storage import disk as disk_module
 from metastore.testing.simulator.machine.disk import SimulatedDisk
@@ -76,7 +77,7 @@ def test_the_simulator_detects_terms_and_votes_that_are_not_written(
     write = disk_module.DiskWriter._write
 
     def without_state(self: Any, job: Any) -> None:
-        write(self, replace(job, message=replace(job.message, hard_state=None)))
+        write(self, structs.replace(job, message=structs.replace(job.message, hard_state=None)))
 
     monkeypatch.setattr(disk_module.DiskWriter, "_write", without_state)
     assert re.search(LOST_TERM_OR_VOTE, first_violation(harsh))
