@@ -91,25 +91,25 @@ class Replies:
         self._core = core
         self._socket = socket
         self._forwarded = forwarded
-        self.by_client: dict[bytes, list[bytes]] = {}
+        self._by_client: dict[bytes, list[bytes]] = {}
         # The number of replies that each connection still expects. RequestAdmission counts up.
         self.expected: dict[bytes, int] = {}
 
     def add(self, identity: bytes, frame: bytes) -> None:
         """Adds an encoded frame for a connection."""
-        self.by_client.setdefault(identity, []).append(frame)
+        self._by_client.setdefault(identity, []).append(frame)
 
     def answer(
         self, waiters: Sequence[Waiter], results: Sequence[bytes], applied: int | None = None
     ) -> None:
         """Adds the encoded results of each request. A read must give the index that its node has
         `applied`, because a gateway checks whether this node is behind."""
-        raft, by_client = self._core.raft, self.by_client
-        term, index = raft.term, raft.log.commit_index if applied is None else applied
+        term = self._core.term
+        index = self._core.commit_index if applied is None else applied
         for (identity, request_id), result in zip(waiters, results, strict=True):
             frame = envelope.encode_results_frame(request_id, result, term, index)
-            by_client.setdefault(identity, []).append(frame)
-        by_client.pop(ANSWERED[0], None)  # cheaper than a check of each waiter
+            self.add(identity, frame)
+        self._by_client.pop(ANSWERED[0], None)  # cheaper than a check of each waiter
 
     def refuse(self, waiters: Sequence[Waiter], code: ErrorCode, message: str) -> None:
         leader = self._core.leader_id
@@ -127,9 +127,9 @@ class Replies:
 
     def flush(self) -> None:
         """Sends one message with all its frames to each connection."""
-        for identity, frames in self.by_client.items():
+        for identity, frames in self._by_client.items():
             if (remaining := self.expected.pop(identity, 0) - len(frames)) > 0:
                 self.expected[identity] = remaining
             sender = self._forwarded if identity.startswith(FORWARDED) else self._socket
             sender.reply(identity, frames)
-        self.by_client.clear()
+        self._by_client.clear()

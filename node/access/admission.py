@@ -20,6 +20,7 @@ from metastore.node.access import strangers
 from metastore.node.logs import Logger
 from metastore.node.member_record import Membership
 from metastore.node.raft.node import RaftCore
+from metastore.node.read_barrier import ReadBarrier, Ticket
 from metastore.node.replies import FORWARDED, Replies
 from metastore.transport.client_socket import OWN_GATEWAY, ClientMessage
 from metastore.transport.limits import REQUESTS_IN_FLIGHT_MAX
@@ -73,30 +74,21 @@ _WATCH_FRAMES = frozenset((WatchRequest, Credit, Cancel, ProgressRequest))
 class HeldFrames:
     """Holds back frames that this node's state does not allow, until the state is confirmed.
 
-    A node that lags may lack a new token or permission. So it requests a read index (§6.4), and
-    decides again when it has applied this index. Allowed frames never wait, so a node that is cut
-    off continues to serve local reads. `identities` are the connections of the held frames."""
+    A node that lags may lack a new token or permission. So it decides again when it has passed the
+    read barrier. Allowed frames never wait, so a node that is cut off continues to serve local
+    reads. `identities` are the connections of the held frames."""
 
     def __init__(
-        self,
-        core: RaftCore,
-        store: Store,
-        context_prefix: bytes,
-        is_quarantined: Callable[[], bool],
+        self, core: RaftCore, barrier: ReadBarrier, is_quarantined: Callable[[], bool]
     ) -> None:
-        """`context_prefix` is unique to this start of this node, and to this user of read
-        indexes."""
         self._core = core
-        self._store = store
-        self._context_prefix = context_prefix
+        self._barrier = barrier
         self._is_quarantined = is_quarantined
         self.identities: set[bytes] = set()
-        self.has_work = False
         self._messages: list[ClientMessage] = []
         self._size_bytes = 0
-        self._round = 0  # the number of the last request for a read index
-        self._covered = 0  # the number of messages that arrived before this request
-        self._read_index: int | None = None
+        self._ticket: Ticket | None = None
+        self._covered = 0  # the number of messages that arrived before the ticket was taken
         self._ticks_left = 0
 
     def hold(self, message: ClientMessage) -> bool:
@@ -112,42 +104,33 @@ class HeldFrames:
         self._size_bytes = size_bytes
         self._messages.append(message)
         self.identities.add(message.identity)
-        self.has_work = True
         return True
 
     def flush(self) -> None:
-        """Requests one read index for all held frames, unless a request is in progress."""
-        if self._messages and not self._covered:
-            self._round += 1
-            self._covered, self._read_index = len(self._messages), None
-            self._ticks_left = self._core.raft.config.election_timeout_ticks
-            self._core.read_index(self._context_prefix + b"%d" % self._round)
-
-    def confirm(self, context: bytes, read_index: int) -> None:
-        if context == self._context_prefix + b"%d" % self._round:
-            self._read_index = read_index
+        """Takes one ticket for all held frames, unless earlier frames still wait with theirs."""
+        if self._messages and self._ticket is None:
+            self._ticket, self._covered = self._barrier.enter(), len(self._messages)
+            self._ticks_left = self._core.config.election_timeout_ticks
 
     def on_tick(self) -> None:
         self._ticks_left -= 1
 
     @property
     def _is_confirmed(self) -> bool:
-        index = self._read_index
-        return index is not None and index <= self._store.last_applied
+        return self._ticket is not None and self._barrier.has_passed(self._ticket)
 
     @property
     def is_due(self) -> bool:
         """Whether the state is confirmed, or the time for that is over."""
-        return self._covered > 0 and (self._is_confirmed or self._ticks_left <= 0)
+        return self._ticket is not None and (self._is_confirmed or self._ticks_left <= 0)
 
     def take(self) -> tuple[list[ClientMessage], bool, list[ClientMessage]]:
-        """Removes all frames. Returns those that arrived before the request for the read index,
-        whether the state is confirmed for them, and the later ones."""
-        messages, covered = self._messages, self._covered
-        self._messages, self._size_bytes, self._covered = [], 0, 0
+        """Removes all frames. Returns those that the ticket covers, whether the state is confirmed
+        for them, and the later ones."""
+        messages, covered, is_confirmed = self._messages, self._covered, self._is_confirmed
+        self._messages, self._size_bytes, self._ticket = [], 0, None
         self.identities.clear()
-        self.has_work = False
-        return messages[:covered], self._is_confirmed, messages[covered:]
+        return messages[:covered], is_confirmed, messages[covered:]
 
 
 class TokenRequest(NamedTuple):

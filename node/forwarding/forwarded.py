@@ -34,7 +34,7 @@ class _Sender(Struct):
 
 class ForwardedClients:
     """The caller calls `accept` for each payload with requests. `reply` stores the answers, and
-    `flush` sends them. It is needed only while `has_work`."""
+    `flush` sends them."""
 
     def __init__(self, core: RaftCore, send: Callable[[int, bytes], bool]) -> None:
         """`send(node_id, payload)` sends a payload to a peer."""
@@ -42,7 +42,6 @@ class ForwardedClients:
         self._send = send
         self._senders: dict[int, _Sender] = {}
         self._answers: dict[tuple[int, bytes], list[bytes]] = {}  # by node and instance id
-        self.has_work = False
 
     def accept(self, node_id: int, requests: codec.ForwardedRequests) -> list[ClientMessage]:
         """Returns the requests that must be carried out now.
@@ -88,11 +87,9 @@ class ForwardedClients:
     def reply(self, identity: bytes, frames: Sequence[bytes]) -> None:
         _, node_id, instance_id = _IDENTITY.unpack_from(identity)
         self._answers.setdefault((node_id, instance_id), []).extend(frames)
-        self.has_work = True
 
     def flush(self) -> None:
         """Sends the stored answers, in as few payloads as possible."""
-        self.has_work = False
         kept, self._answers = self._answers, {}
         for (node_id, instance_id), answers in kept.items():
             group: list[bytes] = []

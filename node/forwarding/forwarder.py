@@ -69,7 +69,6 @@ class Forwarder:
         self._lost_term = 0  # of a leader that this node has given up, until it follows one again
         self._start = 1  # number of the first request for this leader
         self._tick = self._last_sent_tick = 0
-        self.has_work = False  # whether `flush` is needed
 
     def add(self, identity: bytes, request: Request, user: str) -> None:
         """Queues a request for the leader. Refuses it if the leader has sent no heartbeat lately,
@@ -85,12 +84,10 @@ class Forwarder:
         else:
             self._queue.append((waiter, ForwardedRequest(identity, user, request.request)))
             self._queued_bytes += size_bytes
-            self.has_work = True
 
     def flush(self) -> None:
         """Sends queued requests to the leader, up to the limit for data in transit."""
-        self.has_work = bool(self._queue or self._pending)
-        if not self.has_work:
+        if not (self._queue or self._pending):
             return
         self._follow_leader()
         while self._queue and self._unanswered_bytes < UNANSWERED_BYTES_MAX:

@@ -312,7 +312,7 @@ class MembershipManager:
             own_id=self._node_id,
             alive=alive,
             is_caught_up=partial(self._promotion.is_caught_up, self.membership, alive),
-            draw_seal=lambda: 1 + self._core.raft.config.random.randrange(SEAL_MAX),
+            draw_seal=lambda: 1 + self._core.config.random.randrange(SEAL_MAX),
             gone=self.presence.gone(),
             is_forced=is_forced,
         )

@@ -411,7 +411,7 @@ class WriteProbe:
     def _maybe_propose(self) -> None:
         # A sole node sleeps, and leaves its disk alone, as long as its status is not requested.
         count = self._board.read_count
-        if len(self._core.raft.tracker.progress) > 1 or count != self._counted:
+        if len(self._core.progress) > 1 or count != self._counted:
             self._counted = count
             with suppress(ProposalDropped):  # during a transfer of the leadership
                 self._core.propose(b"")

@@ -5,9 +5,9 @@ this moment, the cluster has no quorum for new entries until this node has recei
 a rolling restart must wait until the node is ready.
 """
 
-from metastore.engines.store import Store
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.raft.node import RaftCore
+from metastore.node.read_barrier import ReadBarrier, Ticket
 from metastore.transport.protocol.member_ops import MemberState
 
 NO_PLACE = "its place in a cluster"
@@ -18,35 +18,26 @@ NOT_REGISTERED = "its registration with the leader"
 
 
 class Readiness:
-    """Requests a read index, as a linearizable read does. The answer proves that the leader
-    receives the messages of this node, and that the leader has a quorum.
+    """Waits at the read barrier, as a linearizable read does. This proves that the leader receives
+    the messages of this node, and that the leader has a quorum.
 
-    The node has caught up if it has applied the read index within `limit_ticks` of the request. A
-    node that takes longer lacks the entries of that time, and makes another request.
+    The node has caught up if it passes within `limit_ticks`. A node that takes longer lacks the
+    entries of that time, and enters the barrier again.
 
-    The loop calls `on_tick` once per tick, and `confirm` for each read index."""
+    The loop calls `on_tick` once per tick, and `on_turn` after it has applied entries."""
 
     def __init__(
-        self,
-        core: RaftCore,
-        store: Store,
-        members: MembershipManager,
-        context_prefix: bytes,
-        limit_ticks: int,
+        self, core: RaftCore, barrier: ReadBarrier, members: MembershipManager, limit_ticks: int
     ) -> None:
-        """`context_prefix` is unique to this start of this node, and to this user of read
-        indexes."""
         self._core = core
-        self._store = store
+        self._barrier = barrier
         self._members = members
-        self._context_prefix = context_prefix
         self._limit_ticks = limit_ticks
         self._is_registered = False
         self.refused_for = ""  # why the last attempt to register has failed
         self._has_caught_up = False
-        self._requests = 0
-        self._ticks_left = 0  # for the current request
-        self._read_index: int | None = None
+        self._ticket: Ticket | None = None
+        self._ticks_left = 0  # for the current ticket
 
     def waits_for(self) -> str:
         """Returns what the node waits for. Returns "" if the node is ready."""
@@ -70,24 +61,12 @@ class Readiness:
             return
         if self._ticks_left:
             self._ticks_left -= 1
-            self._maybe_finish()
         else:
-            self._ticks_left, self._read_index = self._limit_ticks, None
-            self._requests += 1
-            self._core.read_index(self._context())
+            self._ticks_left, self._ticket = self._limit_ticks, self._barrier.enter()
 
-    def confirm(self, context: bytes, read_index: int) -> None:
-        """Handles a read index that is not for the reads of clients."""
-        if context == self._context():
-            self._read_index = read_index
-            self._maybe_finish()
-
-    def _maybe_finish(self) -> None:
-        if self._read_index is not None and self._store.last_applied >= self._read_index:
+    def on_turn(self) -> None:
+        if not self._has_caught_up and self._ticket and self._barrier.has_passed(self._ticket):
             self._has_caught_up = not self._is_joining()
-
-    def _context(self) -> bytes:
-        return self._context_prefix + str(self._requests).encode()
 
     def _is_joining(self) -> bool:
         """Returns whether the node will vote, but does not yet. Until then, the other voters need

@@ -1,8 +1,4 @@
-"""Measures how long the followers take to reply to the heartbeats of this leader.
-
-A time includes the pause in which an idle leader collects the replies (HEARTBEAT_REPLIES_S in
-runtime/loop.py).
-"""
+"""Measures how long the followers take to reply to the heartbeats of this leader."""
 
 from collections.abc import Callable, Iterable, Mapping
 

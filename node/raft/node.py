@@ -4,9 +4,12 @@ The driver is the code that runs the core, such as the main loop of a node. The 
 RaftCore, which checks the input and passes valid input to raft.py.
 """
 
+from collections.abc import Mapping, Sequence
+
 from metastore.node.raft import messages as m
 from metastore.node.raft import proposals, reads, replication, succession
 from metastore.node.raft.config import RaftConfig
+from metastore.node.raft.configuration import Configuration
 from metastore.node.raft.model import (
     APPEND_THREAD,
     APPLY_THREAD,
@@ -20,6 +23,7 @@ from metastore.node.raft.model import (
     RaftRole,
     invariant,
 )
+from metastore.node.raft.progress import Progress
 from metastore.node.raft.raft import Raft
 from metastore.node.raft.ready import Ready, ReadyMaker
 
@@ -51,16 +55,15 @@ REPLIES = frozenset(
 class RaftCore:
     """One Raft server. Methods such as tick, step and propose take input; ready() returns output.
 
-    `raft` is the state of the server. The driver may read its fields, but only the methods of this
-    class may change them. `has_ready` returns whether ready() would return work. Only one thread
+    `raft` is the state of the server, which only tests and the simulator inspect. Only one thread
     may use this object."""
 
     def __init__(self, config: RaftConfig) -> None:
         """Raises ValueError if a setting is invalid, RaftFailed if the stored state is invalid."""
         self.raft = Raft(config)
         self.id = config.id
+        self.config = config
         self._ready_maker = ReadyMaker(self.raft)
-        self.has_ready = self._ready_maker.has_ready
 
     # Input
 
@@ -150,7 +153,7 @@ class RaftCore:
     def lossy_peers(self) -> list[int]:
         """Returns the nodes that were started again without entries that they had acknowledged to
         this leader."""
-        progress = self.raft.tracker.progress if self.raft.role is RaftRole.LEADER else {}
+        progress = self.progress if self.role is RaftRole.LEADER else {}
         return [node_id for node_id, peer in progress.items() if peer.has_lost_entries]
 
     def report_snapshot(self, node_id: int, ok: bool) -> None:
@@ -165,6 +168,10 @@ class RaftCore:
         self.raft.step(m.ReadIndex(context=context))
 
     # Output
+
+    def has_ready(self) -> bool:
+        """Returns whether ready() would return work."""
+        return self._ready_maker.has_ready()
 
     def ready(self) -> Ready:
         """Returns the work that the driver must do now. Each piece of work is returned only once.
@@ -249,6 +256,21 @@ class RaftCore:
         return self.raft.role
 
     @property
+    def ticks(self) -> int:
+        """The number of ticks since the start."""
+        return self.raft.ticks
+
+    @property
+    def configuration(self) -> Configuration:
+        return self.raft.configuration
+
+    @property
+    def progress(self) -> Mapping[int, Progress]:
+        """The replication to each node of the configuration. The values are valid only on the
+        leader, and the driver must not change them."""
+        return self.raft.tracker.progress
+
+    @property
     def is_sole_voter(self) -> bool:
         return self.raft.configuration.all_voters == {self.id}
 
@@ -291,6 +313,15 @@ class RaftCore:
     @property
     def last_index(self) -> int:
         return self.raft.log.last_index
+
+    @property
+    def last_term(self) -> int:
+        return self.raft.log.last_term
+
+    def committed_entries(self, first: int, bytes_max: int) -> Sequence[Entry]:
+        """Returns committed entries from index `first` on: at most `bytes_max` bytes, or one larger
+        entry."""
+        return self.raft.log.slice(first, self.commit_index + 1, bytes_max)
 
     @property
     def last_applied(self) -> int:

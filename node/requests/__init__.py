@@ -2,6 +2,6 @@
 
 request_handler    decides whether a request is a read, a write or about members; has the quarantine
 write_requests     proposes the writes; early_renewals.py replies to keep-alives during a delete
-read_requests      serves the reads, and stores those that wait for a read index
+read_requests      serves the reads, and stores those that wait at the read barrier
 backups            sends a backup of the running node to a client, piece by piece
 """

@@ -39,7 +39,7 @@ class EarlyRenewals:
         core = self._core
         if core.role is not RaftRole.LEADER or self._read_to >= core.commit_index:
             return
-        for entry in core.raft.log.slice(self._read_to + 1, core.commit_index + 1, READ_BYTES_MAX):
+        for entry in core.committed_entries(self._read_to + 1, READ_BYTES_MAX):
             try:
                 if entry.type is EntryType.NORMAL:
                     self._read(entry)

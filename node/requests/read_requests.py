@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
-from msgspec import Struct, field
+from msgspec import Struct
 
 from metastore.engines.reading.response_budget import (
     BudgetExceeded,
@@ -24,6 +24,7 @@ from metastore.engines.reading.response_budget import (
 from metastore.engines.store import Store
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.raft.node import RaftCore
+from metastore.node.read_barrier import ReadBarrier, Ticket
 from metastore.node.replies import DecodedRequest, Replies, RequestTimes, Waiter
 from metastore.node.ticks import Ticks
 from metastore.transport.limits import (
@@ -60,17 +61,16 @@ TOO_MANY: Final = (
 )
 
 
-READ_RETRY_TICKS = 5  # then repeat the request, because a message may have been lost
 READ_TIMEOUT_TICKS = 50  # then refuse the read, because no quorum replied
 READS_BYTES_MAX = 64 << 20  # of all waiting reads, which can wait long without a quorum
 
 
-class ReadBatch(Struct):
-    contexts: list[bytes]  # of all requests to the core for this batch
-    requests: list[DecodedRequest]
-    asked_tick: int
+class ReadBatch(Struct, frozen=True):
+    """The reads that share a ticket of the read barrier."""
+
+    ticket: Ticket
     born_tick: int
-    read_index: int | None = None
+    requests: list[DecodedRequest]
 
 
 class Hashed(Struct, frozen=True):
@@ -88,53 +88,43 @@ class LongRead(NamedTuple):
     kept: Kept
 
 
-class PendingReads(Struct):
-    """The waiting reads of one node.
+class PendingReads:
+    """The reads of one node that wait at the read barrier, or until the loop has time for them."""
 
-    One read index serves all reads that arrived before the node requested it. At most one request
-    is in progress. Later reads wait for the next one, because an earlier confirmation proves
-    nothing for them.
-
-    The loop calls `to_ask` after every turn, and `confirm` for each ReadState of a Ready.
-    `context_prefix` is the prefix of every context and is unique to this start of this node. A
-    former leader can forward the request of another node to the new leader. The reply then goes to
-    the former leader, which must not use the reply for its own reads."""
-
-    context_prefix: bytes
-    _waiting: list[tuple[int, DecodedRequest]] = field(
-        default_factory=list
-    )  # (tick of arrival, read)
-    _batch: ReadBatch | None = None  # the node has requested its read index
-    _confirmed: list[ReadBatch] = field(default_factory=list)
-    _ready: deque[tuple[int, DecodedRequest]] = field(default_factory=deque)  # can be served now
-    # Reads that take several turns. Only the first one is continued, by one slice per turn.
-    _long: deque[LongRead] = field(default_factory=deque)
-    _sequence: int = 0
-    size_bytes: int = 0  # of all waiting reads
+    def __init__(self, barrier: ReadBarrier) -> None:
+        self._barrier = barrier
+        self._batches: deque[ReadBatch] = deque()
+        self._ready: deque[tuple[int, DecodedRequest]] = deque()  # with the tick of arrival
+        # Reads that take several turns. Only the first one is continued, by one slice per turn.
+        self._long: deque[LongRead] = deque()
+        self._size_bytes = 0  # of all waiting reads
 
     def __len__(self) -> int:
-        requested = len(self._batch.requests) if self._batch else 0
-        confirmed = sum(len(batch.requests) for batch in self._confirmed)
-        return len(self._waiting) + requested + confirmed + len(self._ready) + len(self._long)
+        at_barrier = sum(len(batch.requests) for batch in self._batches)
+        return at_barrier + len(self._ready) + len(self._long)
 
     def has_room(self, request: DecodedRequest) -> bool:
         """Returns whether the request may wait. If not, the caller must refuse the request."""
-        return self.size_bytes + len(request.data) <= READS_BYTES_MAX
+        return self._size_bytes + len(request.data) <= READS_BYTES_MAX
 
     def add(self, request: DecodedRequest, tick: int) -> None:
-        self._waiting.append((tick, request))
-        self.size_bytes += len(request.data)
+        """Adds a read that must pass the barrier."""
+        ticket = self._barrier.enter()
+        if not self._batches or self._batches[-1].ticket is not ticket:
+            self._batches.append(ReadBatch(ticket, tick, []))
+        self._batches[-1].requests.append(request)
+        self._size_bytes += len(request.data)
 
     def add_ready(self, request: DecodedRequest, tick: int) -> None:
         """Adds a read that needs no confirmation, but must wait until the loop has time to serve
         it."""
         self._ready.append((tick, request))
-        self.size_bytes += len(request.data)
+        self._size_bytes += len(request.data)
 
     def add_long(self, request: DecodedRequest, tick: int) -> None:
         """Adds a read that takes several turns. Other reads do not wait for this one."""
         self._long.append(LongRead(tick, request, {}))
-        self.size_bytes += len(request.data)
+        self._size_bytes += len(request.data)
 
     @property
     def long_or_none(self) -> LongRead | None:
@@ -143,70 +133,23 @@ class PendingReads(Struct):
 
     def end_long(self) -> None:
         """Removes the read that `long_or_none` returns, because it was answered."""
-        self.size_bytes -= len(self._long.popleft().request.data)
+        self._size_bytes -= len(self._long.popleft().request.data)
 
     @property
     def has_ready(self) -> bool:
         return bool(self._ready)
 
-    @property
-    def must_ask(self) -> bool:
-        """Returns whether reads wait for a request that can be made now."""
-        return self._batch is None and bool(self._waiting)
-
-    def to_ask(self, tick: int) -> bytes | None:
-        """Returns the context for a new request to the core, or None if no request is needed now.
-
-        A repeated request covers no additional reads. So a reply to any of the requests confirms
-        the whole batch, even if each reply takes longer than the time between two requests."""
-        if self._batch is not None:
-            if tick - self._batch.asked_tick < READ_RETRY_TICKS:
-                return None
-            self._batch.asked_tick = tick
-            self._batch.contexts.append(self._next_context())
-            return self._batch.contexts[-1]
-        if not self._waiting:
-            return None
-        batch = ReadBatch(
-            [self._next_context()],
-            [request for _, request in self._waiting],
-            tick,
-            self._waiting[0][0],
-        )
-        self._waiting = []
-        self._batch = batch
-        return batch.contexts[0]
-
-    def hurry(self) -> None:
-        """Makes the next `to_ask` repeat a request that the core has dropped without a leader."""
-        if self._batch is not None:
-            self._batch.asked_tick -= READ_RETRY_TICKS
-
-    def _next_context(self) -> bytes:
-        self._sequence += 1
-        return self.context_prefix + self._sequence.to_bytes(8, "big")
-
-    def confirm(self, context: bytes, read_index: int) -> bool:
-        """Returns whether reads have waited for this read index."""
-        batch = self._batch
-        if batch is not None and context in batch.contexts:
-            batch.read_index = read_index
-            self._confirmed.append(batch)
-            self._batch = None
-            return True
-        return False
-
-    def take_ready(self, last_applied: int) -> Iterator[tuple[int, DecodedRequest]]:
-        """Removes and yields the reads whose read index this node has applied, in order of arrival,
-        each with the tick of its arrival.
+    def take_ready(self) -> Iterator[tuple[int, DecodedRequest]]:
+        """Removes and yields the reads that can be served now, in order of arrival, each with the
+        tick of its arrival.
 
         If the caller stops early, the remaining reads are yielded by the next call."""
-        while self._confirmed and (self._confirmed[0].read_index or 0) <= last_applied:
-            batch = self._confirmed.pop(0)
+        while self._batches and self._barrier.has_passed(self._batches[0].ticket):
+            batch = self._batches.popleft()
             self._ready.extend([(batch.born_tick, request) for request in batch.requests])
         while self._ready:
             tick, request = self._ready.popleft()
-            self.size_bytes -= len(request.data)
+            self._size_bytes -= len(request.data)
             yield tick, request
 
     def take_expired(self, tick: float) -> list[DecodedRequest]:
@@ -220,22 +163,17 @@ class PendingReads(Struct):
             expired.append(self._ready.popleft()[1])
         while self._long and tick - self._long[0].born_tick >= READ_TIMEOUT_TICKS:
             expired.append(self._long.popleft().request)
-        while self._confirmed and tick - self._confirmed[0].born_tick >= READ_TIMEOUT_TICKS:
-            expired += self._confirmed.pop(0).requests
-        if self._batch is not None and tick - self._batch.born_tick >= READ_TIMEOUT_TICKS:
-            expired += self._batch.requests
-            self._batch = None
-        while self._waiting and tick - self._waiting[0][0] >= READ_TIMEOUT_TICKS:
-            expired.append(self._waiting.pop(0)[1])
+        while self._batches and tick - self._batches[0].born_tick >= READ_TIMEOUT_TICKS:
+            expired += self._batches.popleft().requests
         for request in expired:
-            self.size_bytes -= len(request.data)
+            self._size_bytes -= len(request.data)
         return expired
 
 
 class ReadRequests:
     """The reads of one node.
 
-    The loop calls `flush` and `serve` in each turn while `has_work`, and `expire` once per tick."""
+    The loop calls `serve` in each turn, and `expire` once per tick."""
 
     def __init__(
         self,
@@ -246,14 +184,13 @@ class ReadRequests:
         replies: Replies,
         times: RequestTimes,
         *,
-        context_prefix: bytes,
+        barrier: ReadBarrier,
         unsent_bytes: Callable[[], int],
         is_held: Callable[[], bool],
         report: Callable[[Hashed], None],
     ) -> None:
-        """`context_prefix` is described in PendingReads. `unsent_bytes` returns the size of the
-        large replies that clients have not read yet. No read is served while `is_held` returns
-        True. Another thread calls `report`."""
+        """`unsent_bytes` returns the size of the large replies that clients have not read yet. No
+        read is served while `is_held` returns True. Another thread calls `report`."""
         self._core = core
         self._store = store
         self._members = members
@@ -263,15 +200,13 @@ class ReadRequests:
         self._unsent_bytes = unsent_bytes
         self._is_held = is_held
         self._report = report
-        self.pending = PendingReads(context_prefix)
-        self.has_work = False
+        self.pending = PendingReads(barrier)
         self._hashing: dict[Question, list[Waiter]] = {}
         self._served: list[tuple[int, float]] = []  # in this turn; for RequestTimes
         self._reading_s = 0.0  # in this turn
 
     def add(self, request: DecodedRequest, level: int) -> None:
         """Serves the read now if this is possible. Otherwise, the read waits."""
-        self.has_work = True
         has_lease = level == ReadLevel.LEASE and self._lease_holds()
         is_free = has_lease or level == ReadLevel.LOCAL
         must_wait = self.pending.has_ready or self._reading_s >= READING_S_PER_TURN
@@ -291,12 +226,6 @@ class ReadRequests:
         # The process may have been paused after this turn had counted its ticks.
         return index is not None and index <= self._store.last_applied and self._ticks.is_current()
 
-    def flush(self) -> None:
-        """Requests a read index if reads are waiting."""
-        context = self.pending.to_ask(self._ticks.count)
-        if context is not None:
-            self._core.read_index(context)
-
     def serve(self) -> bool:
         """Serves the reads that are ready, within the time limit for a turn.
 
@@ -307,7 +236,7 @@ class ReadRequests:
             return True
         if self._is_held():
             return False  # the report of the disk begins the next turn
-        for tick, request in pending.take_ready(self._store.last_applied):
+        for tick, request in pending.take_ready():
             self._serve(request, tick)
             if self._reading_s >= READING_S_PER_TURN:
                 break
@@ -317,7 +246,6 @@ class ReadRequests:
         if self._served:
             self._times.add(self._served)
         self._served, self._reading_s = [], 0.0
-        self.has_work = pending.size_bytes > 0
         return pending.has_ready or pending.long_or_none is not None
 
     def expire(self) -> None:

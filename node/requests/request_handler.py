@@ -39,8 +39,7 @@ _HEADERS = USER_HEADERS | {int(Op.SESSION)}  # name the user or the session of a
 
 
 class RequestHandler:
-    """Handles the requests of clients. The loop calls `request` for each request of a turn, then
-    `flush` once."""
+    """Handles the requests of clients. The loop calls `request` for each request of a turn."""
 
     def __init__(
         self,
@@ -57,8 +56,8 @@ class RequestHandler:
         own_addresses: NodeAddress,
     ) -> None:
         self._core = core
-        self.reads = reads
-        self.writes = writes
+        self._reads = reads
+        self._writes = writes
         self._members = members
         self._address_book = address_book
         self._checker = checker
@@ -106,16 +105,15 @@ class RequestHandler:
         self._replies.add(identity, frame)
 
     def on_new_leader(self) -> None:
-        """Answers the clients that wait for a new leader, and asks it for a read index."""
+        """Answers the clients that wait for a new leader."""
         questions, self._questions = self._questions, {}
         for identity, (hello, _) in questions.items():
             self._welcome(identity, hello)
-        self.reads.pending.hurry()
 
     def on_tick(self) -> None:
         """Answers the clients that have waited in vain for a new leader."""
         self._tick += 1
-        oldest = self._tick - QUESTION_TIMEOUTS * self._core.raft.config.election_timeout_ticks
+        oldest = self._tick - QUESTION_TIMEOUTS * self._core.config.election_timeout_ticks
         for identity, (hello, tick) in list(self._questions.items()):
             if tick <= oldest:
                 del self._questions[identity]
@@ -144,7 +142,7 @@ class RequestHandler:
         if not self._address_book.has_data and not is_member_change:
             self._replies.refuse_not_leader([waiter])  # a read would find no keys
         elif code == MEMBERS or schema.is_read_only(operations):
-            self.reads.add(request, frame.read_level)
+            self._reads.add(request, frame.read_level)
         elif self.is_stopping:
             self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, STOPPING)
         elif code == CHECK_REPLICAS:
@@ -152,20 +150,13 @@ class RequestHandler:
         elif is_member_change:
             self._members.request(waiter, data)
         else:
-            self.writes.add(request)
-
-    def flush(self) -> None:
-        """Proposes the waiting writes, and requests a read index for the waiting reads."""
-        if self.writes.waiting_bytes:
-            self.writes.flush()
-        if self.reads.has_work:
-            self.reads.flush()
+            self._writes.add(request)
 
     def give_up(self, reason: str) -> None:
         """Refuses all waiting writes and changes of the members. Must be called when leadership is
         lost or the node stops."""
         self._members.give_up(reason, is_final=self.is_stopping)
-        self.writes.give_up(reason, is_stopping=self.is_stopping)
+        self._writes.give_up(reason, is_stopping=self.is_stopping)
 
 
 class Quarantine:

@@ -60,7 +60,6 @@ class WriteRequests:
         self._downtime = downtime
         self._quota = quota
         self._core = core
-        self._raft = core.raft
         self._store = store
         self._disk = disk
         self._members = members
@@ -73,21 +72,21 @@ class WriteRequests:
         # all entries of earlier leaders, or the checks have already read much in this turn.
         self._unchecked: list[DecodedRequest] = []
         self._checked_weight = 0.0  # of the writes that were checked since the last proposal
-        self.waiting_bytes = 0  # of both lists
+        self._waiting_bytes = 0  # of both lists
         self.failed_count = 0  # writes that were proposed without a known success
 
     def add(self, request: DecodedRequest) -> None:
         """Queues a write, or refuses it."""
         operations = request.operations
         is_upgrading = self._members.cluster_version < versions.CLUSTER_VERSION_MAX
-        if self._raft.role is not RaftRole.LEADER:
+        if self._core.role is not RaftRole.LEADER:
             self._replies.refuse_not_leader([request.waiter])
-        elif self.waiting_bytes + len(request.data) > WAITING_BYTES_MAX:
+        elif self._waiting_bytes + len(request.data) > WAITING_BYTES_MAX:
             text = "too many requests are waiting; slow down"
             self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, text)
         elif self._unchecked or self._checked_weight >= 1.0 or self._is_new_leader:
             self._unchecked.append(request)
-            self.waiting_bytes += len(request.data)
+            self._waiting_bytes += len(request.data)
         elif len(request.data) > LARGE_WRITE_BYTES and self.is_overflowing():
             self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, OVERFLOWING)
         elif not self._quota.has_reserve and _may_use_reserve(operations):
@@ -105,11 +104,11 @@ class WriteRequests:
                 return
             self._waiting.append((request, weight))
             self._downtime.on_write(operations)
-            self.waiting_bytes += len(request.data)
+            self._waiting_bytes += len(request.data)
 
     @property
     def _is_new_leader(self) -> bool:
-        return self._store.applied.term != self._raft.term
+        return self._store.applied.term != self._core.term
 
     def _why_too_new(self, operations: Sequence[schema.Operation]) -> str:
         """Returns the error text if a member could not apply the operations, otherwise ""."""
@@ -139,19 +138,19 @@ class WriteRequests:
         self._checked_weight = 0.0
         if self._unchecked and not self._is_new_leader:
             unchecked, self._unchecked = self._unchecked, []
-            self.waiting_bytes -= sum(len(request.data) for request in unchecked)
+            self._waiting_bytes -= sum(len(request.data) for request in unchecked)
             for request in unchecked:
                 self.add(request)
         if self._waiting:
             waiting, self._waiting = self._waiting, []
-            self.waiting_bytes = sum(len(request.data) for request in self._unchecked)
+            self._waiting_bytes = sum(len(request.data) for request in self._unchecked)
             for group in _split_into_entries(waiting):
                 self._propose(group)
             self._downtime.on_proposed()
 
     def _propose(self, group: Sequence[DecodedRequest]) -> None:
         waiters = [request.waiter for request in group]
-        if self._raft.role is not RaftRole.LEADER:
+        if self._core.role is not RaftRole.LEADER:
             self._replies.refuse_not_leader(waiters)
             return
         try:
@@ -161,7 +160,7 @@ class WriteRequests:
             self._replies.refuse(waiters, ErrorCode.UNAVAILABLE, NO_PROPOSALS)
         else:
             arrivals = [(request.code, request.arrival_s) for request in group]
-            self.pending[self._raft.log.last_index] = Proposal(self._raft.term, waiters, arrivals)
+            self.pending[self._core.last_index] = Proposal(self._core.term, waiters, arrivals)
 
     def on_applied(self, index: int, term: int, results: Sequence[bytes]) -> None:
         """Replies to the clients whose writes became the entry at `index`, which is now applied.
@@ -204,7 +203,7 @@ class WriteRequests:
         self.pending.clear()
         self._replies.refuse(unknown, ErrorCode.OUTCOME_UNKNOWN, reason)
         waiting = [*(request for request, _ in self._waiting), *self._unchecked]
-        self._waiting, self._unchecked, self.waiting_bytes = [], [], 0
+        self._waiting, self._unchecked, self._waiting_bytes = [], [], 0
         waiters = [request.waiter for request in waiting]
         if is_stopping:  # a redirect to this node itself would be useless
             self._replies.refuse(waiters, ErrorCode.UNAVAILABLE, STOPPING)

@@ -9,6 +9,7 @@ other messages go to the peers while the disk thread is still writing.
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from typing import Protocol
 
 from msgspec.structs import replace
@@ -37,7 +38,7 @@ from metastore.node.raft.model import (
     total_bytes,
 )
 from metastore.node.raft.node import RaftCore
-from metastore.node.requests.request_handler import RequestHandler
+from metastore.node.requests.write_requests import WriteRequests
 from metastore.node.storage.disk import Append, Compact, Disk, Durable
 from metastore.node.storage.recovery import Recovered
 from metastore.node.storage.snapshots import SnapshotManager
@@ -107,7 +108,7 @@ class EffectListener(Protocol):
     """The parts of the node that depend on the applied state; see node.py."""
 
     @property
-    def requests(self) -> RequestHandler: ...
+    def writes(self) -> WriteRequests: ...
 
     def on_configuration(self, entry: Entry) -> bytes:
         """Applies a configuration change if the change is possible. Returns the encoded member list
@@ -128,7 +129,7 @@ class EffectListener(Protocol):
         ...
 
     def on_read_index(self, context: bytes, read_index: int) -> None:
-        """Called for each read index that is not for the reads of clients."""
+        """Called for each read index that the core returns."""
         ...
 
     def send_messages(self) -> None:
@@ -214,8 +215,7 @@ class Effects:
     def _carry_out_one(self) -> None:
         ready = self._core.ready()
         for state in ready.read_states:
-            if not self._node.requests.reads.pending.confirm(state.context, state.read_index):
-                self._node.on_read_index(state.context, state.read_index)
+            self._node.on_read_index(state.context, state.read_index)
         for message in ready.messages:
             if isinstance(message, StorageAppend):
                 self._append(message)
@@ -290,10 +290,8 @@ class Effects:
             self._mirror.set_hard_state(message.hard_state)
         for response in message.responses:
             if response.to == self._core.id:
-                try:  # noqa: SIM105 - contextlib.suppress costs four calls per entry
+                with suppress(RaftError):  # e.g. this node was removed meanwhile
                     self._core.step(response)
-                except RaftError:  # e.g. this node was removed meanwhile
-                    pass
             else:
                 self._outbox.add(response)
 
@@ -356,7 +354,7 @@ class Effects:
             group.append(entry)
         all_applied = yield from self._store.apply_in_slices(group, self.slice_keys)
         self._applied_count += len(all_applied)  # can be only the first entries
-        writes = self._node.requests.writes
+        writes = self._node.writes
         for entry, applied in zip(group, all_applied, strict=False):
             self._snapshots.note_applied(len(entry.data))
             writes.on_applied(entry.index, entry.term, applied.replies)

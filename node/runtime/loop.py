@@ -4,7 +4,6 @@ Start with `NodeLoop.turn`, whose steps docs/internals/architecture.md describes
 names. No other thread uses the core or changes the store.
 """
 
-import time
 from collections.abc import Callable, Sequence
 from typing import assert_never, cast
 
@@ -40,9 +39,6 @@ DISK_CLOSE_S = 0.5
 PEER_BUDGET = 256  # payloads taken from peers in one turn
 CLIENT_BUDGET = 2048  # messages taken from clients in one turn
 HEARTBEAT_LATE_TICKS = 0.5  # how long the ticks of a follower wait for a late heartbeat
-# An idle leader sleeps for this time after its heartbeats. The replies of all followers then arrive
-# before its next turn, which would otherwise be one turn per follower.
-HEARTBEAT_REPLIES_S = 0.002
 # The longest sleep of an idle node without other members. Waking up costs more than the ticks.
 SLEEP_S_MAX = 2.0
 
@@ -73,7 +69,6 @@ class NodeLoop:
         self._known_leader = (0, 0)  # id and term
         self.has_more = False  # whether the next turn has work even without new input
         self._had_requests = False  # since the last tick
-        self._has_sent_only_heartbeats = False
         self._postponed: list[Saved | SnapshotReceived] = []  # reports that wait for a large delete
         self._last_turn_s = 0.0
         # Whether the inbox and the sockets may have input. `run` sets the values after each poll,
@@ -109,9 +104,6 @@ class NodeLoop:
                 self._has_peers, self._has_clients = peers in arrived, clients in arrived
                 self.turn()
                 on_turn(node)
-                if self._has_sent_only_heartbeats:
-                    self._has_sent_only_heartbeats = False
-                    time.sleep(HEARTBEAT_REPLIES_S)
         finally:
             self.end()
 
@@ -136,7 +128,7 @@ class NodeLoop:
         ticks = min(node.core.ticks_to_heartbeat(), AT_ONCE_MAX)
         if not ticks:
             return node.ticks.next_s
-        late_ticks = 0.0 if node.core.raft.role is RaftRole.LEADER else HEARTBEAT_LATE_TICKS
+        late_ticks = 0.0 if node.core.role is RaftRole.LEADER else HEARTBEAT_LATE_TICKS
         return node.ticks.next_s + (ticks - 1 + late_ticks) * node.ticks.tick_s
 
     def turn(self) -> None:
@@ -146,15 +138,15 @@ class NodeLoop:
         had_input = self._take_inbox()  # 2. Inbox
         ticks = self._tick(began_s)  # 3. Tick
         had_input |= self._take_input()  # 4. Input
-        node.requests.flush()  # 5. Propose
+        self._propose()  # 5. Propose
         for _ in range(ticks):
             node.on_tick()  # 6. Tasks of a tick; a renewal from step 5 prevents an expiry
         has_more = self._carry_out_ready(ticks)  # 7. Ready
-        has_more |= node.reads.has_work and node.reads.serve()  # 8. Reads
-        has_sent = self._send()  # 9. Send
+        has_more |= node.reads.serve()  # 8. Reads
+        self._send()  # 9. Send
         has_more |= node.continue_work(is_idle=not (had_input or has_more))  # 10. Long tasks
         self._status.on_turn()  # 11. Status
-        self._plan_next_turn(began_s, ticks, had_input, has_sent, has_more)
+        self._plan_next_turn(began_s, ticks, had_input, has_more)
 
     def end(self) -> None:
         """Replies to all waiting clients, and closes the node."""
@@ -191,7 +183,7 @@ class NodeLoop:
             return 0
         # If the previous turn was short, another thread or the machine itself caused the delay.
         late_s = max(0.0, began_s - self.next_turn_s)
-        is_follower = node.core.raft.role is not RaftRole.LEADER
+        is_follower = node.core.role is not RaftRole.LEADER
         has_missed_heartbeat = is_follower and node.ticks.next_s < self.next_turn_s <= now
         node.health.lag_s_max = max(node.health.lag_s_max, late_s)
         node.health.on_late(late_s, self._last_turn_s)
@@ -218,51 +210,46 @@ class NodeLoop:
         messages = self.node.sockets.clients.drain(CLIENT_BUDGET) if self._has_clients else ()
         if messages:
             self._serve_clients(messages)
-        if self.node.admission.held.has_work:
-            self._serve_held()
+        self._serve_held()
         return had_payloads or bool(messages)
+
+    def _propose(self) -> None:
+        """Proposes the waiting writes, and requests a read index for the waiting reads."""
+        self.node.writes.flush()
+        self.node.barrier.flush()
 
     def _carry_out_ready(self, ticks: int) -> bool:
         """Carries out the work of the core. Returns whether some is left."""
-        node, raft = self.node, self.node.core.raft
-        if ticks and raft.role is RaftRole.LEADER and not raft.heartbeat_elapsed:
+        node, core = self.node, self.node.core
+        is_new_interval = core.ticks_to_heartbeat() == core.config.heartbeat_ticks
+        if ticks and core.role is RaftRole.LEADER and is_new_interval:
             node.round_trips.is_due = True  # this turn sends heartbeats
         has_more = node.effects.carry_out_some()
-        if node.reads.has_work and node.reads.pending.must_ask:
-            # The last read index has just arrived. Perhaps nothing else wakes this node soon.
-            node.reads.flush()
+        # The previous read index may just have arrived. Perhaps nothing else wakes this node soon.
+        if node.barrier.flush():
             has_more |= node.effects.carry_out_some()
-        if self._last_led_term != (raft.term if raft.role is RaftRole.LEADER else 0):
+        node.readiness.on_turn()
+        if self._last_led_term != (core.term if core.role is RaftRole.LEADER else 0):
             self._on_leadership_changed()
         return has_more
 
-    def _send(self) -> bool:
-        """Sends the messages and the replies. Returns whether there were messages for peers."""
+    def _send(self) -> None:
+        """Sends the messages and the replies."""
         node = self.node
-        has_messages = bool(node.outbox.by_peer)
         if node.outbox.is_awaited:  # new entries first, so that the disks of the peers start early
             node.send_messages()
-        if node.replies.by_client:
-            node.replies.flush()
-        if node.outbox.by_peer:
-            node.send_messages()
-        if node.forwarded.has_work:
-            node.forwarded.flush()
-        if node.forwarder.has_work:
-            node.forwarder.flush()
-        return has_messages
+        node.replies.flush()
+        node.send_messages()
+        node.forwarded.flush()
+        node.forwarder.flush()
 
-    def _plan_next_turn(
-        self, began_s: float, ticks: int, had_input: bool, has_sent: bool, has_more: bool
-    ) -> None:
+    def _plan_next_turn(self, began_s: float, ticks: int, had_input: bool, has_more: bool) -> None:
         """Decides whether the loop continues at once, sleeps or stops."""
         node = self.node
         self.has_more = has_more or bool(node.sockets.peers.closed)  # found while sending
         if ticks:
             is_idle = not (self._had_requests or had_input or self.has_more)
-            is_leader = node.core.raft.role is RaftRole.LEADER
             node.ticks.deferred = self._deferrable_ticks() if is_idle else 0
-            self._has_sent_only_heartbeats = is_idle and has_sent and is_leader
             self._had_requests = False
         elif had_input:  # a socket also wakes the loop after it has sent a message
             node.ticks.deferred = 0
@@ -279,16 +266,15 @@ class NodeLoop:
         """Returns how many ticks an idle node may put off. Any input still wakes it at once.
 
         A node without other members sends no heartbeats, and no election depends on its ticks."""
-        node = self.node
-        raft = node.core.raft
-        if len(node.members.membership.members) != 1 or raft.role is not RaftRole.LEADER:
+        node, core = self.node, self.node.core
+        if len(node.members.membership.members) != 1 or core.role is not RaftRole.LEADER:
             return 0
-        is_working = node.store.last_applied < raft.log.last_index or node.leader_tasks.is_behind
+        is_working = node.store.last_applied < core.last_index or node.leader_tasks.is_behind
         if is_working or node.watches.awaits_room or node.waits_for():
             return 0
         sleep_s = min(self.sleep_s_max, node.leases.next_expiry_s())
         # Watches need their next read index within two election timeouts (staleness.py).
-        ticks_max = 2 * raft.config.election_timeout_ticks - AT_ONCE_MAX
+        ticks_max = 2 * core.config.election_timeout_ticks - AT_ONCE_MAX
         ticks = min(int(sleep_s / node.ticks.tick_s), ticks_max)
         return max(0, ticks - 1)
 
@@ -325,8 +311,8 @@ class NodeLoop:
                 node.on_probed(item)
             case PermanentRefusal(error):
                 if isinstance(error, RemovedByRecovery):
-                    log = node.core.raft.log
-                    error.compare(log.last_index, log.last_term, log.commit_index)
+                    core = node.core
+                    error.compare(core.last_index, core.last_term, core.commit_index)
                 raise error
             case Digest():
                 node.checker.on_digest(item)
@@ -402,7 +388,7 @@ class NodeLoop:
                     self._step(message)
                 else:
                     node.filter.count_malformed(sender, f"{message.name} for another node")
-        if payloads and node.core.raft.role is not RaftRole.LEADER:
+        if payloads and node.core.role is not RaftRole.LEADER:
             # The process can also be paused after the ticks and before a heartbeat is handled.
             node.ticks.restart_if_due()
         return bool(payloads)
@@ -442,17 +428,17 @@ class NodeLoop:
         node = self.node
         self._had_requests = True
         node.times.arrival_s = node.times.clock()
-        admit, quarantine, raft = node.admission.admit, node.quarantine, node.core.raft
+        quarantine, core = node.quarantine, node.core
         refusal = node.split_guard.refusal
         for message in messages:
             identity, received, key = message
-            frame = admit(message, is_confirmed)
+            frame = node.admission.admit(message, is_confirmed)
             if frame is None or (quarantine.is_quarantined and quarantine.refuses(identity, frame)):
                 continue
             if refusal and uses_keys(frame):
                 node.replies.refuse([(identity, frame.request_id)], ErrorCode.UNAVAILABLE, refusal)
             elif isinstance(frame, (Request, TokenRequest)):
-                if frame.may_be_forwarded and raft.role is not RaftRole.LEADER:
+                if frame.may_be_forwarded and core.role is not RaftRole.LEADER:
                     # The leader checks the request again, and adds the header of a token itself.
                     node.forwarder.add(identity, cast(Request, received), key)
                 else:
@@ -476,19 +462,20 @@ class NodeLoop:
         """Gives up a leader whose connection has ended. If there is a new one, continues at once
         with everything that has waited for it."""
         node = self.node
-        raft, closed = node.core.raft, node.sockets.peers.closed
+        core, closed = node.core, node.sockets.peers.closed
         if closed:
             node.failover.on_closed(closed)
             closed.clear()
         if node.sockets.peers.opened:
             node.sockets.peers.opened.clear()
-            if raft.role is RaftRole.LEADER:
+            if core.role is RaftRole.LEADER:
                 node.core.beat()  # a follower that has started gets entries only after a heartbeat
-        if self._known_leader == (raft.leader_id, raft.term):
+        if self._known_leader == (core.leader_id, core.term):
             return
-        self._known_leader = (raft.leader_id, raft.term)
-        if raft.leader_id:
+        self._known_leader = (core.leader_id, core.term)
+        if core.leader_id:
             node.requests.on_new_leader()
+            node.barrier.on_new_leader()
             node.follower_reports.report_watches()
 
     def _on_leadership_changed(self) -> None:

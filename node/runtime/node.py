@@ -30,6 +30,7 @@ from metastore.node.raft.config import RaftConfig
 from metastore.node.raft.messages import InstallSnapshot
 from metastore.node.raft.model import Entry
 from metastore.node.raft.node import RaftCore
+from metastore.node.read_barrier import ReadBarrier
 from metastore.node.replies import Replies, RequestTimes
 from metastore.node.requests.backups import Backups
 from metastore.node.requests.early_renewals import EarlyRenewals
@@ -291,6 +292,7 @@ class Node:
     def _make_request_handling(self, identity: Identity) -> None:
         settings, core, sockets = self.settings, self.core, self.sockets
         context_prefix = b"%x/%d/" % (identity.directory_id, identity.incarnation)
+        self.barrier = ReadBarrier(core, self.store, self.ticks, context_prefix)
         self.reads = ReadRequests(
             core,
             self.store,
@@ -298,19 +300,18 @@ class Node:
             self.ticks,
             self.replies,
             self.times,
-            context_prefix=context_prefix,
+            barrier=self.barrier,
             unsent_bytes=sockets.clients.unsent_bytes,
             is_held=self._downtime.is_uncounted,
             report=self.inbox.put,
         )
         self.readiness = Readiness(
             core,
-            self.store,
+            self.barrier,
             self.members,
-            context_prefix + b"start/",
             settings.election_timeout_ticks,
         )
-        self.staleness = Staleness(core, self.store, self.watches, context_prefix + b"w/")
+        self.staleness = Staleness(core, self.store, self.barrier, self.watches)
         self.requests = RequestHandler(
             core,
             self.reads,
@@ -335,9 +336,7 @@ class Node:
         self.admission = RequestAdmission(
             None if self.security is None else self.security.is_node,
             self.store,
-            HeldFrames(
-                core, self.store, context_prefix + b"held/", lambda: self.quarantine.is_quarantined
-            ),
+            HeldFrames(core, self.barrier, lambda: self.quarantine.is_quarantined),
             self.replies,
             connections_max=settings.connections_max,
             tick_ms=self._ticks_per_check * settings.tick_ms,
@@ -439,9 +438,7 @@ class Node:
         self.watches.publish()
 
     def on_read_index(self, context: bytes, read_index: int) -> None:
-        self.readiness.confirm(context, read_index)
-        self.staleness.confirm(context, read_index)
-        self.admission.held.confirm(context, read_index)
+        self.barrier.confirm(context, read_index)
 
     def send_messages(self) -> None:
         if self.round_trips.is_due:
@@ -526,8 +523,8 @@ class Node:
         """Continues the work that may take several turns: slow watches, and the compaction of the
         store. Returns whether the next turn must begin at once."""
         has_more = self.watches.table.count > 0 and self.watches.flush()
-        has_more |= self.admission.held.has_work and self.admission.held.is_due
-        has_more |= self.writes.waiting_bytes > 0 and self.writes.has_more
+        has_more |= self.admission.held.is_due
+        has_more |= self.writes.has_more
         if self.leader_tasks.is_behind:
             self.leader_tasks.compact_a_little(is_idle=is_idle)
             has_more |= self.leader_tasks.has_more

@@ -134,7 +134,7 @@ def _encode(histograms: Iterable[tuple[str, Histogram]]) -> dict[str, Any]:
 def details_of(node: Node) -> dict[str, Any]:
     """Returns the part of the status that changes more slowly than the Raft state."""
     core, store, security = node.core, node.store, node.security
-    configuration, progress = core.raft.configuration, _progress(node)
+    configuration, progress = core.configuration, _progress(node)
     # A peer that needs an entry before the log can only continue with a snapshot.
     need_snapshot = {
         one["node_id"] for one in progress if one["match_index"] + 1 < core.first_index
@@ -184,7 +184,7 @@ def details_of(node: Node) -> dict[str, Any]:
 def _progress(node: Node) -> list[dict[str, Any]]:
     """Returns the replication progress of each peer, if this node leads."""
     core = node.core
-    by_id = core.raft.tracker.progress if core.role is RaftRole.LEADER else {}
+    by_id = core.progress if core.role is RaftRole.LEADER else {}
     return [
         {
             "node_id": node_id,
@@ -274,7 +274,7 @@ class StatusPublisher:
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._raft = node.core.raft
+        self._core = node.core
         node.status_board.histograms = partial(histograms_of, node)
         self._past = RecentPast(node)
         node.status_board.history = self._past.as_dict
@@ -285,19 +285,19 @@ class StatusPublisher:
         self._detailed: tuple[object, ...] = ()  # the facts when the details were collected
 
     def _facts(self) -> tuple[object, ...]:
-        raft = self._raft
+        core = self._core
         applied_index = self._node.store.applied.index
-        return (raft.term, raft.leader_id, raft.role, raft.log.commit_index, applied_index)
+        return (core.term, core.leader_id, core.role, core.commit_index, applied_index)
 
     def _raft_status(self) -> RaftStatus:
-        raft = self._raft
+        core = self._core
         return RaftStatus(
             node_id=self._node.settings.node_id,
-            term=raft.term,
-            leader_id=raft.leader_id,
-            state=raft.role.value,
+            term=core.term,
+            leader_id=core.leader_id,
+            state=core.role.value,
             applied=self._node.store.applied.index,
-            commit=raft.log.commit_index,
+            commit=core.commit_index,
         )
 
     def publish(self) -> None:

@@ -70,18 +70,18 @@ class MessageFilter:
 
     def why_not(self, message: Message) -> str:
         """Returns the reason why the core must not process the message, or "" if it may."""
-        raft = self._core.raft
-        if message.term > raft.term + TERM_LEAP_MAX:
+        core = self._core
+        if message.term > core.term + TERM_LEAP_MAX:
             # The core would store this term permanently. The next election would then have no
             # higher term left.
             self.count_malformed(message.sender, f"term {message.term} is implausibly high")
             return "its term is more than 2^32 ahead"
-        if not raft.log.last_index and isinstance(message, Heartbeat) and message.commit_index:
+        if not core.last_index and isinstance(message, Heartbeat) and message.commit_index:
             # This node has started with a new disk. The sender is a former leader that has not
             # received this information yet.
             return "it is for an earlier node with this id"
         if isinstance(message, ELECTIONS):
-            if not raft.log.last_index:
+            if not core.last_index:
                 # A candidate with an old member list counts this vote for the node that had this
                 # id before, and that may have acknowledged entries which the candidate lacks.
                 return "a node without a log does not vote"
@@ -113,13 +113,13 @@ class Failover:
 
     def on_closed(self, peers: Collection[int]) -> None:
         """Gives up the leader if it is among the `peers` whose connection has ended."""
-        raft = self._core.raft
-        leader_id = raft.leader_id
+        core = self._core
+        leader_id = core.leader_id
         if leader_id not in peers:
             return
-        is_flapping = raft.ticks < self._flapping_until.get(leader_id, 0)
-        flapping_ticks = FLAPPING_TIMEOUTS * raft.config.election_timeout_ticks
-        self._flapping_until[leader_id] = raft.ticks + flapping_ticks
+        is_flapping = core.ticks < self._flapping_until.get(leader_id, 0)
+        flapping_ticks = FLAPPING_TIMEOUTS * core.config.election_timeout_ticks
+        self._flapping_until[leader_id] = core.ticks + flapping_ticks
         if is_flapping:
             return
         if self._core.lose_leader():

@@ -202,7 +202,7 @@ class Downtime:
 
     @property
     def _is_alone(self) -> bool:
-        voters = self._core.raft.configuration.all_voters
+        voters = self._core.configuration.all_voters
         return len(voters) == 1 and self._core.id in voters
 
     def is_uncounted(self) -> bool:

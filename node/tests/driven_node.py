@@ -228,7 +228,8 @@ class Runtime(Node):
             pass
 
     def turn(self) -> None:
-        self.requests.flush()
+        self.writes.flush()
+        self.barrier.flush()
         self.carry_out()
         self.reads.serve()
 

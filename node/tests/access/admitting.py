@@ -10,6 +10,7 @@ from metastore.node import logs
 from metastore.node.access import admission
 from metastore.node.access.admission import HeldFrames, RequestAdmission
 from metastore.node.replies import Replies
+from metastore.node.tests.scripted_barrier import ScriptedBarrier
 from metastore.transport.client_socket import ClientMessage
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import AuthAction, auth
@@ -44,18 +45,18 @@ def token_add(user: str, key: str, permission: int) -> schema.Operation:
 
 class Admitter:
     """A RequestAdmission, and the parts of the loop that it needs. With a secret, the token WEB may
-    read app/, and JOB may write it. `asked` contains the requests for a read index."""
+    read app/, and JOB may write it."""
 
     def __init__(self, folder: Path, *, has_secret: bool = False, connections_max: int = 2) -> None:
         self.answers: list[tuple[bytes, Error]] = []
         self.watching: set[bytes] = set()
-        self.asked: list[bytes] = []
         self.is_quarantined = False
         self.store = MemoryStore(folder, node_id=1)
         self.apply(token_add("web", WEB, 0), token_add("job", JOB, 2))
-        raft = SimpleNamespace(config=SimpleNamespace(election_timeout_ticks=ELECTION_TICKS))
-        self.core: Any = SimpleNamespace(hears_leader=True, read_index=self.asked.append, raft=raft)
-        self.held = HeldFrames(self.core, self.store, b"held/", lambda: self.is_quarantined)
+        config = SimpleNamespace(election_timeout_ticks=ELECTION_TICKS)
+        self.core: Any = SimpleNamespace(hears_leader=True, config=config)
+        self.barrier = ScriptedBarrier(self.store)
+        self.held = HeldFrames(self.core, self.barrier, lambda: self.is_quarantined)
         self.replies = Replies(self.core, self, self)
         self.admission = RequestAdmission(
             NODE.__eq__ if has_secret else None,
@@ -77,12 +78,14 @@ class Admitter:
 
     def ended(self, identity: bytes, count: int = 1) -> None:
         """Sends replies that are no errors."""
-        self.replies.by_client[identity] = [b""] * count
+        for _ in range(count):
+            self.replies.add(identity, b"")
         self.replies.flush()
 
     def admit(self, identity: bytes, frame: ClientFrame, key: str) -> ClientFrame | None:
         admitted = self.admission.admit(ClientMessage(identity, frame, key))
         self.held.flush()
+        self.barrier.flush()
         self.replies.flush()
         return admitted
 
@@ -94,6 +97,7 @@ class Admitter:
         frames = [self.admission.admit(message, is_confirmed) for message in covered]
         frames += map(self.admission.admit, later)
         self.held.flush()
+        self.barrier.flush()
         self.replies.flush()
         return [frame.request_id for frame in frames if frame is not None]
 
@@ -103,7 +107,7 @@ class Admitter:
         if self.admit(identity, frame, key) is not None:
             return None
         if self.held.identities:
-            self.held.confirm(self.asked[-1], self.store.last_applied)
+            self.barrier.answer(self.store.last_applied)
             self.release()
         return self.answers[-1][1][1:3]
 

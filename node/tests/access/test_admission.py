@@ -74,7 +74,7 @@ def test_unknown_tokens_do_not_count_as_connections(keyed: Admitter) -> None:
 
 def test_a_new_token_waits_until_the_node_has_applied_its_read_index(keyed: Admitter) -> None:
     assert keyed.admit(A, GET, STRANGER) is None
-    keyed.held.confirm(keyed.asked[0], keyed.store.last_applied + 1)
+    keyed.barrier.answer(keyed.store.last_applied + 1)
     assert keyed.release() == []
     keyed.apply(token_add("new", STRANGER, 0))
     assert (keyed.release(), keyed.answers) == ([GET.request_id], [])
@@ -85,7 +85,7 @@ def test_later_frames_of_a_connection_do_not_overtake_a_held_one(keyed: Admitter
     keyed.apply(auth(AuthAction.ROLE_GRANT, "web", 2, b"app/", b"app0"))
     assert keyed.admit(A, GET, WEB) is None
     assert keyed.admit(B, GET, WEB) is not None
-    keyed.held.confirm(keyed.asked[0], keyed.store.last_applied)
+    keyed.barrier.answer(keyed.store.last_applied)
     assert keyed.release() == [PUT.request_id, GET.request_id]
 
 
@@ -95,7 +95,7 @@ def test_a_read_index_confirms_only_the_frames_that_arrived_before_its_request(
     keyed.admit(A, PUT, WEB)
     keyed.admit(B, GET, STRANGER)
     for refused in ([A], [A], [A, B]):
-        keyed.held.confirm(keyed.asked[len(refused) - 1], keyed.store.last_applied)
+        keyed.barrier.confirm(keyed.barrier.contexts[len(refused) - 1], keyed.store.last_applied)
         keyed.release()
         assert [identity for identity, _ in keyed.answers] == refused
 

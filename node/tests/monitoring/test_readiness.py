@@ -14,6 +14,7 @@ from metastore.node.monitoring.readiness import (
     Readiness,
 )
 from metastore.node.raft.model import ConfigurationState
+from metastore.node.tests.scripted_barrier import ScriptedBarrier
 
 LIMIT_TICKS = 5
 OWN = MemberRecord(1, "voter", *"pcts")
@@ -22,21 +23,21 @@ JOINS = Membership(ConfigurationState(voters=(2,), learners=(1,)), (OWN,))
 
 
 class Node:
-    """Node 1 of a cluster whose leader answers each request for a read index with `committed`."""
+    """Node 1 of a cluster. The test answers its requests for a read index."""
 
     def __init__(self) -> None:
-        self.contexts: list[bytes] = []
-        self.core: Any = SimpleNamespace(
-            id=1, leader_id=2, hears_leader=True, read_index=self.contexts.append
-        )
+        self.core: Any = SimpleNamespace(id=1, leader_id=2, hears_leader=True)
         self.store: Any = SimpleNamespace(last_applied=10)
         self.members: Any = SimpleNamespace(membership=VOTES)
-        self.readiness = Readiness(self.core, self.store, self.members, b"1/", LIMIT_TICKS)
+        self.barrier = ScriptedBarrier(self.store)
+        self.readiness = Readiness(self.core, self.barrier, self.members, LIMIT_TICKS)
         self.readiness.on_registered()
 
     def tick(self, count: int = 1) -> str:
         for _ in range(count):
             self.readiness.on_tick()
+            self.barrier.flush()
+            self.readiness.on_turn()
         return self.readiness.waits_for()
 
 
@@ -47,7 +48,7 @@ def node() -> Node:
 
 def test_a_node_is_ready_when_it_has_applied_the_commit_index_of_the_leader(node: Node) -> None:
     assert node.tick() == BEHIND
-    node.readiness.confirm(node.contexts[0], 12)
+    node.barrier.answer(12)
     assert node.tick() == BEHIND
     node.store.last_applied = 12
     assert node.tick() == ""
@@ -56,9 +57,9 @@ def test_a_node_is_ready_when_it_has_applied_the_commit_index_of_the_leader(node
 
 
 def test_a_node_that_the_leader_may_still_refuse_is_not_ready(node: Node) -> None:
-    node.readiness = Readiness(node.core, node.store, node.members, b"2/", LIMIT_TICKS)
+    node.readiness = Readiness(node.core, node.barrier, node.members, LIMIT_TICKS)
     node.tick()
-    node.readiness.confirm(node.contexts[0], 10)
+    node.barrier.answer(10)
     assert node.tick() == NOT_REGISTERED
     node.readiness.on_registered()
     assert node.tick() == ""
@@ -67,28 +68,28 @@ def test_a_node_that_the_leader_may_still_refuse_is_not_ready(node: Node) -> Non
 def test_a_node_asks_nobody_before_it_knows_the_leader(node: Node) -> None:
     node.core.leader_id, node.core.hears_leader = 0, False
     assert node.tick(3 * LIMIT_TICKS) == NO_LEADER
-    assert node.contexts == []
+    assert node.barrier.contexts == []
 
 
 def test_a_node_that_needed_long_asks_again_what_it_lacks_meanwhile(node: Node) -> None:
     """Otherwise, a node that has just installed a large snapshot would be ready, although it lacks
     all entries since the snapshot was made."""
     node.tick()
-    node.readiness.confirm(node.contexts[0], 12)
+    node.barrier.answer(12)
     node.tick(LIMIT_TICKS)
     node.store.last_applied = 12
     assert node.tick() == BEHIND
-    first, second = node.contexts
-    node.readiness.confirm(first, 12)  # a late answer
+    first, second = node.barrier.contexts
+    node.barrier.confirm(first, 12)  # a late answer
     assert node.tick() == BEHIND
-    node.readiness.confirm(second, 12)
+    node.barrier.confirm(second, 12)
     assert node.tick() == ""
 
 
 def test_a_joining_node_is_ready_only_when_it_votes(node: Node) -> None:
     node.members.membership = JOINS
     node.tick()
-    node.readiness.confirm(node.contexts[0], 10)
+    node.barrier.answer(10)
     assert node.tick() == NO_VOTE
     node.members.membership = VOTES
     assert node.tick() == ""

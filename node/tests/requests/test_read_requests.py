@@ -71,9 +71,7 @@ def test_a_confirmed_read_is_refused_after_a_timeout_if_its_index_is_not_applied
     leader: Runtime,
 ) -> None:
     ask(leader, 1, get())
-    context = leader.reads.pending.to_ask(0)
-    assert context is not None
-    leader.reads.pending.confirm(context, 1000)
+    leader.barrier.enter().read_index = 1000
     leader.reads.serve()
     leader.ticks.count += READ_TIMEOUT_TICKS
     leader.reads.expire()
@@ -318,7 +316,7 @@ def test_large_reads_are_refused_while_too_many_bytes_are_unsent(
 def test_reads_that_take_long_wait_for_later_turns(slowly: Runtime, level: int) -> None:
     for request_id in (1, 2, 3):
         ask(slowly, request_id, EVERYTHING, level)
-    slowly.requests.flush()
+    slowly.barrier.flush()
     slowly.carry_out()
     served = []
     while slowly.reads.serve():

@@ -93,7 +93,8 @@ def test_reads_and_backups_wait_for_the_end_of_a_delete(deleting: Runtime) -> No
 
 def commit(node: Runtime) -> None:
     """Commits the waiting writes, and applies one more slice."""
-    node.requests.flush()
+    node.writes.flush()
+    node.barrier.flush()
     node.effects.carry_out_some()
     node.effects.on_durable(node.disk.work(len(node.disk.jobs)))
     last, term = node.core.last_index, node.core.term

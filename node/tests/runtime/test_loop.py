@@ -82,7 +82,7 @@ def test_received_requests_are_proposed_before_the_proposals_of_the_node_itself(
 ) -> None:
     """Otherwise, a paused node would expire a lease although its renewal waits in the socket."""
     order = []
-    node.requests.flush = lambda: order.append("requests")
+    node.writes.flush = lambda: order.append("requests")
     node.on_tick = lambda: order.append("own")
     node.pass_ticks(1)
     assert order == ["requests", "own"]
@@ -92,7 +92,7 @@ def test_the_status_contains_the_longest_turn_or_delay_of_the_loop(node: Runtime
     def take_long() -> None:
         node.environment.now_s += 7
 
-    node.requests.flush = take_long
+    node.writes.flush = take_long
     node.loop.turn()
     assert details_of(node)["counters"]["loop.lag_ms_max"] == 7000
     node.environment.now_s = node.loop.next_turn_s + 9
