@@ -11,7 +11,7 @@ from metastore.etcd.calls import ApiError, Caller
 from metastore.etcd.grpc import heads
 from metastore.etcd.grpc.framing import MessageReader, framed
 from metastore.etcd.http2.connection import DataReceived, Failed, Opened, ServerConnection
-from metastore.etcd.http2.fields import FieldReader, FieldsInvalid, write_fields
+from metastore.etcd.http2.fields import FieldsInvalid, HpackDecoder, write_fields
 from metastore.etcd.http2.frames import HEADER_BYTES, PREFACE, FrameType, encode_frame, read_header
 from metastore.etcd.http2.requests import RequestMalformed
 from metastore.etcd.limits import METADATA_BYTES_MAX
@@ -113,7 +113,7 @@ def _check_frames(output: bytes) -> None:
 
 def _read_fields(block: bytes) -> Any:
     is_longer_than_any = len(block) > 2 * METADATA_BYTES_MAX
-    fields = None if is_longer_than_any else FieldReader().read(block, METADATA_BYTES_MAX)
+    fields = None if is_longer_than_any else HpackDecoder().read(block, METADATA_BYTES_MAX)
     if fields is None:
         raise FieldsInvalid("too large")
     return fields

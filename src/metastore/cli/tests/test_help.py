@@ -212,7 +212,7 @@ def test_completing_a_command_name_imports_no_subcommand() -> None:
 def test_the_help_of_all_commands_needs_no_extra() -> None:
     code = (
         "import sys\n"
-        "extras = ('aiohttp', 'bcrypt', 'google', 'jwt', 'ngh2', 'rocksdict', 'yaml')\n"
+        "extras = ('aiohttp', 'bcrypt', 'google', 'jwt', 'rocksdict', 'yaml')\n"
         "sys.modules.update(dict.fromkeys(extras))\n"  # an import of them then fails
         "from metastore.cli import manual\n"
         "manual.page()\n"

@@ -7,5 +7,6 @@
     sending     streams, the frames of their responses, and the windows of the client
     connection  the connection itself, with its events and all limits
 
-No module here waits, reads the system clock or depends on gRPC.
+No module here waits, reads the system clock or depends on gRPC. Decision 0021 explains why no
+library does this work.
 """

@@ -50,7 +50,7 @@ class FieldsInvalid(ValueError):
     """A block cannot be decoded. The dynamic tables of the two sides may differ from now on."""
 
 
-class FieldReader:
+class HpackDecoder:
     """Decodes the blocks of one connection, in the order in which they were sent."""
 
     __slots__ = ("_table", "_table_bytes", "_table_bytes_max", "changes_count")

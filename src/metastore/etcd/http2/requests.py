@@ -4,7 +4,7 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Generic, NamedTuple, TypeVar
 
-from metastore.etcd.http2.fields import Field, FieldReader, FieldsInvalid
+from metastore.etcd.http2.fields import Field, FieldsInvalid, HpackDecoder
 from metastore.etcd.http2.frames import ConnectionFailed, Http2Error
 
 _PSEUDO = (b":method", b":scheme", b":path", b":authority")
@@ -65,9 +65,9 @@ class Blocks(Generic[T]):
     def __init__(self, read_request: Callable[[Sequence[Field]], T], fields_bytes_max: int) -> None:
         self._read_request = read_request
         self._fields_bytes_max = fields_bytes_max
-        self._reader = FieldReader()
+        self._decoder = HpackDecoder()
         self._requests: dict[bytes, T] = {}
-        self._requests_as_of = 0  # changes of the reader's table
+        self._requests_as_of = 0  # changes of the decoder's table
         self._parts: list[bytes] = []
         self._bytes = 0
         self._flags = 0
@@ -92,17 +92,17 @@ class Blocks(Generic[T]):
 
     def request_or_none(self, block: bytes) -> T | None:
         """Returns None if the fields are too large. Raises RequestMalformed, ConnectionFailed."""
-        reader = self._reader
-        if self._requests_as_of == reader.changes_count:
+        decoder = self._decoder
+        if self._requests_as_of == decoder.changes_count:
             request = self._requests.get(block)
             if request is not None:
                 return request
-        changes_count = reader.changes_count
+        changes_count = decoder.changes_count
         fields = self.read(block)
         if fields is None:
             return None
         request = self._read_request(fields)
-        if changes_count == reader.changes_count and len(block) <= KEPT_BLOCK_BYTES_MAX:
+        if changes_count == decoder.changes_count and len(block) <= KEPT_BLOCK_BYTES_MAX:
             if self._requests_as_of != changes_count or len(self._requests) >= REQUESTS_KEPT:
                 self._requests.clear()
                 self._requests_as_of = changes_count
@@ -113,6 +113,6 @@ class Blocks(Generic[T]):
         """Decodes a block. Every block must be decoded, because later blocks can refer to it.
         Returns None if the fields are too large. Raises ConnectionFailed."""
         try:
-            return self._reader.read(block, self._fields_bytes_max)
+            return self._decoder.read(block, self._fields_bytes_max)
         except FieldsInvalid as error:
             raise ConnectionFailed(Http2Error.COMPRESSION_ERROR, str(error)) from None

@@ -12,7 +12,7 @@ from metastore.etcd.grpc.heads import (
     refusal_block,
     timeout_of,
 )
-from metastore.etcd.http2.fields import Field, FieldReader
+from metastore.etcd.http2.fields import Field, HpackDecoder
 
 PUT = "/etcdserverpb.KV/Put"
 
@@ -54,7 +54,7 @@ def test_a_malformed_timeout_header_is_refused(text: bytes) -> None:
 
 def test_an_error_text_is_percent_encoded_in_the_grpc_message_header() -> None:
     fault = ApiError(Status.UNKNOWN, "100 % naïve\n")
-    fields = dict(FieldReader().read(failure_block(fault), 1000) or ())
+    fields = dict(HpackDecoder().read(failure_block(fault), 1000) or ())
     assert fields == {b"grpc-status": b"2", b"grpc-message": b"100 %25 na%C3%AFve%0A"}
-    fields = dict(FieldReader().read(refusal_block(fault, b"405"), 1000) or ())
+    fields = dict(HpackDecoder().read(refusal_block(fault, b"405"), 1000) or ())
     assert fields[b":status"] == b"405"

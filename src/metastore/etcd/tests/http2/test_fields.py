@@ -5,7 +5,7 @@ import random
 import pytest
 from hpack import Decoder, Encoder
 
-from metastore.etcd.http2.fields import FieldReader, FieldsInvalid, write_fields
+from metastore.etcd.http2.fields import FieldsInvalid, HpackDecoder, write_fields
 from metastore.etcd.http2.huffman import HuffmanInvalid, decode
 
 PLENTY = 1 << 20
@@ -14,7 +14,7 @@ PLENTY = 1 << 20
 @pytest.mark.parametrize("seed", range(10))
 def test_fields_of_another_hpack_encoder_are_decoded_with_any_table_size(seed: int) -> None:
     rng = random.Random(seed)
-    encoder, reader = Encoder(), FieldReader()
+    encoder, reader = Encoder(), HpackDecoder()
     names = [b":path", b"accept", b"token", b"grpc-timeout", b"x-long-name-of-a-field"]
     for _ in range(200):
         if rng.random() < 0.1:
@@ -52,11 +52,11 @@ def test_encoded_fields_are_decoded_by_another_hpack_implementation(size: int) -
 )
 def test_malformed_header_blocks_are_refused(block: bytes) -> None:
     with pytest.raises(FieldsInvalid):
-        FieldReader().read(block, PLENTY)
+        HpackDecoder().read(block, PLENTY)
 
 
 def test_too_large_fields_are_dropped_but_still_added_to_the_hpack_table() -> None:
-    encoder, reader = Encoder(), FieldReader()
+    encoder, reader = Encoder(), HpackDecoder()
     large = (b"token", b"t" * 1000)
     assert reader.read(encoder.encode([large, (b"a", b"b")]), 500) is None
     assert reader.read(encoder.encode([large]), PLENTY) == [large]
@@ -64,7 +64,7 @@ def test_too_large_fields_are_dropped_but_still_added_to_the_hpack_table() -> No
 
 def test_a_small_header_block_cannot_expand_beyond_the_size_limit() -> None:
     """The table has one field of 4 kB. Each byte of the block refers to this field."""
-    reader = FieldReader()
+    reader = HpackDecoder()
     reader.read(b"\x40\x01a\x7f\xa1\x1e" + b"v" * 4000, PLENTY)
     assert reader.read(b"\xbe" * 60_000, 64 << 10) is None
 
@@ -72,7 +72,7 @@ def test_a_small_header_block_cannot_expand_beyond_the_size_limit() -> None:
 def test_huffman_coded_values_can_contain_every_byte() -> None:
     everything = bytes(range(256)) * 2
     block = Encoder().encode([(b"a", everything)], huffman=True)
-    assert FieldReader().read(block, PLENTY) == [(b"a", everything)]
+    assert HpackDecoder().read(block, PLENTY) == [(b"a", everything)]
 
 
 def test_huffman_padding_of_more_than_seven_bits_is_refused() -> None:

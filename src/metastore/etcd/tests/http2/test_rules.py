@@ -231,6 +231,14 @@ def test_a_stream_error_resets_only_that_stream(name: str) -> None:
     assert opened(connection.receive(other)) == [3]
 
 
+@pytest.mark.parametrize("authority", [b"/run/etcd.sock", b"#initially=[https://example.com:2379]"])
+def test_the_invalid_authorities_that_clients_of_etcd_send_are_accepted(authority: bytes) -> None:
+    """Go clients send the path of a Unix socket. Version 3.5.0 sends its list of endpoints."""
+    fields = [(b":method", b"POST"), (b":scheme", b"http"), (b":path", b"/")]
+    block = write_fields([*fields, (b":authority", authority)])
+    assert opened(greeted().receive(encode_frame(FrameType.HEADERS, END_HEADERS, 1, block))) == [1]
+
+
 def test_frames_of_unknown_types_are_ignored() -> None:
     assert greeted().receive(encode_frame(99, 0xFF, 7, b"later")) == []
 
