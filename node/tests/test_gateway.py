@@ -5,8 +5,6 @@ import errno
 import os
 import sys
 import threading
-import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +12,7 @@ import pytest
 
 from metastore.node import etcd_gateway as supervised
 from metastore.node.etcd_gateway import GatewayProcess
+from metastore.testing.waiting import eventually
 
 UNTIL_STDIN_ENDS = "import sys; sys.stdin.read(); open(sys.argv[1], 'a').write('ended ')"
 
@@ -26,19 +25,10 @@ class Lines:
         self.lines.append((event, fields))
 
 
-def eventually(condition: Callable[[], Any]) -> Any:
-    deadline = time.monotonic() + 20
-    while time.monotonic() < deadline:
-        if value := condition():
-            return value
-        time.sleep(0.01)
-    raise AssertionError("waited in vain")
-
-
 def test_a_gateway_runs_until_the_node_stops_and_then_exits_normally(tmp_path: Path) -> None:
     logger, mark = Lines(), tmp_path / "mark"
     with GatewayProcess([sys.executable, "-c", UNTIL_STDIN_ENDS, str(mark)], logger) as gateway:
-        assert eventually(lambda: gateway.pid)
+        assert eventually("the gateway runs", lambda: gateway.pid)
     assert mark.read_text() == "ended "
     assert gateway.pid == 0
     assert logger.lines == []
@@ -58,7 +48,7 @@ sys.stdin.read()
     mark = tmp_path / "mark"
     command, ready = [sys.executable, "-c", serves, str(mark)], threading.Event()
     with GatewayProcess(command, Lines(), on_ready=ready.set) as gateway:
-        assert "(exit code 2)" in eventually(lambda: gateway.problem)
+        assert "(exit code 2)" in eventually("the problem is reported", lambda: gateway.problem)
         mark.touch()
         assert ready.wait(20)
         assert not gateway.problem
@@ -71,7 +61,7 @@ def test_the_pause_between_failed_gateway_starts_doubles_up_to_a_limit(
     monkeypatch.setattr(supervised, "PAUSE_S_MAX", 0.004)
     logger = Lines()
     with GatewayProcess(["/no/such/program"], logger):
-        eventually(lambda: len(logger.lines) >= 5)
+        eventually("the lines are logged", lambda: len(logger.lines) >= 5)
     assert [fields["started_again_in_s"] for _, fields in logger.lines[:5]] == [
         0.001,
         0.002,
@@ -95,7 +85,7 @@ def test_a_gateway_start_that_failed_without_free_descriptors_is_repeated(
     monkeypatch.setattr(os, "pipe", fail_once)
     logger = Lines()
     with GatewayProcess([sys.executable, "-c", "import sys; sys.stdin.read()"], logger) as gateway:
-        assert eventually(lambda: gateway.pid)
+        assert eventually("the gateway runs", lambda: gateway.pid)
     ((_, fields),) = logger.lines
     assert fields["how"] == "it could not be started: [Errno 24] Too many open files"
 
@@ -106,7 +96,7 @@ def test_a_gateway_that_has_run_for_long_is_restarted_after_the_shortest_pause(
     monkeypatch.setattr(supervised, "PAUSE_S_MIN", 0.001)
     logger, times = Lines(), iter(range(0, 100_000, 100))
     with GatewayProcess([sys.executable, "-c", ""], logger, clock=lambda: next(times)):
-        eventually(lambda: len(logger.lines) >= 3)
+        eventually("the lines are logged", lambda: len(logger.lines) >= 3)
     assert {fields["started_again_in_s"] for _, fields in logger.lines[:3]} == {0.001}
 
 
@@ -114,7 +104,7 @@ def test_a_gateway_that_does_not_stop_is_killed(monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(supervised, "STOP_S", 0.05)
     logger = Lines()
     with GatewayProcess([sys.executable, "-c", "import time; time.sleep(600)"], logger) as gateway:
-        pid = eventually(lambda: gateway.pid)
+        pid = eventually("the gateway runs", lambda: gateway.pid)
     assert "was killed" in logger.lines[0][0]
     with pytest.raises(ProcessLookupError):
         os.kill(pid, 0)
@@ -128,8 +118,8 @@ def test_a_gateway_that_hangs_is_reported_and_then_restarted(
     hangs = "import os, sys; os.write(int(sys.argv[-1]), b'1'); sys.stdin.read()"
     logger = Lines()
     with GatewayProcess([sys.executable, "-c", hangs], logger) as gateway:
-        eventually(lambda: gateway.problem.startswith("hangs"))
+        eventually("the hang is reported", lambda: gateway.problem.startswith("hangs"))
         first = gateway.pid
         monkeypatch.setattr(supervised, "SILENT_STEPS_MAX", 10)
-        eventually(lambda: gateway.pid not in (0, first))
+        eventually("the gateway is restarted", lambda: gateway.pid not in (0, first))
     assert logger.lines[0][0] == "the etcd gateway hangs and is killed"

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 import zmq
 
+from metastore.testing.waiting import eventually
 from metastore.transport.peers.peer_transport import PeerTransport
 from metastore.transport.snapshots.snapshot_receiver import SnapshotReceiver
 from metastore.transport.tests.helpers import (
@@ -17,7 +18,6 @@ from metastore.transport.tests.helpers import (
     DIRECTORY,
     NOWHERE,
     Opener,
-    eventually,
     meet,
 )
 
@@ -84,7 +84,10 @@ def pair(node: Opener) -> tuple[PeerTransport, PeerTransport]:
     one = node(1, {2: NOWHERE})
     two = node(2, {1: one.address})
     meet(one, {2: two.address})
-    eventually(lambda: one.counters()["connected"] and two.counters()["connected"])
+    eventually(
+        "the peers are connected",
+        lambda: one.counters()["connected"] and two.counters()["connected"],
+    )
     return one, two
 
 

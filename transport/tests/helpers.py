@@ -1,12 +1,9 @@
 """Constants and functions that the tests of the transport share."""
 
-import threading
-import time
 from collections.abc import Callable
 from typing import Any
 
-import pytest
-
+from metastore.testing.waiting import eventually
 from metastore.transport.peers.peer_transport import PeerTransport
 
 DEADLINE_S = 20.0
@@ -18,18 +15,6 @@ DIRECTORY = 77
 Opener = Callable[..., PeerTransport]
 
 
-def eventually(condition: Callable[[], Any]) -> Any:
-    """Returns the first true value of `condition`. Fails the test at the deadline."""
-    deadline = time.monotonic() + DEADLINE_S
-    pause = threading.Event()
-    while time.monotonic() < deadline:
-        value = condition()
-        if value:
-            return value
-        pause.wait(0.002)
-    pytest.fail("the condition did not become true in time")
-
-
 def collect(drain: Callable[[], list[Any]], count: int) -> list[Any]:
     """Calls `drain` repeatedly until it has returned `count` items."""
     arrived: list[Any] = []
@@ -38,7 +23,7 @@ def collect(drain: Callable[[], list[Any]], count: int) -> list[Any]:
         arrived.extend(drain())
         return len(arrived) >= count
 
-    eventually(is_complete)
+    eventually("all items arrive", is_complete)
     return arrived
 
 

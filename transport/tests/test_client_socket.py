@@ -10,6 +10,7 @@ import msgpack
 import pytest
 import zmq
 
+from metastore.testing.waiting import eventually
 from metastore.transport import client_socket, limits
 from metastore.transport.client_socket import (
     GONE,
@@ -36,7 +37,7 @@ from metastore.transport.protocol.envelope import (
 )
 from metastore.transport.sockets import open_router
 from metastore.transport.tests import keyed
-from metastore.transport.tests.helpers import ANY_PORT, collect, eventually
+from metastore.transport.tests.helpers import ANY_PORT, collect
 
 
 @pytest.fixture
@@ -47,7 +48,7 @@ def server(context: zmq.Context[Any]) -> Iterator[ClientSocket]:
 
 
 def receive(server: ClientSocket) -> list[ClientMessage]:
-    return list(eventually(lambda: server.drain(100)))
+    return list(eventually("a message arrives", lambda: server.drain(100)))
 
 
 def test_a_hello_and_a_request_arrive_and_their_answer_returns(
@@ -127,7 +128,7 @@ def test_an_answer_to_a_client_that_left_is_dropped_and_counted(
     client.send(encode_hello(1))
     identity = receive(server)[0].identity
     client.close(0)
-    eventually(lambda: not server.reply(identity, [b"x"]))
+    eventually("the connection is closed", lambda: not server.reply(identity, [b"x"]))
     assert server.counters()["dropped"] == {GONE: 1}
     assert server.reply(b"nobody", [b"x"]) is Delivery.GONE
 
@@ -139,7 +140,7 @@ def test_answers_to_a_client_that_does_not_read_are_bounded_and_counted(
     client.setsockopt(zmq.RCVHWM, 1)
     client.send(encode_hello(1))
     identity = receive(server)[0].identity
-    eventually(lambda: server.reply(identity, [bytes(256 << 10)]) is Delivery.SLOW)
+    assert any(server.reply(identity, [bytes(256 << 10)]) is Delivery.SLOW for _ in range(10_000))
     assert server.counters()["dropped"] == {SLOW: 1}
     raw(server.address).send(encode_hello(2))
     assert receive(server)[0].frame == Hello(2, 0)
@@ -165,7 +166,7 @@ def test_requests_that_were_queued_under_a_replaced_secret_are_dropped(
     server, following = with_keys(context), new_keys()
     old = keyed.connect(context, server.address)
     old.send(encode_hello(1))
-    eventually(server.pollable.has_message)
+    eventually("the socket is readable", server.pollable.has_message)
     server.ignored_key = keyed.KNOWN.public
     server.change_key(following)
     new = keyed.connect(context, server.address, new_keys(), following.public)
@@ -230,7 +231,10 @@ def test_with_keys_a_client_that_sets_its_own_routing_id_is_refused_with_the_rea
     server = ClientSocket(keyed.ANY_PORT, context, CurveServer(keyed.SERVER, CLIENT_DOMAIN))
     chooser = keyed.connect(context, server.address, routing_id=b"worker-1")
     chooser.send(encode_hello(1))
-    eventually(lambda: server.drain(10) or server.counters()["dropped"])
+    eventually(
+        "the message is received or dropped",
+        lambda: server.drain(10) or server.counters()["dropped"],
+    )
     answer = decode_node_frame(chooser.recv())
     assert isinstance(answer, Error)
     assert (answer.request_id, answer.code) == (1, "permission_denied")
@@ -238,7 +242,10 @@ def test_with_keys_a_client_that_sets_its_own_routing_id_is_refused_with_the_rea
     assert server.counters()["dropped"] == {OWN_ID: 1}
     ordinary = keyed.connect(context, server.address)
     ordinary.send(encode_hello(2))
-    assert [message.frame.request_id for message in eventually(lambda: server.drain(10))] == [2]
+    assert [
+        message.frame.request_id
+        for message in eventually("a message arrives", lambda: server.drain(10))
+    ] == [2]
     server.close()
     zap.close()
 
@@ -249,7 +256,10 @@ def test_no_client_can_use_the_id_of_a_forwarded_client(context: zmq.Context[Any
         chooser.linger, chooser.routing_id = 0, b"\0forwarded"
         chooser.connect(server.address)
         chooser.send(encode_hello(1))
-        assert eventually(lambda: server.drain(10) or server.counters()["dropped"]) == {OWN_ID: 1}
+        assert eventually(
+            "the message is received or dropped",
+            lambda: server.drain(10) or server.counters()["dropped"],
+        ) == {OWN_ID: 1}
     server.close()
 
 
@@ -268,7 +278,7 @@ def test_large_replies_count_as_unsent_until_the_client_reads_them_or_disconnect
     server = ClientSocket("tcp://127.0.0.1:*", context)
     client = raw(server.address)
     client.send(encode_hello(1, 9))
-    (identity, _, _), *_ = eventually(lambda: server.drain(10))
+    (identity, _, _), *_ = eventually("a message arrives", lambda: server.drain(10))
     for number in range(10):
         assert server.reply(identity, [b"small", bytes([number]) * SIZE, b"last"])
     monkeypatch.setattr(
@@ -277,11 +287,11 @@ def test_large_replies_count_as_unsent_until_the_client_reads_them_or_disconnect
     assert 5 * SIZE < server.unsent_bytes() < 11 * SIZE
     for number in range(5):
         assert client.recv_multipart() == [b"small", bytes([number]) * SIZE, b"last"]
-    eventually(lambda: server.unsent_bytes() < 6 * SIZE)
+    eventually("the queue shrinks", lambda: server.unsent_bytes() < 6 * SIZE)
     assert server.unsent_bytes()
     client.close()
     # libzmq detects a disconnected client only while the socket is used, as the loop does.
-    eventually(lambda: not server.drain(1) and not server.unsent_bytes())
+    eventually("the queue is empty", lambda: not server.drain(1) and not server.unsent_bytes())
     server.close()
 
 
@@ -296,7 +306,7 @@ def test_a_client_that_reads_no_replies_gets_no_more_while_other_clients_do(
     identities = []
     for client in (idle, reading):
         client.send(encode_hello(1, 9))
-        (identity, _, _), *_ = eventually(lambda: server.drain(10))
+        (identity, _, _), *_ = eventually("a message arrives", lambda: server.drain(10))
         identities.append(identity)
     page = bytes(LARGE_ANSWER_BYTES // 4)
     delivered = [server.reply(identities[0], [page]) for _ in range(100)]
@@ -304,11 +314,11 @@ def test_a_client_that_reads_no_replies_gets_no_more_while_other_clients_do(
     assert server.unsent_bytes() < 3 * SIZE
     for _ in range(20):
         # libzmq can still hold the page that the client has just received.
-        eventually(lambda: server.reply(identities[1], [page]))
+        eventually("the reply is accepted", lambda: server.reply(identities[1], [page]))
         assert reading.recv_multipart() == [page]
     for _ in range(delivered.count(Delivery.SENT)):
         idle.recv_multipart()
-    eventually(lambda: server.reply(identities[0], [page]))
+    eventually("the reply is accepted", lambda: server.reply(identities[0], [page]))
     server.close()
 
 

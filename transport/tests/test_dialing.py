@@ -12,12 +12,12 @@ from typing import Any
 import pytest
 import zmq
 
+from metastore.testing.waiting import eventually
 from metastore.transport import dialing
 from metastore.transport.dialing import Dialing, HostNames, connect_socket
 from metastore.transport.peers.peer_connection import DIAL_TIMEOUT_S
 from metastore.transport.peers.peer_transport import PeerTransport
 from metastore.transport.sockets import open_dealer, open_router
-from metastore.transport.tests.helpers import eventually
 
 SIZES: dict[str, Any] = {"frame_bytes_max": 4096, "send_max": 5, "receive_max": 6}
 NAMES = "127.0.0.1 localhost only-4 both\n::1 only-6 both\n"
@@ -103,7 +103,7 @@ def test_a_socket_is_connected_when_its_name_has_been_resolved(
         dialing.proceed()
         assert not dialing.is_under_way
         silence.set()
-        eventually(lambda: bool(dialing.failure))
+        eventually("the connection fails", lambda: bool(dialing.failure))
         assert "slow-host cannot be resolved" in connect_socket(dealer, endpoint)
         answers["slow-host"] = ["127.0.0.1"]
         assert connect_socket(dealer, endpoint) == ""
@@ -141,7 +141,7 @@ def test_a_peer_is_reached_though_its_name_led_to_another_node_before(
         three.drain(100)
         return one.refusals == {2: "wrong node"}
 
-    eventually(is_refused)
+    eventually("the peer is refused", is_refused)
     refused = None  # the last socket that was connected to node 3
     two = node(2, {1: one.address}, bind=f"tcp://[::1]:{port}")
     answers["host-2"] = later
@@ -153,7 +153,7 @@ def test_a_peer_is_reached_though_its_name_led_to_another_node_before(
             now += DIAL_TIMEOUT_S
         return (1, b"x") in two.drain(100)
 
-    eventually(is_heard)
+    eventually("the message arrives", is_heard)
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "[::1]", "localhost"])

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 import zmq
 
+from metastore.testing.waiting import eventually
 from metastore.transport.connection_guard import UNKNOWN_ADDRESS
 from metastore.transport.encryption.curve_keys import new_keys
 from metastore.transport.handshakes import (
@@ -33,7 +34,6 @@ from metastore.transport.limits import (
 )
 from metastore.transport.sockets import close_router
 from metastore.transport.tests import keyed
-from metastore.transport.tests.helpers import eventually
 
 GREETING = b"\xff" + bytes(8) + b"\x7f\x03\x00"
 NULL_GREETING = GREETING + b"NULL".ljust(20, b"\0") + bytes(32)
@@ -92,7 +92,7 @@ def test_a_plaintext_client_is_refused_counted_and_logged_and_the_others_are_ser
     plain = [keyed.connect(context, watching.address, None) for _ in range(3)]
     for client in plain:
         keyed.try_to_send(client, b"in plaintext")
-    eventually(lambda: watching.count(PLAINTEXT) >= 3)
+    eventually("the failed handshake is counted", lambda: watching.count(PLAINTEXT) >= 3)
     known = keyed.connect(context, watching.address)
     known.send(b"with a key")
     assert keyed.hears(watching.router) == b"with a key"
@@ -121,7 +121,7 @@ def test_a_connection_without_an_encrypted_handshake_is_counted_with_the_reason(
     watching: Watching, data: bytes, reason: str
 ) -> None:
     connections = [watching.dial(data) for _ in range(2)]
-    eventually(lambda: watching.count(reason) == 2)
+    eventually("the failed handshake is counted", lambda: watching.count(reason) == 2)
     for connection in connections:
         connection.close()
     assert watching.watch.counters() == {"client": {reason: 2}}
@@ -132,7 +132,7 @@ def test_a_client_that_expects_another_server_key_is_counted_separately(
 ) -> None:
     lost = keyed.connect(context, watching.address, server_key=new_keys().public)
     keyed.try_to_send(lost, b"x")
-    eventually(lambda: watching.count(OTHER_SERVER_KEY))
+    eventually("the failed handshake is counted", lambda: watching.count(OTHER_SERVER_KEY))
 
 
 def test_an_accepted_client_that_disconnects_is_not_counted_as_refused(
@@ -143,7 +143,7 @@ def test_an_accepted_client_that_disconnects_is_not_counted_as_refused(
     assert keyed.hears(watching.router) == b"x"
     known.close(0)
     plain = watching.dial(NULL_GREETING)
-    eventually(lambda: watching.count(PLAINTEXT))
+    eventually("the failed handshake is counted", lambda: watching.count(PLAINTEXT))
     plain.close()
     assert watching.watch.counters() == {"client": {PLAINTEXT: 1}}
 
@@ -287,7 +287,10 @@ def test_an_unknown_key_is_refused_counted_and_logged_once_with_address_and_reas
     strangers = [keyed.connect(context, address, keyed.UNKNOWN) for _ in range(3)]
     for stranger in strangers:
         keyed.try_to_send(stranger, b"let me in")
-    eventually(lambda: handler.counters().get("client", {}).get(NOT_KNOWN, 0) >= 3)
+    eventually(
+        "the failed handshake is counted",
+        lambda: handler.counters().get("client", {}).get(NOT_KNOWN, 0) >= 3,
+    )
     client = keyed.connect(context, address)
     client.send(b"known")
     assert keyed.hears(router) == b"known"
@@ -311,7 +314,10 @@ def test_each_socket_accepts_only_the_keys_that_are_allowed_for_it(
     client = keyed.connect(context, client_address)
     client.send(b"a client among clients")
     assert keyed.hears(clients) == b"a client among clients"
-    eventually(lambda: handler.counters().get("peer", {}).get("not for peer"))
+    eventually(
+        "the failed handshake is counted",
+        lambda: handler.counters().get("peer", {}).get("not for peer"),
+    )
     assert not peers.poll(0)
 
 
@@ -368,7 +374,9 @@ def test_a_key_check_that_raises_refuses_the_key_and_the_next_key_is_checked(
     router, address = keyed.listen(context)
     unlucky = keyed.connect(context, address, keyed.UNKNOWN)
     keyed.try_to_send(unlucky, b"x")
-    eventually(lambda: handler.counters().get("client", {}).get(BROKEN))
+    eventually(
+        "the failed handshake is counted", lambda: handler.counters().get("client", {}).get(BROKEN)
+    )
     client = keyed.connect(context, address)
     client.send(b"known")
     assert keyed.hears(router) == b"known"

@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 import zmq
 
+from metastore.testing.waiting import eventually
 from metastore.transport.client_socket import ClientSocket
 from metastore.transport.poller import PolledSocket, Poller
 from metastore.transport.protocol.envelope import encode_hello
 from metastore.transport.sockets import inproc_address, receive
-from metastore.transport.tests.helpers import eventually
 
 Pair = tuple[PolledSocket, Any]
 
@@ -93,7 +93,7 @@ def test_a_send_that_consumes_the_signal_of_a_message_does_not_hide_it(pair: Pai
         far.recv()
         return not is_signalled(polled)
 
-    eventually(send_consumes_signal)
+    eventually("a send consumes the signal", send_consumes_signal)
     assert poller.wait(0) == [polled]
 
 
@@ -103,11 +103,14 @@ def test_a_reply_that_consumes_the_signal_of_a_request_does_not_hide_it(
     server = ClientSocket("tcp://127.0.0.1:*", context)
     poller, client = Poller([server.pollable]), raw(server.address)
     client.send(encode_hello(1))
-    (first,) = eventually(lambda: server.drain(10))
-    eventually(lambda: not poller.wait(0) or server.drain(10))
+    (first,) = eventually("a message arrives", lambda: server.drain(10))
+    eventually("the poller is idle", lambda: not poller.wait(0) or server.drain(10))
     client.send(encode_hello(2))
-    eventually(lambda: is_signalled(server.pollable))
-    eventually(lambda: server.reply(first.identity, [b"a"]) and not is_signalled(server.pollable))
+    eventually("the socket is readable", lambda: is_signalled(server.pollable))
+    eventually(
+        "a send consumes the signal",
+        lambda: server.reply(first.identity, [b"a"]) and not is_signalled(server.pollable),
+    )
     assert poller.wait(0) == [server.pollable]
     server.close()
 

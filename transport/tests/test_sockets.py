@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 import zmq
 
+from metastore.testing.waiting import eventually
 from metastore.transport import limits
 from metastore.transport.errors import BadAddress, ListenFailed
 from metastore.transport.sockets import (
@@ -14,7 +15,7 @@ from metastore.transport.sockets import (
     open_monitor,
     open_router,
 )
-from metastore.transport.tests.helpers import ANY_PORT, eventually
+from metastore.transport.tests.helpers import ANY_PORT
 
 SIZES: dict[str, Any] = {"frame_bytes_max": 4096, "send_max": 5, "receive_max": 6}
 FENCE = 100  # messages of another connection; an earlier message must have arrived before them
@@ -84,7 +85,7 @@ def test_a_connection_whose_id_is_used_twice_is_closed_when_its_client_disconnec
             router.recv_multipart()
         return len(os.listdir("/dev/fd")) <= before
 
-    eventually(all_are_closed)
+    eventually("all connections are closed", all_are_closed)
 
 
 def test_a_taken_port_is_a_bind_failure_that_names_address_and_reason(

@@ -9,9 +9,10 @@ from pathlib import Path
 import pytest
 
 from metastore.engines import files
+from metastore.testing.waiting import eventually
 from metastore.transport.peers.peer_connection import DIAL_TIMEOUT_S
 from metastore.transport.peers.peer_transport import PeerTransport
-from metastore.transport.tests.helpers import NOWHERE, Opener, eventually
+from metastore.transport.tests.helpers import NOWHERE, Opener
 
 
 @contextmanager
@@ -57,7 +58,7 @@ def test_a_peer_is_reached_after_a_temporary_lack_of_file_descriptors(
     (logged,) = caplog.messages
     assert "cannot open a connection to another node: Too many open files" in logged
     one.tick()
-    eventually(lambda: is_heard(one, two))
+    eventually("the message arrives", lambda: is_heard(one, two))
 
 
 @pytest.mark.parametrize("before", [{}, {2: [NOWHERE]}], ids=["new", "moved"])
@@ -71,4 +72,4 @@ def test_a_peer_address_set_during_a_lack_of_file_descriptors_is_connected_later
         one.set_members({2: [two.address]}, {2: 0}, ())
         one.tick()
     one.tick()
-    eventually(lambda: is_heard(one, two))
+    eventually("the message arrives", lambda: is_heard(one, two))

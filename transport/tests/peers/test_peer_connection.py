@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 import zmq
 
+from metastore.testing.waiting import eventually
 from metastore.transport.errors import ListenFailed
 from metastore.transport.peers.peer_connection import (
     ANSWER_TIMEOUT_S,
@@ -20,7 +21,7 @@ from metastore.transport.peers.peer_connection import (
 )
 from metastore.transport.peers.peer_handshake import ACCEPTED, MAGIC, PeerRefusal
 from metastore.transport.peers.peer_transport import PeerTransport
-from metastore.transport.tests.helpers import NOWHERE, Opener, eventually, meet
+from metastore.transport.tests.helpers import NOWHERE, Opener, meet
 
 DIRECTORY, OTHER_DIRECTORY = 77, 78
 
@@ -51,7 +52,7 @@ def checked(link: PeerConnection) -> PeerConnection:
 
 
 def becomes_connected(transport: PeerTransport, peer: int) -> None:
-    eventually(lambda: peer in transport.counters()["connected"])
+    eventually("the peers are connected", lambda: peer in transport.counters()["connected"])
 
 
 @contextlib.contextmanager
@@ -116,7 +117,7 @@ def test_the_second_address_is_tried_when_the_first_does_not_answer(
     clock.now = 100.0
     one.tick()
     assert one._links[2]._endpoint.address == two.address
-    assert eventually(lambda: drain_after_send(one, 2, two))
+    assert eventually("the message arrives", lambda: drain_after_send(one, 2, two))
 
 
 def test_after_the_last_address_of_a_peer_the_first_one_is_tried_again(
@@ -148,10 +149,10 @@ def test_the_next_address_is_tried_at_once_when_another_node_answers_at_the_firs
     two = node(2, {1: one.address})
     other = node(peers={1: one.address}, **taken_by)
     one.set_members({2: [other.address, two.address]}, {2: 0}, ())
-    eventually(lambda: drain_after_send(one, 2, other) or one.refusals)
+    eventually("the peer is refused", lambda: drain_after_send(one, 2, other) or one.refusals)
     assert one.refusals == {2: why}
     one.tick()
-    assert eventually(lambda: drain_after_send(one, 2, two))
+    assert eventually("the message arrives", lambda: drain_after_send(one, 2, two))
 
 
 def test_a_new_address_of_an_unreachable_peer_is_tried_at_once(node: Opener, clock: Clock) -> None:
@@ -165,7 +166,7 @@ def test_a_peer_without_an_address_can_send_but_not_receive_messages(node: Opene
     one = node(1, {})
     one.set_members({2: []}, {2: 0}, ())
     two = node(2, {1: one.address})
-    assert eventually(lambda: drain_after_send(two, 1, one))
+    assert eventually("the message arrives", lambda: drain_after_send(two, 1, one))
     assert not one.send(2, b"x")
 
 
@@ -176,12 +177,12 @@ def test_a_slow_handshake_is_waited_for_before_the_next_address_is_tried(
     with listening() as (address, accept):
         one.set_members({2: [address, NOWHERE]}, {2: 0}, ())
         connection = accept()
-        eventually(lambda: checked(one._links[2])._is_in_handshake)
+        eventually("the handshake begins", lambda: checked(one._links[2])._is_in_handshake)
         clock.now = 2 * DIAL_TIMEOUT_S
         one.tick()
         assert one._links[2]._endpoint.address == address
         connection.close()
-        eventually(lambda: checked(one._links[2])._has_failed)
+        eventually("the connection fails", lambda: checked(one._links[2])._has_failed)
         one.tick()
         assert one._links[2]._endpoint.address == NOWHERE
 
@@ -205,9 +206,9 @@ def test_a_new_connection_looks_for_a_refusal_at_every_tick() -> None:
             connection.tick(CHECK_EVERY_S / 2)
             return connection.refusal is PeerRefusal.LOST_DATA
 
-        eventually(is_question_answered)
+        eventually("the peer replies", is_question_answered)
         peer.send_multipart([received[0][0], MAGIC, PeerRefusal.LOST_DATA.encode()])
-        eventually(is_refused)
+        eventually("the peer is refused", is_refused)
         connection.close()
 
 
@@ -235,9 +236,9 @@ class TwoPeers:
             self.one.send(2, b"x")
             return (1, b"x") in self.two.drain(100)
 
-        eventually(is_heard)
+        eventually("the message arrives", is_heard)
         self.one.send(2, b"last")
-        eventually(lambda: (1, b"last") in self.two.drain(100))
+        eventually("the message arrives", lambda: (1, b"last") in self.two.drain(100))
 
     def connect_under(self, connection_id: bytes) -> None:
         """Opens a foreign connection to node 2 with this id, and waits until node 2 has received a
@@ -250,7 +251,7 @@ class TwoPeers:
             self.two.drain(100)
             return bool(self.two.counters()["refused"])
 
-        eventually(is_refused)
+        eventually("the peer is refused", is_refused)
 
 
 @pytest.fixture
@@ -281,10 +282,10 @@ def test_a_peer_that_answers_keeps_its_connection(peers: TwoPeers) -> None:
         peers.now += ASK_EVERY_S
         peers.one.tick()
         assert not peers.link._has_answered
-        eventually(has_answered)
+        eventually("the peer replies", has_answered)
         peers.now += ANSWER_TIMEOUT_S
         peers.one.tick()
-        eventually(has_answered)
+        eventually("the peer replies", has_answered)
     assert peers.link._socket is before
 
 
@@ -329,7 +330,7 @@ def test_a_peer_is_reached_after_another_program_answered_at_its_only_address(
     meet(one, {2: address})
     with stranger.accept()[0] as connection:
         connection.sendall(GRPC)
-        eventually(lambda: checked(one._links[2])._has_failed)
+        eventually("the connection fails", lambda: checked(one._links[2])._has_failed)
     stranger.close()
 
     def open_or_none() -> PeerTransport | None:
@@ -337,10 +338,10 @@ def test_a_peer_is_reached_after_another_program_answered_at_its_only_address(
             return node(2, {1: one.address}, bind=address)
         return None
 
-    two = eventually(open_or_none)
+    two = eventually("the address is free", open_or_none)
     now[0] = DIAL_TIMEOUT_S
     one.tick()
-    eventually(lambda: is_heard(one, two))
+    eventually("the message arrives", lambda: is_heard(one, two))
 
 
 def test_a_program_that_never_disconnects_does_not_block_the_next_address_of_a_peer(
@@ -352,7 +353,7 @@ def test_a_program_that_never_disconnects_does_not_block_the_next_address_of_a_p
     one.set_members({2: [address_of(stranger), two.address]}, {2: 0}, ())
     with stranger.accept()[0] as connection:
         connection.sendall(HTTP)
-        eventually(lambda: checked(one._links[2])._is_in_handshake)
+        eventually("the handshake begins", lambda: checked(one._links[2])._is_in_handshake)
         now[0] = HANDSHAKE_TIMEOUT_S
         one.tick()
-        eventually(lambda: is_heard(one, two))
+        eventually("the message arrives", lambda: is_heard(one, two))

@@ -8,6 +8,7 @@ from typing import Any, cast
 import pytest
 import zmq
 
+from metastore.testing.waiting import eventually
 from metastore.transport import limits
 from metastore.transport.errors import BadAddress, ListenFailed
 from metastore.transport.peers.peer_connection import NOT_CONNECTED, QUEUE_FULL
@@ -18,15 +19,7 @@ from metastore.transport.peers.peer_transport import (
     PeerTransport,
 )
 from metastore.transport.poller import Poller
-from metastore.transport.tests.helpers import (
-    CLUSTER,
-    NOWHERE,
-    Opener,
-    collect,
-    eventually,
-    meet,
-    of_version,
-)
+from metastore.transport.tests.helpers import CLUSTER, NOWHERE, Opener, collect, meet, of_version
 
 
 def reopen(node: Opener, *args: Any, **options: Any) -> PeerTransport:
@@ -37,11 +30,11 @@ def reopen(node: Opener, *args: Any, **options: Any) -> PeerTransport:
             return node(*args, **options)
         return None
 
-    return cast(PeerTransport, eventually(open_or_none))
+    return cast(PeerTransport, eventually("the address is free", open_or_none))
 
 
 def receive(transport: PeerTransport) -> list[tuple[int, bytes]]:
-    return list(eventually(lambda: transport.drain(100)))
+    return list(eventually("a message arrives", lambda: transport.drain(100)))
 
 
 # Delivery
@@ -109,7 +102,7 @@ def test_nothing_queues_for_a_peer_that_was_never_there(node: Opener) -> None:  
     assert one.counters()["dropped"] == {2: {NOT_CONNECTED: 300}}
     two = node(2, {1: one.address})
     meet(one, {2: two.address})
-    eventually(lambda: one.send(2, b"fresh"))
+    eventually("a message can be sent", lambda: one.send(2, b"fresh"))
     assert receive(two)[0] == (1, b"fresh")
 
 
@@ -118,11 +111,11 @@ def test_nothing_queues_for_a_peer_that_went_away(
 ) -> None:  # H2
     one, two = pair
     two.close()
-    eventually(lambda: not one.send(2, b"lost"))
+    eventually("the connection is closed", lambda: not one.send(2, b"lost"))
     assert not any(one.send(2, b"stale") for _ in range(300))
     assert one.counters()["connected"] == []
     again = reopen(node, 2, {1: one.address}, incarnation=2, bind=two.address)
-    eventually(lambda: one.send(2, b"fresh"))
+    eventually("a message can be sent", lambda: one.send(2, b"fresh"))
     assert {payload for _, payload in receive(again)} == {b"fresh"}
 
 
@@ -200,7 +193,7 @@ def test_a_message_from_an_invalid_sender_is_refused_counted_and_answered_with_t
 ) -> None:
     one = node(1, {2: NOWHERE})
     socket = speak(raw, one.address, header, b"payload")
-    eventually(lambda: one.drain(10) or one.counters()["refused"])
+    eventually("the peer is refused", lambda: one.drain(10) or one.counters()["refused"])
     assert one.counters()["refused"] == {0: {reason: 1}}
     assert socket.recv_multipart()[1] == reason.encode()
 
@@ -213,19 +206,19 @@ def test_a_refusal_is_reported_to_the_sender_until_the_sender_is_accepted(node: 
         two.send(1, b"x")
         return one.drain(10)
 
-    eventually(lambda: send_and_drain() or two.refusals)
+    eventually("the peer is refused", lambda: send_and_drain() or two.refusals)
     assert two.refusals == {1: "unknown node"}
     meet(one, {2: two.address})
-    eventually(lambda: (send_and_drain(), not two.refusals)[1])
+    eventually("the refusal ends", lambda: (send_and_drain(), not two.refusals)[1])
     assert two.refusals == {}
 
 
 def test_a_refusal_is_cleared_when_its_connection_ends(node: Opener) -> None:
     one = node(1, {})
     two = node(2, {1: one.address})
-    eventually(lambda: (two.send(1, b"x"), one.drain(10), two.refusals)[2])
+    eventually("the peer is refused", lambda: (two.send(1, b"x"), one.drain(10), two.refusals)[2])
     one.close()
-    eventually(lambda: not two.refusals)
+    eventually("the refusal ends", lambda: not two.refusals)
 
 
 def test_a_refused_unknown_sender_is_logged_with_the_reason(
@@ -234,12 +227,12 @@ def test_a_refused_unknown_sender_is_logged_with_the_reason(
     now = 0.0
     one = node(1, {2: NOWHERE}, clock=lambda: now)
     speak(raw, one.address, encode_header(Header(CLUSTER, 3, 77, 1)), b"payload")
-    eventually(lambda: one.drain(10) or one.counters()["refused"])
+    eventually("the peer is refused", lambda: one.drain(10) or one.counters()["refused"])
     assert not caplog.records, "node 3 may be a member that has just joined"
     now = UNKNOWN_NODE_GRACE_S
     speak(raw, one.address, encode_header(Header(8, 2, 77, 1)), b"payload")
     speak(raw, one.address, encode_header(Header(CLUSTER, 3, 77, 1)), b"payload")
-    eventually(lambda: one.drain(10) or len(caplog.records) == 2)
+    eventually("the lines are logged", lambda: one.drain(10) or len(caplog.records) == 2)
     assert {record.getMessage() for record in caplog.records} == {
         "refused a message of an unknown node: it belongs to another cluster",
         "refused a message of node 3: its id is not in the member list of this node",
@@ -251,7 +244,9 @@ def test_a_node_of_another_cluster_with_the_id_of_a_peer_does_not_take_its_conne
 ) -> None:
     one, two = pair
     stranger = node(2, {1: one.address}, cluster=8)
-    eventually(lambda: (stranger.send(1, b"z"), one.drain(10), stranger.refusals)[2])
+    eventually(
+        "the peer is refused", lambda: (stranger.send(1, b"z"), one.drain(10), stranger.refusals)[2]
+    )
     assert two.send(1, b"still here")
     assert receive(one) == [(2, b"still here")]
     assert two.counters()["connected"] == [1]

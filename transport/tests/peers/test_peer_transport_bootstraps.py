@@ -4,10 +4,11 @@ import logging
 
 import pytest
 
+from metastore.testing.waiting import eventually
 from metastore.transport.peers.peer_connection import QUESTION
 from metastore.transport.peers.peer_handshake import NO_BOOTSTRAP, BootstrapId
 from metastore.transport.peers.peer_transport import PeerTransport
-from metastore.transport.tests.helpers import Opener, eventually, meet
+from metastore.transport.tests.helpers import Opener, meet
 
 BOOTSTRAPPED = BootstrapId(11, 0)
 SEALED, SEALED_ANEW = BootstrapId(11, 5), BootstrapId(11, 6)
@@ -21,8 +22,8 @@ def pair(node: Opener) -> tuple[PeerTransport, PeerTransport]:
         transport.set_bootstrap(BOOTSTRAPPED)
     meet(one, {2: two.address})
     meet(two, {1: one.address})
-    eventually(lambda: arrives(two, one))
-    eventually(lambda: arrives(one, two))
+    eventually("the message arrives", lambda: arrives(two, one))
+    eventually("the message arrives", lambda: arrives(one, two))
     return one, two
 
 
@@ -37,11 +38,13 @@ def test_a_peer_whose_bootstrap_has_diverged_is_refused_on_the_open_connection(
 ) -> None:
     one, two = pair
     one.set_bootstrap(SEALED)
-    eventually(lambda: arrives(one, two))  # node 2 has not applied the entry yet
+    eventually(
+        "the message arrives", lambda: arrives(one, two)
+    )  # node 2 has not applied the entry yet
     two.set_bootstrap(SEALED_ANEW)
     with caplog.at_level(logging.WARNING):
         # An earlier message may still be on its way.
-        eventually(lambda: (arrives(two, one), two.refusals)[1])
+        eventually("the peer is refused", lambda: (arrives(two, one), two.refusals)[1])
         two.tick()
     assert two.refusals == {1: "other bootstrap"}
     refused, reported = [record.getMessage() for record in caplog.records]
@@ -58,8 +61,8 @@ def test_a_node_without_a_log_sends_nothing_before_it_knows_the_bootstrap(
     joining.set_bootstrap(NO_BOOTSTRAP)  # as at its start
     joining.set_bootstrap(None)
     joining.tick()
-    eventually(lambda: arrives(leader, joining))
-    eventually(lambda: arrives(joining, leader))
+    eventually("the message arrives", lambda: arrives(leader, joining))
+    eventually("the message arrives", lambda: arrives(joining, leader))
     assert not leader.counters()["refused"]
 
 
@@ -70,14 +73,17 @@ def test_a_node_id_that_two_running_processes_use_is_reported_until_one_of_them_
     one = node(1, {}, clock=lambda: now[0])
     older, newer = (node(2, {1: one.address}, incarnation=number) for number in (3, 5))
     meet(one, {2: newer.address})
-    eventually(lambda: arrives(newer, one))
+    eventually("the message arrives", lambda: arrives(newer, one))
 
     def ask(*processes: PeerTransport) -> list[int]:
         """Returns the duplicates after these processes have asked for a second."""
         now[0] += 1.0
         for process in processes:
             process.send(1, QUESTION)
-            eventually(has_asked if process is newer else was_refused)
+            eventually(
+                "the process has asked or was refused",
+                has_asked if process is newer else was_refused,
+            )
         return one.duplicates
 
     def has_asked() -> bool:
@@ -106,10 +112,10 @@ def test_an_older_copy_of_a_node_is_refused_and_logs_the_command_that_repairs_it
     one = node(1, {})
     newest = node(2, {1: one.address}, incarnation=5)
     meet(one, {2: newest.address})
-    eventually(lambda: arrives(newest, one))
+    eventually("the message arrives", lambda: arrives(newest, one))
     newest.close()
     restored = node(2, {1: one.address}, incarnation=3)
-    eventually(lambda: (arrives(restored, one), restored.refusals)[1])
+    eventually("the peer is refused", lambda: (arrives(restored, one), restored.refusals)[1])
     restored.tick()
     assert restored.refusals == {1: "old incarnation"}
     reported = caplog.records[-1].getMessage()

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 import zmq
 
+from metastore.testing.waiting import eventually
 from metastore.transport import limits
 from metastore.transport.encryption.curve_keys import SNAPSHOT_DOMAIN
 from metastore.transport.encryption.secret import new_secret
@@ -17,7 +18,7 @@ from metastore.transport.handshakes import ZapHandler
 from metastore.transport.peers.peer_connection import DIAL_TIMEOUT_S, PeerConnection
 from metastore.transport.peers.peer_transport import PeerTransport
 from metastore.transport.snapshots.snapshot_sender import SnapshotSender
-from metastore.transport.tests.helpers import NOWHERE, Opener, collect, eventually, meet
+from metastore.transport.tests.helpers import NOWHERE, Opener, collect, meet
 
 WAIT_S = 20
 OLD, NEW = new_secret(), new_secret()
@@ -54,8 +55,8 @@ def pair(node: Opener) -> tuple[PeerTransport, PeerTransport]:
     one = node(1, {}, secrets=[OLD])
     two = node(2, {1: one.address}, secrets=[OLD], clock=lambda: 0.0)
     meet(one, {2: two.address})
-    eventually(lambda: drain_after_send(one, 2, two))
-    eventually(lambda: drain_after_send(two, 1, one))
+    eventually("the message arrives", lambda: drain_after_send(one, 2, two))
+    eventually("the message arrives", lambda: drain_after_send(two, 1, one))
     return one, two
 
 
@@ -70,7 +71,7 @@ def test_messages_of_every_size_arrive_whole_and_in_order(pair: Any) -> None:
 def test_a_node_without_the_secret_is_refused(secrets: Any, node: Opener) -> None:
     one = node(1, {2: NOWHERE}, secrets=[OLD])
     two = node(2, {1: one.address}, secrets=secrets)
-    eventually(lambda: checked(two._links[1])._has_failed)
+    eventually("the connection fails", lambda: checked(two._links[1])._has_failed)
     assert not two.send(1, b"x")
     assert one.drain(10) == []
 
@@ -82,13 +83,13 @@ def test_a_refused_node_connects_after_its_key_is_allowed(node: Opener, allowed:
     now = [0.0]
     two = node(2, {1: one.address}, secrets=[OLD], clock=lambda: now[0])
     link = two._links[1]
-    eventually(lambda: checked(link)._has_failed)
+    eventually("the connection fails", lambda: checked(link)._has_failed)
     refused = link._socket
     allowed.add(OLD.client.keys.public)
     two.tick()
     assert link._socket is refused  # a refused node must pause before its next attempt
     now[0] = DIAL_TIMEOUT_S
-    assert eventually(lambda: drain_after_send(two, 1, one))
+    assert eventually("the message arrives", lambda: drain_after_send(two, 1, one))
 
 
 def test_the_beginning_of_a_rotation_keeps_the_connections(pair: Any) -> None:
@@ -96,14 +97,16 @@ def test_the_beginning_of_a_rotation_keeps_the_connections(pair: Any) -> None:
     for transport in pair:
         transport.set_secrets([OLD, NEW])
     assert two.send(1, b"during")
-    assert eventually(lambda: drain_new(one)) == [(2, b"during")]
+    assert eventually("the message arrives", lambda: drain_new(one)) == [(2, b"during")]
     assert not two.has_peer_with(NEW)
 
 
 def test_another_secret_closes_the_connections_of_the_old_one(pair: Any) -> None:
     one, two = pair
     one.set_secrets([NEW])
-    eventually(lambda: not one.drain(100) and not two.has_peer_with(OLD))
+    eventually(
+        "the peer has changed its keys", lambda: not one.drain(100) and not two.has_peer_with(OLD)
+    )
     assert not two.send(1, b"with the old secret")
 
 
@@ -111,9 +114,14 @@ def test_a_peer_that_has_finished_the_rotation_is_found_without_a_pause(pair: An
     one, two = pair
     two.set_secrets([OLD, NEW])
     one.set_secrets([NEW])
-    eventually(lambda: drain_after_send(two, 1, one) and two.has_peer_with(NEW))
+    eventually(
+        "the peer has changed its keys",
+        lambda: drain_after_send(two, 1, one) and two.has_peer_with(NEW),
+    )
     two.set_secrets([NEW])
-    eventually(lambda: not drain_new(two) and one.has_peer_with(NEW))
+    eventually(
+        "the peer has changed its keys", lambda: not drain_new(two) and one.has_peer_with(NEW)
+    )
 
 
 def test_a_snapshot_stops_when_the_secret_changes_and_is_sent_with_the_new_one(

@@ -8,11 +8,12 @@ from typing import Any, cast
 
 import pytest
 
+from metastore.testing.waiting import eventually
 from metastore.transport.errors import ListenFailed
 from metastore.transport.peers import peer_connection
 from metastore.transport.peers.peer_transport import PeerTransport
 from metastore.transport.poller import Poller
-from metastore.transport.tests.helpers import NOWHERE, Opener, eventually, meet
+from metastore.transport.tests.helpers import NOWHERE, Opener, meet
 
 RESTARTS = 30
 
@@ -38,7 +39,7 @@ class Restarting:
             link.close()
         self._held = [self.transport._links.pop(1)]
         self.transport.close()
-        self.transport = cast(PeerTransport, eventually(self._open_or_none))
+        self.transport = cast(PeerTransport, eventually("the address is free", self._open_or_none))
 
     def _open_or_none(self) -> PeerTransport | None:
         with contextlib.suppress(ListenFailed):  # libzmq releases a port in the background
@@ -83,15 +84,15 @@ def test_messages_flow_both_ways_after_each_restart_with_the_old_connection_open
     for number in range(RESTARTS):
         two.restart(is_new_process=is_new_process)
         mark = b"%d" % number
-        eventually(lambda mark=mark: is_heard(two.transport, one, 1, mark))
-        eventually(lambda mark=mark: is_heard(one, two.transport, 2, mark))
+        eventually("the message arrives", lambda mark=mark: is_heard(two.transport, one, 1, mark))
+        eventually("the message arrives", lambda mark=mark: is_heard(one, two.transport, 2, mark))
     assert one.counters()["refused"] == {}
 
 
 def test_the_end_of_a_peer_wakes_a_poller_and_is_reported(node: Opener) -> None:
     two = node(2, {1: NOWHERE})
     one = node(1, {2: two.address, 3: NOWHERE})
-    eventually(lambda: one.counters()["connected"] == [2])
+    eventually("the peers are connected", lambda: one.counters()["connected"] == [2])
     assert one.opened == {2}
     two.close()
     while not one.closed:

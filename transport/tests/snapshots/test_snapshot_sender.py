@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 import zmq
 
+from metastore.testing.waiting import eventually
 from metastore.transport import limits
 from metastore.transport.errors import ListenFailed, Malformed
 from metastore.transport.snapshots import snapshot_sender
@@ -21,7 +22,6 @@ from metastore.transport.snapshots.snapshot_frames import (
 )
 from metastore.transport.snapshots.snapshot_receiver import SnapshotReceiver
 from metastore.transport.snapshots.snapshot_sender import SnapshotSender
-from metastore.transport.tests.helpers import eventually
 
 META = {"index": 7, "term": 2, "configuration": b"\x01\x02"}
 CHUNK = limits.SNAPSHOT_CHUNK_BYTES
@@ -79,7 +79,7 @@ def test_a_transfer_waits_for_a_receiver_that_is_not_there_yet(
             return open_receiver(absent.server.address)
         return None
 
-    present = eventually(open_or_none)
+    present = eventually("the address is free", open_or_none)
     has_members.set()
     assert outcome.get(timeout=WAIT_S) == (True, "")
     assert present.arrived.get(timeout=WAIT_S)[2].read_bytes() == CONTENT
@@ -178,9 +178,11 @@ def test_the_sender_knows_which_receivers_it_can_reach(
 ) -> None:
     first, second = open_receiver().server, open_receiver().server
     addresses = {1: first.address, 3: second.address}
-    eventually(lambda: sorted(sender.keep_connected(addresses)) == [1, 3])
+    eventually(
+        "the peers are connected", lambda: sorted(sender.keep_connected(addresses)) == [1, 3]
+    )
     second.close()
-    eventually(lambda: sorted(sender.keep_connected(addresses)) == [1])
+    eventually("the peers are connected", lambda: sorted(sender.keep_connected(addresses)) == [1])
     assert not sender.keep_connected({})
 
 

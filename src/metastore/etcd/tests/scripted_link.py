@@ -1,7 +1,6 @@
 """Runs a NodeClient with a cluster of scripted nodes, for one test."""
 
-import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
 from typing import Any
 
@@ -38,8 +37,3 @@ async def linked(
     with closing(FakeCluster(count, leader_id)) as cluster:
         async with link_to(cluster, **options) as link:
             yield cluster, link
-
-
-async def eventually(condition: Callable[[], bool]) -> None:
-    while not condition():
-        await asyncio.sleep(0.001)

@@ -6,6 +6,7 @@ import pytest
 
 from metastore.client.connections.watch_state import CREDIT_FRAMES
 from metastore.client.tests import scripted_watches
+from metastore.client.tests.aio_running import eventually
 from metastore.client.tests.fake_cluster import FakeCluster
 from metastore.etcd import failures
 from metastore.etcd.calls import ApiError, Caller, Status
@@ -14,7 +15,7 @@ from metastore.etcd.followed_watch import FollowedWatch
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.services.watch.subscription import BufferedBytes, Subscription, WatchSpec
-from metastore.etcd.tests.scripted_link import READ, eventually, linked
+from metastore.etcd.tests.scripted_link import READ, linked
 from metastore.node.services import watch_service
 from metastore.transport.protocol import envelope, member_ops, schema
 

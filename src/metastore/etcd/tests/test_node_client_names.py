@@ -6,11 +6,12 @@ from typing import Any
 import msgpack
 import pytest
 
+from metastore.client.tests.aio_running import eventually
 from metastore.client.tests.fake_cluster import FakeCluster
 from metastore.etcd import node_client as link_module
 from metastore.etcd.calls import ApiError, Caller, UserIdentity
 from metastore.etcd.node_client import NodeClient
-from metastore.etcd.tests.scripted_link import CALLER, PUT, READ, eventually, linked
+from metastore.etcd.tests.scripted_link import CALLER, PUT, READ, linked
 from metastore.transport.protocol import auth_ops, schema
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import Code, Op

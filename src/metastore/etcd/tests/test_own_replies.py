@@ -7,11 +7,12 @@ from typing import Any
 
 import pytest
 
+from metastore.client.tests.aio_running import eventually
 from metastore.client.tests.fake_cluster import FakeCluster
 from metastore.etcd import node_client, own_node
 from metastore.etcd.calls import ApiError
 from metastore.etcd.node_client import NodeClient
-from metastore.etcd.tests.scripted_link import CALLER, PUT, READ, eventually, link_to
+from metastore.etcd.tests.scripted_link import CALLER, PUT, READ, link_to
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
 from metastore.transport.protocol.schema import Op
 

@@ -129,11 +129,6 @@ def _is_for(watch: LinkedWatch, kv: Any) -> bool:
     return is_inside and is_wanted and kv[3] >= watch.start
 
 
-async def eventually(condition: Callable[[], bool]) -> None:
-    while not condition():
-        await asyncio.sleep(0)
-
-
 async def cancelled(call: "asyncio.Future[Any]") -> None:
     call.cancel()
     await asyncio.gather(call, return_exceptions=True)

@@ -5,11 +5,12 @@ from typing import Any
 
 import pytest
 
+from metastore.client.tests.aio_running import eventually
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.failures import WatchCompacted
 from metastore.etcd.protocol.messages import election
 from metastore.etcd.services.concurrency import ElectionService
-from metastore.etcd.tests.services.engine_link import CALLER, EngineLink, cancelled, eventually
+from metastore.etcd.tests.services.engine_link import CALLER, EngineLink, cancelled
 from metastore.transport.protocol import schema
 
 

@@ -6,12 +6,13 @@ from typing import Any
 
 import pytest
 
+from metastore.client.tests.aio_running import eventually
 from metastore.etcd import shared_requests
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.services import lease as lease_module
 from metastore.etcd.services.lease import CHOSEN_MIN, LeaseService
-from metastore.etcd.tests.services.engine_link import CALLER, EngineLink, eventually, header
+from metastore.etcd.tests.services.engine_link import CALLER, EngineLink, header
 from metastore.transport.protocol.schema import Op
 
 
