@@ -15,7 +15,6 @@ from metastore.base import system
 EXPECTED_SKIPS = os.environ.pop("METASTORE_EXPECTED_SKIPS", "")
 HAS_ROCKSDB = find_spec("rocksdict") is not None
 collect_ignore = [
-    "src/metastore/cli/new/project",  # test_new_project.py runs its tests in a copy
     "src/metastore/engines",  # this and the next two are links to folders at the top
     "src/metastore/node",
     "src/metastore/transport",

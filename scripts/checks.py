@@ -100,6 +100,7 @@ def fixes() -> Sequence[Step]:
     return (
         Step("lint", _module("ruff", "check", "--fix", "--quiet", ".")),
         Step("format", _module("ruff", "format", "--quiet", ".")),
+        Step("examples", (sys.executable, "scripts/include_examples.py")),
     )
 
 

@@ -20,6 +20,7 @@ PAGES = (
     "CHANGELOG.md",
     "docs/**/*.md",
     "deploy/**/*.md",
+    "examples/**/*.md",
     "integration/README.md",
 )
 PICTURES = ("docs/**/*.svg", "docs/**/*.png")

@@ -11,7 +11,7 @@ from functools import cached_property
 from pathlib import Path, PurePosixPath
 
 ROOT = Path(__file__).resolve().parent.parent
-FOLDERS = ("src", "node", "engines", "transport", "integration", "scripts")
+FOLDERS = ("src", "node", "engines", "transport", "integration", "scripts", "examples")
 # Python files without the extension .py
 COMMANDS = sorted(
     f"scripts/{path.name}"

@@ -6,7 +6,6 @@ checker compares them with the code of the real libraries.
 """
 
 import os
-import re
 import subprocess
 import sys
 from collections.abc import Callable
@@ -16,8 +15,8 @@ import pytest
 from gateways import GatewayCluster
 from shared_cluster import SharedCluster
 
-FOLDER = Path(__file__).resolve().parents[2] / "docs" / "python" / "coming-from"
-SYSTEMS = sorted(page.stem for page in FOLDER.glob("*.md") if page.stem != "README")
+FOLDER = Path(__file__).resolve().parents[2] / "examples" / "coming-from"
+SYSTEMS = sorted(path.parent.name for path in FOLDER.glob("*/after.py"))
 # etcd3 creates its client in a function without types, so a type checker finds nothing there.
 COMPARED = [system for system in SYSTEMS if system != "etcd"]
 # Reads only these libraries, because their dependencies would take most of the time.
@@ -34,8 +33,7 @@ follow_imports = silent
 
 def programs(system: str) -> tuple[str, str]:
     """Returns the program for the other system and the one for MetaStore."""
-    page = (FOLDER / f"{system}.md").read_text("utf-8")
-    before, after = re.findall(r"^```python\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
+    before, after = ((FOLDER / system / name).read_text() for name in ("before.py", "after.py"))
     return before, after
 
 

@@ -60,7 +60,7 @@ def test_a_new_user_sees_a_failover_and_runs_a_program_within_three_minutes(
     printed = shell.run("metastore", "local", "--data-dir", "cluster", "--etcd", "--detach")
     try:
         watch_a_failover(shell, re.search(r"http://\S+/dashboard/", printed))
-        shell.run("metastore", "new", "shop")
+        shell.run("cp", "-r", "metastore/examples/service", "shop")
         run_the_service(shell)
     finally:
         shell.run("metastore", "local", "--data-dir", "cluster", "--stop")

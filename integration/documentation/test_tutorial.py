@@ -57,8 +57,7 @@ def test_a_reader_of_the_tutorial_sees_the_documented_output(
 
     base = free_base_port()
     page = re.sub(r"\b70[01]\d\b", lambda port: str(int(port[0]) - 7001 + base), PAGE)
-    ((name, program),) = (block[1:] for block in blocks(page) if block[0] == "python")
-    (programs.root / name).write_text(program)
+    shutil.copy(ROOT / "examples/tutorial/app.py", programs.root)
     with Terminals(programs.root, environment) as terminals:
         for language, title, content in blocks(page):
             if "one/data status" in content:  # "after a few seconds"

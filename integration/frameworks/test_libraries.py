@@ -20,13 +20,12 @@ from opened_folders import Programs, next_line
 from metastore import Client, Leadership, LeaseLost, ops
 from metastore.integrations import last_runs
 
-PAGES = Path(__file__).resolve().parents[2] / "docs" / "python" / "integrations"
+EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
 WAIT_S = 30
 
 
-def example(page: str, changes: dict[str, str], number: int = 0) -> str:
-    text = (PAGES / f"{page}.md").read_text("utf-8")
-    code: str = re.findall(r"^```python\n(.*?)^```", text, re.MULTILINE | re.DOTALL)[number]
+def example(name: str, changes: dict[str, str]) -> str:
+    code = (EXAMPLES / name).read_text("utf-8")
     for old, new in changes.items():
         assert old in code
         code = code.replace(old, new)
@@ -56,7 +55,9 @@ def run_times(process: subprocess.Popen[str]) -> Iterator[datetime]:
 
 
 def test_apscheduler_continues_in_the_same_rhythm_after_a_kill(programs: Programs) -> None:
-    code = example("apscheduler", {"seconds=5": "seconds=1", "scheduler.start()": PRINT_RUN_TIMES})
+    code = example(
+        "apscheduler/scheduler.py", {"seconds=5": "seconds=1", "scheduler.start()": PRINT_RUN_TIMES}
+    )
     store = programs.open()
     first = programs.start(code)
     wait_for_candidates(store, "apscheduler", 1)
@@ -143,7 +144,7 @@ app.conf.beat_schedule["daily"] = {"task": "daily", "schedule": 86400}
 
 def test_celery_beat_neither_repeats_nor_drops_a_task_at_a_hand_over(programs: Programs) -> None:
     changes = {"redis://localhost": "filesystem://", '"schedule": 5': '"schedule": 0.3'}
-    (programs.root / "tasks.py").write_text(example("celery", changes) + CELERY_SETTINGS)
+    (programs.root / "tasks.py").write_text(example("celery/tasks.py", changes) + CELERY_SETTINGS)
     (broker := programs.root / "broker").mkdir()
     store, name = programs.open(), "celery-beat/shop"
     overdue = datetime.now(UTC) - timedelta(hours=3)
@@ -180,7 +181,7 @@ def test_celery_beat_neither_repeats_nor_drops_a_task_at_a_hand_over(programs: P
 
 def test_live_settings_keep_the_last_valid_value(programs: Programs) -> None:
     logs = "import logging, sys; logging.basicConfig(stream=sys.stdout)\n"
-    code = logs + example("pydantic-settings", {"time.sleep(1)": "input()"})
+    code = logs + example("pydantic-settings/live.py", {"time.sleep(1)": "input()"})
     store = programs.open()
     process = programs.start(code, os.environ | {"RATE_LIMIT": "7"})
 
@@ -200,7 +201,7 @@ def test_live_settings_keep_the_last_valid_value(programs: Programs) -> None:
     eventually("the variable applies again", lambda: ask() == "7 587")
     process.kill()
     store.put("config/rate_limit", "9")
-    assert next_line(programs.start(example("pydantic-settings", {}, 1))) == "9"
+    assert next_line(programs.start(example("pydantic-settings/read_once.py", {}))) == "9"
 
 
 def test_live_settings_refuse_an_invalid_start_and_outlast_invalid_bytes(

@@ -1,4 +1,4 @@
-"""The examples of the pages about FastAPI, Flask and Django, under their real servers."""
+"""The examples for FastAPI, Flask and Django, under their real servers."""
 
 import json
 import os
@@ -24,7 +24,7 @@ from opened_folders import Programs
 from metastore import Client
 from metastore.testing.waiting import eventually
 
-PAGES = Path(__file__).resolve().parents[2] / "docs" / "python" / "integrations"
+EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
 # No test waits for this time to live, so the node must see the end of a killed worker.
 FAST_JOB = "every(0.2, report, ttl_s=600)"
 # If a worker dies just before a ping, uvicorn replaces it only after this time.
@@ -52,7 +52,7 @@ class Report(NamedTuple):
 
 
 class Shop:
-    """The example of a page, and its server."""
+    """An example, and its server."""
 
     server: "subprocess.Popen[bytes] | None" = None
 
@@ -61,16 +61,16 @@ class Shop:
         self.root = programs.root
         self._left = 100
 
-    def write(self, page: str) -> None:
-        if page == "django":
+    def write(self, framework: str) -> None:
+        if framework == "django":
             command = [sys.executable, "-m", "django", "startproject", "shop", "."]
             subprocess.run(command, cwd=self.root, check=True)
         # With watchdog, the reloader of Flask gets an event for each import of any other process,
         # and falls behind when tests run side by side.
         (self.root / "watchdog.py").write_text("raise ImportError")
-        text = (PAGES / f"{page}.md").read_text("utf-8")
-        for name, code in re.findall(r"^```python\n# (\S+)\n(.*?)^```", text, re.M | re.S):
-            (self.root / name).write_text(code.replace("every(5, report)", FAST_JOB))
+        for file in (EXAMPLES / framework).rglob("*.py"):
+            code = file.read_text("utf-8").replace("every(5, report)", FAST_JOB)
+            (self.root / file.relative_to(EXAMPLES / framework)).write_text(code)
 
     def append(self, name: str, code: str) -> None:
         with (self.root / name).open("a") as file:
@@ -165,7 +165,7 @@ def long(*values: str) -> object:
 
 
 @pytest.mark.parametrize(
-    ("page", "server", "options"),
+    ("framework", "server", "options"),
     [
         ("fastapi", UVICORN, ""),
         # jobs/test_programs.py has --preload without gevent.
@@ -176,9 +176,9 @@ def long(*values: str) -> object:
     ids=lambda value: value.split()[1] if value.startswith("-m") else value.replace(" ", ""),
 )
 def test_the_job_and_the_requests_continue_after_a_kill_and_a_reload(
-    shop: Shop, page: str, server: str, options: str
+    shop: Shop, framework: str, server: str, options: str
 ) -> None:
-    shop.write(page)
+    shop.write(framework)
     master = shop.start(f"{server} {options}")
     shop.wait_for_workers(2, set())
     shop.check_sales()
@@ -203,7 +203,7 @@ def test_the_job_and_the_requests_continue_after_a_kill_and_a_reload(
 
 
 @pytest.mark.parametrize(
-    ("page", "server", "place"),
+    ("framework", "server", "place"),
     [
         ("flask", "-m flask --app shop run --debug --port 0", "module"),
         ("flask", "shop.py", "app.run"),
@@ -213,9 +213,9 @@ def test_the_job_and_the_requests_continue_after_a_kill_and_a_reload(
     ids=["flask run", "app.run", "runserver", "runserver with AppConfig.ready"],
 )
 def test_a_development_server_runs_the_job_in_its_child_with_the_edited_code(
-    shop: Shop, page: str, server: str, place: str
+    shop: Shop, framework: str, server: str, place: str
 ) -> None:
-    shop.write(page)
+    shop.write(framework)
     if place == "app.run":
         shop.append("shop.py", "app.run(port=0, debug=True)")
     elif place == "ready":
@@ -252,7 +252,7 @@ def edit_and_check(shop: Shop, source: Path, gone: set[int]) -> None:
 
 
 @pytest.mark.parametrize(
-    ("page", "server"),
+    ("framework", "server"),
     [
         ("flask", "-m flask --app shop run --debug --no-reload --port 0"),
         long("flask", "-m flask --app shop run --port 0"),
@@ -260,7 +260,7 @@ def edit_and_check(shop: Shop, source: Path, gone: set[int]) -> None:
     ],
 )
 def test_a_development_server_without_a_reloader_runs_the_job_itself(
-    shop: Shop, page: str, server: str
+    shop: Shop, framework: str, server: str
 ) -> None:
-    shop.write(page)
+    shop.write(framework)
     assert shop.start(server) == shop.reports()[0].pid

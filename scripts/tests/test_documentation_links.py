@@ -11,9 +11,17 @@ from pathlib import Path
 import tidy
 
 ROOT = Path(__file__).resolve().parents[2]
-FOLDERS = ("deploy", "docs", "engines", "integration", "node", "scripts", "src", "transport")
-# Files of a user's program, which the examples name.
-EXAMPLES = {"app.py", "manage.py", "tasks.py", "wsgi.py"}
+FOLDERS = (
+    "deploy",
+    "docs",
+    "engines",
+    "examples",
+    "integration",
+    "node",
+    "scripts",
+    "src",
+    "transport",
+)
 FILE = re.compile(r"(?<![\w/.*{}<>-])\w[\w/-]*\.(?:py|md)\b")
 # A folder, a script or a module without its ending.
 QUOTED_PATH = re.compile(rf"`((?:{'|'.join(FOLDERS)}|cli|client|etcd|testing)/[\w/.-]+)[` ]")
@@ -29,7 +37,7 @@ def files() -> list[Path]:
 @functools.cache
 def known_paths() -> set[str]:
     """Returns the paths of all files and folders, also without leading folders and without .py."""
-    known = set(EXAMPLES)
+    known = {"manage.py"}  # Django creates it
     for path in files():
         parts = path.relative_to(ROOT).parts
         known |= {"/".join(parts[i:end]) for end in range(len(parts) + 1) for i in range(end)}

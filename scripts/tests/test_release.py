@@ -16,7 +16,6 @@ EXTRAS = ("", "rocksdb", "etcd", "testing")
 DATA = (
     "metastore/dashboard/page/index.html",
     "metastore/etcd/protocol/etcd.binpb",
-    "metastore/cli/new/project/service.py",
     "metastore/py.typed",
 )
 NOT_FOR_USERS = ("tests", "scripts", "sabotaging", "fault_runs", "fuzzing", "docs")

@@ -15,7 +15,6 @@ manual         creates the manual page
 cluster/       commands for members, status, replicas, backups, the secret and tokens
 doctor/        `metastore doctor` finds problems
 local/         `metastore local`: a cluster on this machine
-new/           `metastore new` creates a small project
 offline/       commands for the data directory of a stopped node
 etcd/          commands that replace etcd
 terminal/      how commands read their input and print their results

@@ -16,7 +16,7 @@ from metastore.embedded import files
 
 STOP_S_MAX = 60.0
 POLL_INTERVAL_S = 0.02
-_RUN_NODES = ("local", "new", "serve", "gateway", "etcd")
+_RUN_NODES = ("local", "serve", "gateway", "etcd")
 
 
 def use_folder(ctx: click.Context, folder: Path) -> None:

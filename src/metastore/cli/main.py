@@ -29,7 +29,6 @@ from metastore.transport.encryption.tokens import without_secrets, without_token
 SECTIONS = {
     "Develop an application": {
         "local": ("local.command:local", "Start a cluster on this machine, for development."),
-        "new": ("new.command:new", "Create a small service as a starting point for yours."),
         "jobs": ("activity:jobs", "Show where each job runs, and its last result."),
         "locks": ("activity:locks", "Show who holds each lock, and who waits."),
         "dashboard": ("cluster.dashboard:dashboard", "Show keys, jobs and nodes in a browser."),

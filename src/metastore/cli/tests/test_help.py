@@ -42,7 +42,6 @@ CONFIRMING = {
     "dump",  # always prints JSON lines, which `load` reads
     "token create",  # prints one URL
     "token revoke",
-    "new",  # writes files
     "dashboard",  # serves a page
     "ready",  # prints one line
 }

@@ -1,0 +1,7 @@
+import metastore
+
+with metastore.open("data") as store:
+    store.once("migration-17", lambda: print("once for all time"))
+
+    with store.lock("nightly") as lock:
+        print("one process at a time, with token", lock.fencing_token)

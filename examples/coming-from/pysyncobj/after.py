@@ -1,0 +1,9 @@
+from metastore import Client
+
+with Client() as client:
+    client.put("config/port", "80")
+    print(client.get("config/port").text)
+    client.counter("reports").add()
+
+    with client.lock("nightly"):
+        print("one process at a time")

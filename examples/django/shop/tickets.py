@@ -1,0 +1,32 @@
+# shop/tickets.py
+import os
+
+from django.conf import settings
+from django.http import JsonResponse
+
+import metastore
+
+store = metastore.open(settings.BASE_DIR / "data")
+
+
+def fill_stock():
+    store.put("tickets", json=100)
+
+
+def report(tick):
+    left = store.get("tickets").json()
+    print(f"{tick.time}: process {os.getpid()} reports {left} tickets", flush=True)
+
+
+def start_jobs():
+    store.once("fill-stock", fill_stock)  # the other workers wait for it
+    store.every(5, report)  # runs in one worker
+
+
+def sell(request):
+    with store.lock("sale"):
+        left = store.get("tickets").json()
+        if left == 0:
+            return JsonResponse({"error": "sold out"}, status=409)
+        store.put("tickets", json=left - 1)
+    return JsonResponse({"ticket": left})

@@ -1,0 +1,32 @@
+# shop.py
+import os
+
+from flask import Flask, abort
+
+import metastore
+
+app = Flask(__name__)
+store = metastore.open("data")
+
+
+def fill_stock():
+    store.put("tickets", json=100)
+
+
+def report(tick):
+    left = store.get("tickets").json()
+    print(f"{tick.time}: process {os.getpid()} reports {left} tickets", flush=True)
+
+
+store.once("fill-stock", fill_stock)  # the other workers wait for it
+store.every(5, report)  # runs in one worker
+
+
+@app.post("/tickets")
+def sell():
+    with store.lock("sale"):
+        left = store.get("tickets").json()
+        if left == 0:
+            abort(409, "sold out")
+        store.put("tickets", json=left - 1)
+    return {"ticket": left}

@@ -1,0 +1,28 @@
+import os
+import time
+
+import metastore
+
+store = metastore.open("data")
+
+
+def set_up():
+    store.put("greeting", "hello")
+    print("set up")
+
+
+def send_report():
+    store.put("reporter", str(os.getpid()))
+    number = store.counter("reports").add()
+    print(f"report {number}: {store.get('greeting').text}")
+
+
+store.once("set-up", set_up)
+store.every(1, send_report)  # seconds
+print("ready")
+try:
+    while True:
+        time.sleep(60)  # a real program serves requests here
+except KeyboardInterrupt:
+    store.close()
+    print("stopped")
