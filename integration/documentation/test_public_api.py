@@ -51,14 +51,20 @@ def hints_of(thing: Any) -> dict[str, object]:
     return get_type_hints(inspect.unwrap(thing), localns={"aio": aio})
 
 
-def functions_of(thing: Any) -> Iterator[Callable[..., object]]:
-    """Yields a function, or the public methods and properties of a class, with all overloads."""
+def members_of(thing: Any) -> Iterator[tuple[str, Callable[..., object]]]:
+    """Yields a function, or the public methods and properties of a class, with their names."""
     members = inspect.getmembers(thing) if isinstance(thing, type) else [("", thing)]
     for name, member in members:
         function = member.fget if isinstance(member, property) else member
         is_public = name in SPECIAL or not name.startswith("_")
         if is_public and inspect.isfunction(function) and is_ours(function):
-            yield from get_overloads(function) or [function]
+            yield name, function
+
+
+def functions_of(thing: Any) -> Iterator[Callable[..., object]]:
+    """Yields the same functions as `members_of`, with all overloads."""
+    for _, function in members_of(thing):
+        yield from get_overloads(function) or [function]
 
 
 def fields_of(thing: Any) -> dict[str, object]:
@@ -96,6 +102,16 @@ def test_no_public_signature_has_any_or_untyped_options() -> None:
                     problems.append(f"{function.__qualname__}: {parameter}")
     assert problems == []
     assert {"Future", "Opening", "Subject"} <= {thing.__name__ for thing in public_things()}
+
+
+def test_every_public_class_and_method_has_a_docstring() -> None:
+    classes = [thing for thing in public_things() if isinstance(thing, type)]
+    missing = [one.__name__ for one in classes if not one.__doc__]
+    for thing in public_things():
+        for name, member in members_of(thing):
+            if not name.startswith("_") and not inspect.getdoc(member):
+                missing.append(f"{thing.__name__}.{name}")
+    assert missing == []
 
 
 def test_no_public_class_has_the_default_repr() -> None:

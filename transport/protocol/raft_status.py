@@ -15,4 +15,5 @@ class RaftStatus:
     commit: int  # commit index
 
     def as_dict(self) -> dict[str, object]:
+        """Returns the fields by name."""
         return asdict(self)

@@ -171,6 +171,8 @@ class CompareTarget(IntEnum):
 
 
 class Alarm(IntEnum):
+    """A state in which the cluster refuses writes: the store is full, or its replicas differ."""
+
     NOSPACE = 1
     CORRUPT = 2
 

@@ -8,7 +8,7 @@ import enum
 import inspect
 import json
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Any, Literal, TypeAlias
 
 from metastore.client.errors import InvalidRequest
@@ -169,8 +169,14 @@ ALL_KEYS = (b"\0", b"\0")
 
 
 def prefix_range(prefix: str | bytes) -> tuple[bytes, bytes]:
-    """Returns (key, range_end) of all keys that start with `prefix`; the empty prefix means all
-    keys. Raises InvalidRequest for anything that is neither text nor bytes."""
+    """Returns (key, range_end) of all keys that start with `prefix`.
+
+    Args:
+        prefix: Text or bytes. The empty prefix means all keys.
+
+    Raises:
+        InvalidRequest: The prefix has another type.
+    """
     prefix = to_bytes(prefix, "prefix")
     if not prefix:
         return ALL_KEYS
@@ -187,13 +193,3 @@ def key_range(key: str | bytes, range_end: str | bytes, *, prefix: bool) -> tupl
     if end:
         raise InvalidRequest("prefix and range_end exclude each other; give one of them")
     return prefix_range(start)
-
-
-def check_options(method: str, options: Iterable[str], declared: type) -> None:
-    """Raises TypeError, as Python does, for an option that the TypedDict `declared` lacks."""
-    for name in options:
-        if name not in declared.__annotations__:
-            raise TypeError(
-                f"{method}() got an unexpected keyword argument {name!r}; its options include "
-                + ", ".join(declared.__annotations__)
-            )

@@ -12,19 +12,19 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta, tzinfo
 from functools import partial
-from typing import Any, Self, TypeVar, Unpack, cast
+from typing import Any, Self, TypeVar, cast
 
 import zmq
 
 from metastore.client import ops
 from metastore.client.admin import Admin
 from metastore.client.arguments import (
+    NOT_GIVEN,
     Level,
     check_callback,
     check_default_timeout,
     check_number,
     check_operations,
-    check_options,
     check_timeout,
     key_range,
     to_level,
@@ -55,15 +55,15 @@ from metastore.client.pipeline import WINDOW_COUNT, Pipeline
 from metastore.client.process_bound import ProcessBound
 from metastore.client.recipes.backend import Backend
 from metastore.client.recipes.barrier import Barrier
-from metastore.client.recipes.contender import TTL_S, LockOptions
+from metastore.client.recipes.contender import TTL_S
 from metastore.client.recipes.counter import Counter
 from metastore.client.recipes.election import Election
 from metastore.client.recipes.leader import Leader, Leadership, ThreadedCampaign
-from metastore.client.recipes.lease import Lease
+from metastore.client.recipes.lease import BaseLease, Lease
 from metastore.client.recipes.lock import Lock, Semaphore
 from metastore.client.recipes.mirror import Mirror
 from metastore.client.recipes.registry import Registry
-from metastore.client.recipes.work_queue import Queue, QueueOptions
+from metastore.client.recipes.work_queue import ATTEMPTS_MAX, RETRY_DELAY_S, Queue
 from metastore.client.results import (
     BatchResult,
     DeleteResult,
@@ -78,7 +78,7 @@ from metastore.client.results import (
 )
 from metastore.client.system_environment import SocketEnvironment
 from metastore.client.target import Target, find_target
-from metastore.client.watch import Event, Feed, Watch, WatchOptions, make_stream, open_watch
+from metastore.client.watch import Event, EventKind, Feed, Watch, make_stream, open_watch
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel
 
@@ -154,11 +154,12 @@ class BaseClient(ProcessBound):
 
     def namespace(self, prefix: str | bytes) -> Self:
         """Returns a client that sees only the keys that start with `prefix`, and sees them without
-        it. `client.namespace("shop/").put("a", "1")` writes the key `shop/a`.
+        it.
 
-        This holds for all calls, watches and recipes, except those of `admin`. Namespaces can be
-        nested. A namespace shares the connections and the leases of this client, and ends with
-        it. Its own `close` does nothing. Only a token can prevent access to the other keys.
+        `client.namespace("shop/").put("a", "1")` writes the key `shop/a`. This holds for all calls,
+        watches and recipes, except those of `admin`. Namespaces can be nested. A namespace shares
+        the connections and the leases of this client, and ends with it. Its own `close` does
+        nothing. Only a token can prevent access to the other keys.
         """
         scope = Scope(self._origin or self, self._namespace.nested(prefix))
         return type(self)(scope, timeout_s=self._timeout_s, use_sessions=self._use_sessions)
@@ -179,44 +180,46 @@ class BaseClient(ProcessBound):
 
 
 class Client(BaseClient):
-    """A client of one cluster. One address is enough, because the nodes report the addresses of the
-    other nodes.
+    """A client of one cluster, for any number of threads.
 
-    endpoints: addresses of nodes (HOST or HOST:PORT, as in `members`) in order of preference, as a
-        sequence or as one string with commas. If None, the client uses METASTORE_ENDPOINTS or, if
-        this variable is not set, 127.0.0.1:7001.
-    timeout_s: the time limit of a call in seconds, unless the call has its own. Default: 5.
-    is_pinned: connects only to the given endpoints. Default: False.
-    use_sessions: numbers the writes. The client can then send a write without a reply again until
-        its time limit, and the cluster applies the write once. If False, a write without a reply
-        raises OutcomeUnknown. Default: True.
-    secret_file: the file with the secret of the cluster, which makes this client the administrator
-        (docs/operations/keys.md). Ignored if the URL contains a token. The file is read again
-        for each connection. If the endpoints come from METASTORE_ENDPOINTS or are the default, the
-        default is METASTORE_SECRET_FILE.
-    context: a ZeroMQ context to share. If None, the client uses the global context of the process.
-    environment: replaces sockets, clock and threads in a simulation. If None, the client uses the
-        real ones.
+    One address is enough, because the nodes report the addresses of the other nodes. The client
+    sends nothing before the first call. Keys, values and names are bytes, or text that the client
+    encodes as UTF-8.
 
-    Raises InvalidRequest if an endpoint, the URL or the secret file is invalid. Raises
-    Unavailable if the process has too few file descriptors left. The client sends nothing before
-    the first call.
+    Reads have a `level` of consistency:
 
-    Keys, values and names are bytes, or text that the client encodes as UTF-8. Many calls have
-    these two arguments:
-
-    level: the consistency of a read. "linearizable" (the default) returns the newest data. "lease"
-        does the same with fewer messages, but relies on the clock of the Raft leader. "local"
-        returns the data of the node that answers, which can be outdated.
-    timeout_s: the time limit of a call in seconds. If None, the limit of the client applies.
+    * "linearizable" returns the newest data.
+    * "lease" does the same with fewer messages, but relies on the clock of the Raft leader.
+    * "local" returns the data of the node that replies, which can be outdated.
 
     Every call can raise these errors:
 
-    InvalidRequest: an argument is wrong.
-    Unavailable: no node served the request in time. Nothing was changed.
-    OutcomeUnknown: no reply to a write arrived in time. The write may have been applied.
-    RequestRefused: the current state of the cluster does not allow the request.
-    ClientClosed: the client was closed before the call.
+    * InvalidRequest if an argument is wrong.
+    * Unavailable if no node served the request in time. Nothing was changed.
+    * OutcomeUnknown if no reply to a write arrived in time. The write may have been applied.
+    * RequestRefused if the current state of the cluster does not allow the request.
+    * ClientClosed if the client was closed before the call.
+
+    Args:
+        endpoints: Addresses of nodes (HOST or HOST:PORT, as in `members`) in order of preference,
+            as a sequence or as one string with commas. If None, the client uses METASTORE_ENDPOINTS
+            or, if this variable is not set, 127.0.0.1:7001.
+        timeout_s: The time limit of a call in seconds, unless the call has its own.
+        is_pinned: Connects only to the given endpoints.
+        use_sessions: Numbers the writes. The client can then send a write without a reply again
+            until its time limit, and the cluster applies the write once. If False, a write without
+            a reply raises OutcomeUnknown.
+        secret_file: The file with the secret of the cluster, which makes this client the
+            administrator (docs/operations/keys.md). Ignored if the URL contains a token. The file
+            is read again for each connection. If the endpoints come from METASTORE_ENDPOINTS or are
+            the default, the default is METASTORE_SECRET_FILE.
+        context: A ZeroMQ context to share. If None, the client uses the global context of the
+            process.
+        environment: Replaces sockets, clock and threads in a simulation.
+
+    Raises:
+        InvalidRequest: An endpoint, the URL or the secret file is invalid.
+        Unavailable: The process has too few file descriptors left.
     """
 
     @property
@@ -229,22 +232,45 @@ class Client(BaseClient):
         key: str | bytes,
         value: str | bytes | None = None,
         *,
+        json: object = NOT_GIVEN,
+        lease: ops.LeaseLike = None,
+        ttl_s: int | None = None,
+        if_absent: bool = False,
+        prev_kv: bool = False,
+        ignore_value: bool = False,
+        ignore_lease: bool = False,
         timeout_s: float | None = None,
-        **options: Unpack[ops.PutOptions],
     ) -> PutResult:
-        """Stores a value under a key. With `prev_kv`, the result contains the previous value.
+        """Stores a value under a key.
 
-        json: an object to store as JSON in place of `value`. `KeyValue.json` reads it.
-        lease: a Lease or its id. The cluster deletes the key when this lease ends.
-        ttl_s: the cluster deletes the key after this number of seconds, at least 2, also if the
-            program has ended. A later put of the key replaces this time.
-        if_absent: stores nothing if the key exists. The result is then false.
-        ignore_value, ignore_lease: the key keeps its current value or lease. The key must exist.
+        Args:
+            key: The key.
+            value: The value.
+            json: An object to store as JSON in place of `value`. `KeyValue.json` reads it.
+            lease: A Lease or its id. The cluster deletes the key when this lease ends.
+            ttl_s: The cluster deletes the key after this number of seconds, at least 2, also if the
+                program has ended. A later put of the key replaces this time.
+            if_absent: Stores nothing if the key exists. The result is then false.
+            prev_kv: The result contains the previous value.
+            ignore_value: The key, which must exist, keeps its current value.
+            ignore_lease: The key, which must exist, keeps its current lease.
+            timeout_s: The time limit in seconds. Default: that of the client.
 
-        Raises InvalidRequest if the value is missing without `ignore_value`. Raises RequestRefused
-        if the lease does not exist, or if a key that must exist does not.
+        Raises:
+            InvalidRequest: The value is missing without `ignore_value`.
+            RequestRefused: The lease does not exist, or a key that must exist does not.
         """
-        operation = ops.put(key, value, **options)
+        operation = ops.put(
+            key,
+            value,
+            json=json,
+            lease=lease,
+            ttl_s=ttl_s,
+            if_absent=if_absent,
+            prev_kv=prev_kv,
+            ignore_value=ignore_value,
+            ignore_lease=ignore_lease,
+        )
         return decode_only(self._do([operation], timeout_s), PutResult)
 
     def get(
@@ -255,8 +281,17 @@ class Client(BaseClient):
         level: Level = "linearizable",
         timeout_s: float | None = None,
     ) -> KeyValue | None:
-        """Returns the key with its value, or None if the key does not exist. `revision` 0 means the
-        newest one. Raises Compacted if the revision was compacted."""
+        """Returns the key with its value, or None if the key does not exist.
+
+        Args:
+            key: The key.
+            revision: The revision to read. 0 means the newest one.
+            level: The consistency of the read; see Client.
+            timeout_s: The time limit in seconds. Default: that of the client.
+
+        Raises:
+            Compacted: The revision was compacted.
+        """
         operation = ops.get(key, revision=revision)
         return decode_get(self._do([operation], timeout_s, to_level(level)))
 
@@ -265,26 +300,61 @@ class Client(BaseClient):
         key: str | bytes,
         range_end: str | bytes = b"",
         *,
+        prefix: bool = False,
+        limit: int = 0,
+        revision: int = 0,
+        keys_only: bool = False,
+        count_only: bool = False,
+        no_count: bool = False,
+        sort_order: ops.Order = "none",
+        sort_target: ops.OrderBy = "key",
+        min_mod_revision: int = 0,
+        max_mod_revision: int = 0,
+        min_create_revision: int = 0,
+        max_create_revision: int = 0,
         level: Level = "linearizable",
         timeout_s: float | None = None,
-        **options: Unpack[ops.RangeOptions],
     ) -> RangeResult:
-        """Returns the keys of [key, range_end), or with `prefix` all keys that start with `key`.
-        Without `range_end` and `prefix`, returns only `key`. Use `scan` for large ranges.
+        """Returns the keys of a range. Use `scan` for large ranges.
 
-        limit: the maximum number of keys. 0 means no limit.
-        revision: the revision to read. 0 means the newest one.
-        keys_only, count_only: returns the keys without values, or only the number of keys.
-        no_count: does not count the keys beyond the limit.
-        min_mod_revision, max_mod_revision, min_create_revision, max_create_revision: returns only
-            keys whose revisions are within these bounds. 0 means no bound.
-        sort_order: "none", "ascend" or "descend".
-        sort_target: "key", "version", "create", "mod" or "value".
+        Args:
+            key: The key, or the start of the range.
+            range_end: The end of the range, which is not part of it. If empty, only `key` is meant.
+            prefix: Selects all keys that start with `key`.
+            limit: The maximum number of keys. 0 means no limit.
+            revision: The revision to read. 0 means the newest one.
+            keys_only: Returns the keys without their values.
+            count_only: Returns only the number of keys.
+            no_count: Does not count the keys beyond the limit.
+            sort_order: "none", "ascend" or "descend".
+            sort_target: "key", "version", "create", "mod" or "value".
+            min_mod_revision: Leaves out keys whose last change is older.
+            max_mod_revision: Leaves out keys whose last change is newer. 0 means no bound.
+            min_create_revision: Leaves out keys that were created earlier.
+            max_create_revision: Leaves out keys that were created later. 0 means no bound.
+            level: The consistency of the read; see Client.
+            timeout_s: The time limit in seconds. Default: that of the client.
 
-        Raises Compacted if the revision was compacted. Raises ResponseTooLarge if the result does
-        not fit one message.
+        Raises:
+            Compacted: The revision was compacted.
+            ResponseTooLarge: The result does not fit into one message.
         """
-        operation = ops.range(key, range_end, **options)
+        operation = ops.range(
+            key,
+            range_end,
+            prefix=prefix,
+            limit=limit,
+            revision=revision,
+            keys_only=keys_only,
+            count_only=count_only,
+            no_count=no_count,
+            sort_order=sort_order,
+            sort_target=sort_target,
+            min_mod_revision=min_mod_revision,
+            max_mod_revision=max_mod_revision,
+            min_create_revision=min_create_revision,
+            max_create_revision=max_create_revision,
+        )
         return decode_only(self._do([operation], timeout_s, to_level(level)), RangeResult)
 
     def scan(
@@ -298,21 +368,30 @@ class Client(BaseClient):
         level: Level = "linearizable",
         timeout_s: float | None = None,
     ) -> Iterator[KeyValue]:
-        """Yields the keys of [key, range_end), or with `prefix` all keys that start with `key`, in
-        order.
+        """Yields the keys of a range in order.
 
-        The client reads the keys in pages. All pages show the same revision: the given one or, if
-        `revision` is 0, the newest one at the first page. Raises Compacted if this revision is
-        compacted before the last page was read. `timeout_s` is the time limit of each page, in
-        seconds. If several threads read the iterator, each key goes to one of them.
+        The client reads the keys in pages, which all show the same revision. If several threads
+        read the iterator, each key goes to one of them.
+
+        Args:
+            key: The key, or the start of the range.
+            range_end: The end of the range, which is not part of it. If empty, only `key` is meant.
+            prefix: Selects all keys that start with `key`.
+            revision: The revision to read. 0 means the newest one at the first page.
+            keys_only: Yields the keys without their values.
+            level: The consistency of the read; see Client.
+            timeout_s: The time limit of each page in seconds. Default: that of the client.
+
+        Raises:
+            Compacted: The revision was compacted before the last page was read.
         """
         start, end = key_range(key, range_end, prefix=prefix)
         check_number("revision", revision)
         to_level(level)
         check_timeout(timeout_s)
 
-        async def read(*arguments: bytes, **options: Any) -> RangeResult:
-            return self.range(*arguments, **options, timeout_s=timeout_s)
+        async def read(key: bytes, range_end: bytes, **options: Any) -> RangeResult:
+            return self.range(key, range_end, **options, timeout_s=timeout_s)
 
         pages = scan_pages(read, start, end, revision=revision, keys_only=keys_only, level=level)
         return SharedIterator(item for page in run_each(pages) for item in page)
@@ -325,8 +404,14 @@ class Client(BaseClient):
         prev_kv: bool = False,
         timeout_s: float | None = None,
     ) -> DeleteResult:
-        """Deletes the key, or with `prefix` all keys that start with it. With `prev_kv`, the result
-        contains the deleted keys and their values."""
+        """Deletes a key, or all keys with a prefix.
+
+        Args:
+            key: The key.
+            prefix: Deletes all keys that start with `key`.
+            prev_kv: The result contains the deleted keys and their values.
+            timeout_s: The time limit in seconds. Default: that of the client.
+        """
         return self.delete_range(key, prefix=prefix, prev_kv=prev_kv, timeout_s=timeout_s)
 
     def delete_range(
@@ -338,8 +423,15 @@ class Client(BaseClient):
         prev_kv: bool = False,
         timeout_s: float | None = None,
     ) -> DeleteResult:
-        """Deletes the keys of [key, range_end), or with `prefix` all keys that start with `key`.
-        With `prev_kv`, the result contains the deleted keys and their values."""
+        """Deletes the keys of a range.
+
+        Args:
+            key: The key, or the start of the range.
+            range_end: The end of the range, which is not part of it. If empty, only `key` is meant.
+            prefix: Selects all keys that start with `key`.
+            prev_kv: The result contains the deleted keys and their values.
+            timeout_s: The time limit in seconds. Default: that of the client.
+        """
         operation = ops.delete(key, range_end, prefix=prefix, prev_kv=prev_kv)
         return decode_only(self._do([operation], timeout_s), DeleteResult)
 
@@ -351,14 +443,18 @@ class Client(BaseClient):
         *,
         timeout_s: float | None = None,
     ) -> TxnResult:
-        """Applies the operations of `success` if all comparisons hold, otherwise those of
-        `failure`.
+        """Applies `success` if all comparisons hold, and otherwise `failure`.
 
-        All operations are applied at one revision, without other writes in between. `ops` creates
-        operations. `value`, `version`, `create_revision`, `mod_revision` and `lease_of` create
-        comparisons:
+        All operations are applied at one revision, without other writes in between:
 
             client.txn(version("k") == 0, [ops.put("k", "v")], [ops.get("k")])
+
+        Args:
+            compares: One or several comparisons of `value`, `version`, `create_revision`,
+                `mod_revision` or `lease_of`.
+            success: Operations from `metastore.ops`.
+            failure: Operations from `metastore.ops`.
+            timeout_s: The time limit in seconds. Default: that of the client.
         """
         operation = ops.txn(compares, success, failure)
         return decode_only(self._do([operation], timeout_s), TxnResult)
@@ -371,26 +467,34 @@ class Client(BaseClient):
         level: Level = "linearizable",
         timeout_s: float | None = None,
     ) -> list[BatchResult]:
-        """Applies operations in order, each at its own revision. `ops` creates operations. A batch
-        is not a transaction.
+        """Applies operations in order, each at its own revision. A batch is not a transaction.
 
-        Raises BatchError if the cluster refused some of the operations. The other operations
-        were applied. With `return_errors`, the results contain an ErrorResult for each refused
-        operation instead.
+        Args:
+            operations: Operations from `metastore.ops`.
+            return_errors: Returns an ErrorResult for each refused operation in place of raising
+                BatchError.
+            level: The consistency of the reads; see Client.
+            timeout_s: The time limit in seconds. Default: that of the client.
+
+        Returns:
+            One result for each operation.
+
+        Raises:
+            BatchError: The cluster refused some of the operations. The others were applied.
         """
         check_operations("operations", operations)
         results = self._do(operations, timeout_s, to_level(level))
         return results if return_errors else check_batch(operations, results)
 
     def pipeline(self, *, window: int = WINDOW_COUNT, timeout_s: float | None = None) -> Pipeline:
-        """Returns a pipeline, which sends requests without waiting for each reply. The end of its
-        `with` block waits for all replies.
+        """Returns a pipeline, which sends requests without waiting for each reply.
 
-        window: the maximum number of requests in flight. Default: 512.
-        timeout_s: the time limit of each request in seconds. The limit starts when fewer than
-            `window` requests are in flight. If None, the limit of the client applies.
+        The end of its `with` block waits for all replies.
 
-        Raises InvalidRequest if `window` is less than 1.
+        Args:
+            window: The maximum number of requests in flight, at least 1.
+            timeout_s: The time limit of each request in seconds, which starts when fewer than
+                `window` requests are in flight. Default: that of the client.
         """
 
         def make_call(operations: Sequence[Operation], level: ReadLevel) -> PendingRequest:
@@ -409,16 +513,17 @@ class Client(BaseClient):
         on_lost: Callable[[], object] | None = None,
         timeout_s: float | None = None,
     ) -> Lease:
-        """Creates a lease in the cluster. The client renews the lease until it is revoked, which
-        `close` also does.
+        """Creates a lease, and renews it until `revoke` or `close`.
 
-        ttl_s: the time to live in whole seconds, at least 1. The cluster can grant more.
-        lease_id: the id of the new lease. 0 means that the cluster chooses the id.
-        keep_alive: if False, the client does not renew the lease, which then expires after its time
-            to live.
-        on_lost: called once, by another thread, if the lease ends without `revoke`.
+        Args:
+            ttl_s: The time to live in whole seconds, at least 1. The cluster can grant more.
+            lease_id: The id of the new lease. 0 means that the cluster chooses the id.
+            keep_alive: If False, the client does not renew the lease, which then expires.
+            on_lost: Called once, by another thread, if the lease ends without `revoke`.
+            timeout_s: The time limit in seconds. Default: that of the client.
 
-        Raises RequestRefused if a lease with this id already exists.
+        Raises:
+            RequestRefused: A lease with this id already exists.
         """
         check_callback("on_lost", on_lost)
         return run(
@@ -428,8 +533,13 @@ class Client(BaseClient):
     def time_to_live(
         self, lease: ops.LeaseLike, *, keys: bool = False, timeout_s: float | None = None
     ) -> TimeToLive:
-        """Returns the remaining and the granted time to live of a lease in seconds, as stored in
-        the cluster. With `keys`, also returns the keys that are attached to the lease."""
+        """Returns the remaining and the granted seconds of a lease, as stored in the cluster.
+
+        Args:
+            lease: A Lease or its id.
+            keys: Also returns the keys that are attached to the lease.
+            timeout_s: The time limit in seconds. Default: that of the client.
+        """
         operation = ops.lease_time_to_live(lease, keys=keys)
         return decode_only(self._do([operation], timeout_s), TimeToLive)
 
@@ -438,24 +548,40 @@ class Client(BaseClient):
         key: str | bytes,
         range_end: str | bytes = b"",
         *,
+        prefix: bool = False,
+        start_revision: int = 0,
+        prev_kv: bool = False,
+        filters: EventKind | Sequence[EventKind] = (),
+        progress: bool = False,
         timeout_s: float | None = None,
-        **options: Unpack[WatchOptions],
     ) -> Watch:
-        """Returns a watch of the key, of [key, range_end), or with `prefix` of all keys that start
-        with `key`.
+        """Returns a watch of a key or a range, as soon as a node has accepted it.
 
-        start_revision: the first revision that the watch delivers. With 0, the watch starts after
-            the current revision of its node. If this client has already received a newer revision,
-            the watch starts after that one.
-        prev_kv: events contain the previous key and value.
-        filters: the kinds of events to leave out, "put" or "delete".
-        progress: `revisions` of the watch also yields progress notifications.
+        Args:
+            key: The key, or the start of the range.
+            range_end: The end of the range, which is not part of it. If empty, only `key` is meant.
+            prefix: Selects all keys that start with `key`.
+            start_revision: The first revision that the watch delivers. With 0, the watch starts
+                after the current revision of its node. If this client has already received a newer
+                revision, the watch starts after that one.
+            prev_kv: Events contain the previous key and value.
+            filters: The kinds of events to leave out, "put" or "delete".
+            progress: `revisions` of the watch also yields progress notifications.
+            timeout_s: The seconds to wait for a node. Default: the time limit of the client.
 
-        Returns when a node has accepted the watch. Raises Unavailable if no node accepts the watch
-        within `timeout_s` seconds.
+        Raises:
+            Unavailable: No node has accepted the watch in time.
         """
-        check_options("watch", options, WatchOptions)
-        stream = make_stream(key, range_end, self._namespace, **options)
+        stream = make_stream(
+            key,
+            range_end,
+            self._namespace,
+            prefix=prefix,
+            start_revision=start_revision,
+            prev_kv=prev_kv,
+            filters=filters,
+            progress=progress,
+        )
         return open_watch(self._driver, stream, self._limit(timeout_s), self._namespace)
 
     def _make_backend(self) -> Backend:
@@ -463,32 +589,59 @@ class Client(BaseClient):
         return BlockingBackend(self)
 
     def lock(
-        self, name: str | bytes, *, blocking: bool = True, **options: Unpack[LockOptions]
+        self,
+        name: str | bytes,
+        *,
+        blocking: bool = True,
+        ttl_s: int = TTL_S,
+        lease: BaseLease | None = None,
+        timeout_s: float | None = None,
+        on_lost: Callable[[], object] | None = None,
     ) -> Lock:
-        """Returns a lock, which is not acquired yet. Lock describes what it cannot guarantee.
+        """Returns a lock, which is not acquired yet.
 
-        ttl_s: if this process fails, another client gets the lock after this number of seconds.
-            Default: 10.
-        lease: a lease of the program to use in place of `ttl_s`. By default, all locks, jobs and
-            registrations of this client with the same `ttl_s` share one lease.
-        blocking: if False, nothing waits for another holder. If the lock is taken, `acquire`
-            returns False, and `with` raises TimedOut without running its block.
-        timeout_s: the seconds that `acquire` and a `with` block wait for the lock. None means no
-            limit. After this time, a `with` block raises TimedOut.
-        on_lost: called once, by another thread, if the lock is lost while it is held.
+        Lock describes what it cannot guarantee.
+
+        Args:
+            name: The name of the lock, which is the prefix of its keys.
+            blocking: If False, nothing waits for another holder. If the lock is taken, `acquire`
+                returns False, and `with` raises TimedOut without running its block.
+            ttl_s: The seconds after which another client gets the lock if this process fails.
+            lease: A lease of the program to use in place of `ttl_s`. By default, all locks, queue
+                messages and registrations of this client with the same `ttl_s` share one lease.
+            timeout_s: The seconds that `acquire` and a `with` block wait for the lock. None means
+                no limit. After this time, a `with` block raises TimedOut.
+            on_lost: Called once, by another thread, if the lock is lost while it is held.
         """
-        check_callback("on_lost", options.get("on_lost"))
-        check_options("lock", options, LockOptions)
-        return Lock(self, name, blocking=blocking, **options)
+        check_callback("on_lost", on_lost)
+        return Lock(
+            self,
+            name,
+            blocking=blocking,
+            ttl_s=ttl_s,
+            lease=lease,
+            timeout_s=timeout_s,
+            on_lost=on_lost,
+        )
 
     def election(
-        self, name: str | bytes, *, value: str | bytes = b"", **options: Unpack[LockOptions]
+        self,
+        name: str | bytes,
+        *,
+        value: str | bytes = b"",
+        ttl_s: int = TTL_S,
+        lease: BaseLease | None = None,
+        timeout_s: float | None = None,
+        on_lost: Callable[[], object] | None = None,
     ) -> Election:
         """Returns an election, in which the program can be a candidate or only read who leads.
-        Every client can read the `value` of the leader. The other arguments are those of `lock`."""
-        check_callback("on_lost", options.get("on_lost"))
-        check_options("election", options, LockOptions)
-        return Election(self, name, value=value, **options)
+
+        Every client can read the `value` of the leader. The other arguments are those of `lock`.
+        """
+        check_callback("on_lost", on_lost)
+        return Election(
+            self, name, value=value, ttl_s=ttl_s, lease=lease, timeout_s=timeout_s, on_lost=on_lost
+        )
 
     def semaphore(
         self,
@@ -496,13 +649,26 @@ class Client(BaseClient):
         limit: int,
         *,
         blocking: bool = True,
-        **options: Unpack[LockOptions],
+        ttl_s: int = TTL_S,
+        lease: BaseLease | None = None,
+        timeout_s: float | None = None,
+        on_lost: Callable[[], object] | None = None,
     ) -> Semaphore:
-        """Returns a lock that up to `limit` clients hold at the same time. The options are those of
-        `lock`."""
-        check_callback("on_lost", options.get("on_lost"))
-        check_options("semaphore", options, LockOptions)
-        return Semaphore(self, name, limit, blocking=blocking, **options)
+        """Returns a lock that up to `limit` clients hold at the same time.
+
+        The other arguments are those of `lock`.
+        """
+        check_callback("on_lost", on_lost)
+        return Semaphore(
+            self,
+            name,
+            limit,
+            blocking=blocking,
+            ttl_s=ttl_s,
+            lease=lease,
+            timeout_s=timeout_s,
+            on_lost=on_lost,
+        )
 
     def lead(
         self,
@@ -513,15 +679,22 @@ class Client(BaseClient):
         ttl_s: int = TTL_S,
         timeout_s: float | None = None,
     ) -> T:
-        """Waits until this process leads, calls `work`, and returns its result. Of all processes
-        that call `lead` with this name, only one runs its function at a time.
+        """Waits until this process leads, calls `work`, and returns its result.
 
-        `work` gets a Leadership, and must return soon after `leadership.lost` is set. `lead` then
-        waits until this process leads again, and calls `work` again. The leadership ends when
-        `work` returns or raises an exception. If another process leads for `timeout_s` seconds,
-        `lead` raises TimedOut; None means no limit. The other arguments are those of `election`.
+        Of all processes that call `lead` with this name, only one runs its function at a time. The
+        leadership ends when `work` returns or raises an exception.
 
-        `close` sets `lost`, too. `lead` then raises ClientClosed when `work` has returned.
+        Args:
+            name: The name of the election.
+            work: Gets a Leadership, and must return soon after `leadership.lost` is set. `lead`
+                then waits until this process leads again, and calls `work` again.
+            value: What other clients can read while this process leads.
+            ttl_s: The seconds after which another process takes over if this one fails.
+            timeout_s: The seconds to wait for the leadership. None means no limit.
+
+        Raises:
+            TimedOut: Another process has led for `timeout_s` seconds.
+            ClientClosed: `close` has set `lost`, and `work` has returned.
         """
         campaign = ThreadedCampaign(self, name, work, value=value, ttl_s=ttl_s, timeout_s=timeout_s)
         result: T = run(campaign.lead())
@@ -535,8 +708,10 @@ class Client(BaseClient):
         value: str | bytes = b"",
         ttl_s: int = TTL_S,
     ) -> Leader:
-        """Runs `lead` in a new thread, and returns at once. The result has the method `stop`. If
-        `work` raises an exception, the client logs it, and takes part in the election again."""
+        """Runs `lead` in the background, and returns at once an object with the method `stop`.
+
+        If `work` raises an exception, the client logs it, and takes part in the election again.
+        """
         return Leader(ThreadedCampaign(self, name, work, value=value, ttl_s=ttl_s))
 
     def every(
@@ -550,21 +725,25 @@ class Client(BaseClient):
         ttl_s: int = TTL_S,
     ) -> PeriodicJob:
         """Runs `function` at each tick of a schedule, in one of all processes that make this call.
-        Returns at once, also without a cluster. The result has the method `stop`.
 
-        schedule: a period in seconds or as a timedelta, whose multiples since 1970 are the ticks.
-            Or a cron expression such as "30 9 * * MON-FRI". Ticks that were missed in an outage or
-            during a long run cause one run.
-        function: a plain function or a coroutine function, without a parameter or with one for the
-            Tick. It runs in a thread of the job. An exception is logged and stored, and ends the
-            tick.
-        name: identifies the job in the cluster. Default: the name of the function.
-        timezone: the zone of a cron expression and of `tick.time`, such as "Europe/Berlin".
-        at_most_once: a run that was interrupted, for example by a crash, is not repeated.
-        ttl_s: if this process fails, another one takes over after at most this number of seconds.
+        Args:
+            schedule: A period in seconds or as a timedelta, whose multiples since 1970 are the
+                ticks. Or a cron expression such as "30 9 * * MON-FRI". Ticks that were missed in an
+                outage or during a long run cause one run.
+            function: A plain function or a coroutine function, without a parameter or with one for
+                the Tick. It runs in a thread of the job. An exception is logged and stored, and
+                ends the tick.
+            name: Identifies the job in the cluster. Default: the name of the function.
+            timezone: The zone of a cron expression and of `tick.time`, such as "Europe/Berlin".
+            at_most_once: A run that was interrupted, for example by a crash, is not repeated.
+            ttl_s: The seconds after which another process takes over if this one fails.
 
-        Raises InvalidRequest if an argument is wrong, or if this client has another job with this
-        name. All other errors go to the logger `metastore.jobs`.
+        Returns:
+            The job, with the method `stop`. The call returns at once, also without a cluster.
+
+        Raises:
+            InvalidRequest: An argument is wrong, or this client has another job with this name. All
+                other errors go to the logger `metastore.jobs`.
         """
         scheduler = ThreadedScheduler(self, schedule, function, name, timezone, at_most_once, ttl_s)
         return start(PeriodicJob(scheduler))
@@ -577,14 +756,23 @@ class Client(BaseClient):
         timeout_s: float | None = None,
         ttl_s: int = TTL_S,
     ) -> bool:
-        """Returns when `function` has succeeded in any process, now or at any earlier time. One
-        process calls its function, and the others wait. Returns True in the one that has done it.
+        """Returns when `function` has succeeded in any process, now or at any earlier time.
 
-        If the function raises an exception, so does this call, and the next process tries. So does
-        the next process if this one fails. `every` describes `function` and `ttl_s`.
+        One process calls its function, and the others wait. If the function raises an exception, so
+        does this call, and the next process tries.
 
-        timeout_s: the seconds to wait for other processes and for the cluster, after which the call
-            raises TimedOut. None means no limit. The function itself has no limit.
+        Args:
+            name: Identifies the job in the cluster.
+            function: A function as for `every`. It has no time limit.
+            timeout_s: The seconds to wait for other processes and for the cluster. None means no
+                limit.
+            ttl_s: The seconds after which another process takes over if this one fails.
+
+        Returns:
+            True in the process whose function has succeeded, and False in all others.
+
+        Raises:
+            TimedOut: `timeout_s` has passed.
         """
         return run(ThreadedOnce(self, name, function, ttl_s, timeout_s).ensure())
 
@@ -592,33 +780,54 @@ class Client(BaseClient):
         """Returns a counter, which several clients can change at the same time."""
         return Counter(self, key)
 
-    def queue(self, name: str | bytes, **options: Unpack[QueueOptions]) -> Queue:
+    def queue(
+        self,
+        name: str | bytes,
+        *,
+        ttl_s: int = TTL_S,
+        max_attempts: int | None = ATTEMPTS_MAX,
+        retry_delay_s: int = RETRY_DELAY_S,
+    ) -> Queue:
         """Returns a queue of messages. The options apply to the messages that this object takes.
 
-        ttl_s: the seconds after which the message of a failed process returns to the queue.
-            Default: 10.
-        max_attempts: a message that has failed so often becomes a dead message. None means no
-            limit. Default: 10.
-        retry_delay_s: the seconds between the first failure and the next attempt, 0 or at least 2.
-            The delay doubles with each failure, up to an hour. Default: 2.
+        Args:
+            name: The name of the queue, which is the prefix of its keys.
+            ttl_s: The seconds after which the message of a failed process returns to the queue.
+            max_attempts: A message that has failed so often becomes a dead message. None means no
+                limit.
+            retry_delay_s: The seconds between the first failure and the next attempt, 0 or at least
+                2. The delay doubles with each failure, up to an hour.
         """
-        check_options("queue", options, QueueOptions)
-        return Queue(self, name, **options)
+        return Queue(
+            self, name, ttl_s=ttl_s, max_attempts=max_attempts, retry_delay_s=retry_delay_s
+        )
 
     def registry(self, name: str | bytes) -> Registry:
         """Returns a registry, in which workers announce themselves."""
         return Registry(self, name)
 
     def barrier(self, name: str | bytes, parties: int, *, ttl_s: int = TTL_S) -> Barrier:
-        """Returns a barrier, at which clients wait until `parties` of them have arrived."""
+        """Returns a barrier, at which clients wait until all of them have arrived.
+
+        Args:
+            name: The name of the barrier, which is the prefix of its keys.
+            parties: The number of clients to wait for.
+            ttl_s: The seconds after which a failed client is not counted any more.
+        """
         return Barrier(self, name, parties, ttl_s)
 
     def state_machine(
         self, name: str | bytes, machine: GivenMachine
     ) -> ReplicatedMachine[GivenMachine]:
-        """Returns the replicated state machine `name`. `machine` is its copy in this process, and
-        StateMachine describes its methods. Raises ClientMisused if another open state machine
-        uses the same object."""
+        """Returns a replicated state machine.
+
+        Args:
+            name: The name of the state machine, which is the prefix of its keys.
+            machine: Its copy in this process. StateMachine describes the methods.
+
+        Raises:
+            ClientMisused: Another open state machine uses the same object.
+        """
         return ReplicatedMachine(self, name, machine)
 
     def mirror(self, prefix: str | bytes) -> Mirror:
@@ -626,20 +835,24 @@ class Client(BaseClient):
         return Mirror(self, prefix)
 
     def close(self, timeout_s: float | None = None) -> None:
-        """Releases the locks, leaderships, jobs, registrations and renewed leases of this client,
-        and closes its connections. A normal end of the program does the same.
+        """Releases all that this client holds, and closes its connections.
 
-        First stops the jobs of `every`, and waits at most `timeout_s` seconds (None: 30) for their
-        runs. Then sets `lost` for the work of `lead`, and waits at most `timeout_s` seconds until
-        it has returned. What is still in use is not released, and ends by its time to live. In use
-        is whatever a `with` block or another thread holds.
+        This covers locks, leaderships, queue messages, registrations and renewed leases. A normal
+        end of the program does the same. In a namespace, `close` does nothing, because other code
+        may use the same connections.
+
+        First stops the jobs of `every`, and waits for their runs. Then sets `lost` for the work of
+        `lead`, and waits until it has returned. What is still in use is not released, and ends by
+        its time to live. In use is whatever a `with` block or another thread holds.
 
         Running calls end with Unavailable or, if a write was already sent, with OutcomeUnknown.
         Emits a ResourceWarning if requests of a pipeline are among them. Any thread and any signal
         handler can call this method. If it has interrupted this client or the work of `lead`, it
         returns at once, and the client is closed in the background.
 
-        In a namespace, `close` does nothing, because other code may use the same connections.
+        Args:
+            timeout_s: The seconds for each of the two waits. Default: 30 for the jobs, and the time
+                limit of the client for `lead`.
         """
         if self._origin is not None:
             return

@@ -96,8 +96,10 @@ class OutcomeUnknown(OperationalError):
 class FailedItem:
     """One request of a pipeline, or one operation of a batch, that failed.
 
-    number: the position of the request or operation, starting at 0.
-    operations: the failed operations, which can be passed to `batch` again.
+    Attributes:
+        number: The position of the request or operation, starting at 0.
+        operations: The failed operations, which can be passed to `batch` again.
+        error: The reason of the failure.
     """
 
     number: int
@@ -131,6 +133,7 @@ class BatchError(ExceptionGroup[MetastoreError], MetastoreError):
     def derive(  # type: ignore[override]
         self, errors: Sequence[MetastoreError]
     ) -> "BatchError":
+        """Returns a group with only these errors and their failures, for `except*`."""
         # The error of a failed batch is a group, of which `errors` may contain only a part.
         parts = {id(leaf): error for error in errors for leaf in _leaves(error)}
         failures = []

@@ -7,7 +7,7 @@ valid.
 
 from collections.abc import Sequence
 from enum import IntEnum
-from typing import Literal, Protocol, TypeAlias, TypedDict, TypeVar
+from typing import Literal, Protocol, TypeAlias, TypeVar
 
 from metastore.client.arguments import (
     INT64_MAX,
@@ -47,18 +47,6 @@ def lease_id_of(lease: LeaseLike) -> int:
     if type(lease_id) is not int:
         raise InvalidRequest(f"lease must be a Lease or its id, not a {type(lease).__name__}")
     return lease_id
-
-
-class PutOptions(TypedDict, total=False):
-    """The options of `put`, which the clients pass on."""
-
-    json: object
-    lease: LeaseLike
-    ttl_s: int | None
-    if_absent: bool
-    prev_kv: bool
-    ignore_value: bool
-    ignore_lease: bool
 
 
 def put(
@@ -151,23 +139,6 @@ def get(key: str | bytes, *, revision: int = 0) -> Operation:
     """Reads one key at `revision`; 0 means the newest revision."""
     check_number("revision", revision)
     return schema.range_(to_bytes(key, "key"), revision=revision)
-
-
-class RangeOptions(TypedDict, total=False):
-    """The options of `range`, which the clients pass on."""
-
-    prefix: bool
-    limit: int
-    revision: int
-    keys_only: bool
-    count_only: bool
-    no_count: bool
-    sort_order: Order
-    sort_target: OrderBy
-    min_mod_revision: int
-    max_mod_revision: int
-    min_create_revision: int
-    max_create_revision: int
 
 
 def range(

@@ -9,10 +9,10 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Generic, TypeVar, Unpack
+from typing import Any, Generic, TypeVar
 
 from metastore.client import ops
-from metastore.client.arguments import Level, check_operations, to_level
+from metastore.client.arguments import NOT_GIVEN, Level, check_operations, to_level
 from metastore.client.comparisons import Comparison
 from metastore.client.connections.connection import PendingRequest, decode_call
 from metastore.client.connections.driver import Driver
@@ -82,8 +82,11 @@ class Future(ProcessBound, Generic[Value]):
     def result(self, timeout_s: float | None = None) -> Value:
         """Waits for the end of the request, and returns its result or raises its error.
 
-        Raises TimeoutError if the request has not ended after `timeout_s` seconds. The request then
-        stays in flight. If `timeout_s` is None, only the time limit of the request applies.
+        Args:
+            timeout_s: The seconds to wait. If None, only the time limit of the request applies.
+
+        Raises:
+            TimeoutError: The request has not ended in time. It stays in flight.
         """
         call, is_done = self._call, self.is_done()
         if not (is_done or call.is_sent):
@@ -155,10 +158,30 @@ class Pipeline(ProcessBound):
         return f"<Pipeline with {self._added_count} requests, window={self._window}>"
 
     def put(
-        self, key: str | bytes, value: str | bytes | None = None, **options: Unpack[ops.PutOptions]
+        self,
+        key: str | bytes,
+        value: str | bytes | None = None,
+        *,
+        json: object = NOT_GIVEN,
+        lease: ops.LeaseLike = None,
+        ttl_s: int | None = None,
+        if_absent: bool = False,
+        prev_kv: bool = False,
+        ignore_value: bool = False,
+        ignore_lease: bool = False,
     ) -> "Future[PutResult]":
         """Adds a request that stores a value, see Client.put."""
-        operation = ops.put(key, value, **options)
+        operation = ops.put(
+            key,
+            value,
+            json=json,
+            lease=lease,
+            ttl_s=ttl_s,
+            if_absent=if_absent,
+            prev_kv=prev_kv,
+            ignore_value=ignore_value,
+            ignore_lease=ignore_lease,
+        )
         return self._add([operation], partial(decode_only, expected=PutResult))
 
     def get(self, key: str | bytes, *, level: Level = "linearizable") -> "Future[KeyValue | None]":
@@ -196,8 +219,11 @@ class Pipeline(ProcessBound):
         return self._add(operations, decode, to_level(level))
 
     def finish(self) -> None:
-        """Waits until every request has ended. Raises BatchError with the failures that the
-        program has not received yet."""
+        """Waits until every request has ended.
+
+        Raises:
+            BatchError: Requests have failed, and the program has not received their errors yet.
+        """
         with suppress(ClientClosed):  # `close` has ended the requests
             self.send()
         with self._lock:

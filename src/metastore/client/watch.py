@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Literal, TypeAlias, TypedDict
+from typing import Literal, TypeAlias
 
 from metastore.client.arguments import check_number, check_timeout, key_range
 from metastore.client.connections.driver import Driver, Predicate
@@ -198,23 +198,36 @@ class Watch(BaseWatch):
 
     @property
     def is_current(self) -> bool:
+        """True while a node that follows the cluster serves the watch.
+
+        Becomes False a few election timeouts after the node has lost the Raft leader, until another
+        node has sent the missed changes. Also False after the end of the watch.
+        """
         with suppress(ClientClosed):
             self._driver.pump()  # no thread may have received the news of the node yet
         return super().is_current
 
     def get(self, timeout_s: float | None = None) -> Event | None:
-        """Returns the next event. Returns None if there is no event within `timeout_s` seconds or
-        the watch is closed. If `timeout_s` is None, there is no limit."""
+        """Returns the next event, or None if there is none in time or the watch is closed.
+
+        Args:
+            timeout_s: The seconds to wait. None means no limit.
+        """
         return run(self._next_event_or_none(timeout_s))
 
     def revisions(self) -> Iterator[Revision]:
-        """Yields the changes of each revision together. Also yields progress notifications, if the
-        program requested them."""
+        """Yields the changes of each revision together.
+
+        If the watch was created with progress=True, also yields progress notifications.
+        """
         return run_each(self._next_revisions())
 
     def ask_progress(self) -> None:
-        """Requests a progress notification. `revisions` yields it after all events that the node
-        has sent before."""
+        """Requests a progress notification.
+
+        If the watch was created with progress=True, `revisions` yields the notification after all
+        events that the node has sent before.
+        """
         self._ask_progress()
 
     def close(self) -> None:
@@ -304,16 +317,6 @@ def open_watch(driver: Driver, stream: WatchState, timeout_s: float, namespace: 
         if not is_open:
             driver.close_stream(stream)
     return Watch(driver, stream, namespace)
-
-
-class WatchOptions(TypedDict, total=False):
-    """The options of `Client.watch`."""
-
-    prefix: bool
-    start_revision: int
-    prev_kv: bool
-    filters: EventKind | Sequence[EventKind]
-    progress: bool
 
 
 def make_stream(

@@ -52,21 +52,27 @@ def open(
     its own, and the others use this node. It is started again if it ends. When a process dies, the
     node releases its locks and jobs at once. docs/python/open.md has the details.
 
-    members: the addresses (HOST or HOST:PORT) of all machines that keep the data. A machine that is
-        not among them starts no node, and is only a client.
-    secret_file: the secret, which all members need. Default: the file `secret` in the folder.
-    address: the address of this node, if it does not follow from `members`.
-    join: addresses of a running cluster, of which this node becomes a further member.
-    engine: the engine of a new store. Default: "memory", which also writes to the disk.
-    timeout_s: the time limit of a call in seconds, unless the call has its own. Default: 5.
-
     The variables METASTORE_MEMBERS and so on replace missing arguments, and give all other settings
     of a node. The folder remembers them. A node that runs with other settings is started again. If
     METASTORE_URL is set, the client uses this cluster, and the folder is not touched.
 
-    Returns when the node listens, even if its cluster has no quorum. Raises SettingsInvalid if a
-    setting or the folder cannot be used, BindFailed if the address is in use, and NodeStopped if
-    the node cannot run for another reason.
+    Args:
+        folder: The path of the folder.
+        members: The addresses (HOST or HOST:PORT) of all machines that keep the data. A machine
+            that is not among them starts no node, and is only a client.
+        secret_file: The secret, which all members need. Default: the file `secret` in the folder.
+        address: The address of this node, if it does not follow from `members`.
+        join: Addresses of a running cluster, of which this node becomes a further member.
+        engine: The engine of a new store. Default: "memory", which also writes to the disk.
+        timeout_s: The time limit of a call in seconds, unless the call has its own.
+
+    Returns:
+        The client, as soon as the node listens, even if its cluster has no quorum.
+
+    Raises:
+        SettingsInvalid: A setting or the folder cannot be used.
+        BindFailed: The address is in use.
+        NodeStopped: The node cannot run for another reason.
     """
     check_default_timeout(timeout_s)
     target, environment = reach(

@@ -24,11 +24,12 @@ ERROR, WARNING, NOTE = Severity
 class Finding(NamedTuple):
     """One problem, and what to do about it.
 
-    severity: "error" if no client can write, "warning" if an operator should act, or "note".
-    text: what is wrong.
-    advice: what to do. It can be empty.
-    nodes: the ids of the nodes that an operator must look at.
-    rule: the name of the rule that has found the problem, such as "no_leader".
+    Attributes:
+        severity: "error" if no client can write, "warning" if an operator should act, or "note".
+        text: What is wrong.
+        advice: What to do. It can be empty.
+        nodes: The ids of the nodes that an operator must look at.
+        rule: The name of the rule that has found the problem, such as "no_leader".
     """
 
     severity: Severity

@@ -24,12 +24,14 @@ _RANDOM_ID = re.compile("[0-9a-f]{32}")  # of a job that was added without an id
 
 
 class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
-    """Keeps the jobs in memory, and runs them only while this process leads. The next leader
-    continues after the last run of each job. Every process must add the same jobs.
+    """Keeps the jobs in memory, and runs them only while this process leads.
 
-    store: a threaded client, also for an AsyncIOScheduler.
-    name: the prefix of the keys. The job stores with the same name elect one leader.
-    ttl_s: the seconds after which a leader that hangs or is cut off is replaced.
+    The next leader continues after the last run of each job. Every process must add the same jobs.
+
+    Args:
+        store: A threaded client, also for an AsyncIOScheduler.
+        name: The prefix of the keys. The job stores with the same name elect one leader.
+        ttl_s: The seconds after which a leader that hangs or is cut off is replaced.
     """
 
     def __init__(self, store: Client, name: str = "apscheduler", *, ttl_s: int = TTL_S) -> None:

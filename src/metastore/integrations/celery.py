@@ -17,13 +17,15 @@ except ModuleNotFoundError as error:
 
 
 class LeaderScheduler(Scheduler):  # type: ignore[misc]
-    """Sends the tasks of `beat_schedule` only while this process leads. The next leader continues
-    after the last run of each entry. These settings of the Celery app apply:
+    """Sends the tasks of `beat_schedule` only while this process leads.
 
-    metastore_folder: the argument of `metastore.open`; "celerybeat-store" by default.
-    metastore_name: the prefix of the keys; "celery-beat/" and the name of the app by default.
-    metastore_ttl_s: the seconds after which a leader that hangs or is cut off is replaced; 10 by
-        default.
+    The next leader continues after the last run of each entry. These settings of the Celery app
+    apply:
+
+    * `metastore_folder` is the argument of `metastore.open`. Default: "celerybeat-store".
+    * `metastore_name` is the prefix of the keys. Default: "celery-beat/" and the name of the app.
+    * `metastore_ttl_s` is the time in seconds after which a leader that hangs or is cut off is
+      replaced. Default: 10.
     """
 
     _leader: Leader | None = None

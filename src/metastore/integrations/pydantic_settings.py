@@ -42,10 +42,12 @@ class _KeySource(EnvSettingsSource):
 
 
 class StoreSource(_KeySource):
-    """A source for `settings_customise_sources`, which reads the keys below `prefix` once. With the
-    prefix "config/", the key "config/mail/port" sets the field `port` of the model `mail`.
+    """A source for `settings_customise_sources`, which reads the keys below `prefix` once.
 
-    Raises the errors of `Client.scan`, such as Unavailable.
+    With the prefix "config/", the key "config/mail/port" sets the field `port` of the model `mail`.
+
+    Raises:
+        MetastoreError: An error of `Client.scan`, such as Unavailable.
     """
 
     def __init__(self, settings_cls: type[BaseSettings], store: Client, prefix: str) -> None:
@@ -54,11 +56,15 @@ class StoreSource(_KeySource):
 
 
 class LiveSettings(ProcessBound, ForkAware, Generic[Settings]):
-    """Settings that follow the keys below `prefix`, which take precedence over the sources of the
-    class. Threads and forked processes can share this object.
+    """Settings that follow the keys below `prefix`.
 
-    Raises ValidationError or SettingsError of pydantic if the settings are invalid at the start,
-    and the errors of `Client.mirror`, such as Unavailable.
+    The keys take precedence over the sources of the class. Threads and forked processes can share
+    this object.
+
+    Raises:
+        pydantic.ValidationError: The settings are invalid at the start.
+        pydantic_settings.SettingsError: A value cannot be parsed at the start.
+        MetastoreError: An error of `Client.mirror`, such as Unavailable.
     """
 
     def __init__(self, settings_cls: type[Settings], store: Client, prefix: str) -> None:
@@ -78,9 +84,14 @@ class LiveSettings(ProcessBound, ForkAware, Generic[Settings]):
 
     @property
     def current(self) -> Settings:
-        """The newest valid settings. An invalid change is logged once, by the logger
-        `metastore.settings`. During an outage, the last settings stay. Raises ClientMisused after
-        `close`."""
+        """The newest valid settings.
+
+        An invalid change is logged once, by the logger `metastore.settings`. During an outage, the
+        last settings stay.
+
+        Raises:
+            ClientMisused: This object is closed.
+        """
         self._follow_fork()
         with self._lock, suppress(OperationalError):
             if (items := list(self._mirror.values())) != self._items:

@@ -249,6 +249,7 @@ class Nodes:
         return process.pid if process.is_running else 0
 
     def is_paused(self, node_id: int) -> bool:
+        """Returns whether the process of the node is stopped, as after `pause`."""
         self._check([node_id])
         return self._processes[node_id].is_paused()
 

@@ -94,6 +94,7 @@ class SimulatedCluster:
 
     @property
     def node_ids(self) -> list[int]:
+        """The ids of all nodes, sorted."""
         return sorted(self._machines.nodes)
 
     def leader(self) -> int:
@@ -183,6 +184,7 @@ class SimulatedCluster:
         self._node(node_id).sleep()
 
     def resume(self, node_id: int) -> None:
+        """Lets a paused node continue."""
         self._node(node_id).wake()
 
     def partition(self, *sides: Iterable[int]) -> None:

@@ -11,17 +11,17 @@ from collections.abc import AsyncGenerator, Callable, Generator, Sequence
 from contextlib import suppress
 from datetime import timedelta, tzinfo
 from functools import partial
-from typing import Any, TypeVar, Unpack
+from typing import Any, TypeVar
 
 from metastore.client import ops
 from metastore.client.admin import AsyncAdmin
 from metastore.client.aio.bridge import Bridge
 from metastore.client.aio.watch import Watch
 from metastore.client.arguments import (
+    NOT_GIVEN,
     Level,
     check_number,
     check_operations,
-    check_options,
     check_timeout,
     key_range,
     to_level,
@@ -46,16 +46,16 @@ from metastore.client.ops import Operation
 from metastore.client.paging import scan_pages
 from metastore.client.recipes.backend import Backend
 from metastore.client.recipes.barrier import AsyncBarrier
-from metastore.client.recipes.contender import TTL_S, LockOptions
+from metastore.client.recipes.contender import TTL_S
 from metastore.client.recipes.counter import AsyncCounter
 from metastore.client.recipes.election import AsyncElection
 from metastore.client.recipes.holder import Opening
 from metastore.client.recipes.leader import AsyncCampaign, AsyncLeader, Work, start_task
-from metastore.client.recipes.lease import AsyncLease
+from metastore.client.recipes.lease import AsyncLease, BaseLease
 from metastore.client.recipes.lock import AsyncLock, AsyncSemaphore
 from metastore.client.recipes.mirror import AsyncMirror
 from metastore.client.recipes.registry import AsyncRegistry
-from metastore.client.recipes.work_queue import AsyncQueue, QueueOptions
+from metastore.client.recipes.work_queue import ATTEMPTS_MAX, RETRY_DELAY_S, AsyncQueue
 from metastore.client.results import (
     BatchResult,
     DeleteResult,
@@ -68,20 +68,18 @@ from metastore.client.results import (
     decode_get,
     decode_only,
 )
-from metastore.client.watch import Feed, WatchOptions, make_stream
+from metastore.client.watch import EventKind, Feed, make_stream
 from metastore.transport.protocol.envelope import ReadLevel
 
 T = TypeVar("T")
 
 
 class Client(BaseClient):
-    """The client of one cluster. The arguments are those of the threaded client.
+    """A client of one cluster, for any number of coroutines of one event loop.
 
-    The client belongs to the first event loop that uses it. Another loop can use the client after
-    the first one was closed. The client sends nothing before the first call.
-
-    Raises InvalidRequest if an address, the URL or the secret file is invalid. Raises
-    ClientMisused if another event loop uses the client.
+    The arguments and the errors are those of `metastore.Client`. The client belongs to the first
+    event loop that uses it, and calls in another loop raise ClientMisused. Another loop can use the
+    client after the first one was closed. The client sends nothing before the first call.
     """
 
     _bridge: Bridge
@@ -99,11 +97,30 @@ class Client(BaseClient):
         key: str | bytes,
         value: str | bytes | None = None,
         *,
+        json: object = NOT_GIVEN,
+        lease: ops.LeaseLike = None,
+        ttl_s: int | None = None,
+        if_absent: bool = False,
+        prev_kv: bool = False,
+        ignore_value: bool = False,
+        ignore_lease: bool = False,
         timeout_s: float | None = None,
-        **options: Unpack[ops.PutOptions],
     ) -> PutResult:
-        """Stores a value under a key. See metastore.Client.put."""
-        operation = ops.put(key, value, **options)
+        """Stores a value under a key.
+
+        `metastore.Client.put` has the details.
+        """
+        operation = ops.put(
+            key,
+            value,
+            json=json,
+            lease=lease,
+            ttl_s=ttl_s,
+            if_absent=if_absent,
+            prev_kv=prev_kv,
+            ignore_value=ignore_value,
+            ignore_lease=ignore_lease,
+        )
         return decode_only(await self._do([operation], timeout_s), PutResult)
 
     async def get(
@@ -114,8 +131,10 @@ class Client(BaseClient):
         level: Level = "linearizable",
         timeout_s: float | None = None,
     ) -> KeyValue | None:
-        """Returns the key with its value, or None if the key does not exist. See
-        metastore.Client.get."""
+        """Returns the key with its value, or None if the key does not exist.
+
+        `metastore.Client.get` has the details.
+        """
         operation = ops.get(key, revision=revision)
         return decode_get(await self._do([operation], timeout_s, to_level(level)))
 
@@ -124,13 +143,41 @@ class Client(BaseClient):
         key: str | bytes,
         range_end: str | bytes = b"",
         *,
+        prefix: bool = False,
+        limit: int = 0,
+        revision: int = 0,
+        keys_only: bool = False,
+        count_only: bool = False,
+        no_count: bool = False,
+        sort_order: ops.Order = "none",
+        sort_target: ops.OrderBy = "key",
+        min_mod_revision: int = 0,
+        max_mod_revision: int = 0,
+        min_create_revision: int = 0,
+        max_create_revision: int = 0,
         level: Level = "linearizable",
         timeout_s: float | None = None,
-        **options: Unpack[ops.RangeOptions],
     ) -> RangeResult:
-        """Returns the keys of [key, range_end), or with `prefix` all keys that start with `key`.
-        See metastore.Client.range."""
-        operation = ops.range(key, range_end, **options)
+        """Returns the keys of a range. Use `scan` for large ranges.
+
+        `metastore.Client.range` has the details.
+        """
+        operation = ops.range(
+            key,
+            range_end,
+            prefix=prefix,
+            limit=limit,
+            revision=revision,
+            keys_only=keys_only,
+            count_only=count_only,
+            no_count=no_count,
+            sort_order=sort_order,
+            sort_target=sort_target,
+            min_mod_revision=min_mod_revision,
+            max_mod_revision=max_mod_revision,
+            min_create_revision=min_create_revision,
+            max_create_revision=max_create_revision,
+        )
         return decode_only(await self._do([operation], timeout_s, to_level(level)), RangeResult)
 
     def scan(
@@ -144,8 +191,10 @@ class Client(BaseClient):
         level: Level = "linearizable",
         timeout_s: float | None = None,
     ) -> AsyncGenerator[KeyValue, None]:
-        """Yields the keys of [key, range_end), or with `prefix` all keys that start with `key`, in
-        order. See metastore.Client.scan."""
+        """Yields the keys of a range in order.
+
+        `metastore.Client.scan` has the details.
+        """
         start, end = key_range(key, range_end, prefix=prefix)
         check_number("revision", revision)
         to_level(level)
@@ -162,8 +211,10 @@ class Client(BaseClient):
         prev_kv: bool = False,
         timeout_s: float | None = None,
     ) -> DeleteResult:
-        """Deletes the key, or with `prefix` all keys that start with it. See
-        metastore.Client.delete."""
+        """Deletes a key, or all keys with a prefix.
+
+        `metastore.Client.delete` has the details.
+        """
         return await self.delete_range(key, prefix=prefix, prev_kv=prev_kv, timeout_s=timeout_s)
 
     async def delete_range(
@@ -175,8 +226,10 @@ class Client(BaseClient):
         prev_kv: bool = False,
         timeout_s: float | None = None,
     ) -> DeleteResult:
-        """Deletes the keys of [key, range_end), or with `prefix` all keys that start with `key`.
-        See metastore.Client.delete_range."""
+        """Deletes the keys of a range.
+
+        `metastore.Client.delete_range` has the details.
+        """
         operation = ops.delete(key, range_end, prefix=prefix, prev_kv=prev_kv)
         return decode_only(await self._do([operation], timeout_s), DeleteResult)
 
@@ -188,8 +241,10 @@ class Client(BaseClient):
         *,
         timeout_s: float | None = None,
     ) -> TxnResult:
-        """Applies the operations of `success` if all comparisons hold, otherwise those of
-        `failure`. See metastore.Client.txn."""
+        """Applies `success` if all comparisons hold, and otherwise `failure`.
+
+        `metastore.Client.txn` has the details.
+        """
         operation = ops.txn(compares, success, failure)
         return decode_only(await self._do([operation], timeout_s), TxnResult)
 
@@ -201,7 +256,10 @@ class Client(BaseClient):
         level: Level = "linearizable",
         timeout_s: float | None = None,
     ) -> list[BatchResult]:
-        """Applies operations in order, each at its own revision. See metastore.Client.batch."""
+        """Applies operations in order, each at its own revision. A batch is not a transaction.
+
+        `metastore.Client.batch` has the details.
+        """
         check_operations("operations", operations)
         results = await self._do(operations, timeout_s, to_level(level))
         return results if return_errors else check_batch(operations, results)
@@ -217,13 +275,8 @@ class Client(BaseClient):
     ) -> Opening[AsyncLease]:
         """Creates a lease: `await` the result, or use it with `async with`.
 
-        ttl_s: the time to live in seconds.
-        lease_id: the id of the lease. 0 means any id.
-        keep_alive: renews the lease in the background until it is revoked, which `close` also does.
-        on_lost: called once, by the event loop, if the lease ends without `revoke`. Can be a
-            coroutine function.
-
-        Raises InvalidRequest if an argument is wrong.
+        The event loop calls `on_lost`, which can be a coroutine function. `metastore.Client.lease`
+        has the details.
         """
         ops.lease_grant(ttl_s, lease_id)  # raises here instead of at the `await`
         backend = self._make_backend()
@@ -234,8 +287,10 @@ class Client(BaseClient):
     async def time_to_live(
         self, lease: ops.LeaseLike, *, keys: bool = False, timeout_s: float | None = None
     ) -> TimeToLive:
-        """Returns the remaining time of the lease according to the cluster. With `keys`, also
-        returns the keys that are attached to the lease."""
+        """Returns the remaining and the granted seconds of a lease, as stored in the cluster.
+
+        `metastore.Client.time_to_live` has the details.
+        """
         operation = ops.lease_time_to_live(lease, keys=keys)
         return decode_only(await self._do([operation], timeout_s), TimeToLive)
 
@@ -244,17 +299,29 @@ class Client(BaseClient):
         key: str | bytes,
         range_end: str | bytes = b"",
         *,
+        prefix: bool = False,
+        start_revision: int = 0,
+        prev_kv: bool = False,
+        filters: EventKind | Sequence[EventKind] = (),
+        progress: bool = False,
         timeout_s: float | None = None,
-        **options: Unpack[WatchOptions],
     ) -> Watch:
-        """Returns a watch; see the threaded client.
+        """Returns a watch of a key or a range.
 
         The watch delivers the changes of all calls that the program makes after this one. These
         calls are sent when a node has accepted the watch. If no event loop is running, the watch
-        begins at its first use.
+        begins at its first use. `metastore.Client.watch` describes the arguments.
         """
-        check_options("watch", options, WatchOptions)
-        stream = make_stream(key, range_end, self._namespace, **options)
+        stream = make_stream(
+            key,
+            range_end,
+            self._namespace,
+            prefix=prefix,
+            start_revision=start_revision,
+            prev_kv=prev_kv,
+            filters=filters,
+            progress=progress,
+        )
         return Watch(self._bridge, stream, self._limit(timeout_s), self._namespace)
 
     def _make_backend(self) -> Backend:
@@ -262,20 +329,47 @@ class Client(BaseClient):
         return AsyncBackend(self)
 
     def lock(
-        self, name: str | bytes, *, blocking: bool = True, **options: Unpack[LockOptions]
+        self,
+        name: str | bytes,
+        *,
+        blocking: bool = True,
+        ttl_s: int = TTL_S,
+        lease: BaseLease | None = None,
+        timeout_s: float | None = None,
+        on_lost: Callable[[], object] | None = None,
     ) -> AsyncLock:
-        """Returns a lock with this name, which is not acquired yet. The arguments are those of the
-        threaded client, but the event loop calls `on_lost`, which can be a coroutine function."""
-        check_options("lock", options, LockOptions)
-        return AsyncLock(self, name, blocking=blocking, **options)
+        """Returns a lock, which is not acquired yet.
+
+        The event loop calls `on_lost`, which can be a coroutine function. `metastore.Client.lock`
+        has the details.
+        """
+        return AsyncLock(
+            self,
+            name,
+            blocking=blocking,
+            ttl_s=ttl_s,
+            lease=lease,
+            timeout_s=timeout_s,
+            on_lost=on_lost,
+        )
 
     def election(
-        self, name: str | bytes, *, value: str | bytes = b"", **options: Unpack[LockOptions]
+        self,
+        name: str | bytes,
+        *,
+        value: str | bytes = b"",
+        ttl_s: int = TTL_S,
+        lease: BaseLease | None = None,
+        timeout_s: float | None = None,
+        on_lost: Callable[[], object] | None = None,
     ) -> AsyncElection:
-        """Returns an election with this name. The object can be a candidate, or only read who
-        leads."""
-        check_options("election", options, LockOptions)
-        return AsyncElection(self, name, value=value, **options)
+        """Returns an election, in which the program can be a candidate or only read who leads.
+
+        `metastore.Client.election` has the details.
+        """
+        return AsyncElection(
+            self, name, value=value, ttl_s=ttl_s, lease=lease, timeout_s=timeout_s, on_lost=on_lost
+        )
 
     def semaphore(
         self,
@@ -283,11 +377,25 @@ class Client(BaseClient):
         limit: int,
         *,
         blocking: bool = True,
-        **options: Unpack[LockOptions],
+        ttl_s: int = TTL_S,
+        lease: BaseLease | None = None,
+        timeout_s: float | None = None,
+        on_lost: Callable[[], object] | None = None,
     ) -> AsyncSemaphore:
-        """Returns a lock that up to `limit` clients hold at the same time."""
-        check_options("semaphore", options, LockOptions)
-        return AsyncSemaphore(self, name, limit, blocking=blocking, **options)
+        """Returns a lock that up to `limit` clients hold at the same time.
+
+        `metastore.Client.semaphore` has the details.
+        """
+        return AsyncSemaphore(
+            self,
+            name,
+            limit,
+            blocking=blocking,
+            ttl_s=ttl_s,
+            lease=lease,
+            timeout_s=timeout_s,
+            on_lost=on_lost,
+        )
 
     async def lead(
         self,
@@ -298,10 +406,11 @@ class Client(BaseClient):
         ttl_s: int = TTL_S,
         timeout_s: float | None = None,
     ) -> T:
-        """Waits until this process leads, awaits `work(leadership)`, and returns its result. Of all
-        processes that call `lead` with this name, only one runs its coroutine at a time. If the
-        leadership is lost, the coroutine is cancelled, and started again when this process leads
-        again."""
+        """Waits until this process leads, awaits `work(leadership)`, and returns its result.
+
+        If the leadership is lost, the coroutine is cancelled, and started again when this process
+        leads again. `metastore.Client.lead` has the details.
+        """
         campaign = AsyncCampaign(self, name, work, value=value, ttl_s=ttl_s, timeout_s=timeout_s)
         result: T = await campaign.lead()
         return result
@@ -309,7 +418,10 @@ class Client(BaseClient):
     def lead_in_background(
         self, name: str | bytes, work: Work[object], *, value: str | bytes = b"", ttl_s: int = TTL_S
     ) -> AsyncLeader:
-        """Runs `lead` in a new task, and returns at once; see the threaded client."""
+        """Runs `lead` in the background, and returns at once an object with the method `stop`.
+
+        `metastore.Client.lead_in_background` has the details.
+        """
         return AsyncLeader(AsyncCampaign(self, name, work, value=value, ttl_s=ttl_s))
 
     def every(
@@ -322,9 +434,11 @@ class Client(BaseClient):
         at_most_once: bool = False,
         ttl_s: int = TTL_S,
     ) -> AsyncPeriodicJob:
-        """Runs `function` at each tick in one process, and returns at once; see the threaded
-        client. A coroutine runs in the running event loop, and is cancelled if its lease is lost. A
-        plain function runs in a thread."""
+        """Runs `function` at each tick of a schedule, in one of all processes that make this call.
+
+        A coroutine runs in the running event loop, and is cancelled if its lease is lost. A plain
+        function runs in a thread. `metastore.Client.every` has the details.
+        """
         scheduler = AsyncScheduler(self, schedule, function, name, timezone, at_most_once, ttl_s)
         return start(AsyncPeriodicJob(scheduler))
 
@@ -336,42 +450,65 @@ class Client(BaseClient):
         timeout_s: float | None = None,
         ttl_s: int = TTL_S,
     ) -> bool:
-        """Returns when `function` has succeeded in any process; see the threaded client. A plain
-        function runs in a thread."""
+        """Returns when `function` has succeeded in any process, now or at any earlier time.
+
+        A plain function runs in a thread. `metastore.Client.once` has the details.
+        """
         return await AsyncOnce(self, name, function, ttl_s, timeout_s).ensure()
 
     def counter(self, key: str | bytes) -> AsyncCounter:
         """Returns a counter, which several clients can change at the same time."""
         return AsyncCounter(self, key)
 
-    def queue(self, name: str | bytes, **options: Unpack[QueueOptions]) -> AsyncQueue:
-        """Returns a queue of messages. The options are those of the threaded client."""
-        check_options("queue", options, QueueOptions)
-        return AsyncQueue(self, name, **options)
+    def queue(
+        self,
+        name: str | bytes,
+        *,
+        ttl_s: int = TTL_S,
+        max_attempts: int | None = ATTEMPTS_MAX,
+        retry_delay_s: int = RETRY_DELAY_S,
+    ) -> AsyncQueue:
+        """Returns a queue of messages. The options apply to the messages that this object takes.
+
+        `metastore.Client.queue` has the details.
+        """
+        return AsyncQueue(
+            self, name, ttl_s=ttl_s, max_attempts=max_attempts, retry_delay_s=retry_delay_s
+        )
 
     def registry(self, name: str | bytes) -> AsyncRegistry:
         """Returns a registry, in which workers announce themselves."""
         return AsyncRegistry(self, name)
 
     def barrier(self, name: str | bytes, parties: int, *, ttl_s: int = TTL_S) -> AsyncBarrier:
-        """Returns a barrier, at which clients wait until `parties` of them have arrived."""
+        """Returns a barrier, at which clients wait until all of them have arrived.
+
+        `metastore.Client.barrier` has the details.
+        """
         return AsyncBarrier(self, name, parties, ttl_s)
 
     def state_machine(
         self, name: str | bytes, machine: GivenMachine
     ) -> AsyncReplicatedMachine[GivenMachine]:
-        """Returns the replicated state machine `name`. `machine` is its copy in this process, and
-        must be new; StateMachine describes its methods."""
+        """Returns a replicated state machine.
+
+        `metastore.Client.state_machine` has the details.
+        """
         return AsyncReplicatedMachine(self, name, machine)
 
     def mirror(self, prefix: str | bytes) -> AsyncMirror:
-        """Returns a dict of the keys below `prefix`, without it, which follows the cluster. Use it
-        in an `async with` block."""
+        """Returns a dict of the keys below `prefix`, without it, which follows the cluster.
+
+        Use it in an `async with` block.
+        """
         return AsyncMirror(self, prefix)
 
     async def close(self, timeout_s: float | None = None) -> None:
-        """Releases what the client holds, and ends running calls with an error; see the threaded
-        client. In use is whatever an `async with` block or another task holds."""
+        """Releases all that this client holds, and closes its connections.
+
+        What an `async with` block or another task holds is not released. `metastore.Client.close`
+        has the details.
+        """
         if self._origin is not None:
             return
         limit_s = self._limit(timeout_s)

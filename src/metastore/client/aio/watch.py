@@ -46,28 +46,33 @@ class Watch(BaseWatch):
         self._begin()
 
     async def get(self, timeout_s: float | None = None) -> Event | None:
-        """Returns the next event. Returns None if no event arrives within `timeout_s` seconds, or
-        if the watch is closed."""
+        """Returns the next event, or None if there is none in time or the watch is closed.
+
+        `metastore.Watch.get` has the details.
+        """
         await self._open()
         return await self._next_event_or_none(timeout_s)
 
     async def revisions(self) -> AsyncGenerator[Revision, None]:
-        """Yields each revision with all its changes. If the watch was created with progress=True,
-        also yields progress notifications."""
+        """Yields the changes of each revision together.
+
+        `metastore.Watch.revisions` has the details.
+        """
         await self._open()
         async for revision in self._next_revisions():
             yield revision
             await self._open()  # the program may have forked
 
     async def ask_progress(self) -> None:
-        """Requests a progress notification, which arrives after all events that the node has
-        already sent. `revisions` yields the notification if the watch was created with
-        progress=True."""
+        """Requests a progress notification.
+
+        `metastore.Watch.ask_progress` has the details.
+        """
         await self._open()
         self._ask_progress()
 
     async def close(self) -> None:
-        """Ends the watch. Unread events are lost. Closing again has no effect."""
+        """Ends the watch. Unread events are lost. Closing a watch again has no effect."""
         self._close()
 
     def __aiter__(self) -> "Watch":

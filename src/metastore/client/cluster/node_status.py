@@ -15,6 +15,8 @@ UNREACHABLE = "unreachable"
 
 
 class MemberReply(TypedDict):
+    """One member in the status of a node."""
+
     node_id: int
     role: str
     state: str
@@ -77,14 +79,17 @@ class StatusReply(TypedDict):
 class NodeStatus(RaftStatus):
     """The RaftStatus of a node, and the facts that operators need most often.
 
-    error: why the node has not answered, or "" if it has. With an error, `state` is "unreachable",
-        and all other fields except `node_id` are empty or 0.
-    version: the release of MetaStore that the node runs.
-    revision, key_count: of the data of this node.
-    used_bytes, quota_bytes: the store refuses new data when it has used its quota.
-    alarms: the names of the active alarms: "NOSPACE" or "CORRUPT".
-    findings: the problems that this node can see, the worst one first.
-    details: the whole reply of the node, or None if there is an error.
+    Attributes:
+        error: Why the node has not replied, or "" if it has. With an error, `state` is
+            "unreachable", and all other fields except `node_id` are empty or 0.
+        version: The release of MetaStore that the node runs.
+        revision: The revision of the data of this node.
+        key_count: The number of keys on this node.
+        used_bytes: The size of the data.
+        quota_bytes: The size at which the store refuses new data.
+        alarms: The names of the active alarms, "NOSPACE" or "CORRUPT".
+        findings: The problems that this node can see, the worst one first.
+        details: The whole reply of the node, or None if there is an error.
     """
 
     error: str = ""

@@ -43,8 +43,12 @@ class BaseTick(Generic[Stop]):
         `stop.wait(seconds)` returns whether it is set."""
 
     def check(self) -> None:
-        """Raises LeaseLost if `stop` is set or the lease has ended. If the function ends with this
-        error, the run counts as interrupted, and another process repeats it."""
+        """Checks that the run may continue.
+
+        Raises:
+            LeaseLost: `stop` is set, or the lease has ended. If the function ends with this error,
+                the run counts as interrupted, and another process repeats it.
+        """
         self._check()
 
     def __repr__(self) -> str:

@@ -241,12 +241,17 @@ class PeriodicJob(BasePeriodicJob):
         return self._thread is not None and not self._thread.is_alive()
 
     def stop(self, timeout_s: float | None = None) -> bool:
-        """Stops the job in this process, so that another process continues it. If the function is
-        running, sets `stop` of its tick, and waits until it has returned.
+        """Stops the job in this process, so that another process continues it.
 
-        Returns False if the function still runs after `timeout_s` seconds; None means no limit.
-        This process then keeps the job until the function returns. The function itself can call
-        this method, too, which then returns False at once.
+        If the function is running, sets `stop` of its tick, and waits until it has returned. The
+        function itself can call this method, too, which then returns False at once.
+
+        Args:
+            timeout_s: The seconds to wait. None means no limit.
+
+        Returns:
+            False if the function still runs. This process then keeps the job until the function
+            returns.
         """
         check_timeout(timeout_s)
         if not self._scheduler.stop() or self._thread is None:
@@ -279,6 +284,10 @@ class AsyncPeriodicJob(BasePeriodicJob):
         return self._task.done() or self._task.get_loop().is_closed()
 
     async def stop(self, timeout_s: float | None = None) -> bool:
+        """Stops the job in this process, so that another process continues it.
+
+        `metastore.PeriodicJob.stop` has the details.
+        """
         check_timeout(timeout_s)
         if self._task.get_loop() is not asyncio.get_running_loop():
             return True  # the task belongs to a closed loop, or to the parent process

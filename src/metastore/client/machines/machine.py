@@ -33,11 +33,11 @@ class StateMachine(Protocol[Command, Result, State]):
     Commands and states consist of None, bool, int, float, str, bytes, list, tuple, dict, set and
     frozenset. Other types are refused, including subclasses such as defaultdict.
 
-    The class can have two attributes:
-
-    version: an int, 0 by default. When a process has sent a command, all processes with a lower
-        version stop.
-    rejections: a list of exception classes that `apply` raises as results, like CommandRejected.
+    Attributes:
+        version (int): Optional, 0 by default. When a process has sent a command, all processes with
+            a lower version stop.
+        rejections (list): Optional. The exception classes that `apply` raises as results, like
+            CommandRejected.
     """
 
     def apply(self, command: Command, /) -> Result:
@@ -63,9 +63,17 @@ class StateMachine(Protocol[Command, Result, State]):
 class Applying(Protocol[Command, Result]):
     """A StateMachine with any type of state."""
 
-    def apply(self, command: Command, /) -> Result: ...
-    def snapshot(self) -> object: ...
-    def restore(self, state: Never, /) -> None: ...
+    def apply(self, command: Command, /) -> Result:
+        """See StateMachine.apply."""
+        ...
+
+    def snapshot(self) -> object:
+        """See StateMachine.snapshot."""
+        ...
+
+    def restore(self, state: Never, /) -> None:
+        """See StateMachine.restore."""
+        ...
 
 
 SomeMachine: TypeAlias = Applying[Never, object]  # also with any commands and results

@@ -204,21 +204,22 @@ class BaseReplicatedMachine(ProcessBound, ForkAware):
 
 
 class ReplicatedMachine(BaseReplicatedMachine, Generic[Machine]):
-    """The copy of a state machine in this process. Any number of threads can use it, and so can a
-    forked process.
+    """The copy of a state machine in this process.
 
-    class Stock:
-        def __init__(self): self.items = {}
-        def apply(self, command):
-            name, amount = command
-            self.items[name] = self.items.get(name, 0) + amount
-            return self.items[name]
-        def snapshot(self): return self.items
-        def restore(self, state): self.items = state
+    Any number of threads can use it, and so can a forked process:
 
-    with client.state_machine("stock", Stock()) as stock:
-        left = stock.apply(["screws", -2])
-        all_items = stock.read(lambda machine: dict(machine.items))
+        class Stock:
+            def __init__(self): self.items = {}
+            def apply(self, command):
+                name, amount = command
+                self.items[name] = self.items.get(name, 0) + amount
+                return self.items[name]
+            def snapshot(self): return self.items
+            def restore(self, state): self.items = state
+
+        with client.state_machine("stock", Stock()) as stock:
+            left = stock.apply(["screws", -2])
+            all_items = stock.read(lambda machine: dict(machine.items))
     """
 
     def __init__(self, client: HasBackend, name: str | bytes, machine: Machine) -> None:
@@ -230,10 +231,15 @@ class ReplicatedMachine(BaseReplicatedMachine, Generic[Machine]):
     def apply(self: "ReplicatedMachine[Applying[Command, Result]]", command: Command) -> Result:
         """Applies the command in all processes, and returns the result of `machine.apply`.
 
-        Raises CommandRejected or another exception that the machine declares as a result. After
-        OutcomeUnknown, the command may have been applied; if the copy stopped after the command
-        was stored, MachineStopped is its cause. After MachineStopped itself and the other errors of
-        `Client.put`, the command was not stored."""
+        After the other errors of `Client.put`, the command was not stored.
+
+        Raises:
+            CommandRejected: The machine has refused the command. The machine can declare further
+                exceptions as results.
+            OutcomeUnknown: The command may have been applied. If the copy stopped after the command
+                was stored, MachineStopped is the cause of this error.
+            MachineStopped: The copy has stopped, and the command was not stored.
+        """
         result: Result = run(self._apply(command))
         return result
 
@@ -246,23 +252,33 @@ class ReplicatedMachine(BaseReplicatedMachine, Generic[Machine]):
     ) -> Value:
         """Calls `function(machine)` and returns its result. No command is applied meanwhile.
 
-        level: with "linearizable", the machine contains all commands that were acknowledged before
-            the call, in any process. With "local", it contains those that have arrived here.
-        stale_s: a local read contains at least the commands that are older than so many seconds.
-            It sends a request only if the copy cannot be sure of this.
+        Args:
+            function: A plain function, which must not change the machine.
+            level: With "linearizable", the machine contains all commands that were acknowledged
+                before the call, in any process. With "local", it contains those that have arrived
+                here.
+            stale_s: A local read contains at least the commands that are older than so many
+                seconds. It sends a request only if the copy cannot be sure of this.
 
-        Raises MachineStopped, or the errors of `Client.get`."""
+        Raises:
+            MachineStopped: The copy has stopped. The errors of `Client.get` are possible, too.
+        """
         result: Value = run(self._read(function, level, stale_s))
         return result
 
     def skip(self, revision: int) -> bool:
-        """Removes the command at which this copy stops, for all processes. Processes that have
-        applied the command start again without it.
+        """Removes the command at which this copy stops, for all processes.
 
-        revision: the attribute of MachineStopped, which is also in its message.
+        Processes that have applied the command start again without it. The errors are those of
+        `Client.put`.
 
-        Returns False if the copy does not stop at this command, for example because another
-        process has skipped it. Raises the errors of `Client.put`."""
+        Args:
+            revision: The attribute of MachineStopped, which is also in its message.
+
+        Returns:
+            False if the copy does not stop at this command, for example because another process has
+            skipped it.
+        """
         return run(self._skip(revision))
 
     def close(self) -> None:
@@ -306,7 +322,10 @@ class AsyncReplicatedMachine(BaseReplicatedMachine, Generic[Machine]):
     async def apply(
         self: "AsyncReplicatedMachine[Applying[Command, Result]]", command: Command
     ) -> Result:
-        """Applies the command in all processes, and returns the result of `machine.apply`."""
+        """Applies the command in all processes, and returns the result of `machine.apply`.
+
+        `metastore.ReplicatedMachine.apply` has the details.
+        """
         result: Result = await self._apply(command)
         return result
 
@@ -317,12 +336,18 @@ class AsyncReplicatedMachine(BaseReplicatedMachine, Generic[Machine]):
         level: Level = "linearizable",
         stale_s: float = STALE_S,
     ) -> Value:
-        """Calls `function(machine)` and returns its result."""
+        """Calls `function(machine)` and returns its result. No command is applied meanwhile.
+
+        `metastore.ReplicatedMachine.read` has the details.
+        """
         result: Value = await self._read(function, level, stale_s)
         return result
 
     async def skip(self, revision: int) -> bool:
-        """Removes the command at which this copy stops, for all processes."""
+        """Removes the command at which this copy stops, for all processes.
+
+        `metastore.ReplicatedMachine.skip` has the details.
+        """
         return await self._skip(revision)
 
     async def close(self) -> None:

@@ -10,6 +10,7 @@ holder                  the base of all objects that hold a key under a lease
 contender, lock_queue   the wait for the first place in the queue of a lock, and its keys
 backend                 the calls that both clients implement, and that all algorithms use
 
-Each algorithm is written once, as coroutines. The asyncio client awaits them, in classes like
-AsyncQueue. The classes of the threaded client, like Queue, run them.
+Each recipe has three classes. The base class, like BaseQueue, has the state and each algorithm as a
+private coroutine. The methods of Queue run these coroutines, and those of AsyncQueue await them.
+Both write out their signatures, so that editors and the reference can show them.
 """

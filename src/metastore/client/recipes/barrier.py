@@ -61,8 +61,8 @@ class _Party(Contender):
                 return False
 
 
-class AsyncBarrier(ProcessBound):
-    """The barrier of the asyncio client, which has the methods of Barrier as coroutines."""
+class BaseBarrier(ProcessBound):
+    """The part that the barriers of the threaded and the asyncio client share."""
 
     def __init__(
         self, client: HasBackend, name: str | bytes, parties: int, ttl_s: int = TTL_S
@@ -77,25 +77,25 @@ class AsyncBarrier(ProcessBound):
         self._description = f"{name!r} parties={parties}"
 
     def __repr__(self) -> str:
-        return f"<AsyncBarrier {self._description}>"
+        return f"<{type(self).__name__} {self._description}>"
 
-    async def wait(self, timeout_s: float | None = None) -> bool:
+    async def _wait(self, timeout_s: float | None) -> bool:
         if self._passed:
-            await self.reset()
+            await self._reset()
         party = _Party(self._client, self._name, self._parties, self._ttl_s)
         has_passed = await party.wait(timeout_s)
         if has_passed:
             self._passed = max(self._passed, party.passed)
         return has_passed
 
-    async def reset(self) -> None:
+    async def _reset(self) -> None:
         backend = self._client._make_backend()
         key = backend.namespace.whole_key(self._name + b"/state")
         is_passed = [value(key) == OPEN, mod_revision(key) < (self._passed or INT64_MAX - 1) + 1]
         await backend.txn(is_passed, [from_reserve(ops.put(key, CLOSED))])
 
 
-class Barrier(ProcessBound):
+class Barrier(BaseBarrier):
     """Lets clients continue when `parties` of them have arrived.
 
     For example, each worker calls `client.barrier("start", 5).wait()` before it starts. The barrier
@@ -103,23 +103,45 @@ class Barrier(ProcessBound):
     keeps its object and calls `wait` again.
     """
 
-    def __init__(
-        self, client: HasBackend, name: str | bytes, parties: int, ttl_s: int = TTL_S
-    ) -> None:
-        """`ttl_s` is the time in seconds after which a failed client is not counted any more."""
-        self._barrier = AsyncBarrier(client, name, parties, ttl_s)
-
-    def __repr__(self) -> str:
-        return f"<Barrier {self._barrier._description}>"
-
     def wait(self, timeout_s: float | None = None) -> bool:
-        """Waits until all clients have arrived. An object that has passed before waits for the next
-        round. Returns False after `timeout_s` seconds. The others may have counted a client that
-        gives up at the last moment. Raises LeaseLost if this client could not reach the cluster for
-        too long."""
-        return run(self._barrier.wait(timeout_s))
+        """Waits until all clients have arrived.
+
+        An object that has passed before waits for the next round.
+
+        Args:
+            timeout_s: The seconds to wait. None means no limit.
+
+        Returns:
+            False if the time is over. The others may have counted a client that gives up at the
+            last moment.
+
+        Raises:
+            LeaseLost: This client could not reach the cluster for too long.
+        """
+        return run(self._wait(timeout_s))
 
     def reset(self) -> None:
-        """Closes an open barrier, so that it can be used again. Clients that have arrived before
-        still pass. An object that has passed closes only its own round."""
-        run(self._barrier.reset())
+        """Closes an open barrier, so that it can be used again.
+
+        Clients that have arrived before still pass. An object that has passed closes only its own
+        round.
+        """
+        run(self._reset())
+
+
+class AsyncBarrier(BaseBarrier):
+    """The barrier of the asyncio client, which has the methods of Barrier as coroutines."""
+
+    async def wait(self, timeout_s: float | None = None) -> bool:
+        """Waits until all clients have arrived.
+
+        `metastore.Barrier.wait` has the details.
+        """
+        return await self._wait(timeout_s)
+
+    async def reset(self) -> None:
+        """Closes an open barrier, so that it can be used again.
+
+        `metastore.Barrier.reset` has the details.
+        """
+        await self._reset()

@@ -80,25 +80,40 @@ class Contender(Holder):
 
     @property
     def fencing_token(self) -> int:
-        """A number greater than the token of every earlier holder: the revision at which `key` was
-        created. Raises ClientMisused unless this object is the holder."""
+        """A number greater than the token of every earlier holder: the create revision of `key`.
+
+        Raises:
+            ClientMisused: This object is not the holder.
+        """
         return self._held.revision
 
     @property
     def key(self) -> bytes:
-        """The key of this acquisition. A transaction that compares its create revision with the
-        fencing token succeeds only while this object is the holder. Raises ClientMisused unless
-        this object is the holder."""
+        """The key of this acquisition.
+
+        A transaction that compares its create revision with the fencing token succeeds only while
+        this object is the holder.
+
+        Raises:
+            ClientMisused: This object is not the holder.
+        """
         return self._backend.namespace.short_key(self._held.key)
 
     def check(self) -> None:
-        """Raises LeaseLost if another client may be the holder by now. Raises ClientMisused if this
-        object has not become the holder."""
+        """Checks that this object is still the holder.
+
+        Raises:
+            LeaseLost: Another client may be the holder by now.
+            ClientMisused: This object has not become the holder.
+        """
         self._held.check()
 
     def remaining(self) -> float:
-        """Returns the seconds for which the holder can rely on its lease without another
-        keep-alive, or 0.0 after a loss. Raises ClientMisused unless this object is the holder."""
+        """Returns the seconds for which the holder can rely on its lease, or 0.0 after a loss.
+
+        Raises:
+            ClientMisused: This object is not the holder.
+        """
         entry = self._held
         return 0.0 if entry.is_lost else max(0.0, entry.lease.ends_at - entry.lease.now())
 

@@ -8,8 +8,8 @@ from metastore.client.recipes.backend import HasBackend
 from metastore.client.results import AddResult, decode_only
 
 
-class AsyncCounter(ProcessBound):
-    """The counter of the asyncio client, which has the methods of Counter as coroutines."""
+class BaseCounter(ProcessBound):
+    """The part that the counters of the threaded and the asyncio client share."""
 
     def __init__(self, client: HasBackend, key: str | bytes) -> None:
         self._backend = client._make_backend()
@@ -17,9 +17,9 @@ class AsyncCounter(ProcessBound):
         self._key = self._backend.namespace.whole_key(key)
 
     def __repr__(self) -> str:
-        return f"<AsyncCounter {self._name!r}>"
+        return f"<{type(self).__name__} {self._name!r}>"
 
-    async def value(self) -> int:
+    async def _value(self) -> int:
         items = (await self._backend.range(self._key, b"")).items
         try:
             return int(items[0].value) if items else 0
@@ -27,32 +27,45 @@ class AsyncCounter(ProcessBound):
             text = f"the value of {self._key!r} is no whole number: {items[0].value[:60]!r}"
             raise InvalidRequest(text) from None
 
-    async def add(self, amount: int = 1) -> int:
+    async def _add(self, amount: int) -> int:
         results = await self._backend.perform([ops.add(self._key, amount)])
         return decode_only(results, AddResult).number
 
 
-class Counter(ProcessBound):
+class Counter(BaseCounter):
     """A whole number under a key, stored as text. Several clients can change it at the same time.
 
     For example, `client.counter("orders/last").add()` returns the number of the next order.
     """
 
-    def __init__(self, client: HasBackend, key: str | bytes) -> None:
-        self._counter = AsyncCounter(client, key)
-
-    def __repr__(self) -> str:
-        return f"<Counter {self._counter._name!r}>"
-
     def value(self) -> int:
         """Returns the current number, or 0 if the key does not exist."""
-        return run(self._counter.value())
+        return run(self._value())
 
     def add(self, amount: int = 1) -> int:
-        """Adds a number, which can be negative. Returns the new number, which no other `add`
-        returns unless the counter has also been decreased.
+        """Adds a number, which can be negative.
 
-        Raises InvalidRequest if the key has a value that is no whole number, or if the sum needs
-        more than 64 bits. If the call raises OutcomeUnknown, the number may have been added.
+        Returns:
+            The new number, which no other `add` returns unless the counter has also been decreased.
+
+        Raises:
+            InvalidRequest: The key has a value that is no whole number, or the sum needs more than
+                64 bits.
+            OutcomeUnknown: The number may have been added.
         """
-        return run(self._counter.add(amount))
+        return run(self._add(amount))
+
+
+class AsyncCounter(BaseCounter):
+    """The counter of the asyncio client, which has the methods of Counter as coroutines."""
+
+    async def value(self) -> int:
+        """Returns the current number, or 0 if the key does not exist."""
+        return await self._value()
+
+    async def add(self, amount: int = 1) -> int:
+        """Adds a number, which can be negative.
+
+        `metastore.Counter.add` has the details.
+        """
+        return await self._add(amount)

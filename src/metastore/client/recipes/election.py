@@ -67,25 +67,37 @@ class Election(BaseElection):
     elected, and resigns at its end."""
 
     def campaign(self, value: str | bytes | None = None, timeout_s: float | None = None) -> bool:
-        """Waits until this client is elected, for at most `timeout_s` seconds. Returns False if it
-        was not elected in time.
+        """Waits until this client is elected.
 
-        Every client can read `value` while this client leads. If `value` or `timeout_s` is None,
-        the one of the Election applies. Raises LeaseLost if the lease ended during the wait. Raises
-        ClientMisused if this object is already in use.
+        Args:
+            value: What every client can read while this client leads. Default: that of the
+                election.
+            timeout_s: The seconds to wait. Default: those of the election.
+
+        Returns:
+            False if this client was not elected in time.
+
+        Raises:
+            LeaseLost: The lease has ended during the wait.
+            ClientMisused: This object is already in use.
         """
         return run(self._campaign(value, timeout_s))
 
     def proclaim(self, value: str | bytes) -> None:
-        """Changes the value of this client while it leads. Raises LeaseLost if this client no
-        longer leads."""
+        """Changes the value of this client while it leads.
+
+        Raises:
+            LeaseLost: This client no longer leads.
+        """
         run(self._proclaim(value))
 
     def resign(self) -> None:
         """Ends the leadership of this client, so that the next candidate is elected.
 
-        Raises LeaseLost if the leadership was lost before. If this call raises Unavailable or
-        OutcomeUnknown, the client repeats the request in the background.
+        After Unavailable or OutcomeUnknown, the client repeats the request in the background.
+
+        Raises:
+            LeaseLost: The leadership was lost before.
         """
         run(self._release(self._detach()))
 
@@ -96,8 +108,11 @@ class Election(BaseElection):
     def observe(self, timeout_s: float | None = None) -> Iterator[KeyValue]:
         """Yields the current leader, and then every new leader and every new value of the leader.
 
-        Ends after `timeout_s` seconds without a change. None means no limit. If the program reads
-        slowly, leaders that led only briefly can be missing.
+        If the program reads slowly, leaders that led only briefly can be missing.
+
+        Args:
+            timeout_s: The seconds without a change after which the iteration ends. None means no
+                limit.
         """
         return run_each(self._observe(timeout_s))
 
@@ -116,18 +131,35 @@ class AsyncElection(BaseElection):
     async def campaign(
         self, value: str | bytes | None = None, timeout_s: float | None = None
     ) -> bool:
+        """Waits until this client is elected.
+
+        `metastore.Election.campaign` has the details.
+        """
         return await self._campaign(value, timeout_s)
 
     async def proclaim(self, value: str | bytes) -> None:
+        """Changes the value of this client while it leads.
+
+        `metastore.Election.proclaim` has the details.
+        """
         await self._proclaim(value)
 
     async def resign(self) -> None:
+        """Ends the leadership of this client, so that the next candidate is elected.
+
+        `metastore.Election.resign` has the details.
+        """
         await self._release(self._detach())
 
     async def leader(self) -> KeyValue | None:
+        """Returns the key and the value of the leader, or None if there is no leader."""
         return await self._leader()
 
     def observe(self, timeout_s: float | None = None) -> AsyncGenerator[KeyValue, None]:
+        """Yields the current leader, and then every new leader and every new value of the leader.
+
+        `metastore.Election.observe` has the details.
+        """
         return self._observe(timeout_s)
 
     async def __aenter__(self) -> Self:

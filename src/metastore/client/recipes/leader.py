@@ -54,7 +54,11 @@ class BaseLeadership(Generic[Lost]):
         return f"<{type(self).__name__} fencing_token={self.fencing_token} {state}>"
 
     def check(self) -> None:
-        """Raises LeaseLost if another process may lead, or if this one must stop leading."""
+        """Checks that this process still leads.
+
+        Raises:
+            LeaseLost: Another process may lead, or this one must stop leading.
+        """
         self._entry.check()
         if self._must_stop:
             raise LeaseLost(self._entry.lease.id, "the leader was asked to stop")
@@ -235,8 +239,11 @@ class Leader(BaseLeader):
     def stop(self, timeout_s: float | None = None) -> bool:
         """Sets `lost`, and waits until the work has returned and the leadership is released.
 
-        Returns False if the work still runs after `timeout_s` seconds; None means the limit of the
-        client. This process then leads until the work returns.
+        Args:
+            timeout_s: The seconds to wait. Default: the time limit of the client.
+
+        Returns:
+            False if the work still runs. This process then leads until the work returns.
         """
         limit_s = self._limit(timeout_s)
         if not self._campaign.stop():
@@ -313,6 +320,10 @@ class AsyncLeader(BaseLeader):
         self._task = start_task(campaign.lead_until_stopped())
 
     async def stop(self, timeout_s: float | None = None) -> bool:
+        """Sets `lost`, and waits until the work has returned and the leadership is released.
+
+        `metastore.Leader.stop` has the details.
+        """
         limit_s = self._limit(timeout_s)
         if self._task.get_loop() is not asyncio.get_running_loop():
             return True  # the task belongs to a closed loop, or to the parent process

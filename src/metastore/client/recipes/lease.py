@@ -76,7 +76,11 @@ class BaseLease(Holder):
         return not self._state.lost_reason
 
     def check(self) -> None:
-        """Raises LeaseLost, with the reason, if the program can no longer rely on the lease."""
+        """Checks that the program can still rely on the lease.
+
+        Raises:
+            LeaseLost: The lease is lost. The error has the reason.
+        """
         if reason := self._state.lost_reason:
             raise LeaseLost(self.id, reason)
 
@@ -138,16 +142,28 @@ class Lease(BaseLease):
     Any thread can use a lease. A lost lease stays lost."""
 
     def keep_alive_once(self, timeout_s: float | None = None) -> int:
-        """Renews the lease once and returns the granted time to live in seconds. Raises LeaseLost
-        if the lease has ended. Raises Unavailable if no node answers within `timeout_s` seconds."""
+        """Renews the lease once, and returns the granted time to live in seconds.
+
+        Args:
+            timeout_s: The time limit in seconds. Default: that of the client.
+
+        Raises:
+            LeaseLost: The lease has ended.
+            Unavailable: No node has replied in time.
+        """
         return run(self._keep_alive_once(timeout_s))
 
     def revoke(self, timeout_s: float | None = None) -> None:
         """Ends the lease and deletes its keys. Succeeds if the lease has already ended.
 
-        The client treats the lease as lost from now on, even if this call raises Unavailable or
-        OutcomeUnknown. In these cases the lease expires in the cluster later. Raises ClientMisused
-        in a forked process.
+        The client treats the lease as lost from now on, also after Unavailable or OutcomeUnknown.
+        In these cases the lease expires in the cluster later.
+
+        Args:
+            timeout_s: The time limit in seconds. Default: that of the client.
+
+        Raises:
+            ClientMisused: The process was forked after the lease was created.
         """
         run(self._revoke(timeout_s))
 
@@ -164,9 +180,17 @@ class AsyncLease(BaseLease):
     """The lease of the asyncio client, which has the methods of Lease as coroutines."""
 
     async def keep_alive_once(self, timeout_s: float | None = None) -> int:
+        """Renews the lease once, and returns the granted time to live in seconds.
+
+        `metastore.Lease.keep_alive_once` has the details.
+        """
         return await self._keep_alive_once(timeout_s)
 
     async def revoke(self, timeout_s: float | None = None) -> None:
+        """Ends the lease and deletes its keys. Succeeds if the lease has already ended.
+
+        `metastore.Lease.revoke` has the details.
+        """
         await self._revoke(timeout_s)
 
     async def __aenter__(self) -> Self:

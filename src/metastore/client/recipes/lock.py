@@ -107,27 +107,42 @@ class BaseLock(ProcessBound, ForkAware):
 
     @property
     def fencing_token(self) -> int:
-        """A number greater than the token of every earlier holder: the revision at which `key` was
-        created. Raises ClientMisused unless this object is held."""
+        """A number greater than the token of every earlier holder: the create revision of `key`.
+
+        Raises:
+            ClientMisused: This object is not held.
+        """
         return self._holder().fencing_token
 
     @property
     def key(self) -> bytes:
-        """The key of this acquisition. A transaction that compares its create revision with the
-        fencing token succeeds only while the acquisition lasts. Raises ClientMisused unless this
-        object is held."""
+        """The key of this acquisition.
+
+        A transaction that compares its create revision with the fencing token succeeds only while
+        the acquisition lasts.
+
+        Raises:
+            ClientMisused: This object is not held.
+        """
         return self._holder().key
 
     def check(self) -> None:
-        """Raises LeaseLost if another client may be the holder by now. Raises ClientMisused unless
-        this object is held."""
+        """Checks that the lock is still held.
+
+        Raises:
+            LeaseLost: Another client may be the holder by now.
+            ClientMisused: This object is not held.
+        """
         with self._backend.keeper.lock:
             for turn in self._holders():
                 turn.check()
 
     def remaining(self) -> float:
-        """Returns the seconds for which the holder can rely on its lease without another
-        keep-alive, or 0.0 after a loss. Raises ClientMisused unless this object is held."""
+        """Returns the seconds for which the holder can rely on its lease, or 0.0 after a loss.
+
+        Raises:
+            ClientMisused: This object is not held.
+        """
         with self._backend.keeper.lock:
             return min(turn.remaining() for turn in self._holders())
 
@@ -295,21 +310,30 @@ class Lock(BaseLock):
     """
 
     def acquire(self, blocking: bool | None = None, timeout_s: float | None = None) -> bool:
-        """Waits for the lock for at most `timeout_s` seconds, or not at all with blocking=False.
-        Returns False if the lock was not free in time.
+        """Waits for the lock, and returns False if it was not free in time.
 
-        If both arguments are None, those of `client.lock` apply. Raises LeaseLost if the lease
-        ended during the wait.
+        If both arguments are None, those of `client.lock` apply.
+
+        Args:
+            blocking: If False, the call does not wait for another holder.
+            timeout_s: The seconds to wait at most.
+
+        Raises:
+            LeaseLost: The lease has ended during the wait.
         """
         return run(self._acquire(self._note_caller(), timeout_s, blocking))
 
     def release(self) -> None:
-        """Releases the lock. A thread that has never asked for this object can release it for
-        the holder, except in its `with` block. All others but the holder get ClientMisused.
+        """Releases the lock.
 
-        Raises LeaseLost if the lock was lost before. Another client may then have worked on the
-        protected data at the same time. If this call raises Unavailable or OutcomeUnknown, the
-        client repeats the release in the background.
+        A thread that has never asked for this object can release it for the holder, except in its
+        `with` block. After Unavailable or OutcomeUnknown, the client repeats the release in the
+        background.
+
+        Raises:
+            LeaseLost: The lock was lost before. Another client may have worked on the protected
+                data at the same time.
+            ClientMisused: The lock is not held, or the caller may not release it.
         """
         run(self._release())
 
@@ -336,10 +360,18 @@ class AsyncLock(BaseLock):
     def acquire(
         self, blocking: bool | None = None, timeout_s: float | None = None
     ) -> Coroutine[None, None, bool]:
+        """Waits for the lock, and returns False if it was not free in time.
+
+        `metastore.Lock.acquire` has the details.
+        """
         # The caller is noted now, because `asyncio.wait_for` can run the coroutine in another task.
         return self._acquire(self._note_caller(), timeout_s, blocking)
 
     async def release(self) -> None:
+        """Releases the lock.
+
+        `metastore.Lock.release` has the details.
+        """
         await self._release()
 
     async def __aenter__(self) -> Self:

@@ -239,8 +239,10 @@ class Mirror(_Copy):
 
     @property
     def is_current(self) -> bool:
-        """False while the mirror may be outdated, because no node with a Raft leader answers. An
-        access then returns the last known value. Also False after `close`."""
+        """False while the mirror may be outdated, because no node with a Raft leader replies.
+
+        An access then returns the last known value. Also False after `close`.
+        """
         try:
             run(self._update())
         except MetastoreError:
@@ -248,14 +250,24 @@ class Mirror(_Copy):
         return self._was_current and not self._is_closed
 
     def update(self) -> None:
-        """Applies the changes that have arrived. Raises ClientMisused if the mirror is closed."""
+        """Applies the changes that have arrived.
+
+        Raises:
+            ClientMisused: The mirror is closed.
+        """
         self._access(len)
 
     def changes(self, timeout_s: float | None = None) -> Iterator[MirrorEvent]:
-        """Yields every change after it was applied. Begins with the changes since the last access
-        or iteration, of which the mirror keeps 1,000. The dict can already contain later changes,
-        which stay in memory until the iteration has read them. Ends at `close`, or after
-        `timeout_s` seconds without a change. None means no limit."""
+        """Yields every change after it was applied, until `close`.
+
+        Begins with the changes since the last access or iteration, of which the mirror keeps 1,000.
+        The dict can already contain later changes, which stay in memory until the iteration has
+        read them.
+
+        Args:
+            timeout_s: The seconds without a change after which the iteration ends. None means no
+                limit.
+        """
         return run_each(self._iterate(timeout_s))
 
     def close(self) -> None:
@@ -314,7 +326,10 @@ class AsyncMirror(_Copy):
 
     @property
     def is_current(self) -> bool:
-        """See Mirror."""
+        """False while the mirror may be outdated, because no node with a Raft leader replies.
+
+        `metastore.Mirror.is_current` has the details.
+        """
         self._follow_fork()
         return self._task is not None and self._feed is not None and self._feed.is_current
 
@@ -324,11 +339,14 @@ class AsyncMirror(_Copy):
         self._access(len)
 
     def changes(self, timeout_s: float | None = None) -> AsyncGenerator[MirrorEvent, None]:
-        """See Mirror."""
+        """Yields every change after it was applied, until `close`.
+
+        `metastore.Mirror.changes` has the details.
+        """
         return self._iterate(timeout_s)
 
     async def close(self) -> None:
-        """See Mirror."""
+        """Ends the watch and all iterations. Later accesses raise ClientMisused."""
         self._follow_fork()
         self._is_closed = True
         self._drop_feed()

@@ -138,8 +138,13 @@ class Registration(BaseRegistration):
     """One worker in a registry, until `close` or the end of a `with` block."""
 
     def set_value(self, value: str | bytes) -> None:
-        """Changes the value that others see. If the key is missing at this moment, the worker
-        returns with the new value. Raises LeaseLost while another worker has the name."""
+        """Changes the value that others see.
+
+        If the key is missing at this moment, the worker returns with the new value.
+
+        Raises:
+            LeaseLost: Another worker has the name.
+        """
         run(self._set_value(value))
 
     def close(self) -> None:
@@ -159,9 +164,14 @@ class AsyncRegistration(BaseRegistration):
     """The registration of the asyncio client, which has its methods as coroutines."""
 
     async def set_value(self, value: str | bytes) -> None:
+        """Changes the value that others see.
+
+        `metastore.Registration.set_value` has the details.
+        """
         await self._set_value(value)
 
     async def close(self) -> None:
+        """Removes the worker from the registry."""
         entry, self._entry = self._entry, None
         await self._close(entry)
 
@@ -213,18 +223,21 @@ class BaseRegistry(ProcessBound):
 class Registry(BaseRegistry):
     """The workers that have announced themselves under one name.
 
-    with client.registry("workers").register("host-a", "10.0.0.1:80"):
-        ...  # in the meantime, others see this worker:
-    client.registry("workers").workers()["host-a"].text
+    While the block runs, other clients find the worker in `workers()`:
+
+        with client.registry("workers").register("host-a", "10.0.0.1:80"):
+            print(client.registry("workers").workers()["host-a"].text)
     """
 
     def register(
         self, worker: str, value: str | bytes = b"", *, ttl_s: int = TTL_S
     ) -> Registration:
-        """Announces a worker, whose name must not contain a slash. A worker of the same name is
-        replaced.
+        """Announces a worker. A worker of the same name is replaced.
 
-        ttl_s: the time in seconds after which a failed worker disappears. Default: 10.
+        Args:
+            worker: The name of the worker, without a slash.
+            value: What other clients can read, such as an address.
+            ttl_s: The seconds after which a failed worker disappears.
         """
         return run(self._make_registration(Registration, worker, value, ttl_s)._open())
 
@@ -243,10 +256,16 @@ class AsyncRegistry(BaseRegistry):
     def register(
         self, worker: str, value: str | bytes = b"", *, ttl_s: int = TTL_S
     ) -> Opening[AsyncRegistration]:
+        """Announces a worker: `await` the result, or use it with `async with`.
+
+        `metastore.Registry.register` has the details.
+        """
         return Opening(self._make_registration(AsyncRegistration, worker, value, ttl_s)._open)
 
     async def workers(self) -> Mapping[str, KeyValue]:
+        """Returns the current workers by name."""
         return await self._workers()
 
     def mirror(self) -> AsyncMirror:
+        """Returns a dict of the workers by name, which follows the registry. See Mirror."""
         return AsyncMirror(self._client, self._prefix)

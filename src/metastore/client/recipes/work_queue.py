@@ -21,7 +21,7 @@ import warnings
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Generic, Self, TypedDict, TypeVar
+from typing import Generic, Self, TypeVar
 
 from metastore.client import ops
 from metastore.client.arguments import (
@@ -137,7 +137,11 @@ class BaseMessage(Holder, HasValue):
         return self._is_valid
 
     def check(self) -> None:
-        """Raises LeaseLost if another worker may have taken the message."""
+        """Checks that this worker still holds the message.
+
+        Raises:
+            LeaseLost: Another worker may have taken the message.
+        """
         self._held.check()
 
     async def _claim(self) -> bool:
@@ -229,8 +233,10 @@ class QueueMessage(BaseMessage):
         run(self._finish(self._detach(), self._removal()))
 
     def fail(self, reason: str = "") -> None:
-        """Returns the message to the queue after a delay. After the last attempt, moves it to the
-        dead messages, together with the reason."""
+        """Returns the message to the queue after a delay.
+
+        After the last attempt, moves it to the dead messages, together with the reason.
+        """
         run(self._fail(self._detach(), str(reason)))
 
     def release(self) -> None:
@@ -250,12 +256,18 @@ class AsyncQueueMessage(BaseMessage):
     """The message of the asyncio client, which has the methods of QueueMessage as coroutines."""
 
     async def done(self) -> None:
+        """Removes the message from the queue."""
         await self._finish(self._detach(), self._removal())
 
     async def fail(self, reason: str = "") -> None:
+        """Returns the message to the queue after a delay.
+
+        `metastore.QueueMessage.fail` has the details.
+        """
         await self._fail(self._detach(), str(reason))
 
     async def release(self) -> None:
+        """Returns the message to the queue at once. This attempt does not count."""
         await self._release(self._detach())
 
     async def __aenter__(self) -> Self:
@@ -268,14 +280,6 @@ class AsyncQueueMessage(BaseMessage):
 
 
 AnyMessage = TypeVar("AnyMessage", bound=BaseMessage)
-
-
-class QueueOptions(TypedDict, total=False):
-    """The options of `Client.queue`."""
-
-    ttl_s: int
-    max_attempts: int | None
-    retry_delay_s: int
 
 
 class BaseQueue(ProcessBound, Generic[AnyMessage]):
@@ -423,13 +427,23 @@ class Queue(BaseQueue[QueueMessage]):
     _message_class = QueueMessage
 
     def put(self, value: str | bytes | None = None, *, json: object = NOT_GIVEN) -> bytes:
-        """Adds a message at the end of the queue, and returns its key. `json` is an object to store
-        as JSON in place of `value`."""
+        """Adds a message at the end of the queue, and returns its key.
+
+        Args:
+            value: The content of the message.
+            json: An object to store as JSON in place of `value`.
+
+        Raises:
+            InvalidRequest: The message has more than 1.5 MiB.
+        """
         return run(self._put(to_value(value, json)))
 
     def take(self, timeout_s: float | None = None) -> QueueMessage | None:
-        """Waits for a message and takes it. Returns None if there is no message within `timeout_s`
-        seconds. If `timeout_s` is None, there is no limit."""
+        """Waits for a message and takes it. Returns None if there is no message in time.
+
+        Args:
+            timeout_s: The seconds to wait. None means no limit.
+        """
         return run(self._take(timeout_s))
 
     def count(self) -> int:
@@ -441,8 +455,11 @@ class Queue(BaseQueue[QueueMessage]):
         return run(self._dead_messages())
 
     def requeue(self, message: DeadMessage) -> bool:
-        """Adds a dead message at the end of the queue, with all its attempts. Returns False if
-        another client has already requeued or discarded it."""
+        """Adds a dead message at the end of the queue, with all its attempts.
+
+        Returns:
+            False if another client has already requeued or discarded it.
+        """
         return run(self._end_dead(message, is_requeued=True))
 
     def discard(self, message: DeadMessage) -> bool:
@@ -456,19 +473,34 @@ class AsyncQueue(BaseQueue[AsyncQueueMessage]):
     _message_class = AsyncQueueMessage
 
     async def put(self, value: str | bytes | None = None, *, json: object = NOT_GIVEN) -> bytes:
+        """Adds a message at the end of the queue, and returns its key.
+
+        `metastore.Queue.put` has the details.
+        """
         return await self._put(to_value(value, json))
 
     async def take(self, timeout_s: float | None = None) -> AsyncQueueMessage | None:
+        """Waits for a message and takes it. Returns None if there is no message in time.
+
+        `metastore.Queue.take` has the details.
+        """
         return await self._take(timeout_s)
 
     async def count(self) -> int:
+        """Returns the number of messages that wait, are taken or are delayed."""
         return await self._count()
 
     async def dead_messages(self) -> list[DeadMessage]:
+        """Returns the messages that have used up their attempts, in the order of the queue."""
         return await self._dead_messages()
 
     async def requeue(self, message: DeadMessage) -> bool:
+        """Adds a dead message at the end of the queue, with all its attempts.
+
+        `metastore.Queue.requeue` has the details.
+        """
         return await self._end_dead(message, is_requeued=True)
 
     async def discard(self, message: DeadMessage) -> bool:
+        """Deletes a dead message. Returns False if it does not exist any more."""
         return await self._end_dead(message, is_requeued=False)

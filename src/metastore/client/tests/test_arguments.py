@@ -1,6 +1,7 @@
 """Each call checks its arguments at once. The error contains the name of the wrong argument."""
 
 import asyncio
+import inspect
 import socket
 import threading
 from functools import partial
@@ -14,7 +15,9 @@ from metastore import (
     Client,
     InvalidRequest,
     OperationalError,
+    Pipeline,
     ProgrammingError,
+    Queue,
     RequestRefused,
     Unavailable,
     aio,
@@ -22,6 +25,7 @@ from metastore import (
     version,
 )
 from metastore.client.connections import connection
+from metastore.client.recipes.contender import Contender
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.schema import Code
 
@@ -199,8 +203,21 @@ def test_a_threaded_client_refuses_a_coroutine_function_as_a_callback(cluster: A
                 use(on_lost=on_lost)  # type: ignore[operator]
 
 
-@pytest.mark.parametrize("client_class", [Client, aio.Client])
-@pytest.mark.parametrize("method", ["put", "range", "watch", "lock", "election", "queue"])
-def test_a_misspelled_option_is_refused(client_class: Any, method: str) -> None:
-    with pytest.raises(TypeError, match=rf"^{method}\(\) got an unexpected .* 'tiemout_s'"):
-        asyncio.run(getattr(client_class(), method)("a", tiemout_s=1))
+@pytest.mark.parametrize(
+    ("method", "receiver"),
+    [
+        (Client.put, ops.put),
+        (Pipeline.put, ops.put),
+        (Client.range, ops.range),
+        (Client.lock, Contender),
+        (Client.semaphore, Contender),
+        (Client.election, Contender),
+        (Client.queue, Queue),
+    ],
+)
+def test_a_method_has_the_options_and_defaults_of_what_it_calls(method: Any, receiver: Any) -> None:
+    def options(function: Any) -> dict[str, object]:
+        parameters = inspect.signature(function).parameters.values()
+        return {one.name: one.default for one in parameters if one.kind is one.KEYWORD_ONLY}
+
+    assert options(receiver).items() <= options(method).items()
