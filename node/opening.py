@@ -205,7 +205,7 @@ def make_gateway(
         environment=environment_of(settings, private_id),
         on_ready=on_ready,
     )
-    loop.node.health.gateway_problem = lambda: gateway.problem
+    loop.node.monitoring.health.gateway_problem = lambda: gateway.problem
     return gateway
 
 
@@ -234,6 +234,6 @@ def directory_check(directory: DataDirectory) -> Callable[[Node], None]:
         if node.ticks.count >= checked_tick + DIRECTORY_CHECK_TICKS:
             checked_tick = node.ticks.count
             directory.check_exists()
-            node.health.free_bytes = directory.free_bytes()
+            node.monitoring.health.free_bytes = directory.free_bytes()
 
     return check

@@ -65,7 +65,7 @@ class ServiceState:
         if not self._manager.is_there or self._is_stopping:
             return
         leader_id = node.core.leader_id
-        if node.requests.is_stopping:
+        if node.serving.requests.is_stopping:
             self._is_stopping = True
             self._manager.notify(STOPPING="1", STATUS="The node is stopping.")
         elif not self._is_ready:

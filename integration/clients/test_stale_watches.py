@@ -9,7 +9,7 @@ from collections.abc import Callable
 import pytest
 
 from metastore import Unavailable, Watch
-from metastore.node.runtime.node import INFLIGHT_COUNT_MAX
+from metastore.node.runtime.parts.replication import INFLIGHT_COUNT_MAX
 from metastore.testing import SimulatedCluster
 
 MOVE_S = 6.0  # with an election timeout of one second

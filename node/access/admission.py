@@ -184,14 +184,15 @@ class RequestAdmission:
         tick_ms: int,
         has_watches: Callable[[bytes], bool],
         logger: Logger,
+        membership: Callable[[], Membership] | None = None,
     ) -> None:
         """`is_node(key)` returns whether a key comes from the secret. Without a secret, all clients
         may do everything. `tick_ms` is the time between two calls of `tick`.
         `has_watches(identity)` returns whether a connection has watches. Such a connection is
-        always in use."""
+        always in use. `membership` returns the members, and is given only if the node serves only
+        its own gateway; see strangers.py."""
         self._is_node = is_node
-        # Set if the node serves only its own gateway. Returns the members; see strangers.py.
-        self.membership: Callable[[], Membership] | None = None
+        self._membership = membership
         self._store = store
         self.held = held
         self._connections_max = connections_max
@@ -218,8 +219,8 @@ class RequestAdmission:
         except MalformedRequest as error:
             self._refuse(message, "malformed", str(error))
             return None
-        if self.membership is not None and key != OWN_GATEWAY:
-            admitted = self._of_stranger(message, self.membership())
+        if self._membership is not None and key != OWN_GATEWAY:
+            admitted = self._of_stranger(message, self._membership())
         if admitted is None:
             return None  # before the count, so that unknown tokens cannot use up the connections
         connection = self._connections.get(identity)

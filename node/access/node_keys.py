@@ -46,16 +46,11 @@ class NodeSecurity:
         self.file = file
         self.secrets = file.secrets
         self.sockets: KeyedSockets | None = None  # set when they are bound
-        self.user_of_token: Callable[[str], str | None] = lambda key: None  # set to the store's
         self._log = logs.get_logger()
 
     def is_node(self, key: str) -> bool:
         """Returns whether the public key is that of the nodes and the administrator."""
         return key == self.secrets[0].client.keys.public
-
-    def is_known(self, key: str) -> bool:
-        """Returns whether the public key is that of the nodes, or that of a token."""
-        return self.is_node(key) or self.user_of_token(key) is not None
 
     def why_not(self, domain: str, key: str) -> str:
         """Returns why the owner of `key` may not connect to the socket of this domain, or "".

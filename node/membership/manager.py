@@ -91,12 +91,14 @@ class MembershipManager:
         election_timeout_ticks: int,
         own_peer: str,
         answer_probe: Callable[[Probe], ProbeAnswer],
+        on_applicant: Callable[[Enrollment], str] = lambda applicant: HAS_NO_DATA,
         why_not_admit: Callable[[], str] = lambda: "",
         unfit: Callable[[], Collection[int]] = lambda: (),
         logger: logs.Logger | None = None,
     ) -> None:
         """`own_peer` is the peer address with which this node registers. `unfit` returns the
-        members that must not lead, as for Promotion."""
+        members that must not lead, as for Promotion. `on_applicant` returns why an applicant must
+        wait while this node has no log (enrollment.py)."""
         self.membership = membership
         self.cluster_version = membership.cluster_version
         self.cluster_id = cluster_id
@@ -105,6 +107,7 @@ class MembershipManager:
         self._own_peer = own_peer
         self._why_not_admit = why_not_admit
         self._answer_probe = answer_probe
+        self._on_applicant = on_applicant
         self._replies = replies
         self._connections = connections
         self._timeout_ticks = election_timeout_ticks
@@ -119,8 +122,6 @@ class MembershipManager:
         self._reserved_until: dict[int, int] = {}  # tick, by node id
         self._log = logger if logger is not None else logs.get_logger(node_id=core.id)
         self._logged_foreign_nodes: set[int] = set()
-        # Returns why an applicant must wait while this node has no log (enrollment.py).
-        self.on_applicant: Callable[[Enrollment], str] = lambda applicant: HAS_NO_DATA
 
     # Interface for the loop
 
@@ -262,7 +263,7 @@ class MembershipManager:
             result = (int(Code.OK), membership.bootstrap, directories)
             self._replies.answer([waiter], [schema.encode_results([result])])
         elif not membership.index:
-            self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, self.on_applicant(applicant))
+            self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, self._on_applicant(applicant))
         elif self._core.role is not RaftRole.LEADER:
             self._replies.refuse_not_leader([waiter])
         elif self._is_busy:

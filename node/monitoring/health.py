@@ -120,8 +120,12 @@ class HealthMonitor:
         settings: Settings,
         clock: Callable[[], float],
         logger: Logger,
+        *,
+        without_address: Callable[[], Sequence[int]],
     ) -> None:
-        """`clock` returns seconds and also counts the time in which the machine is suspended."""
+        """`clock` returns seconds and also counts the time in which the machine is suspended.
+        `without_address` returns the members whose address this node does not know."""
+        self._without_address = without_address
         self._core = core
         self._members = members
         self._store = store
@@ -146,8 +150,6 @@ class HealthMonitor:
         self._is_disk_full_soon = False
         # Returns why the etcd gateway of this node does not serve, or "".
         self.gateway_problem: Callable[[], str] = str
-        # Returns the members whose address this node does not know.
-        self.without_address: Callable[[], Sequence[int]] = tuple
         self.lossy: set[int] = set()  # peers that have lost acknowledged entries
         # The longest turn of the loop, or the longest delay of a turn, since the start.
         self.lag_s_max = 0.0
@@ -296,7 +298,7 @@ class HealthMonitor:
                 # nodes.
                 had_leader = self._leader[0] != NO_NODE
                 log = self._log.error if had_leader else self._log.warning
-                unknown = list(self.without_address())
+                unknown = list(self._without_address())
                 log(
                     "quorum lost" if had_leader else "waiting for a quorum",
                     missing=missing,

@@ -54,9 +54,10 @@ class WriteRequests:
         times: RequestTimes,
         quota: Quota,
         downtime: Downtime,
+        is_overflowing: Callable[[], bool],
     ) -> None:
-        # Returns whether large writes must wait for a compaction.
-        self.is_overflowing: Callable[[], bool] = bool
+        """`is_overflowing` returns whether large writes must wait for a compaction."""
+        self._is_overflowing = is_overflowing
         self._downtime = downtime
         self._quota = quota
         self._core = core
@@ -87,7 +88,7 @@ class WriteRequests:
         elif self._unchecked or self._checked_weight >= 1.0 or self._is_new_leader:
             self._unchecked.append(request)
             self._waiting_bytes += len(request.data)
-        elif len(request.data) > LARGE_WRITE_BYTES and self.is_overflowing():
+        elif len(request.data) > LARGE_WRITE_BYTES and self._is_overflowing():
             self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, OVERFLOWING)
         elif not self._quota.has_reserve and _may_use_reserve(operations):
             self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, NO_RESERVE)
@@ -99,7 +100,7 @@ class WriteRequests:
             if weight > 1.0:
                 self._replies.refuse([request.waiter], ErrorCode.INVALID, READS_TOO_MUCH)
                 return
-            if weight and self.is_overflowing() and _copies_values(operations):
+            if weight and self._is_overflowing() and _copies_values(operations):
                 self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, OVERFLOWING)
                 return
             self._waiting.append((request, weight))

@@ -1,7 +1,8 @@
 """The running node: one loop that drives the Raft core, and what the loop needs for this.
 
 loop                the main loop, which shows the order of a turn
-node                creates all components of a node, and owns them
+node                owns all components of a node, and connects their groups
+parts/              the groups of components; resources.py has what they all use
 voting_rules        decides when the node may vote or campaign, and which messages the core gets
 effects             carries out the work that the core returns in a Ready
 member_connections  connects the sockets to the current members

@@ -38,7 +38,6 @@ from metastore.node.raft.model import (
     total_bytes,
 )
 from metastore.node.raft.node import RaftCore
-from metastore.node.requests.write_requests import WriteRequests
 from metastore.node.storage.disk import Append, Compact, Disk, Durable
 from metastore.node.storage.recovery import Recovered
 from metastore.node.storage.snapshots import SnapshotManager
@@ -107,12 +106,13 @@ def _payload_groups(messages: list[Message]) -> Iterator[list[Message]]:
 class EffectListener(Protocol):
     """The parts of the node that depend on the applied state; see node.py."""
 
-    @property
-    def writes(self) -> WriteRequests: ...
-
     def on_configuration(self, entry: Entry) -> bytes:
         """Applies a configuration change if the change is possible. Returns the encoded member list
         after the entry."""
+        ...
+
+    def on_results(self, entry: Entry, results: Sequence[bytes]) -> None:
+        """Called for each applied entry, with the encoded results of its requests."""
         ...
 
     def on_applied(self) -> None:
@@ -354,10 +354,9 @@ class Effects:
             group.append(entry)
         all_applied = yield from self._store.apply_in_slices(group, self.slice_keys)
         self._applied_count += len(all_applied)  # can be only the first entries
-        writes = self._node.writes
         for entry, applied in zip(group, all_applied, strict=False):
             self._snapshots.note_applied(len(entry.data))
-            writes.on_applied(entry.index, entry.term, applied.replies)
+            self._node.on_results(entry, applied.replies)
 
     def _change_configuration(self, entry: Entry) -> None:
         self._store.skip(entry.index, entry.term, self._node.on_configuration(entry))

@@ -25,6 +25,7 @@ from metastore.transport.protocol.member_ops import Probe
 from metastore.transport.protocol.schema import Stamp
 
 Prepare: TypeAlias = Callable[[int, dict[str, Any], Path], None]
+UserOfToken: TypeAlias = Callable[[str], str | None]  # by public key; None for an unknown token
 
 
 class Inbox(Protocol):
@@ -154,6 +155,7 @@ class Environment(Protocol):
         board: StatusBoard,
         prepare: Prepare,
         security: NodeSecurity | None,
+        user_of_token: UserOfToken,
     ) -> AllSockets:
         """Binds all sockets. Raises ListenFailed or BadAddress. Then everything is closed again,
         including `inbox`."""

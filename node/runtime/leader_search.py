@@ -6,63 +6,76 @@ from the cluster's leader, because the data of a single peer may be outdated, to
 This module also starts the first election of a new cluster.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
 from metastore.engines.store import Store
-from metastore.node.access.node_keys import NodeSecurity
 from metastore.node.codec import MalformedMessage, decode_messages
 from metastore.node.member_record import MemberRecord
 from metastore.node.membership.address_book import AddressBook, own_record, to_record
-from metastore.node.membership.enrollment import InitialMembers
-from metastore.node.membership.manager import MembershipManager
+from metastore.node.membership.enrollment import HAS_NO_DATA, InitialMembers
 from metastore.node.membership.registration import RegistrationRequest
 from metastore.node.raft.messages import AppendEntries, Heartbeat
 from metastore.node.raft.node import RaftCore
-from metastore.node.runtime.environment import AllSockets, Environment, Inbox, Registrations
-from metastore.node.settings.schema import Settings
+from metastore.node.runtime.environment import AllSockets, Registrations
+from metastore.node.runtime.resources import Resources
 from metastore.node.storage.identity import Identity, OtherBootstrap
 from metastore.node.storage.recovery import BOOTSTRAP_TERM
 from metastore.transport.addresses import parse_bind_address
 from metastore.transport.peers.contract import PeerCarrier
 from metastore.transport.peers.peer_handshake import BootstrapId, PeerRefusal
-from metastore.transport.protocol.member_ops import Role
+from metastore.transport.protocol.member_ops import Enrollment, Role
 
 FIRST_REVISION = 1  # of a store without any writes
 LEADERLESS_TIMEOUTS = 2  # election timeouts without a leader before a node registers again
 
 
-def make_registrar(
-    settings: Settings,
-    identity: Identity,
-    members: MembershipManager,
-    book: AddressBook,
-    sockets: AllSockets,
-    environment: Environment,
-    inbox: Inbox,
-    security: NodeSecurity | None,
-) -> Registrations:
-    """Returns the registrar of a node. Without a place in a cluster, it asks for one."""
+def is_enrolling(identity: Identity, book: AddressBook) -> bool:
+    """Returns whether the node has neither a log nor a place in a cluster."""
+    return not (identity.joined or book.membership.index)
+
+
+def _own_record(resources: Resources, sockets: AllSockets) -> MemberRecord:
+    settings = resources.settings
     own_addresses = sockets.with_ports(settings.own_member.addresses)
-    own = own_record(settings, own_addresses, identity.directory_id)
+    return own_record(settings, own_addresses, resources.identity.directory_id)
+
+
+def make_applicant_handler(
+    resources: Resources, book: AddressBook, sockets: AllSockets
+) -> Callable[[Enrollment], str]:
+    """Returns the function that answers other nodes without data, while this node has no log."""
+    if not is_enrolling(resources.identity, book):
+        return lambda applicant: HAS_NO_DATA
+    own = _own_record(resources, sockets)
+    listed = [to_record(member) for member in resources.settings.initial_members]
+    return InitialMembers(
+        own, listed, resources.environment.clock, resources.inbox.put
+    ).on_applicant
+
+
+def make_registrar(resources: Resources, book: AddressBook, sockets: AllSockets) -> Registrations:
+    """Returns the registrar of a node. Without a place in a cluster, it asks for one."""
+    settings, identity = resources.settings, resources.identity
+    own = _own_record(resources, sockets)
     registration = RegistrationRequest(own)
     # A node that leads or is the only member registers with itself, so this address comes last.
     last = [str(parse_bind_address(sockets.clients.address).seen_from_here)]
-    if not identity.joined and not members.membership.index:
+    if is_enrolling(identity, book):
         listed, last = [to_record(member) for member in settings.initial_members], []
         registration = RegistrationRequest(
             replace(own, node_id=identity.node_id), listed, own.node_id
         )
-        initial_members = InitialMembers(own, listed, environment.clock, inbox.put)
-        members.on_applicant = initial_members.on_applicant
 
     def addresses() -> Sequence[str]:
         if book.is_sole_member:
             return last  # any other node that answers belongs to another store
         return [*book.asked_first, *settings.join, *book.client_addresses(), *last]
 
-    return environment.make_registrar(settings.cluster_id, registration, addresses, inbox, security)
+    return resources.environment.make_registrar(
+        settings.cluster_id, registration, addresses, resources.inbox, resources.security
+    )
 
 
 class LeaderSearch:

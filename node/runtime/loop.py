@@ -142,9 +142,10 @@ class NodeLoop:
         for _ in range(ticks):
             node.on_tick()  # 6. Tasks of a tick; a renewal from step 5 prevents an expiry
         has_more = self._carry_out_ready(ticks)  # 7. Ready
-        has_more |= node.reads.serve()  # 8. Reads
+        has_more |= node.serving.reads.serve()  # 8. Reads
         self._send()  # 9. Send
-        has_more |= node.continue_work(is_idle=not (had_input or has_more))  # 10. Long tasks
+        is_idle = not (had_input or has_more)
+        has_more |= node.services.continue_work(is_idle=is_idle)  # 10. Long tasks
         self._status.on_turn()  # 11. Status
         self._plan_next_turn(began_s, ticks, had_input, has_more)
 
@@ -152,13 +153,13 @@ class NodeLoop:
         """Replies to all waiting clients, and closes the node."""
         node = self.node
         try:
-            node.requests.give_up("the node stopped before the outcome was known")
-            node.checker.give_up()
-            node.forwarder.give_up("the node stopped before the leader answered")
-            node.reads.give_up(STOPPING)
+            node.serving.requests.give_up("the node stopped before the outcome was known")
+            node.services.checker.give_up()
+            node.serving.forwarder.give_up("the node stopped before the leader answered")
+            node.serving.reads.give_up(STOPPING)
             node.replies.flush()
             node.forwarded.flush()
-            node.watches.close(STOPPING)
+            node.services.watches.close(STOPPING)
         finally:
             node.close(DISK_CLOSE_S)
 
@@ -185,8 +186,8 @@ class NodeLoop:
         late_s = max(0.0, began_s - self.next_turn_s)
         is_follower = node.core.role is not RaftRole.LEADER
         has_missed_heartbeat = is_follower and node.ticks.next_s < self.next_turn_s <= now
-        node.health.lag_s_max = max(node.health.lag_s_max, late_s)
-        node.health.on_late(late_s, self._last_turn_s)
+        node.monitoring.health.lag_s_max = max(node.monitoring.health.lag_s_max, late_s)
+        node.monitoring.health.on_late(late_s, self._last_turn_s)
         ticks, are_left_out = node.ticks.take(now)
         if are_left_out:
             # The core has counted fewer ticks than the other nodes, so its lease may have expired.
@@ -196,10 +197,10 @@ class NodeLoop:
         for _ in range(ticks):
             if node.may_campaign:
                 node.core.tick()
-            if not node.split_guard.may_be_copy:
-                node.leader_search.on_tick()
+            if not node.cluster.split_guard.may_be_copy:
+                node.cluster.leader_search.on_tick()
         node.sockets.peers.tick()
-        node.reads.expire()
+        node.serving.reads.expire()
         self._status.on_tick()
         return ticks
 
@@ -215,20 +216,20 @@ class NodeLoop:
 
     def _propose(self) -> None:
         """Proposes the waiting writes, and requests a read index for the waiting reads."""
-        self.node.writes.flush()
-        self.node.barrier.flush()
+        self.node.serving.writes.flush()
+        self.node.replication.barrier.flush()
 
     def _carry_out_ready(self, ticks: int) -> bool:
         """Carries out the work of the core. Returns whether some is left."""
         node, core = self.node, self.node.core
         is_new_interval = core.ticks_to_heartbeat() == core.config.heartbeat_ticks
         if ticks and core.role is RaftRole.LEADER and is_new_interval:
-            node.round_trips.is_due = True  # this turn sends heartbeats
-        has_more = node.effects.carry_out_some()
+            node.monitoring.round_trips.is_due = True  # this turn sends heartbeats
+        has_more = node.replication.effects.carry_out_some()
         # The previous read index may just have arrived. Perhaps nothing else wakes this node soon.
-        if node.barrier.flush():
-            has_more |= node.effects.carry_out_some()
-        node.readiness.on_turn()
+        if node.replication.barrier.flush():
+            has_more |= node.replication.effects.carry_out_some()
+        node.monitoring.readiness.on_turn()
         if self._last_led_term != (core.term if core.role is RaftRole.LEADER else 0):
             self._on_leadership_changed()
         return has_more
@@ -236,43 +237,48 @@ class NodeLoop:
     def _send(self) -> None:
         """Sends the messages and the replies."""
         node = self.node
-        if node.outbox.is_awaited:  # new entries first, so that the disks of the peers start early
+        if (
+            node.replication.outbox.is_awaited
+        ):  # new entries first, so that the disks of the peers start early
             node.send_messages()
         node.replies.flush()
         node.send_messages()
         node.forwarded.flush()
-        node.forwarder.flush()
+        node.serving.forwarder.flush()
 
     def _plan_next_turn(self, began_s: float, ticks: int, had_input: bool, has_more: bool) -> None:
         """Decides whether the loop continues at once, sleeps or stops."""
         node = self.node
-        self.has_more = has_more or bool(node.sockets.peers.closed)  # found while sending
+        has_lost_peer = bool(node.sockets.peers.closed)  # found while sending
+        self.has_more = has_more or has_lost_peer or node.serving.has_more
         if ticks:
             is_idle = not (self._had_requests or had_input or self.has_more)
             node.ticks.deferred = self._deferrable_ticks() if is_idle else 0
             self._had_requests = False
         elif had_input:  # a socket also wakes the loop after it has sent a message
             node.ticks.deferred = 0
-        if node.members.was_removed:
+        if node.cluster.members.was_removed:
             raise RemovedFromCluster(node.settings.node_id)
         if self._stop_at is not None:
             self.is_stopped = self._has_handed_over() or self._clock() >= self._stop_at
         # A long turn delays every heartbeat, so the status shows the longest one.
         self._last_turn_s = self._clock() - began_s
-        if self._last_turn_s > node.health.lag_s_max:
-            node.health.lag_s_max = self._last_turn_s
+        if self._last_turn_s > node.monitoring.health.lag_s_max:
+            node.monitoring.health.lag_s_max = self._last_turn_s
 
     def _deferrable_ticks(self) -> int:
         """Returns how many ticks an idle node may put off. Any input still wakes it at once.
 
         A node without other members sends no heartbeats, and no election depends on its ticks."""
         node, core = self.node, self.node.core
-        if len(node.members.membership.members) != 1 or core.role is not RaftRole.LEADER:
+        if len(node.cluster.members.membership.members) != 1 or core.role is not RaftRole.LEADER:
             return 0
-        is_working = node.store.last_applied < core.last_index or node.leader_tasks.is_behind
-        if is_working or node.watches.awaits_room or node.waits_for():
+        is_working = (
+            node.store.last_applied < core.last_index or node.services.leader_tasks.is_behind
+        )
+        if is_working or node.services.watches.awaits_room or node.waits_for():
             return 0
-        sleep_s = min(self.sleep_s_max, node.leases.next_expiry_s())
+        sleep_s = min(self.sleep_s_max, node.services.leases.next_expiry_s())
         # Watches need their next read index within two election timeouts (staleness.py).
         ticks_max = 2 * core.config.election_timeout_ticks - AT_ONCE_MAX
         ticks = min(int(sleep_s / node.ticks.tick_s), ticks_max)
@@ -284,7 +290,7 @@ class NodeLoop:
         node = self.node
         match item:
             case Durable():
-                node.effects.on_durable(item)
+                node.replication.effects.on_durable(item)
             case DiskFailed(error) | Unusable(error):
                 raise error
             case ThreadDied(name, error):
@@ -293,20 +299,20 @@ class NodeLoop:
             case Saved():
                 self._on_saved(item)
             case Sent(node_id, ok, reason):
-                node.snapshots.sending.pop(node_id, None)
+                node.replication.snapshots.sending.pop(node_id, None)
                 if ok or reason:
-                    node.health.on_sent(node_id, "" if ok else reason)
+                    node.monitoring.health.on_sent(node_id, "" if ok else reason)
                 node.core.report_snapshot(node_id, ok)
-                node.snapshots.maybe_save()
+                node.replication.snapshots.maybe_save()
             case SnapshotReceived():
                 self._on_received(item)
             case Registered(members, _, index):
-                node.connections.on_leader_members(members, index)
-                node.readiness.on_registered()
+                node.cluster.connections.on_leader_members(members, index)
+                node.monitoring.readiness.on_registered()
             case Enrolled():
                 self.enrolled, self.is_stopped = self.enrolled or item, True
             case Asked(reasons):
-                node.readiness.refused_for = reasons
+                node.monitoring.readiness.refused_for = reasons
             case Probed():
                 node.on_probed(item)
             case PermanentRefusal(error):
@@ -315,11 +321,11 @@ class NodeLoop:
                     error.compare(core.last_index, core.last_term, core.commit_index)
                 raise error
             case Digest():
-                node.checker.on_digest(item)
+                node.services.checker.on_digest(item)
             case Hashed():
-                node.reads.on_hashed(item)
+                node.serving.reads.on_hashed(item)
             case BackupStepDone():
-                node.backups.on_done(item)
+                node.serving.backups.on_done(item)
             case Stop():
                 self._begin_stop()
             case DetailsWanted():
@@ -331,63 +337,68 @@ class NodeLoop:
         node = self.node
         if isinstance(saved.error, StorageDamaged):
             raise saved.error
-        if not node.effects.finish_started():
+        if not node.replication.effects.finish_started():
             self._postponed.append(saved)
             return
-        node.health.on_snapshot(saved.error)
-        meta = node.snapshots.on_saved(saved)
+        node.monitoring.health.on_snapshot(saved.error)
+        meta = node.replication.snapshots.on_saved(saved)
         node.environment.tidy_memory()
         if meta is not None:
-            node.health.repeats.note(
+            node.monitoring.health.repeats.note(
                 "snapshot saved", level="info", index=meta.index, term=meta.term
             )
-            node.effects.compact(meta)
-        node.backups.on_saved(saved.error)
+            node.replication.effects.compact(meta)
+        node.serving.backups.on_saved(saved.error)
 
     def _on_received(self, received: SnapshotReceived) -> None:
         node = self.node
-        message = node.snapshots.to_message(received)
+        message = node.replication.snapshots.to_message(received)
         if message is None:
             self._log.warning("snapshot refused", sender=received.sender, reason="malformed facts")
             return
         # The core uses the member list of the snapshot as soon as it receives the message. A
         # membership change that was committed before must not be applied after that.
-        if not node.effects.finish_applying():
+        if not node.replication.effects.finish_applying():
             self._postponed.append(received)
             return
         self._step(message)
         # Installs the snapshot. If the core ignores it, there can be many entries to apply.
-        node.effects.carry_out_some()
-        node.snapshots.discard_unused()
+        node.replication.effects.carry_out_some()
+        node.replication.snapshots.discard_unused()
 
     # Peers and clients
 
     def _take_peers(self) -> bool:
         node = self.node
-        own_id, awaited = node.core.id, node.round_trips.awaited
+        own_id, awaited = node.core.id, node.monitoring.round_trips.awaited
         payloads = node.sockets.peers.drain(PEER_BUDGET)
         for peer in node.sockets.peers.take_restarted():
             node.core.report_restarted(peer)
-            node.failover.on_restarted(peer)
+            node.replication.failover.on_restarted(peer)
         for sender, payload in payloads:
-            if sender == node.failover.lost_id and node.failover.ignores_lost_leader():
+            if (
+                sender == node.replication.failover.lost_id
+                and node.replication.failover.ignores_lost_leader()
+            ):
                 continue
-            node.members.presence.heard(sender)
+            node.cluster.members.presence.heard(sender)
             try:
                 if not payload.startswith(codec.RAFT):
                     self._on_notice(sender, codec.decode_notice(payload))
                     continue
                 messages = decode_messages(payload, sender)
             except MalformedMessage as error:
-                node.filter.count_malformed(sender, str(error))
+                node.replication.filter.count_malformed(sender, str(error))
                 continue
             for message in messages:
                 if awaited and type(message) is HeartbeatReply:
-                    node.round_trips.on_reply(message)
+                    node.monitoring.round_trips.on_reply(message)
                 if message.to == own_id:
                     self._step(message)
                 else:
-                    node.filter.count_malformed(sender, f"{message.name} for another node")
+                    node.replication.filter.count_malformed(
+                        sender, f"{message.name} for another node"
+                    )
         if payloads and node.core.role is not RaftRole.LEADER:
             # The process can also be paused after the ticks and before a heartbeat is handled.
             node.ticks.restart_if_due()
@@ -398,22 +409,22 @@ class NodeLoop:
         node = self.node
         match notice:
             case codec.HasBacklog():
-                node.follower_reports.on_report(sender, BACKLOG)
+                node.cluster.follower_reports.on_report(sender, BACKLOG)
             case codec.HasWatches():
-                node.follower_reports.on_report(sender, WATCHES)
+                node.cluster.follower_reports.on_report(sender, WATCHES)
             case codec.CaughtUp() | codec.DigestReport():
-                node.checker.on_notice(sender, notice)
+                node.services.checker.on_notice(sender, notice)
             case codec.ForwardedRequests():
                 self._serve_clients(node.forwarded.accept(sender, notice))
             case codec.ForwardedReplies():
-                node.forwarder.on_answers(notice)
+                node.serving.forwarder.on_answers(notice)
             case codec.RequestsLost():
-                node.forwarder.on_lost(notice)
+                node.serving.forwarder.on_lost(notice)
             case _:
                 assert_never(notice)
 
     def _step(self, message: Message) -> None:
-        reason = self.node.filter.why_not(message)
+        reason = self.node.replication.filter.why_not(message)
         if reason:
             self._log.debug("message dropped", type=message.name, reason=reason)
             return
@@ -427,12 +438,12 @@ class NodeLoop:
     ) -> None:
         node = self.node
         self._had_requests = True
-        node.times.arrival_s = node.times.clock()
-        quarantine, core = node.quarantine, node.core
-        refusal = node.split_guard.refusal
+        node.serving.times.arrival_s = node.serving.times.clock()
+        quarantine, core = node.services.quarantine, node.core
+        refusal = node.cluster.split_guard.refusal
         for message in messages:
             identity, received, key = message
-            frame = node.admission.admit(message, is_confirmed)
+            frame = node.serving.admission.admit(message, is_confirmed)
             if frame is None or (quarantine.is_quarantined and quarantine.refuses(identity, frame)):
                 continue
             if refusal and uses_keys(frame):
@@ -440,18 +451,18 @@ class NodeLoop:
             elif isinstance(frame, (Request, TokenRequest)):
                 if frame.may_be_forwarded and core.role is not RaftRole.LEADER:
                     # The leader checks the request again, and adds the header of a token itself.
-                    node.forwarder.add(identity, cast(Request, received), key)
+                    node.serving.forwarder.add(identity, cast(Request, received), key)
                 else:
-                    node.requests.request(identity, frame)
+                    node.serving.requests.request(identity, frame)
             elif isinstance(frame, Hello):
-                node.requests.hello(identity, frame)
+                node.serving.requests.hello(identity, frame)
             elif isinstance(frame, BackupRequest | Fetch):
-                node.backups.on_frame(identity, frame)
+                node.serving.backups.on_frame(identity, frame)
             else:
-                node.watches.on_frame(identity, frame)
+                node.services.watches.on_frame(identity, frame)
 
     def _serve_held(self) -> None:
-        held = self.node.admission.held
+        held = self.node.serving.admission.held
         if held.is_due:
             covered, is_confirmed, later = held.take()
             self._serve_clients(covered, is_confirmed)
@@ -464,7 +475,7 @@ class NodeLoop:
         node = self.node
         core, closed = node.core, node.sockets.peers.closed
         if closed:
-            node.failover.on_closed(closed)
+            node.replication.failover.on_closed(closed)
             closed.clear()
         if node.sockets.peers.opened:
             node.sockets.peers.opened.clear()
@@ -474,9 +485,9 @@ class NodeLoop:
             return
         self._known_leader = (core.leader_id, core.term)
         if core.leader_id:
-            node.requests.on_new_leader()
-            node.barrier.on_new_leader()
-            node.follower_reports.report_watches()
+            node.serving.requests.on_new_leader()
+            node.replication.barrier.on_new_leader()
+            node.cluster.follower_reports.report_watches()
 
     def _on_leadership_changed(self) -> None:
         """Handles the gain or the loss of leadership.
@@ -486,9 +497,9 @@ class NodeLoop:
         core = self.node.core
         led_term = core.term if core.role is RaftRole.LEADER else 0
         if self._last_led_term:
-            self.node.requests.give_up("the leader changed before the outcome was known")
+            self.node.serving.requests.give_up("the leader changed before the outcome was known")
         self._last_led_term = led_term
-        self.node.health.look_at_leader()  # the leadership may last less than a tick
+        self.node.monitoring.health.look_at_leader()  # the leadership may last less than a tick
 
     # The orderly stop
 
@@ -497,9 +508,11 @@ class NodeLoop:
             return
         node = self.node
         self._stop_at = self._clock() + HANDOVER_S
-        node.requests.is_stopping = True
+        node.serving.requests.is_stopping = True
         self._log.info("node stopping", state=node.core.role.value)
-        if node.core.role is RaftRole.LEADER and (successor := node.members.successor_or_none()):
+        if node.core.role is RaftRole.LEADER and (
+            successor := node.cluster.members.successor_or_none()
+        ):
             self._log.info("handing over the leadership", to=successor)
             node.core.transfer_leadership(successor)
 
@@ -508,4 +521,4 @@ class NodeLoop:
         node = self.node
         if node.core.role is not RaftRole.LEADER:
             return not node.core.has_ready()
-        return node.members.successor_or_none() is None and not node.writes.pending
+        return node.cluster.members.successor_or_none() is None and not node.serving.writes.pending

@@ -75,8 +75,8 @@ class RecentPast:
         }
 
     def _sample(self, uptime_s: float, raft: RaftStatus, details: Status) -> None:
-        latencies, passed_s = self._node.disk.latencies, uptime_s - self._sampled_s
-        requests = _Totals.of(self._node.times.by_kind.values())
+        latencies, passed_s = self._node.replication.disk.latencies, uptime_s - self._sampled_s
+        requests = _Totals.of(self._node.serving.times.by_kind.values())
         syncs = _Totals.of([latencies.histogram])
         sync_ms = syncs.mean_ms_since(self._syncs)
         if (running_s := latencies.running_s()) >= latencies.slow_s:  # the sync may never end
@@ -108,10 +108,14 @@ def histograms_of(node: Node) -> dict[str, Any]:
 
     Each histogram is a map with the `bounds` of its buckets and its `series`. A series is a list:
     the value of its label or "", the counts of the buckets, and the sum of all values."""
-    times, by_peer = node.times, node.round_trips.by_peer
+    times, by_peer = node.serving.times, node.monitoring.round_trips.by_peer
     return {
-        "etcd_disk_wal_fsync_duration_seconds": _encode([("", node.disk.latencies.histogram)]),
-        "etcd_disk_backend_commit_duration_seconds": _encode([("", node.effects.applying)]),
+        "etcd_disk_wal_fsync_duration_seconds": _encode(
+            [("", node.replication.disk.latencies.histogram)]
+        ),
+        "etcd_disk_backend_commit_duration_seconds": _encode(
+            [("", node.replication.effects.applying)]
+        ),
         "etcd_network_peer_round_trip_time_seconds": _encode(
             # A copy, because the loop can add a peer at the same time.
             (f"{node_id:x}", histogram)
@@ -141,38 +145,42 @@ def details_of(node: Node) -> dict[str, Any]:
     }
     return {
         "waits_for": node.waits_for(),
-        "bootstrap": list(node.address_book.bootstrap or ()),
-        "cluster_version": node.members.cluster_version,
+        "bootstrap": list(node.cluster.address_book.bootstrap or ()),
+        "cluster_version": node.cluster.members.cluster_version,
         "configuration": {
             "voters": sorted(configuration.voters),
             "voters_outgoing": sorted(configuration.voters_outgoing),
             "learners": sorted(configuration.learners),
         },
-        "alive": sorted(node.members.presence.alive()),  # senders within an election timeout
+        "alive": sorted(
+            node.cluster.members.presence.alive()
+        ),  # senders within an election timeout
         "silent": [
             {"node_id": node_id, "silent_s": round(silent_s, 1)}
-            for node_id, silent_s in node.health.silent().items()
+            for node_id, silent_s in node.monitoring.health.silent().items()
         ],
-        "leaderless_s": 0.0 if core.hears_leader else round(node.health.leaderless_s(), 1),
+        "leaderless_s": 0.0
+        if core.hears_leader
+        else round(node.monitoring.health.leaderless_s(), 1),
         "progress": progress,
         "log": {
             "first_index": core.first_index,
             "last_index": core.last_index,
-            "snapshot_index": node.recovered.mirror.newest.index,
-            "bytes": node.raft_log.size_bytes(),
+            "snapshot_index": node.replication.recovered.mirror.newest.index,
+            "bytes": node.replication.raft_log.size_bytes(),
         },
         "store": {
             "key_count": store.key_count,
             "revision": store.revision,
             "compacted_revision": store.compacted_revision,
             "size_bytes": store.size_bytes,
-            "used_bytes": node.quota.used_bytes,  # the part that counts against the quota
+            "used_bytes": node.services.quota.used_bytes,  # the part that counts against the quota
             "quota_bytes": node.settings.quota_bytes,
-            "leases": len(node.leases),
-            "watches": node.watches.count,
+            "leases": len(node.services.leases),
+            "watches": node.services.watches.count,
         },
         "engine_limits": list(getattr(store, "limits", ())),  # guarantees that RocksDB cannot give
-        "sync_latency_ms": node.disk.latencies.summary(),
+        "sync_latency_ms": node.replication.disk.latencies.summary(),
         "secrets": [] if security is None else [one.fingerprint for one in security.file.secrets],
         "quarantined": sorted({node_id for node_id, _ in store.quarantined}),
         "alarms": list(map(alarm_name, store.alarms)),
@@ -202,25 +210,31 @@ def _progress(node: Node) -> list[dict[str, Any]]:
 
 
 def _symptoms(node: Node, need_snapshot: Container[int]) -> Symptoms:
-    health, peers, membership = node.health, node.sockets.peers, node.members.membership
+    health, peers, membership = (
+        node.monitoring.health,
+        node.sockets.peers,
+        node.cluster.members.membership,
+    )
     listed_count = len(node.settings.initial_members)
     return Symptoms(
-        stalled_s=node.probe.stalled_s,
-        sync_running_s=round(node.disk.latencies.running_s(), 1),
+        stalled_s=node.monitoring.probe.stalled_s,
+        sync_running_s=round(node.replication.disk.latencies.running_s(), 1),
         slow_syncs_s=health.repeats.lost_s(SLOW_SYNC),
         paused_s=health.repeats.lost_s(STALLED),
-        unreached_peers=sorted(node.links.unreached_peers.items()),
-        unreached_snapshots=sorted(node.links.unreached_snapshots.items()),
+        unreached_peers=sorted(node.monitoring.links.unreached_peers.items()),
+        unreached_snapshots=sorted(node.monitoring.links.unreached_snapshots.items()),
         refused_by=sorted(peers.refusals.items()),
         unsent_snapshots=[one for one in health.unsent() if one[0] in need_snapshot],
         duplicates=peers.duplicates,
         lossy=sorted(health.lossy),
-        lost_index=node.lost_tail.durable_commit_index if node.lost_tail.is_missing else 0,
-        without_address=() if node.core.leader_id else node.address_book.without_address(),
+        lost_index=node.replication.lost_tail.durable_commit_index
+        if node.replication.lost_tail.is_missing
+        else 0,
+        without_address=() if node.core.leader_id else node.cluster.address_book.without_address(),
         listed_count=listed_count if listed_count < len(membership.configuration.voters) else 0,
-        refuses_clients=bool(node.split_guard.waits_for),
+        refuses_clients=bool(node.cluster.split_guard.waits_for),
         has_no_data=not membership.index,
-        keeps_history=not node.quota.is_compacted_automatically,
+        keeps_history=not node.services.quota.is_compacted_automatically,
         snapshot_error=health.snapshot_error,
         gateway_error=health.gateway_problem(),
         secret_error="" if node.security is None else node.security.problem,
@@ -231,27 +245,27 @@ def _counters(node: Node) -> dict[str, int]:
     """Returns all counters by flat names with dots. Dropped messages and refusals are counted by
     peer and reason."""
     counters: dict[str, int] = {
-        "loop.lag_ms_max": round(node.health.lag_s_max * 1000),
-        "elections.seen": node.health.election_count,
+        "loop.lag_ms_max": round(node.monitoring.health.lag_s_max * 1000),
+        "elections.seen": node.monitoring.health.election_count,
         "store.puts": node.store.write_counts[0],
         "store.deletes": node.store.write_counts[1],
-        "proposals.pending": len(node.writes.pending),
-        "proposals.failed": node.writes.failed_count,
-        "reads.pending": len(node.reads.pending),
-        "appends.outstanding": node.disk.outstanding,
-        "backups.sent": node.backups.sent_count,
-        "checks.clients_refused": node.quarantine.refused_count,
+        "proposals.pending": len(node.serving.writes.pending),
+        "proposals.failed": node.serving.writes.failed_count,
+        "reads.pending": len(node.serving.reads.pending),
+        "appends.outstanding": node.replication.disk.outstanding,
+        "backups.sent": node.serving.backups.sent_count,
+        "checks.clients_refused": node.services.quarantine.refused_count,
     }
-    if node.health.free_bytes is not None:
-        counters["disk.free_bytes"] = node.health.free_bytes
-    for peer, count in sorted(node.filter.malformed.items()):
+    if node.monitoring.health.free_bytes is not None:
+        counters["disk.free_bytes"] = node.monitoring.health.free_bytes
+    for peer, count in sorted(node.replication.filter.malformed.items()):
         counters[f"peers.malformed.{peer}"] = count
     _flatten("peers", node.sockets.peers.counters(), counters)
     _flatten("snapshots", node.sockets.receiver.counters(), counters)
-    _flatten("watches", node.watches.counters(), counters)
-    _flatten("checks", node.checker.counters(), counters)
+    _flatten("watches", node.services.watches.counters(), counters)
+    _flatten("checks", node.services.checker.counters(), counters)
     _flatten("clients", node.sockets.clients.counters(), counters)
-    _flatten("access", node.admission.counters(), counters)
+    _flatten("access", node.serving.admission.counters(), counters)
     _flatten("keys", node.sockets.handshakes.counters(), counters)
     return counters
 

@@ -24,7 +24,7 @@ from metastore.node.access.node_keys import HandshakeAuthenticator, NodeSecurity
 from metastore.node.membership.registration import Registrar, RegistrationRequest
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.raft.config import RandomSource
-from metastore.node.runtime.environment import Inbox, Prepare
+from metastore.node.runtime.environment import Inbox, Prepare, UserOfToken
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.disk import DiskReporter, DiskThread
 from metastore.node.storage.identity import Identity
@@ -43,7 +43,7 @@ from metastore.transport.peers.peer_transport import PeerTransport
 from metastore.transport.protocol.schema import Stamp
 from metastore.transport.snapshots.snapshot_receiver import SnapshotReceiver
 from metastore.transport.snapshots.snapshot_sender import SnapshotSender
-from metastore.transport.status_socket import StatusServer, anybody
+from metastore.transport.status_socket import StatusServer
 
 RECEIVED_FOLDER = "received"  # below the data directory; for snapshots that are being received
 
@@ -138,14 +138,18 @@ def _status_server(
     board: StatusBoard,
     handshakes: HandshakeAuthenticator,
     security: NodeSecurity | None,
+    user_of_token: UserOfToken,
 ) -> StatusServer:
+    def is_known(key: str) -> bool:
+        return security is None or security.is_node(key) or user_of_token(key) is not None
+
     return StatusServer(
         settings.binds.status,
         board.fresh_answer,
         context,
         _failure_reporter(inbox, "status"),
         handshakes.curve(STATUS_DOMAIN),
-        anybody if security is None else security.is_known,
+        is_known,
         handshakes.watch(STATUS_DOMAIN),
     )
 
@@ -158,6 +162,7 @@ def bind_sockets(
     board: StatusBoard,
     prepare: Prepare,
     security: NodeSecurity | None,
+    user_of_token: UserOfToken,
 ) -> Sockets:
     """Binds all sockets. No other node is accepted yet, because there are no members.
 
@@ -188,7 +193,9 @@ def bind_sockets(
             token_hex(16).encode() if settings.serves_only_gateway else b"",
         )
         undo.callback(clients.close)
-        status_server = _status_server(settings, context, inbox, board, handshakes, security)
+        status_server = _status_server(
+            settings, context, inbox, board, handshakes, security, user_of_token
+        )
         undo.callback(status_server.close)
         receiver = _receiver(settings, ids, context, inbox, prepare, handshakes)
         undo.callback(receiver.close)
@@ -242,8 +249,11 @@ class SystemEnvironment:
         board: StatusBoard,
         prepare: Prepare,
         security: NodeSecurity | None,
+        user_of_token: UserOfToken,
     ) -> Sockets:
-        sockets = bind_sockets(settings, identity, self._context, inbox, board, prepare, security)
+        sockets = bind_sockets(
+            settings, identity, self._context, inbox, board, prepare, security, user_of_token
+        )
         if security is not None:
             security.sockets = sockets
         return sockets

@@ -40,7 +40,7 @@ class Checked:
         self.digests: Queue[Digest] = Queue()
         self.stopping = False
         changed = {"corruption_check_ms": 100 * settings.tick_ms} | changed
-        self.checking = node.checker = ConsistencyChecker(
+        self.checking = node.services.checker = ConsistencyChecker(
             replace(settings, **changed),
             node.core,
             node.store,

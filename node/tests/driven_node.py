@@ -185,7 +185,16 @@ class Runtime(Node):
             initial_members,
             note_confirmed=lambda digest: None,
         )
-        self.mirror = self.recovered.mirror
+        # Short names for the components that most tests use.
+        self.disk = self.replication.disk
+        self.effects = self.replication.effects
+        self.snapshots = self.replication.snapshots
+        self.barrier = self.replication.barrier
+        self.members = self.cluster.members
+        self.requests = self.serving.requests
+        self.reads = self.serving.reads
+        self.writes = self.serving.writes
+        self.mirror = self.replication.recovered.mirror
         self.ticks.restart()
         self.loop = NodeLoop(self)
 
@@ -273,9 +282,9 @@ class Runtime(Node):
 
     def sent(self) -> list[Message]:
         """Returns the messages to peers since the last call."""
-        messages = [m for group in self.outbox.by_peer.values() for m in group]
-        self.outbox.by_peer.clear()
-        self.outbox.is_awaited = False
+        messages = [m for group in self.replication.outbox.by_peer.values() for m in group]
+        self.replication.outbox.by_peer.clear()
+        self.replication.outbox.is_awaited = False
         return messages
 
     def answers(self) -> list[NodeFrame]:

@@ -34,6 +34,7 @@ class Observed:
         self.now = 100.0
         self.silence: dict[int, int] = {}
         self.lossy: list[int] = []
+        self.without_address: list[int] = []
         self.core = SimpleNamespace(
             hears_leader=True,
             leader_id=1,
@@ -61,6 +62,7 @@ class Observed:
             ),
             lambda: self.now,
             self.lines,
+            without_address=lambda: self.without_address,
         )
         self.tick()
         self.lines.clear()
@@ -235,7 +237,7 @@ def test_a_peer_without_its_acknowledged_entries_is_logged_once_and_reported(
 
 
 def test_missing_voters_without_a_known_address_are_logged(node: Observed) -> None:
-    node.health.without_address = lambda: [2]
+    node.without_address = [2]
     lose_leader(node)
     node.silence = {2: 99, 3: 99}
     assert "without_address=[2]" in node.tick()[-1]

@@ -14,7 +14,7 @@ OPEN, SESSION = int(schema.Op.SESSION_OPEN), int(schema.Op.SESSION)
 
 def measured(node: Runtime) -> dict[str, tuple[int, float]]:
     """Returns the number of requests and the sum of their durations, by kind."""
-    by_kind = node.times.by_kind
+    by_kind = node.serving.times.by_kind
     return {
         kind: (sum(histogram.counts), round(histogram.total, 6))
         for kind, histogram in by_kind.items()
@@ -24,7 +24,7 @@ def measured(node: Runtime) -> dict[str, tuple[int, float]]:
 
 def arrive(node: Runtime, at_s: float, *requests: bytes) -> None:
     """Starts a turn in which these requests arrive."""
-    node.environment.now_s = node.times.arrival_s = at_s
+    node.environment.now_s = node.serving.times.arrival_s = at_s
     for number, request in enumerate(requests):
         ask(node, number, request)
 
@@ -35,7 +35,7 @@ def test_writes_are_measured_from_their_arrival_to_their_reply(alone: Runtime) -
     alone.environment.now_s = 11.0
     alone.settle()
     assert measured(alone) == {"put": (3, 2.5)}
-    per_entry = alone.times.writes_per_entry
+    per_entry = alone.serving.times.writes_per_entry
     assert (sum(per_entry.counts), per_entry.total) == (1, 3)
 
 
@@ -69,7 +69,7 @@ def test_the_session_of_a_write_is_not_counted_as_an_operation(alone: Runtime) -
 
 @pytest.mark.parametrize("level", [ReadLevel.LOCAL, ReadLevel.LINEARIZABLE])
 def test_reads_are_measured_on_each_level(alone: Runtime, level: ReadLevel) -> None:
-    alone.environment.now_s = alone.times.arrival_s = 3.0
+    alone.environment.now_s = alone.serving.times.arrival_s = 3.0
     alone.requests.request(CLIENT, envelope.Request(1, level, get()))
     if level is ReadLevel.LINEARIZABLE:
         alone.environment.now_s = 3.25

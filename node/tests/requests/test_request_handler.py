@@ -281,7 +281,7 @@ def test_a_write_that_its_entry_has_no_room_for_can_be_sent_again(
 
 
 def test_a_put_that_keeps_its_value_waits_while_the_history_is_too_large(node: Runtime) -> None:
-    node.writes.is_overflowing = lambda: True
+    node.services.quota.is_overflowing = lambda is_deleting: True
     ask(
         node,
         1,

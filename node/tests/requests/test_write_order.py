@@ -46,7 +46,7 @@ def hears_of_later_terms(node: Runtime, *, at_once: bool) -> None:
         node.step(message)
         work()
     node.settle()
-    assert node.raft_log.recover().hard_state[0] == 8
+    assert node.replication.raft_log.recover().hard_state[0] == 8
 
 
 def terms_after_each_cut(folder: Path) -> Iterator[tuple[int, int]]:

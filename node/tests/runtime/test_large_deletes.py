@@ -169,16 +169,18 @@ def test_leases_lose_no_time_during_a_delete(deleting: Runtime) -> None:
     node.environment.now_s += 60
     node.turn()
     node.environment.now_s += 9
-    assert node.leases.expired(9) == []
+    assert node.services.leases.expired(9) == []
     node.environment.now_s += 1
-    assert node.leases.expired(9) == [7]
+    assert node.services.leases.expired(9) == [7]
 
 
 def test_a_node_does_not_end_its_watches_because_a_delete_takes_long(deleting: Runtime) -> None:
-    deleting.watches.on_frame(b"client", WatchRequest(1, b"a", b"", 0, WatchFlag.CURRENT, 1))
+    deleting.services.watches.on_frame(
+        b"client", WatchRequest(1, b"a", b"", 0, WatchFlag.CURRENT, 1)
+    )
     for _ in range(10 * ELECTION_TICKS):
-        deleting.staleness.on_tick()
-    assert deleting.watches.count == 1
+        deleting.services.staleness.on_tick()
+    assert deleting.services.watches.count == 1
 
 
 @pytest.mark.parametrize("kind", ["saved", "received"])

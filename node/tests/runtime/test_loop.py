@@ -74,7 +74,7 @@ def test_a_store_that_cannot_be_read_stops_the_node_with_the_same_error(
 def test_a_message_with_an_implausibly_high_term_does_not_reach_the_core(node: Runtime) -> None:
     highest = node.core.term + TERM_LEAP_MAX
     node.receive(*(RequestVote(sender=2, to=1, term=term) for term in (highest + 1, highest)))
-    assert (node.core.term, node.filter.malformed) == (highest, {2: 1})
+    assert (node.core.term, node.replication.filter.malformed) == (highest, {2: 1})
 
 
 def test_received_requests_are_proposed_before_the_proposals_of_the_node_itself(
@@ -128,7 +128,9 @@ def test_objects_are_excluded_from_garbage_collection_after_a_snapshot_is_saved(
 def test_a_peer_is_reported_as_unreachable_if_an_append_to_it_was_not_sent(node: Runtime) -> None:
     reported = list[int]()  # H1
     node.core.report_unreachable = reported.append
-    node.outbox.add(AppendEntries(sender=1, to=2, term=1, prev_log_index=0, prev_log_term=0))
+    node.replication.outbox.add(
+        AppendEntries(sender=1, to=2, term=1, prev_log_index=0, prev_log_term=0)
+    )
     Node.send_messages(node)
     assert reported == [2]
 
@@ -167,7 +169,7 @@ def test_a_node_counts_the_ticks_of_a_pause_before_it_reads_a_heartbeat(node: Ru
 def test_a_peer_that_reports_a_backlog_is_unfit_to_lead(node: Runtime) -> None:
     node.sockets.payloads.append((2, encode_notice(HasBacklog())))
     node.loop.turn()
-    assert list(node._unfit()) == [2]
+    assert list(node.cluster._unfit()) == [2]
 
 
 def test_a_node_alone_registers_the_ports_that_the_system_chose(tmp_path: Path) -> None:
@@ -175,5 +177,7 @@ def test_a_node_alone_registers_the_ports_that_the_system_chose(tmp_path: Path) 
     node: Any = bench.node
     del node.sockets.clients.reply  # the registration needs real replies
     bench.loop.begin()
-    bench.run_until(lambda: node.members.membership.members[0].addresses == node.sockets.bound)
+    bench.run_until(
+        lambda: node.cluster.members.membership.members[0].addresses == node.sockets.bound
+    )
     bench.loop.end()

@@ -67,7 +67,7 @@ def test_a_restarted_node_restores_its_leases_with_their_remaining_time(
     assert saved.get(timeout=30) is None
     first.loop.end()
     again = Bench(tmp_path, is_started=False)
-    assert again.node.leases.remaining_s(7) == 50
+    assert again.node.services.leases.remaining_s(7) == 50
     again.loop.end()
 
 
@@ -97,7 +97,7 @@ def test_a_quarantined_node_cancels_its_watches_and_refuses_new_ones_until_the_q
 def test_the_garbage_collector_leaves_out_the_state_of_an_installed_snapshot(bench: Bench) -> None:
     """The collector would visit every key while all threads wait."""
     gc.unfreeze()
-    bench.node.on_installed(bench.node.members.membership.encode())
+    bench.node.on_installed(bench.node.cluster.members.membership.encode())
     try:
         assert gc.get_freeze_count() > 0
     finally:

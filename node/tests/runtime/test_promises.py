@@ -82,10 +82,10 @@ def test_a_commit_index_that_was_not_written_never_replaces_a_later_vote(
     node.step(append([], commit=2, prev=2))
     node.step(RequestVote(sender=3, to=1, term=9, last_log_index=9, last_log_term=2, forced=True))
     node.settle()
-    assert node.raft_log.recover().hard_state == (9, 3, 2)
+    assert node.replication.raft_log.recover().hard_state == (9, 3, 2)
     node.step(replace(append([normal(3)], commit=2, prev=2), term=9))
     node.settle()
-    assert node.raft_log.recover().hard_state == (9, 3, 2)
+    assert node.replication.raft_log.recover().hard_state == (9, 3, 2)
 
 
 def test_a_single_voter_commits_and_answers_only_after_its_own_sync(

@@ -33,9 +33,9 @@ ELECTIONS: Sequence[Message] = (
 def after_the_loss(make_runtime: MakeRuntime, voters: Sequence[int] = (1, 2, 3)) -> Runtime:
     """Returns a node that has entry 2. Entries 3 and 4 were committed but are lost."""
     node = make_runtime(voters)
-    node.raft_log.append([normal(2, put(b"a"))], (2, 0, COMMITTED), None)
-    node.raft_log.sync()
-    node.raft_log.close()
+    node.replication.raft_log.append([normal(2, put(b"a"))], (2, 0, COMMITTED), None)
+    node.replication.raft_log.sync()
+    node.replication.raft_log.close()
     node.store.close()
     return make_runtime(voters)
 
@@ -52,7 +52,7 @@ def test_a_node_with_lost_entries_refuses_vote_requests_and_requests_to_lead(
     node.receive(message)  # A4
     node.settle()
     assert node.sent() == []
-    node.filter._lost_tail = LostTail(node.core, 0)
+    node.replication.filter._lost_tail = LostTail(node.core, 0)
     node.receive(message)
     node.settle()
     assert node.sent(), "a node with a complete log reacts to the same message"
@@ -69,13 +69,13 @@ def test_a_node_takes_part_in_elections_again_after_it_has_committed_the_lost_en
     sent: list[Entry] = [normal(3, put(b"b")), normal(4, put(b"c"))]
     node.receive(append(sent, commit=3, prev=2))
     node.settle()
-    assert node.lost_tail.is_missing, (
+    assert node.replication.lost_tail.is_missing, (
         "it has the entries, but nobody has said that they are the right ones"
     )
     node.receive(append([], commit=4, prev=4))
     node.settle()
-    assert not node.lost_tail.is_missing
-    assert not any(node.lost_tail.refuses(message) for message in ELECTIONS)
+    assert not node.replication.lost_tail.is_missing
+    assert not any(node.replication.lost_tail.refuses(message) for message in ELECTIONS)
     node.pass_ticks(2 * ELECTION_TICKS)
     assert node.core.role is RaftRole.PRE_CANDIDATE
 
@@ -85,7 +85,7 @@ def test_the_commit_index_of_lost_entries_is_kept_over_a_restart(
 ) -> None:
     node.step(replace(append([normal(3, put(b"b"))], commit=2, prev=2), term=3))
     node.settle()
-    node.raft_log.close()
+    node.replication.raft_log.close()
     found = WriteAheadLog(tmp_path / "wal").recover()
     assert found.hard_state[0] == 3, "term, vote and commit index were written anew"
     assert found.durable_commit_index == COMMITTED
@@ -94,12 +94,15 @@ def test_the_commit_index_of_lost_entries_is_kept_over_a_restart(
 def test_a_sole_voter_continues_without_its_lost_entries(make_runtime: MakeRuntime) -> None:
     """No other node could send the missing entries."""
     node = after_the_loss(make_runtime, (1,))
-    assert not node.lost_tail.is_missing
+    assert not node.replication.lost_tail.is_missing
 
 
 @pytest.mark.parametrize("message", ELECTIONS)
 def test_a_node_without_a_log_does_not_vote(make_runtime: MakeRuntime, message: Message) -> None:
-    assert make_runtime(None).filter.why_not(message) == "a node without a log does not vote"
+    assert (
+        make_runtime(None).replication.filter.why_not(message)
+        == "a node without a log does not vote"
+    )
 
 
 def test_a_node_without_a_log_serves_no_local_reads(make_runtime: MakeRuntime) -> None:
@@ -111,5 +114,5 @@ def test_a_node_without_a_log_serves_no_local_reads(make_runtime: MakeRuntime) -
 
 def test_a_single_node_starts_an_election_immediately(make_runtime: MakeRuntime) -> None:
     node = make_runtime((1,))
-    node.leader_search.begin()
+    node.cluster.leader_search.begin()
     assert node.core.role is not RaftRole.FOLLOWER

@@ -19,8 +19,8 @@ from metastore.transport.protocol.member_ops import ChangeKind, member_change
 @pytest.fixture
 def bench(tmp_path: Path) -> Iterator[Bench]:
     bench = Bench(tmp_path)
-    bench.node.registrar.close()  # the bench sends it no replies
-    bench.node.readiness.on_registered()
+    bench.node.cluster.registrar.close()  # the bench sends it no replies
+    bench.node.monitoring.readiness.on_registered()
     idle(bench, 1)
     yield bench
     bench.loop.end()
@@ -63,7 +63,7 @@ def test_an_idle_sole_node_has_few_turns_and_loses_no_tick(bench: Bench) -> None
     assert idle(bench, 60) <= 40
     assert abs(bench.node.ticks.count - ticks - 600) <= 20
     assert not any(isinstance(frame, Canceled) for frame in bench.environment.replies)
-    assert bench.node.health.lag_s_max < 0.1
+    assert bench.node.monitoring.health.lag_s_max < 0.1
 
 
 def test_a_lease_of_an_idle_sole_node_expires_on_time(bench: Bench) -> None:

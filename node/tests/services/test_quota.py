@@ -31,9 +31,9 @@ def test_only_large_writes_are_refused_until_a_history_above_the_quota_is_delete
     assert results(node) == [4]
 
     for _ in range(2):
-        node.leader_tasks.on_tick()
+        node.services.leader_tasks.on_tick()
         node.settle()
-        node.continue_work(is_idle=True)
+        node.services.continue_work(is_idle=True)
     ask(node, 5, LARGE)
     node.settle()
     assert results(node) == [5]
@@ -52,7 +52,7 @@ def test_the_reserve_of_a_full_store_has_an_end(
         ask(node, 1, schema.encode_request([schema.txn([], operations)]))
         for _ in range(2):
             node.settle()
-            node.leader_tasks.on_tick()
+            node.services.leader_tasks.on_tick()
         return isinstance(node.answers()[0], envelope.Results)
 
     code, flag = int(schema.Op.EXTENDED_PUT), int(schema.Flag.RESERVE)

@@ -168,7 +168,7 @@ class StandingCheckers:
     def _check_deadlines(self, node: SimulatedNode) -> None:
         """Checks that the node would end no lease of a client early if it became the leader."""
         store = node.real.store
-        for lease, left_s in node.real.leases.times_left():
+        for lease, left_s in node.real.services.leases.times_left():
             renewed_s = self._committed_s.get(store.lease_renewed_at(lease))
             if renewed_s is None:
                 continue

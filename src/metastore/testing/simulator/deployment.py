@@ -156,7 +156,7 @@ class Deployment:
         return all(
             machine.loop is not None
             and not machine.real.waits_for()
-            and len(machine.real.members.membership.voter_ids) == len(machines)
+            and len(machine.real.cluster.members.membership.voter_ids) == len(machines)
             and _keys(machine) == _keys(machines[0])
             for machine in machines
         )
@@ -214,7 +214,7 @@ class Deployment:
         running = [machine for machine in machines if machine.loop is not None]
         if not running:
             raise Violation("the stores have stopped each other")
-        lists = [machine.real.members.membership for machine in running]
+        lists = [machine.real.cluster.members.membership for machine in running]
         kept = max(lists, key=lambda membership: len(membership.active_ids))
         peers = [member.peer for member in kept.members if member.node_id in kept.active_ids]
         for machine in machines:

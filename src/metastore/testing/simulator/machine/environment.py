@@ -29,7 +29,7 @@ from metastore.node.membership.registration import (
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.raft.config import RandomSource
 from metastore.node.raft.messages import StorageAppend
-from metastore.node.runtime.environment import Inbox, Prepare
+from metastore.node.runtime.environment import Inbox, Prepare, UserOfToken
 from metastore.node.runtime.system_environment import RECEIVED_FOLDER
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.disk import (
@@ -433,6 +433,7 @@ class SimulatedEnvironment:
         board: StatusBoard,
         prepare: Prepare,
         security: NodeSecurity | None,
+        user_of_token: UserOfToken,
     ) -> SimulatedSockets:
         ids = (identity.cluster_id, identity.node_id, identity.directory_id, identity.incarnation)
         networks, process, disk = self._networks, self._process, self._disk

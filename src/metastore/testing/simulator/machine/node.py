@@ -231,8 +231,8 @@ class SimulatedNode:
             # A turn takes no simulated time, so the node would never stop in the middle of a
             # backlog. Without any time, it applies one group of entries per turn, or
             # deletes one key.
-            loop.node.effects.applying_s_per_turn = 0.0
-            loop.node.effects.slice_keys = 1
+            loop.node.replication.effects.applying_s_per_turn = 0.0
+            loop.node.replication.effects.slice_keys = 1
         self.identity = structs.replace(self.identity, has_log=not loop.node.is_enrolling)
         self.loop = loop
         loop.begin()
@@ -255,7 +255,7 @@ class SimulatedNode:
         self._turn_is_due = False
         loop.turn()
         self._watchers.on_turn(self)
-        if loop.enrolled is not None and not loop.node.requests.is_stopping:
+        if loop.enrolled is not None and not loop.node.serving.requests.is_stopping:
             loop.end()
             self._die()
             self._start_process(partial(self._begin, loop.enrolled))

@@ -1,6 +1,6 @@
 """A node that was away for long must not delay the others while it catches up."""
 
-from metastore.node.runtime.node import APPEND_BYTES_MAX, INFLIGHT_BYTES_MAX
+from metastore.node.runtime.parts.replication import APPEND_BYTES_MAX, INFLIGHT_BYTES_MAX
 from metastore.testing import SimulatedCluster
 
 MIB = 1 << 20

@@ -94,7 +94,7 @@ def test_the_last_messages_of_a_killed_leader_delay_nothing(play: Play) -> None:
     network = play.cluster.network
     network.delay_s_min = network.delay_s_max = 0.005
     play.leader.real.core.beat()
-    play.leader.real.effects.carry_out_some()
+    play.leader.real.replication.effects.carry_out_some()
     play.leader.real.send_messages()
     network.delay_s_min, network.delay_s_max = 0.001, 0.003
     play.leader.kill()
@@ -121,7 +121,7 @@ def test_a_client_asks_no_node_again_and_again_while_there_is_no_leader(play: Pl
     victim, survivor = play.others
     play.leader.kill()
     victim.kill()
-    requests = survivor.real.requests
+    requests = survivor.real.serving.requests
     with patch.object(requests, "hello", wraps=requests.hello) as hello:
         play.simulation.after(3.0, victim.start, "start")
         client.put("key", "after", timeout_s=10)

@@ -24,14 +24,18 @@ def without_data(cluster: SimulatedNodes) -> set[int]:
     nodes = cluster.nodes.values()
     if any(node.loop is None for node in nodes):
         return set(cluster.nodes)
-    lists = [node.real.members.membership for node in nodes if node.real.members.membership.index]
+    lists = [
+        node.real.cluster.members.membership
+        for node in nodes
+        if node.real.cluster.members.membership.index
+    ]
     return {
         node.node_id
         for node in nodes
-        for known in lists or [node.real.members.membership]
+        for known in lists or [node.real.cluster.members.membership]
         if node.node_id not in known.configuration.voters
         or known.get(node.node_id).directory_id != node.directory_id
-        or not node.real.members.membership.index
+        or not node.real.cluster.members.membership.index
     }
 
 
@@ -55,7 +59,7 @@ def partition_at_random(cluster: SimulatedNodes, rng: random.Random) -> None:
 
 
 def bootstraps(cluster: SimulatedNodes) -> set[object]:
-    return {node.real.address_book.bootstrap for node in cluster.running()} - {None}
+    return {node.real.cluster.address_book.bootstrap for node in cluster.running()} - {None}
 
 
 @pytest.mark.parametrize("seed", SEEDS)

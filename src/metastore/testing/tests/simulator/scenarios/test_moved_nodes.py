@@ -49,7 +49,9 @@ def test_a_node_without_a_log_learns_the_new_address_of_a_leader_that_it_hears()
     # As with `open`, the settings of the new node already contain the next address of the leader.
     moved = replace(member_of(MOVED_TO), node_id=1)
     new.settings = replace(new.settings, join=(*new.settings.join, moved.client))
-    assert simulation.run_until(lambda: bool(new.loop and new.real.address_book.leader_members), 30)
+    assert simulation.run_until(
+        lambda: bool(new.loop and new.real.cluster.address_book.leader_members), 30
+    )
     assert not new.real.core.last_index
     leader.kill()
     address = str(moved.addresses)

@@ -42,7 +42,9 @@ def shrunk_to_the_first(size: int) -> Deployment:
         change = member_ops.member_change([ChangeById(ChangeKind.REMOVE, number)])
         frame = envelope.encode_request_frame(1, 0, schema.encode_request([change]))
         leader.sockets.clients.arrive(b"operator", [frame])
-        deployment.simulation.run_until(lambda n=number: n in leader.members.membership.removed, 5)
+        deployment.simulation.run_until(
+            lambda n=number: n in leader.cluster.members.membership.removed, 5
+        )
         deployment.machines[number].wipe()
     assert leader.core.is_sole_voter
     assert serving_after(1.0, deployment) == [1]
@@ -60,8 +62,10 @@ def test_a_store_that_grows_pauses_until_its_second_member_votes() -> None:
     assert not serving_after(10.0, deployment)
     assert "(2 of 3); not yet in this store: 10.0.0.2:7001, 10.0.0.3" in first.real.waits_for()
     deployment.start(3)
-    assert deployment.simulation.run_until(lambda: not first.real.split_guard.waits_for, 30.0)
-    assert first.real.members.membership.voter_ids == {1, 3}
+    assert deployment.simulation.run_until(
+        lambda: not first.real.cluster.split_guard.waits_for, 30.0
+    )
+    assert first.real.cluster.members.membership.voter_ids == {1, 3}
     assert deployment.write() == [1]
 
 
@@ -88,7 +92,7 @@ def test_an_empty_node_that_has_accepted_a_place_joins_no_other_store() -> None:
     first, empty = deployment.start(1), deployment.start(3)
 
     def is_admitted() -> bool:
-        return first.loop is not None and 3 in first.real.members.membership.active_ids
+        return first.loop is not None and 3 in first.real.cluster.members.membership.active_ids
 
     assert deployment.simulation.run_until(is_admitted, 30.0)
     assert not empty.real.core.last_index
@@ -192,7 +196,9 @@ def test_a_disk_that_has_moved_continues_as_the_member() -> None:
     deployment.machines[3].kill()
     moved = start_copy(deployment, 3)
     deployment.wait("it is ready", lambda: moved.loop is not None and not moved.real.waits_for())
-    assert deployment.machines[1].real.members.membership.get(3).peer == member_of(SPARE).peer
+    assert (
+        deployment.machines[1].real.cluster.members.membership.get(3).peer == member_of(SPARE).peer
+    )
 
 
 def test_a_store_with_data_of_its_own_refuses_the_setting_join() -> None:

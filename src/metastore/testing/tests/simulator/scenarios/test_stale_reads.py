@@ -64,7 +64,9 @@ def test_a_reply_to_a_forwarded_read_request_does_not_confirm_another_read(
     play = Play(seed)
     former, (successor, ignorant) = play.leader, play.others
     # Both nodes must have made equally many requests, and the former leader has made one already.
-    ignorant.real.barrier._request_count = former.real.barrier._request_count
+    ignorant.real.replication.barrier._request_count = (
+        former.real.replication.barrier._request_count
+    )
     play.cluster.links.cut(successor.node_id, ignorant.node_id)
     former.real.core.transfer_leadership(successor.node_id)
     play.wait(lambda: _leads(successor) and former.real.core.leader_id == successor.node_id, 1.0)

@@ -1,0 +1,96 @@
+"""The components that know the members of the cluster, and the place of this node among them."""
+
+from collections.abc import Callable, Collection
+
+from metastore.node.membership.address_book import AddressBook
+from metastore.node.membership.follower_reports import FollowerReports
+from metastore.node.membership.manager import MembershipManager
+from metastore.node.membership.split_guard import SplitGuard
+from metastore.node.raft.node import RaftCore
+from metastore.node.replies import Replies
+from metastore.node.runtime.environment import AllSockets
+from metastore.node.runtime.leader_search import (
+    LeaderSearch,
+    make_applicant_handler,
+    make_registrar,
+)
+from metastore.node.runtime.member_connections import MemberConnections
+from metastore.node.runtime.resources import Resources
+from metastore.transport.addresses import NodeAddress
+
+
+class ClusterParts:
+    """The member list, its changes, and the connections that depend on it."""
+
+    def __init__(
+        self,
+        resources: Resources,
+        core: RaftCore,
+        address_book: AddressBook,
+        sockets: AllSockets,
+        replies: Replies,
+        *,
+        note_confirmed: Callable[[int], None],
+        has_watches: Callable[[], bool],
+        is_disk_hanging: Callable[[], bool],
+    ) -> None:
+        """`note_confirmed` durably stores `Identity.confirmed_list`."""
+        settings, store = resources.settings, resources.store
+        timeout_ticks = settings.election_timeout_ticks
+        self._resources = resources
+        self._is_disk_hanging = is_disk_hanging
+        self.address_book = address_book
+        self.own_addresses = NodeAddress(*sockets.with_ports(settings.own_member.addresses))
+        self.registrar = make_registrar(resources, address_book, sockets)
+        self.leader_search = LeaderSearch(
+            core, address_book, self.registrar, sockets.peers, store, timeout_ticks
+        )
+        self.follower_reports = FollowerReports(
+            core, store, has_watches, sockets.peers.send, timeout_ticks
+        )
+        self.connections = MemberConnections(
+            address_book,
+            sockets,
+            resources.status_board.show_members,
+            is_isolated=lambda: self.split_guard.may_be_copy,
+        )
+        self.members = MembershipManager(
+            core,
+            settings.cluster_id,
+            address_book.membership,
+            replies,
+            self.connections,
+            election_timeout_ticks=timeout_ticks,
+            own_peer=self.own_addresses.peer,
+            answer_probe=lambda probe: self.split_guard.answer(probe),
+            on_applicant=make_applicant_handler(resources, address_book, sockets),
+            why_not_admit=lambda: self.split_guard.why_not_admit(),
+            unfit=self._unfit,
+            logger=resources.log,
+        )
+        self.split_guard: SplitGuard = SplitGuard(
+            settings,
+            resources.identity,
+            core,
+            store,
+            address_book,
+            self.members.presence,
+            send_probe=self.registrar.probe,
+            note_confirmed=note_confirmed,
+            logger=resources.log,
+        )
+        self.connections.follow(address_book.membership)
+
+    def _unfit(self) -> Collection[int]:
+        """Returns the nodes that must not lead: quarantined ones, those that still apply old
+        entries, and this one if its disk hangs."""
+        unfit = [node_id for node_id, _ in self._resources.store.quarantined]
+        unfit += self.follower_reports.nodes_with_backlog()
+        if self._is_disk_hanging():
+            unfit.append(self._resources.settings.node_id)
+        return unfit
+
+    def on_tick(self) -> None:
+        self.follower_reports.on_tick()
+        self.members.on_tick()
+        self.split_guard.on_tick()

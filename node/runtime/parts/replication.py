@@ -1,0 +1,92 @@
+"""The components that keep the log of this node in step with the logs of its peers."""
+
+from metastore.engines.durable_log import DurableLog
+from metastore.node.logs import core_tracer
+from metastore.node.raft.config import RaftConfig
+from metastore.node.raft.node import RaftCore
+from metastore.node.read_barrier import ReadBarrier
+from metastore.node.runtime.effects import EffectListener, Effects, Outbox
+from metastore.node.runtime.resources import Resources
+from metastore.node.runtime.voting_rules import (
+    Failover,
+    LostTail,
+    MessageFilter,
+)
+from metastore.node.settings.values import NODE_ID_MAX
+from metastore.node.storage.promise_file import PromiseFile
+from metastore.node.storage.recovery import Recovered
+from metastore.node.storage.snapshots import SnapshotManager
+from metastore.node.ticks import Ticks
+
+APPEND_BYTES_MAX = 1 << 20
+COMMITTED_BYTES_MAX = 256 << 10  # that the core returns at once
+UNCOMMITTED_BYTES_MAX = 256 << 20
+INFLIGHT_COUNT_MAX = 256
+INFLIGHT_BYTES_MAX = 4 << 20  # to one peer; a turn that sends more delays all clients
+
+
+class ReplicationParts:
+    """The Raft core, and the components that feed it or carry out its work."""
+
+    def __init__(
+        self,
+        resources: Resources,
+        raft_log: DurableLog,
+        recovered: Recovered,
+        promise: PromiseFile,
+        listener: EffectListener,
+    ) -> None:
+        settings, store, environment = resources.settings, resources.store, resources.environment
+        self.raft_log = raft_log
+        self.recovered = recovered
+        self._promise = promise
+        self.core = core = RaftCore(_raft_config(resources, recovered, promise))
+        self.ticks = Ticks(environment.boottime_clock, settings.tick_ms / 1000)
+        self.disk = environment.make_disk(raft_log, resources.inbox.put, settings)
+        self.snapshots = SnapshotManager(
+            settings, store, recovered.mirror, resources.inbox.put, environment.files
+        )
+        self.outbox = Outbox()
+        self.effects = Effects(
+            core,
+            store,
+            recovered,
+            self.disk,
+            self.outbox,
+            self.snapshots,
+            listener,
+            environment.clock,
+        )
+        identity = resources.identity
+        context_prefix = b"%x/%d/" % (identity.directory_id, identity.incarnation)
+        self.barrier = ReadBarrier(core, store, self.ticks, context_prefix)
+        self.lost_tail = LostTail(core, recovered.durable_commit_index)
+        self.filter = MessageFilter(core, self.lost_tail, resources.log)
+        self.failover = Failover(core, environment.boottime_clock)
+
+    def on_check(self) -> None:
+        self._promise.on_tick(self.ticks.count)
+
+
+def _raft_config(resources: Resources, recovered: Recovered, promise: PromiseFile) -> RaftConfig:
+    settings = resources.settings
+    return RaftConfig(
+        id=settings.node_id or NODE_ID_MAX,  # no peer is accepted until there is an id
+        election_timeout_ticks=settings.election_timeout_ticks,
+        heartbeat_ticks=settings.heartbeat_ticks,
+        tick_ms=settings.tick_ms,
+        promised_ticks=promise.former_ticks,
+        storage=recovered.mirror,
+        random=resources.environment.rng,
+        applied=recovered.last_applied,
+        async_storage_writes=True,
+        max_append_bytes=APPEND_BYTES_MAX,
+        max_committed_bytes_per_ready=COMMITTED_BYTES_MAX,
+        max_uncommitted_bytes=UNCOMMITTED_BYTES_MAX,
+        max_inflight_count=INFLIGHT_COUNT_MAX,
+        max_inflight_bytes=INFLIGHT_BYTES_MAX,
+        disable_proposal_forwarding=True,
+        step_down_on_removal=True,
+        is_synced=settings.sync == "always",
+        tracer=core_tracer(resources.log, settings.log_level),
+    )

@@ -1,0 +1,90 @@
+"""The components that follow the applied state."""
+
+from collections.abc import Callable
+
+from metastore.node.consistency.checker import ConsistencyChecker
+from metastore.node.replies import Replies
+from metastore.node.requests.request_handler import Quarantine
+from metastore.node.runtime.environment import AllSockets
+from metastore.node.runtime.parts.cluster import ClusterParts
+from metastore.node.runtime.parts.replication import ReplicationParts
+from metastore.node.runtime.resources import Resources
+from metastore.node.services.leader_tasks import LeaderTasks
+from metastore.node.services.lease_clock import Downtime, LeaseClock
+from metastore.node.services.quota import Quota
+from metastore.node.services.staleness import Staleness
+from metastore.node.services.watch_service import WatchService
+
+PROGRESS_MS = 5_000  # time between two progress reports to a watch without events
+
+
+class ServiceParts:
+    """Leases, compaction, watches, and the comparison of the replicas."""
+
+    def __init__(
+        self,
+        resources: Resources,
+        replication: ReplicationParts,
+        cluster: ClusterParts,
+        sockets: AllSockets,
+        replies: Replies,
+        *,
+        propose_waiting: Callable[[], None],
+    ) -> None:
+        """`propose_waiting` proposes the writes of clients that wait in this leader."""
+        settings, store, environment = resources.settings, resources.store, resources.environment
+        core = replication.core
+        self._snapshots = replication.snapshots
+        self.quota = Quota(
+            store,
+            quota_bytes=settings.quota_bytes,
+            auto_compact_revisions=settings.auto_compact_revisions,
+            auto_compact_ms=settings.auto_compact_ms,
+            tick_ms=settings.tick_ms,
+        )
+        self.downtime = Downtime(core, store, environment.stamp)
+        self.leases = LeaseClock(store, environment.clock)
+        self.leases.restart()
+        store.set_lease_clock(self.leases.remaining_s)
+        self.leader_tasks = LeaderTasks(
+            core,
+            store,
+            self.leases,
+            self.quota,
+            propose_waiting=propose_waiting,
+            stamp=environment.stamp,
+        )
+        self.watches = WatchService(
+            store,
+            sockets.clients.reply,
+            cluster.follower_reports.on_watch,
+            progress_ticks=max(1, PROGRESS_MS // settings.tick_ms),
+        )
+        self.staleness = Staleness(core, store, replication.barrier, self.watches)
+        self.checker = ConsistencyChecker(
+            settings,
+            core,
+            store,
+            cluster.members,
+            replies,
+            send=sockets.peers.send,
+            report=resources.inbox.put,
+            logger=resources.log,
+        )
+        directory_id = resources.identity.directory_id
+        self.quarantine = Quarantine(core, store, directory_id, replies, resources.log)
+        self.quarantine.update()
+
+    def on_tick(self, *, is_stopping: bool) -> None:
+        self.leader_tasks.on_tick(is_stopping=is_stopping)
+        if self.leader_tasks.is_behind and self.leader_tasks.is_overflowing():
+            self._snapshots.hurry()  # the store deletes no old versions during a snapshot
+        self.checker.on_tick(is_stopping=is_stopping)
+        self.staleness.on_tick()
+        self.watches.tick()
+
+    def continue_work(self, *, is_idle: bool) -> bool:
+        """Continues slow watches and the compaction. Returns whether work is left for now."""
+        has_slow_watches = self.watches.flush()
+        self.leader_tasks.compact_a_little(is_idle=is_idle)
+        return has_slow_watches or self.leader_tasks.has_more

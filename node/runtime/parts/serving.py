@@ -1,0 +1,126 @@
+"""The components that handle the frames of clients."""
+
+import struct
+
+from metastore.node.access.admission import HeldFrames, RequestAdmission
+from metastore.node.access.strangers import with_own_directory
+from metastore.node.forwarding.forwarder import Forwarder
+from metastore.node.member_record import Membership
+from metastore.node.replies import Replies, RequestTimes
+from metastore.node.requests.backups import Backups
+from metastore.node.requests.early_renewals import EarlyRenewals
+from metastore.node.requests.read_requests import ReadRequests
+from metastore.node.requests.request_handler import RequestHandler
+from metastore.node.requests.write_requests import WriteRequests
+from metastore.node.runtime.environment import AllSockets
+from metastore.node.runtime.parts.cluster import ClusterParts
+from metastore.node.runtime.parts.replication import ReplicationParts
+from metastore.node.runtime.parts.services import ServiceParts
+from metastore.node.runtime.resources import Resources
+
+
+class ServingParts:
+    """The admission of frames, and the reads, writes and backups that they request."""
+
+    def __init__(
+        self,
+        resources: Resources,
+        replication: ReplicationParts,
+        cluster: ClusterParts,
+        services: ServiceParts,
+        sockets: AllSockets,
+        replies: Replies,
+    ) -> None:
+        core, store, identity = replication.core, resources.store, resources.identity
+        self.times = RequestTimes(resources.environment.clock)
+        self.writes = WriteRequests(
+            core,
+            store,
+            replication.disk,
+            cluster.members,
+            replies,
+            times=self.times,
+            quota=services.quota,
+            downtime=services.downtime,
+            is_overflowing=services.leader_tasks.is_overflowing,
+        )
+        self.renewals = EarlyRenewals(core, store, self.writes.reply_early)
+        self.reads = ReadRequests(
+            core,
+            store,
+            cluster.members,
+            replication.ticks,
+            replies,
+            self.times,
+            barrier=replication.barrier,
+            unsent_bytes=sockets.clients.unsent_bytes,
+            is_held=services.downtime.is_uncounted,
+            report=resources.inbox.put,
+        )
+        self.requests = RequestHandler(
+            core,
+            self.reads,
+            self.writes,
+            cluster.members,
+            cluster.address_book,
+            services.checker,
+            replies,
+            times=self.times,
+            split_guard=cluster.split_guard,
+            own_addresses=cluster.own_addresses,
+        )
+        self.backups = Backups(
+            store,
+            replication.snapshots.save_now,
+            replies.add,
+            resources.inbox.put,
+            tick_ms=resources.check_ms,
+        )
+        self.admission = _make_admission(resources, replication, cluster, services, replies)
+        instance_id = struct.pack(">QQ", identity.directory_id, identity.incarnation)
+        self.forwarder = Forwarder(
+            core, instance_id, replies, sockets.peers.send, resources.settings.heartbeat_ticks
+        )
+
+    def on_tick(self) -> None:
+        self.admission.held.on_tick()
+        self.forwarder.on_tick()
+        self.requests.on_tick()
+
+    def on_check(self) -> None:
+        self.backups.tick()
+        self.admission.tick()
+
+    @property
+    def has_more(self) -> bool:
+        """Whether frames or writes that had to wait can continue now."""
+        return self.admission.held.is_due or self.writes.has_more
+
+
+def _make_admission(
+    resources: Resources,
+    replication: ReplicationParts,
+    cluster: ClusterParts,
+    services: ServiceParts,
+    replies: Replies,
+) -> RequestAdmission:
+    settings, identity, security = resources.settings, resources.identity, resources.security
+
+    def membership() -> Membership:
+        return with_own_directory(
+            cluster.members.membership, identity.node_id, identity.directory_id
+        )
+
+    return RequestAdmission(
+        None if security is None else security.is_node,
+        resources.store,
+        HeldFrames(
+            replication.core, replication.barrier, lambda: services.quarantine.is_quarantined
+        ),
+        replies,
+        connections_max=settings.connections_max,
+        tick_ms=resources.check_ms,
+        has_watches=services.watches.has_watches,
+        logger=resources.log,
+        membership=membership if settings.serves_only_gateway else None,
+    )

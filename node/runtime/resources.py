@@ -1,0 +1,35 @@
+"""What all groups of components use."""
+
+from msgspec import Struct
+
+from metastore.engines.store import Store
+from metastore.node.access.node_keys import NodeSecurity
+from metastore.node.logs import Logger
+from metastore.node.monitoring.status_board import StatusBoard
+from metastore.node.runtime.environment import Environment, Inbox
+from metastore.node.settings.schema import Settings
+from metastore.node.storage.identity import Identity
+
+CHECK_MS = 500  # time between two checks of components whose limits are seconds or minutes
+
+
+class Resources(Struct, frozen=True, kw_only=True):
+    """The parts of a node that exist before its Raft core."""
+
+    settings: Settings
+    identity: Identity
+    environment: Environment
+    log: Logger
+    security: NodeSecurity | None
+    store: Store
+    inbox: Inbox
+    status_board: StatusBoard
+
+    @property
+    def ticks_per_check(self) -> int:
+        return max(1, CHECK_MS // self.settings.tick_ms)
+
+    @property
+    def check_ms(self) -> int:
+        """The time between two calls of `on_check`: about CHECK_MS, in whole ticks."""
+        return self.ticks_per_check * self.settings.tick_ms
