@@ -43,24 +43,28 @@ _DELETED_AT_ONCE = 10_000
 
 
 class LocalCluster(Nodes):
-    """A cluster of `nodes` real nodes with the ids 1, 2, 3 and so on. The nodes run, with a leader,
-    inside the `with` block.
+    """A cluster of real nodes, which run, with a leader, inside the `with` block.
 
-    - `engine` is "memory" or "rocksdb". "rocksdb" needs the extra `rocksdb` of the package.
-    - `folder` is where the nodes store their data. The folder is kept, and nodes continue with data
-      that it already contains. If `folder` is None, a temporary folder is used.
-    - `partitions` states whether the links between nodes can be cut.
-    - `etcd` states whether each node has a gateway for etcd clients. The gateway needs the extra
-      `etcd`.
-    - `secret` states whether the cluster has a secret. Its path is `secret_file`, and the clients
-      of `client` are administrators.
-    - `settings` are settings of every node, with the names of docs/operations/settings.md. Two
-    defaults
-      differ: `heartbeat_ms` is 30 instead of 100, and `election_timeout_ms` is 300 instead of 1000.
+    When the test process ends in any way, its nodes and the temporary folder are removed.
 
-    Raises ValueError for invalid arguments. Raises NodeFailed, with the last log lines, if a node
-    does not start. Raises TimeoutError if the cluster does not start in time. When the test process
-    ends in any way, its nodes and the temporary folder are removed."""
+    Args:
+        nodes: The number of nodes. They have the ids 1, 2, 3 and so on.
+        engine: "memory" or "rocksdb", which needs the extra `rocksdb` of the package.
+        folder: Where the nodes store their data. The folder is kept, and nodes continue with data
+            that it already contains. Default: a temporary folder.
+        partitions: Whether the links between nodes can be cut.
+        etcd: Whether each node has a gateway for etcd clients. The gateway needs the extra `etcd`.
+        secret: Whether the cluster has a secret. Its path is `secret_file`, and the clients of
+            `client` are administrators.
+        settings: Settings of every node, with the names of docs/operations/settings.md. Two
+            defaults differ: `heartbeat_ms` is 30 instead of 100, and `election_timeout_ms` is 300
+            instead of 1000.
+
+    Raises:
+        ValueError: An argument is invalid.
+        NodeFailed: A node does not start. The error has its last log lines.
+        TimeoutError: The cluster does not start in time.
+    """
 
     def __init__(
         self,
@@ -117,16 +121,22 @@ class LocalCluster(Nodes):
         return self._places_of_clients(())
 
     def endpoint(self, node_id: int) -> str:
-        """Returns the address of one node, or of its link. Raises ValueError if the cluster
-        has no such node."""
+        """Returns the address of one node, or of its link.
+
+        Raises:
+            ValueError: The cluster has no such node.
+        """
         self._check([node_id])
         ports = {} if self._wiring is None else self._wiring.shown_ports(node_id)
         return self._places[node_id].node_address(ports)
 
     @property
     def etcd_endpoints(self) -> list[str]:
-        """The URLs of the etcd gateways. Raises ValueError if the cluster was created without
-        gateways."""
+        """The URLs of the etcd gateways.
+
+        Raises:
+            ValueError: The cluster was created without gateways.
+        """
         if not self._has_etcd:
             raise ValueError("there are no gateways; create the cluster with etcd=True")
         return [self._places[node_id].etcd_url for node_id in self.node_ids]
@@ -187,9 +197,13 @@ class LocalCluster(Nodes):
         return {n: reply for n, reply in found.items() if reply is not None}
 
     def status(self, node_id: int, limit_s: float = 2.0) -> StatusReply:
-        """Returns the status of one node in the format of `metastore status -o json`. Raises
-        RuntimeError if the node does not run. Raises TimeoutError if the node does not reply within
-        `limit_s` seconds, for example because it is paused."""
+        """Returns the status of one node in the format of `metastore status -o json`.
+
+        Raises:
+            RuntimeError: The node does not run.
+            TimeoutError: The node does not reply within `limit_s` seconds, for example because it
+                is paused.
+        """
         self._check([node_id])
         if node_id not in self.running:
             raise RuntimeError(f"node {node_id} does not run: it {self._end_of(node_id)}")
@@ -199,9 +213,14 @@ class LocalCluster(Nodes):
         return answers[node_id]
 
     def leader(self, limit_s: float = LIMIT_S) -> int:
-        """Waits for a leader and returns its node id. The leader counts if a majority of the voters
-        follows the leader and can still exchange messages with it. Raises TimeoutError if there is
-        no such leader within `limit_s` seconds."""
+        """Waits for a leader and returns its node id.
+
+        The leader counts if a majority of the voters follows the leader and can still exchange
+        messages with it.
+
+        Raises:
+            TimeoutError: There is no such leader within `limit_s` seconds.
+        """
         return self.wait_for("a leader", self.leader_or_zero, limit_s)
 
     def leader_or_zero(self) -> int:
@@ -251,9 +270,12 @@ class LocalCluster(Nodes):
     # Waiting
 
     def wait_for(self, what: str, condition: Callable[[], T | None], limit_s: float = LIMIT_S) -> T:
-        """Waits until the condition returns a true value, and returns this value. Raises
-        TimeoutError after `limit_s` seconds. The error message contains `what` and the last log
-        lines of every node."""
+        """Waits until the condition returns a true value, and returns this value.
+
+        Raises:
+            TimeoutError: `limit_s` seconds have passed. The message contains `what` and the last
+                log lines of every node.
+        """
         try:
             return eventually(what, condition, limit_s)
         except TimeoutError as error:
@@ -261,7 +283,10 @@ class LocalCluster(Nodes):
 
     def settle(self, limit_s: float = LIMIT_S) -> None:
         """Waits until all running nodes have applied every entry that the leader has committed.
-        Raises TimeoutError after `limit_s` seconds."""
+
+        Raises:
+            TimeoutError: `limit_s` seconds have passed.
+        """
 
         def all_applied() -> bool:
             answers = self.statuses()
@@ -275,17 +300,25 @@ class LocalCluster(Nodes):
     # Start and stop
 
     def start(self, *node_ids: int) -> None:
-        """Starts the given nodes, or all stopped nodes if none are given. Returns when each of them
-        replies and its gateway serves. There may be no leader yet. Raises NodeFailed if a node ends
-        instead."""
+        """Starts the given nodes, or all stopped nodes if none are given.
+
+        Returns when each of them replies and its gateway serves. There may be no leader yet.
+
+        Raises:
+            NodeFailed: A node has ended instead.
+        """
         self._check(node_ids)
         chosen = [n for n in node_ids or self.node_ids if n not in self.running]
         self.launch(*chosen)
         self.wait_until_started(*chosen)
 
     def wait_until_started(self, *node_ids: int, limit_s: float = START_S_MAX) -> None:
-        """Waits until nodes that were launched reply, and their gateways serve. Raises NodeFailed
-        if a node ends instead. Raises TimeoutError after `limit_s` seconds."""
+        """Waits until nodes that were launched reply, and their gateways serve.
+
+        Raises:
+            NodeFailed: A node has ended instead.
+            TimeoutError: `limit_s` seconds have passed.
+        """
         left = set(node_ids)
 
         def all_answer() -> bool:
@@ -301,8 +334,13 @@ class LocalCluster(Nodes):
                 self.wait_for(f"the gateway of node {node_id} serves", served, limit_s)
 
     def stop(self, *node_ids: int) -> None:
-        """Sends SIGTERM to the nodes, and resumes paused ones. The nodes hand over the leadership
-        and exit. Returns when they have exited. Raises NodeFailed if an exit code is not 0."""
+        """Sends SIGTERM to the nodes, resumes paused ones, and returns when they have exited.
+
+        The nodes hand over the leadership before they exit.
+
+        Raises:
+            NodeFailed: An exit code is not 0.
+        """
         self.signal(signal.SIGTERM, *node_ids)
         self.signal(signal.SIGCONT, *node_ids)
         codes = {node_id: self.wait_until_gone(node_id) for node_id in node_ids}
@@ -318,10 +356,15 @@ class LocalCluster(Nodes):
         self.start(*chosen)
 
     def reset(self) -> None:
-        """Prepares the cluster for the next test. Closes the clients, heals the links, resumes
-        paused nodes, starts stopped nodes, and deletes all keys and leases. Revisions continue to
-        count. Users, roles and alarms are kept. Raises the errors of `start`, and
-        metastore.MetastoreError."""
+        """Prepares the cluster for the next test.
+
+        Closes the clients, heals the links, resumes paused nodes, starts stopped nodes, and deletes
+        all keys and leases. Revisions continue to count. Users, roles and alarms are kept.
+
+        Raises:
+            NodeFailed: A node does not start.
+            MetastoreError: The cluster does not delete the keys or the leases.
+        """
         self.close_clients()
         if self._wiring is not None:
             self._wiring.heal()
@@ -343,10 +386,17 @@ class LocalCluster(Nodes):
     def add_node(
         self, role: MemberRole = "voter", *, settings: Mapping[str, object] | None = None
     ) -> int:
-        """Adds a node and returns its id when the node is a member. `role` is "voter" or
-        "learner". `settings` are additional settings of this node. Raises NodeFailed or
-        TimeoutError if the node does not join. Raises ValueError if links can be cut, because the
-        other nodes have no links to the new one."""
+        """Adds a node and returns its id when the node is a member.
+
+        Args:
+            role: "voter" or "learner".
+            settings: Additional settings of this node.
+
+        Raises:
+            NodeFailed: The node has ended.
+            TimeoutError: The node does not join in time.
+            ValueError: Links can be cut, and the other nodes have no links to the new one.
+        """
         if self._wiring is not None:
             raise ValueError("with partitions=True no node can be added: there are no links to it")
         if role not in ROLES:
@@ -364,8 +414,11 @@ class LocalCluster(Nodes):
         return node_id
 
     def remove_node(self, node_id: int) -> None:
-        """Removes a node from the cluster permanently. Returns when its process has exited. Raises
-        the errors of metastore.Admin.member_remove."""
+        """Removes a node from the cluster permanently, and returns when its process has exited.
+
+        Raises:
+            MetastoreError: An error of `Admin.member_remove`.
+        """
         self._check([node_id])
         with Client(self.endpoints, secret_file=self.secret_file) as client:
             client.admin.member_remove(node_id)

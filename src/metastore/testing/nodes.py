@@ -291,8 +291,13 @@ class Nodes:
     # Processes
 
     def launch(self, *node_ids: int) -> None:
-        """Starts the given nodes without waiting. Use `launch` instead of `start` if a node is
-        expected to refuse to start. Raises RuntimeError if a node already runs."""
+        """Starts the given nodes without waiting.
+
+        Use `launch` instead of `start` if a node is expected to refuse to start.
+
+        Raises:
+            RuntimeError: A node already runs.
+        """
         self._check(node_ids)
         if self._is_closed:
             raise RuntimeError("this cluster is closed")
@@ -317,8 +322,11 @@ class Nodes:
         self.signal(signal.SIGCONT, *(node_ids or self.running))
 
     def signal(self, number: int, *node_ids: int) -> None:
-        """Sends a signal to the given nodes. Raises RuntimeError if one of them does not run; then
-        no node gets the signal."""
+        """Sends a signal to the given nodes.
+
+        Raises:
+            RuntimeError: One of them does not run. No node then gets the signal.
+        """
         self._check(node_ids)
         for node_id in node_ids:
             if not self._processes[node_id].is_running:
@@ -327,8 +335,11 @@ class Nodes:
             self._processes[node_id].signal(number)
 
     def wait_until_gone(self, node_id: int, limit_s: float = STOP_S_MAX) -> int:
-        """Waits for the end of a node and returns its exit code. The code is negative if a signal
-        ended the node. Raises TimeoutError after `limit_s` seconds."""
+        """Waits for the end of a node, and returns its exit code, which is negative after a signal.
+
+        Raises:
+            TimeoutError: `limit_s` seconds have passed.
+        """
         self._check([node_id])
         return self._processes[node_id].wait(limit_s)
 

@@ -23,18 +23,24 @@ START_S_MAX = 60.0
 
 
 class SimulatedCluster:
-    """A cluster of `nodes` initial members with the ids 1, 2, 3 and so on. The constructor returns
-    when there is a leader.
-
-    - `seed`: the same seed gives the same run.
-    - `engine` is "memory" or "rocksdb".
-    - `delay_s` is the shortest and the longest delay of a message in seconds.
-    - `loss` and `duplication` are the probabilities that a message between nodes is lost or arrives
-      twice.
-    - `settings` are settings of every node, with the names of docs/operations/settings.md.
+    """A cluster with simulated time, network and disks. It has a leader when it is created.
 
     The cluster is checked after every step: each term has one leader, no committed entry is lost,
-    and more. If a check fails, metastore.testing.simulator.checkers.Violation ends the test."""
+    and more. If a check fails, metastore.testing.simulator.checkers.Violation ends the test.
+
+    Args:
+        nodes: The number of initial members. They have the ids 1, 2, 3 and so on.
+        seed: The same seed gives the same run.
+        engine: "memory" or "rocksdb".
+        delay_s: The shortest and the longest delay of a message in seconds.
+        loss: The probability that a message between nodes is lost.
+        duplication: The probability that a message between nodes arrives twice.
+        settings: Settings of every node, with the names of docs/operations/settings.md.
+
+    Raises:
+        ValueError: An argument is invalid.
+        TimeoutError: No leader is elected.
+    """
 
     def __init__(
         self,
@@ -47,7 +53,6 @@ class SimulatedCluster:
         duplication: float = 0.0,
         settings: Mapping[str, object] | None = None,
     ) -> None:
-        """Raises ValueError for invalid arguments. Raises TimeoutError if no leader is elected."""
         if nodes < 1 or not 0.0 <= loss < 1.0 or not 0.0 <= duplication <= 1.0:
             raise ValueError("a cluster has 1 node or more; probabilities are from 0.0 to 1.0")
         if not 0.0 <= delay_s[0] <= delay_s[1]:
@@ -104,8 +109,11 @@ class SimulatedCluster:
         return 0 if leader is None else leader.node_id
 
     def status(self, node_id: int) -> StatusReply:
-        """Returns what the status socket of the node would send. Raises RuntimeError if the node
-        does not run."""
+        """Returns what the status socket of the node would send.
+
+        Raises:
+            RuntimeError: The node does not run.
+        """
         board = self._node(node_id).real.status_board
         return cast(StatusReply, board.answer("status"))
 
@@ -139,8 +147,11 @@ class SimulatedCluster:
         self.simulation.run_for(seconds)
 
     def wait_for(self, what: str, condition: Callable[[], bool], limit_s: float = 60.0) -> None:
-        """Lets time pass until the condition is true. Raises TimeoutError after `limit_s` simulated
-        seconds. The message contains `what`."""
+        """Lets time pass until the condition is true.
+
+        Raises:
+            TimeoutError: `limit_s` simulated seconds have passed. The message contains `what`.
+        """
         if not self.simulation.run_until(condition, limit_s):
             raise TimeoutError(f"waited {limit_s} simulated seconds in vain for {what}")
 
@@ -150,8 +161,11 @@ class SimulatedCluster:
         self.simulation.after(delay_s, action, "an action of the test")
 
     def settle(self, limit_s: float = 60.0) -> None:
-        """Lets time pass until all running nodes have applied the same entries. Raises TimeoutError
-        after `limit_s` simulated seconds."""
+        """Lets time pass until all running nodes have applied the same entries.
+
+        Raises:
+            TimeoutError: `limit_s` simulated seconds have passed.
+        """
         self._machines.settle(limit_s)
 
     # Trouble

@@ -97,7 +97,7 @@ class Once(Runner):
     def _busy_text(self) -> str:
         return f"{self._name!r} was not done within {self._timeout_s:g} s; another call runs it"
 
-    def _check_patience(self, entry: LeaseEntry, error: Exception) -> None:
+    def _check_may_retry(self, entry: LeaseEntry, error: Exception) -> None:
         if entry.is_lost and self._backend.now() >= self._deadline:
             error.add_note(f"the function of {self._name!r} has returned, but may be run again")
             raise error

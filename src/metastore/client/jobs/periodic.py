@@ -173,7 +173,7 @@ class Scheduler(Runner):
             LOG.error("a job has failed name=%r", self.name, exc_info=failure)
         return await self._store_result(self._record, leadership._entry)
 
-    def _check_patience(self, entry: LeaseEntry, error: Exception) -> None:
+    def _check_may_retry(self, entry: LeaseEntry, error: Exception) -> None:
         if self._is_stopped or self._keeper.is_closing:
             entry.check()
 

@@ -148,7 +148,7 @@ class Runner(BaseCampaign):
     async def _call_function(self, call: JobCall) -> Failure: ...
 
     @abstractmethod
-    def _check_patience(self, entry: LeaseEntry, error: Exception) -> None:
+    def _check_may_retry(self, entry: LeaseEntry, error: Exception) -> None:
         """Raises an error if the result of a run cannot wait for the cluster any longer."""
 
     def is_calling_here(self) -> bool:
@@ -246,7 +246,7 @@ class Runner(BaseCampaign):
         """Needs no lease: a run that has finished must not be repeated if that can be avoided."""
         return await self._persist(
             lambda: self._store(record, entry, is_claim=False),
-            lambda error: self._check_patience(entry, error),
+            lambda error: self._check_may_retry(entry, error),
         )
 
 
