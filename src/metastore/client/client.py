@@ -204,7 +204,7 @@ class Client(BaseClient):
         endpoints: Addresses of nodes (HOST or HOST:PORT, as in `members`) in order of preference,
             as a sequence or as one string with commas. If None, the client uses METASTORE_ENDPOINTS
             or, if this variable is not set, 127.0.0.1:7001.
-        timeout_s: The time limit of a call in seconds, unless the call has its own.
+        timeout_s: The time limit of a call in seconds, unless the call has its own. Default: 5.
         is_pinned: Connects only to the given endpoints.
         use_sessions: Numbers the writes. The client can then send a write without a reply again
             until its time limit, and the cluster applies the write once. If False, a write without
@@ -492,7 +492,7 @@ class Client(BaseClient):
         The end of its `with` block waits for all replies.
 
         Args:
-            window: The maximum number of requests in flight, at least 1.
+            window: The maximum number of requests in flight, at least 1. Default: 512.
             timeout_s: The time limit of each request in seconds, which starts when fewer than
                 `window` requests are in flight. Default: that of the client.
         """
@@ -607,6 +607,7 @@ class Client(BaseClient):
             blocking: If False, nothing waits for another holder. If the lock is taken, `acquire`
                 returns False, and `with` raises TimedOut without running its block.
             ttl_s: The seconds after which another client gets the lock if this process fails.
+                Default: 10.
             lease: A lease of the program to use in place of `ttl_s`. By default, all locks, queue
                 messages and registrations of this client with the same `ttl_s` share one lease.
             timeout_s: The seconds that `acquire` and a `with` block wait for the lock. None means
@@ -689,7 +690,8 @@ class Client(BaseClient):
             work: Gets a Leadership, and must return soon after `leadership.lost` is set. `lead`
                 then waits until this process leads again, and calls `work` again.
             value: What other clients can read while this process leads.
-            ttl_s: The seconds after which another process takes over if this one fails.
+            ttl_s: The seconds after which another process takes over if this one fails. Default:
+                10.
             timeout_s: The seconds to wait for the leadership. None means no limit.
 
         Raises:
@@ -736,7 +738,8 @@ class Client(BaseClient):
             name: Identifies the job in the cluster. Default: the name of the function.
             timezone: The zone of a cron expression and of `tick.time`, such as "Europe/Berlin".
             at_most_once: A run that was interrupted, for example by a crash, is not repeated.
-            ttl_s: The seconds after which another process takes over if this one fails.
+            ttl_s: The seconds after which another process takes over if this one fails. Default:
+                10.
 
         Returns:
             The job, with the method `stop`. The call returns at once, also without a cluster.
@@ -766,7 +769,8 @@ class Client(BaseClient):
             function: A function as for `every`. It has no time limit.
             timeout_s: The seconds to wait for other processes and for the cluster. None means no
                 limit.
-            ttl_s: The seconds after which another process takes over if this one fails.
+            ttl_s: The seconds after which another process takes over if this one fails. Default:
+                10.
 
         Returns:
             True in the process whose function has succeeded, and False in all others.
@@ -793,10 +797,11 @@ class Client(BaseClient):
         Args:
             name: The name of the queue, which is the prefix of its keys.
             ttl_s: The seconds after which the message of a failed process returns to the queue.
+                Default: 10.
             max_attempts: A message that has failed so often becomes a dead message. None means no
-                limit.
+                limit. Default: 10.
             retry_delay_s: The seconds between the first failure and the next attempt, 0 or at least
-                2. The delay doubles with each failure, up to an hour.
+                2. The delay doubles with each failure, up to an hour. Default: 2.
         """
         return Queue(
             self, name, ttl_s=ttl_s, max_attempts=max_attempts, retry_delay_s=retry_delay_s
@@ -812,7 +817,7 @@ class Client(BaseClient):
         Args:
             name: The name of the barrier, which is the prefix of its keys.
             parties: The number of clients to wait for.
-            ttl_s: The seconds after which a failed client is not counted any more.
+            ttl_s: The seconds after which a failed client is not counted any more. Default: 10.
         """
         return Barrier(self, name, parties, ttl_s)
 

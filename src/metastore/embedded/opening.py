@@ -64,7 +64,7 @@ def open(
         address: The address of this node, if it does not follow from `members`.
         join: Addresses of a running cluster, of which this node becomes a further member.
         engine: The engine of a new store. Default: "memory", which also writes to the disk.
-        timeout_s: The time limit of a call in seconds, unless the call has its own.
+        timeout_s: The time limit of a call in seconds, unless the call has its own. Default: 5.
 
     Returns:
         The client, as soon as the node listens, even if its cluster has no quorum.

@@ -31,7 +31,7 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
     Args:
         store: A threaded client, also for an AsyncIOScheduler.
         name: The prefix of the keys. The job stores with the same name elect one leader.
-        ttl_s: The seconds after which a leader that hangs or is cut off is replaced.
+        ttl_s: The seconds after which a leader that hangs or is cut off is replaced. Default: 10.
     """
 
     def __init__(self, store: Client, name: str = "apscheduler", *, ttl_s: int = TTL_S) -> None:

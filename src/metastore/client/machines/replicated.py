@@ -258,7 +258,7 @@ class ReplicatedMachine(BaseReplicatedMachine, Generic[Machine]):
                 before the call, in any process. With "local", it contains those that have arrived
                 here.
             stale_s: A local read contains at least the commands that are older than so many
-                seconds. It sends a request only if the copy cannot be sure of this.
+                seconds. It sends a request only if the copy cannot be sure of this. Default: 5.
 
         Raises:
             MachineStopped: The copy has stopped. The errors of `Client.get` are possible, too.

@@ -237,7 +237,7 @@ class Registry(BaseRegistry):
         Args:
             worker: The name of the worker, without a slash.
             value: What other clients can read, such as an address.
-            ttl_s: The seconds after which a failed worker disappears.
+            ttl_s: The seconds after which a failed worker disappears. Default: 10.
         """
         return run(self._make_registration(Registration, worker, value, ttl_s)._open())
 

@@ -201,19 +201,19 @@ def test_an_event_that_arrives_just_before_a_compaction_is_still_read(
 ) -> None:
     node = cluster.leader
     may_go_on = threading.Event()
-    answer = Bridge.answer
+    post = Bridge.post
 
-    def answer_and_pause(bridge: Bridge, order: Callable[[], None]) -> None:
-        answer(bridge, order)
+    def post_and_pause(bridge: Bridge, callback: Callable[[], None]) -> None:
+        post(bridge, callback)
         may_go_on.wait(WAIT_S)
 
     async def body(client: aio.Client) -> None:
         async with client.watch("a", start_revision=3) as watch:
-            monkeypatch.setattr(Bridge, "answer", answer_and_pause)
+            monkeypatch.setattr(Bridge, "post", post_and_pause)
             send_events(node, 4, put(b"a", 4))
             await eventually(lambda: bool(watch._batches))
             assert (await anext(watch)).item.mod_revision == 4
-            # The client thread pauses after its first answer. Another event arrives meanwhile.
+            # The client thread pauses after its first post. Another event arrives meanwhile.
             event = ((b"a", b"", 5, 5, 1, 0), None)
             watch._stream.on_events(envelope.Events(1, 5, b"x", is_fragment=False), [event])
             watch._stream.error = Compacted("compacted", 9)
