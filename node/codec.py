@@ -16,7 +16,7 @@ from itertools import pairwise
 from typing import Annotated, Any, NamedTuple, TypeAlias
 
 import msgpack
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 from metastore.base import decoding
 from metastore.engines.snapshots.digests import DIGEST_BYTES
@@ -46,9 +46,11 @@ class MalformedMessage(ValueError):
     error."""
 
 
-_Number: TypeAlias = Annotated[int, range(1, 1 << 63)]
+_Number: TypeAlias = Annotated[int, Meta(ge=1, le=_INTEGER_MAX)]
 # Identifies one process of a follower.
-_InstanceId: TypeAlias = Annotated[bytes, range(INSTANCE_ID_BYTES, INSTANCE_ID_BYTES + 1)]
+_InstanceId: TypeAlias = Annotated[
+    bytes, Meta(min_length=INSTANCE_ID_BYTES, max_length=INSTANCE_ID_BYTES)
+]
 
 
 class HasBacklog(NamedTuple):
@@ -71,7 +73,7 @@ class DigestReport(NamedTuple):
     format: int
     check_index: _Number
     term: _Number
-    value: Annotated[bytes, range(DIGEST_BYTES, DIGEST_BYTES + 1)]
+    value: Annotated[bytes, Meta(min_length=DIGEST_BYTES, max_length=DIGEST_BYTES)]
 
 
 class ForwardedRequests(NamedTuple):
@@ -83,14 +85,14 @@ class ForwardedRequests(NamedTuple):
     start: _Number  # all requests from this number on were sent to this leader, in order
     first: _Number
     # Rows of (id of the client's connection, its public key or "", encoded request).
-    requests: Annotated[list[Any], range(ROWS_MAX + 1)]
+    requests: Annotated[list[Any], Meta(max_length=ROWS_MAX)]
 
 
 class ForwardedReplies(NamedTuple):
     """Frames for clients. The request ids in the frames are the numbers of the requests."""
 
     instance_id: _InstanceId
-    frames: Annotated[list[bytes], range(ROWS_MAX + 1)]
+    frames: Annotated[list[bytes], Meta(max_length=ROWS_MAX)]
 
 
 class RequestsLost(NamedTuple):

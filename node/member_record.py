@@ -29,7 +29,7 @@ class RecordDamaged(Exception):
     """The bytes are not a member list that this version can decode."""
 
 
-class MemberRecord(Struct, frozen=True):
+class MemberRecord(Struct, frozen=True, array_like=True):
     """One member.
 
     `role` is the intended role. A future voter is a learner in the Raft configuration until it has
@@ -67,7 +67,7 @@ class MemberRecord(Struct, frozen=True):
         return self.role != Role.LEARNER
 
 
-class Membership(Struct, frozen=True):
+class Membership(Struct, frozen=True, array_like=True):
     """The member list after one log entry.
 
     `members` contains all members in the configuration and the awaited ones, in the order of their

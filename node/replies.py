@@ -107,14 +107,14 @@ class Replies:
         term = self._core.term
         index = self._core.commit_index if applied is None else applied
         for (identity, request_id), result in zip(waiters, results, strict=True):
-            frame = envelope.encode_results_frame(request_id, result, term, index)
+            frame = envelope.Results(request_id, term, index, result).encode()
             self.add(identity, frame)
         self._by_client.pop(ANSWERED[0], None)  # cheaper than a check of each waiter
 
     def refuse(self, waiters: Sequence[Waiter], code: ErrorCode, message: str) -> None:
         leader = self._core.leader_id
         for identity, request_id in waiters:
-            self.add(identity, envelope.encode_error(request_id, code, message, leader))
+            self.add(identity, envelope.Error(request_id, code, message, leader).encode())
 
     def refuse_not_leader(self, waiters: Sequence[Waiter]) -> None:
         """Refuses the requests because this node is not the leader.

@@ -18,12 +18,7 @@ from metastore.transport.encryption.curve_keys import CurveServer, Keys
 from metastore.transport.errors import Malformed
 from metastore.transport.limits import LARGE_ANSWER_BYTES, UNSENT_BYTES_MAX
 from metastore.transport.poller import PolledSocket
-from metastore.transport.protocol.envelope import (
-    ClientFrame,
-    ErrorCode,
-    decode_client_frame,
-    encode_error,
-)
+from metastore.transport.protocol.envelope import ClientFrame, Error, ErrorCode, decode_client_frame
 from metastore.transport.sockets import (
     NOBLOCK,
     NOBLOCK_MORE,
@@ -162,11 +157,11 @@ class ClientSocket:
 
     def _refuse(self, identity: bytes, error: Malformed) -> None:
         self._dropped[MALFORMED] += 1
-        self.reply(identity, (encode_error(error.request_id, error.code, error.reason),))
+        self.reply(identity, (Error(error.request_id, error.code, error.reason).encode(),))
 
     def _deny(self, identity: bytes, request_id: int, reason: str, text: str) -> None:
         self._dropped[reason] += 1
-        self.reply(identity, (encode_error(request_id, ErrorCode.PERMISSION_DENIED, text),))
+        self.reply(identity, (Error(request_id, ErrorCode.PERMISSION_DENIED, text).encode(),))
 
     def reply(self, identity: bytes, frames: Sequence[bytes]) -> Delivery:
         """Sends the frames as one message, without blocking, and returns the outcome.

@@ -19,7 +19,6 @@ from metastore.transport.addresses import parse_connect_address
 from metastore.transport.dialing import connect_socket
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.errors import Malformed
-from metastore.transport.limits import ANSWER_FRAME_BYTES_MAX
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import (
     Error,
@@ -27,8 +26,6 @@ from metastore.transport.protocol.envelope import (
     ReadLevel,
     Results,
     Welcome,
-    decode_array,
-    decode_node_backup_frame,
 )
 from metastore.transport.sockets import (
     HANDSHAKE_FAILURES,
@@ -96,11 +93,11 @@ class RequestClient:
         # Not with zmq.utils.monitor, which would import asyncio and ssl into every node.
         return HandshakeEvent(*struct.unpack("=Hi", self._monitor.recv_multipart()[0]))
 
-    def send(self, encode: Callable[[int], bytes]) -> int:
-        """Sends the frame that `encode` returns for a new request id, and returns this id. Raises
-        zmq.Again if the socket cannot take the frame now."""
+    def send(self, make_frame: Callable[[int], envelope.ClientFrame]) -> int:
+        """Sends the frame that `make_frame` returns for a new request id, and returns this id.
+        Raises zmq.Again if the socket cannot take the frame now."""
         request_id = next(self._request_ids)
-        self._socket.send(encode(request_id), zmq.NOBLOCK)
+        self._socket.send(make_frame(request_id).encode(), zmq.NOBLOCK)
         self._replies[request_id] = None
         return request_id
 
@@ -114,7 +111,7 @@ class RequestClient:
     def _receive(self, request_id: int, deadline: float, *, ends_at_event: bool) -> Reply | None:
         while self._replies[request_id] is None:
             if self._frames:
-                reply = _decode(self._frames.popleft())
+                reply = envelope.decode_node_or_backup_frame(self._frames.popleft())
                 if reply.request_id in self._replies:
                     self._replies[reply.request_id] = reply
                 continue
@@ -127,24 +124,24 @@ class RequestClient:
     def greet(self, cluster_id: int, timeout_s: float) -> Welcome | Error | None:
         """Sends a greeting and waits up to `timeout_s` seconds. Returns None if there is no valid
         reply."""
-        reply = self._call(lambda rid: envelope.encode_hello(rid, cluster_id), timeout_s)
+        reply = self._call(lambda rid: envelope.Hello(rid, cluster_id), timeout_s)
         return reply if isinstance(reply, Welcome | Error) else None
 
     def request(self, request: bytes, timeout_s: float) -> Results | Error | None:
         """Sends a request and waits up to `timeout_s` seconds. Returns None if there is no valid
         reply. The request may then have been carried out or not."""
         level = ReadLevel.LINEARIZABLE
-        reply = self._call(
-            lambda rid: envelope.encode_request_frame(rid, level, request), timeout_s
-        )
+        reply = self._call(lambda rid: envelope.Request(rid, level, request), timeout_s)
         return reply if isinstance(reply, Results | Error) else None
 
-    def _call(self, encode: Callable[[int], bytes], timeout_s: float) -> Reply | None:
+    def _call(
+        self, make_frame: Callable[[int], envelope.ClientFrame], timeout_s: float
+    ) -> Reply | None:
         deadline = time.monotonic() + timeout_s
         if not self._is_ready(zmq.POLLOUT, timeout_s, ends_at_event=True):
             return None  # not connected
         try:
-            request_id = self.send(encode)
+            request_id = self.send(make_frame)
         except zmq.Again:
             return None  # the connection was lost after the check
         while True:
@@ -183,8 +180,3 @@ def connect_to_node(
         client.close()
         raise
     return client
-
-
-def _decode(frame: bytes) -> Reply:
-    fields = decode_array(frame, ANSWER_FRAME_BYTES_MAX)
-    return decode_node_backup_frame(fields) or envelope.decode_node_frame(frame)

@@ -138,7 +138,7 @@ def test_replies_that_clients_do_not_read_use_limited_memory_on_the_node(
         for socket in idle:
             socket.connect(cluster.address(leader, "client"))
             socket.send_multipart(
-                [envelope.encode_request_frame(n, 0, everything) for n in range(1, asked + 1)]
+                [envelope.Request(n, 0, everything).encode() for n in range(1, asked + 1)]
             )
         eventually("all have an answer", lambda: replied(cluster, leader) >= CLIENTS * asked)
         after = resident_bytes(cluster)

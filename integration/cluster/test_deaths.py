@@ -18,12 +18,12 @@ from node_processes import SOCKETS, NodeProcesses, eventually
 
 from metastore.node.exit_codes import NodeExitCode
 from metastore.transport.encryption.curve_keys import CurveClient
-from metastore.transport.protocol.envelope import encode_request_frame
+from metastore.transport.protocol.envelope import Request
 from metastore.transport.protocol.schema import Op, encode_request
 from metastore.transport.sockets import open_dealer
 
 WITH_KEYS = ("keys", "handshakes")
-PUT = encode_request_frame(1, 0, encode_request([(Op.PUT, b"k", b"v", 0, 0)]))
+PUT = Request(1, 0, encode_request([(Op.PUT, b"k", b"v", 0, 0)])).encode()
 
 
 @contextmanager

@@ -14,10 +14,8 @@ from metastore.engines.memory.store import empty_state
 from metastore.node.access.admission import decode_operations, operations_to_allow
 from metastore.transport import handshakes, status_socket
 from metastore.transport.errors import Malformed
-from metastore.transport.limits import ANSWER_FRAME_BYTES_MAX
 from metastore.transport.protocol import auth_ops, envelope, member_ops, schema
 from metastore.transport.protocol.auth_ops import AuthAction, auth
-from metastore.transport.protocol.envelope import decode_array
 from metastore.transport.protocol.member_ops import ChangeKind, MemberRequest, Role
 
 KV = (b"a", b"value", 3, 4, 2, 0)
@@ -93,65 +91,43 @@ MEMBER_REQUESTS = tuple(
 )
 
 CLIENT_FRAMES = (
-    envelope.encode_hello(1),
-    envelope.encode_hello(2, 12345),
-    *(envelope.encode_request_frame(3, level % 3, data) for level, data in enumerate(REQUESTS)),
-    *(envelope.encode_request_frame(4, 0, data) for data in MEMBER_REQUESTS),
-    envelope.encode_request_frame(5, 0, REQUESTS[0], may_be_forwarded=True),
-    msgpack.packb((1, 2, 3, 0, REQUESTS[0])),
-    envelope.encode_watch(5, b"a", b"b", 1, envelope.ALL_FLAGS, 10),
-    envelope.encode_credit(5, 3),
-    envelope.encode_progress_request(5),
-    envelope.encode_cancel(5),
-    envelope.encode_backup_request(6),
-    envelope.encode_fetch(7, 6, 0, 1000),
+    envelope.Hello(1).encode(),
+    envelope.Hello(2, 12345, other_than=3).encode(),
+    *(envelope.Request(3, level % 3, data).encode() for level, data in enumerate(REQUESTS)),
+    *(
+        envelope.Request(4, envelope.ReadLevel.LINEARIZABLE, data).encode()
+        for data in MEMBER_REQUESTS
+    ),
+    envelope.Request(
+        5, envelope.ReadLevel.LINEARIZABLE, REQUESTS[0], may_be_forwarded=True
+    ).encode(),
+    envelope.WatchRequest(5, b"a", b"b", 1, envelope.ALL_FLAGS, 10).encode(),
+    envelope.Credit(5, 3).encode(),
+    envelope.ProgressRequest(5).encode(),
+    envelope.Cancel(5).encode(),
+    envelope.BackupRequest(6).encode(),
+    envelope.Fetch(7, 6, 0, 1000).encode(),
 )
 _EVENTS = envelope.encode_event_list(((KV, None), ((b"b", b"", 0, 5, 0, 0), KV)))
 NODE_FRAMES = (
-    envelope.encode_welcome(1, 9, 1, 2, (_MEMBER, (3, "", ""))),
-    envelope.encode_results_frame(3, schema.encode_results(_RESULTS[0])),
-    envelope.encode_error(3, "not_leader", "node 2 leads", 2),
-    envelope.encode_watched(5, 8),
-    envelope.encode_events(5, 8, _EVENTS, True),
-    envelope.encode_canceled(5, 4, "compacted"),
+    envelope.Welcome(1, 9, 1, 2, (_MEMBER, (3, "", ""))).encode(),
+    envelope.Results(3, 0, 0, schema.encode_results(_RESULTS[0])).encode(),
+    envelope.Error(3, "not_leader", "node 2 leads", 2).encode(),
+    envelope.Watched(5, 8).encode(),
+    envelope.Events(5, 8, _EVENTS, True).encode(),
+    envelope.Canceled(5, 4, "compacted").encode(),
 )
 _BACKUPS = (
-    envelope.encode_backup_ready(6, 1000, 5, 9, b"\x11" * 32),
-    envelope.encode_fetched(7, b"piece"),
+    envelope.BackupReady(6, 1000, 5, 9, b"\x11" * 32).encode(),
+    envelope.Fetched(7, b"piece").encode(),
 )
 QUESTIONS = tuple(
     msgpack.packb({"method": name}) for name in ("status", "raft_status", "no such thing")
 )
 
-_ENCODERS: dict[type, Any] = {
-    envelope.Hello: envelope.encode_hello,
-    envelope.Request: envelope.encode_request_frame,
-    envelope.WatchRequest: envelope.encode_watch,
-    envelope.Credit: envelope.encode_credit,
-    envelope.Cancel: envelope.encode_cancel,
-    envelope.ProgressRequest: envelope.encode_progress_request,
-    envelope.BackupRequest: envelope.encode_backup_request,
-    envelope.Fetch: envelope.encode_fetch,
-    envelope.Welcome: envelope.encode_welcome,
-    envelope.Results: envelope.encode_results_frame,
-    envelope.Error: envelope.encode_error,
-    envelope.Watched: envelope.encode_watched,
-    envelope.Events: envelope.encode_events,
-    envelope.Canceled: envelope.encode_canceled,
-    envelope.BackupReady: envelope.encode_backup_ready,
-    envelope.Fetched: envelope.encode_fetched,
-}
 
-
-def _encoded(frame: Any) -> Parts:
-    return (_ENCODERS[type(frame)](*frame),)
-
-
-def _backup_answer(data: bytes) -> Any:
-    frame = envelope.decode_node_backup_frame(decode_array(data, ANSWER_FRAME_BYTES_MAX))
-    if frame is None:
-        raise Malformed("of another kind")
-    return frame
+def _encoded(frame: envelope.Frame) -> Parts:
+    return (frame.encode(),)
 
 
 def _member_request(request: MemberRequest) -> Parts:
@@ -232,7 +208,7 @@ def targets() -> Sequence[Target]:
     key = (b"\0\1", b"", b"1.0", b"7", b"client", b"127.0.0.1", b"", b"CURVE", b"k" * 32)
     clients = (each(*CLIENT_FRAMES), one(envelope.decode_client_frame), malformed, _encoded)
     nodes = (each(*NODE_FRAMES), one(envelope.decode_node_frame), malformed, _encoded)
-    backups = (each(*_BACKUPS), one(_backup_answer), malformed, _encoded)
+    backups = (each(*_BACKUPS), one(envelope.decode_node_or_backup_frame), malformed, _encoded)
     return (
         Target("client frame", *clients),
         Target("node frame", *nodes),

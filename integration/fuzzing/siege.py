@@ -59,7 +59,7 @@ class _Asking:
         self._context = context
         self._number = 0
         self._client = self._connected(zmq.DEALER, "client")
-        self._exchange(envelope.encode_hello(1, target.cluster_id))
+        self._exchange(envelope.Hello(1, target.cluster_id).encode())
         self._wait_for_leader()
 
     def close(self) -> None:
@@ -72,7 +72,9 @@ class _Asking:
         self._number += 1
         key, value = b"good/%d" % (self._number % 50), b"%d" % self._number
         request = schema.encode_request((schema.put(key, value), schema.range_(key)))
-        frame = envelope.encode_request_frame(self._number + 1, 0, request)
+        frame = envelope.Request(
+            self._number + 1, envelope.ReadLevel.LINEARIZABLE, request
+        ).encode()
         answer = self._exchange(frame)
         if not self._target.is_alone and isinstance(answer, envelope.Error):
             return  # the node is not the leader at the moment
@@ -83,7 +85,9 @@ class _Asking:
             raise Finding(f"{self._target.name}: wrote {value!r} and read {found!r}")
 
     def _wait_for_leader(self) -> None:
-        frame = envelope.encode_request_frame(1, 0, schema.encode_request((schema.range_(b"a"),)))
+        frame = envelope.Request(
+            1, envelope.ReadLevel.LINEARIZABLE, schema.encode_request((schema.range_(b"a"),))
+        ).encode()
         deadline = time.monotonic() + ANSWER_S_MAX
         while not isinstance(answer := self._exchange(frame), envelope.Results):
             if time.monotonic() > deadline:

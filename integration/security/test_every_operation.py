@@ -92,16 +92,16 @@ ACTIONS: dict[AuthAction, Rule] = {
 }
 _GET = schema.encode_request([range_(KEY)])
 FRAMES: dict[Kind, Rule] = {
-    Kind.HELLO: Rule(envelope.encode_hello(1), USERS),
-    Kind.REQUEST: Rule(envelope.encode_request_frame(1, 0, _GET), READERS),
-    Kind.FORWARD: Rule(envelope.encode_request_frame(1, 0, _GET, True), READERS),
-    Kind.WATCH: Rule(envelope.encode_watch(1, KEY), READERS),
-    Kind.CREDIT: Rule(envelope.encode_credit(1, 1), USERS),
-    Kind.CANCEL: Rule(envelope.encode_cancel(1), USERS),
-    Kind.PROGRESS: Rule(envelope.encode_progress_request(1), USERS),
-    Kind.BACKUP: Rule(envelope.encode_backup_request(1), NOBODY),
-    Kind.FETCH: Rule(envelope.encode_fetch(1, 1, 0, 1), NOBODY),
+    Kind.HELLO: Rule(envelope.Hello(1).encode(), USERS),
+    Kind.REQUEST: Rule(envelope.Request(1, 0, _GET).encode(), READERS),
+    Kind.WATCH: Rule(envelope.WatchRequest(1, KEY).encode(), READERS),
+    Kind.CREDIT: Rule(envelope.Credit(1, 1).encode(), USERS),
+    Kind.CANCEL: Rule(envelope.Cancel(1).encode(), USERS),
+    Kind.PROGRESS: Rule(envelope.ProgressRequest(1).encode(), USERS),
+    Kind.BACKUP: Rule(envelope.BackupRequest(1).encode(), NOBODY),
+    Kind.FETCH: Rule(envelope.Fetch(1, 1, 0, 1).encode(), NOBODY),
 }
+FORWARD = Rule(envelope.Request(1, 0, _GET, may_be_forwarded=True).encode(), READERS)
 
 
 class Tenants:
@@ -171,14 +171,17 @@ def test_no_token_can_send_an_operation_of_the_leader(tenants: Tenants, code: in
             assert connection.ask(operation) in (ErrorCode.PERMISSION_DENIED, ErrorCode.INVALID)
 
 
-@pytest.mark.parametrize("kind", FRAMES)
-def test_a_frame_is_allowed_only_by_its_rule(tenants: Tenants, kind: Kind) -> None:
-    frame, allowed = FRAMES[kind]
+@pytest.mark.parametrize("rule", [*FRAMES.values(), FORWARD], ids=[*FRAMES, "forward"])
+def test_a_frame_is_allowed_only_by_its_rule(tenants: Tenants, rule: Rule) -> None:
+    frame, allowed = rule
     for caller in CALLERS:
         with tenants.connect(caller) as connection:
             # Some allowed frames get no reply. The reply to a later read shows that none will come.
             alarms = schema.encode_request([(Op.ALARMS,)])
-            connection.send(frame, envelope.encode_request_frame(2, 0, alarms))
+            connection.send(frame, envelope.Request(2, 0, alarms).encode())
             reply = connection.receive()
-        is_denied = reply[:3] == (Kind.ERROR, 1, ErrorCode.PERMISSION_DENIED)
+        is_denied = isinstance(reply, envelope.Error) and (reply.request_id, reply.code) == (
+            1,
+            ErrorCode.PERMISSION_DENIED,
+        )
         assert not is_denied if caller in allowed else is_denied, (caller, reply)

@@ -297,12 +297,12 @@ def test_the_node_listens_only_at_the_ports_that_these_tests_try(node: Started) 
 
 def test_the_client_socket_serves_only_the_reader(node: Started) -> None:
     def request(operation: schema.Operation, is_forwarded: bool = False) -> bytes:
-        return envelope.encode_request_frame(1, 0, schema.encode_request([operation]), is_forwarded)
+        return envelope.Request(1, 0, schema.encode_request([operation]), is_forwarded).encode()
 
     read = request(schema.range_(b"a/hidden-key"))
     others = [request(schema.put(b"a/k", b""), is_forwarded) for is_forwarded in (False, True)]
-    others += [request(member_ops.move_leader()), envelope.encode_backup_request(1)]
-    others += [envelope.encode_watch(1, b"c"), request(member_ops.member_change([(4, 1)]))]
+    others += [request(member_ops.move_leader()), envelope.BackupRequest(1).encode()]
+    others += [envelope.WatchRequest(1, b"c").encode(), request(member_ops.member_change([(4, 1)]))]
     for caller in ALL:
         reply = exchange(node, node.sockets.client, caller, read) or b""
         assert (HIDDEN.encode() in reply) == (caller == "reader" and node.secret_file is not None)

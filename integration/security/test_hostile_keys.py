@@ -21,7 +21,7 @@ from metastore.client.connections.client_keys import NO_HANDSHAKE, OTHER_KEY
 from metastore.node.access.node_keys import NOT_A_NODE
 from metastore.transport.encryption.curve_keys import new_keys
 from metastore.transport.encryption.secret import create_secret_file
-from metastore.transport.protocol.envelope import Error, Welcome, decode_node_frame, encode_hello
+from metastore.transport.protocol.envelope import Error, Hello, Welcome, decode_node_frame
 
 STATUS = (b"", msgpack.packb({"method": "raft_status"}))
 
@@ -63,7 +63,7 @@ def test_strangers_are_refused_and_counted_on_every_socket(ring: Keyring, contex
     # No stranger was accepted, so none of their sockets can send.
     assert not any(stranger.poll(0, zmq.POLLOUT) for stranger in strangers)
     admin = ring.dial(context, "client", ring.secret.client.keys)
-    assert isinstance(decode_node_frame(ask(admin, encode_hello(1, 0))), Welcome)
+    assert isinstance(decode_node_frame(ask(admin, Hello(1, 0).encode())), Welcome)
     # Each refusal is logged once, even if the client reconnects repeatedly.
     assert ring.cluster.log(1).count(NOT_A_NODE) == 2
 
@@ -71,7 +71,7 @@ def test_strangers_are_refused_and_counted_on_every_socket(ring: Keyring, contex
 def test_the_public_key_of_the_cluster_gives_neither_the_members_nor_the_status(
     ring: Keyring, context: Any
 ) -> None:
-    greeting = ask(ring.dial(context, "client", new_keys()), encode_hello(1, 0))
+    greeting = ask(ring.dial(context, "client", new_keys()), Hello(1, 0).encode())
     assert isinstance(decode_node_frame(greeting), Error)
     status = ask(ring.dial(context, "status", new_keys()), *STATUS)
     assert msgpack.unpackb(status)["error"]["code"] == "permission_denied"

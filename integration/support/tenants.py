@@ -11,7 +11,14 @@ from metastore.transport.encryption.curve_keys import Keys, new_keys
 from metastore.transport.encryption.secret import read_secret_file
 from metastore.transport.encryption.tokens import Token, format_url
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.envelope import Kind, decode_array, encode_request_frame
+from metastore.transport.protocol.envelope import (
+    Error,
+    ReadLevel,
+    Request,
+    Results,
+    decode_node_or_backup_frame,
+)
+from metastore.transport.request_client import Reply
 
 REPLY_MS = 10_000
 
@@ -56,13 +63,16 @@ class RawConnection:
     def send(self, *frames: bytes) -> None:
         self._socket.send_multipart(frames)
 
-    def receive(self) -> tuple[Any, ...]:
-        """Returns the fields of the next frame, from its kind on."""
+    def receive(self) -> Reply:
+        """Returns the next frame."""
         self._frames = self._frames or self._socket.recv_multipart()
-        return decode_array(self._frames.pop(0), 1 << 24)[1:]
+        return decode_node_or_backup_frame(self._frames.pop(0))
 
     def ask(self, *operations: schema.Operation, level: int = 0, forward: bool = False) -> Any:
         """Returns the results, or the code of the error as text."""
-        self.send(encode_request_frame(1, level, schema.encode_request(operations), forward))
-        kind, _, *fields = self.receive()
-        return fields[0] if kind == Kind.ERROR else schema.decode_results(fields[-1])
+        self.send(Request(1, ReadLevel(level), schema.encode_request(operations), forward).encode())
+        reply = self.receive()
+        if isinstance(reply, Error):
+            return reply.code
+        assert isinstance(reply, Results)
+        return schema.decode_results(reply.results)

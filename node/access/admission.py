@@ -30,12 +30,13 @@ from metastore.transport.protocol.envelope import (
     Cancel,
     ClientFrame,
     Credit,
+    Error,
     ErrorCode,
     Hello,
     ProgressRequest,
+    ReadLevel,
     Request,
     WatchRequest,
-    encode_error,
 )
 from metastore.transport.protocol.member_ops import (
     MEMBER_OPERATIONS,
@@ -137,7 +138,7 @@ class TokenRequest(NamedTuple):
     """An allowed request of a token, with its header. The check has already decoded it."""
 
     request_id: int
-    read_level: int
+    read_level: ReadLevel
     request: bytes
     may_be_forwarded: bool
     operations: Sequence[Operation]
@@ -302,7 +303,7 @@ class RequestAdmission:
         identity, frame, key = message
         expected = self._replies.expected
         expected[identity] = expected.get(identity, 0) + 1  # the error counts like any other reply
-        self._replies.add(identity, encode_error(frame.request_id, _CODES[reason], text))
+        self._replies.add(identity, Error(frame.request_id, _CODES[reason], text).encode())
         name = ANYBODY if self._is_node is None else ADMINISTRATOR
         if self._is_node is not None and not self._is_node(key):
             name = self._store.user_of_token(key) or UNKNOWN
@@ -335,4 +336,7 @@ def _with_header(
         return frame
     operations = (as_token(key), *operations)
     check_operations(operations)  # every replica must be able to decode them with the header
-    return TokenRequest(*frame._replace(request=schema.encode_request(operations)), operations)
+    request = schema.encode_request(operations)
+    return TokenRequest(
+        frame.request_id, frame.read_level, request, frame.may_be_forwarded, operations
+    )

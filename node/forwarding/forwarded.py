@@ -15,7 +15,13 @@ from metastore.node.raft.node import RaftCore
 from metastore.node.replies import FORWARDED
 from metastore.transport.client_socket import ClientMessage
 from metastore.transport.limits import PEER_PAYLOAD_BYTES_MAX
-from metastore.transport.protocol.envelope import ErrorCode, ReadLevel, Request, encode_error
+from metastore.transport.protocol.envelope import (
+    Error,
+    ErrorCode,
+    ReadLevel,
+    Request,
+    peek_request_id,
+)
 
 _IDENTITY = struct.Struct(f">10sQ{codec.INSTANCE_ID_BYTES}s")
 FRAME_OVERHEAD_BYTES = 256  # maximum size of a payload without the answer in it
@@ -110,6 +116,6 @@ def _answer_or_error(answer: bytes) -> bytes:
     """Returns the answer, or an error if the answer is too large for a payload."""
     if len(answer) <= PEER_PAYLOAD_BYTES_MAX - FRAME_OVERHEAD_BYTES:
         return answer
-    request_id = int.from_bytes(answer[4:12], "big")  # position in a RESULTS frame, see envelope.py
+    request_id = peek_request_id(answer)
     text = f"the answer of {len(answer)} bytes is too large to be forwarded"
-    return encode_error(request_id, ErrorCode.OUTCOME_UNKNOWN, text)
+    return Error(request_id, ErrorCode.OUTCOME_UNKNOWN, text).encode()

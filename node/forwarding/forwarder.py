@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from metastore.node import codec
 from metastore.node.codec import MalformedMessage
@@ -169,7 +170,7 @@ class Forwarder:
             if not isinstance(frame, envelope.Results | envelope.Error):
                 raise MalformedMessage(f"a {type(frame).__name__} as a forwarded answer")
             for identity, request_id in self._pop_waiters([frame.request_id]):
-                self._replies.add(identity, _with_id(frame, request_id))
+                self._replies.add(identity, replace(frame, request_id=request_id).encode())
 
     def on_lost(self, lost: codec.RequestsLost) -> None:
         """Refuses the requests that the leader has not accepted."""
@@ -201,10 +202,3 @@ class Forwarder:
         requests = [self._pending.pop(number) for number in numbers if number in self._pending]
         self._unanswered_bytes -= sum(request.size_bytes for request in requests)
         return [request.waiter for request in requests]
-
-
-def _with_id(frame: envelope.Results | envelope.Error, request_id: int) -> bytes:
-    """Returns the frame with the client's own request id instead of the number."""
-    if isinstance(frame, envelope.Results):
-        return envelope.encode_results_frame(request_id, frame.results, frame.term, frame.log_index)
-    return envelope.encode_error(request_id, frame.code, frame.message, frame.leader_id)

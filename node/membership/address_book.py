@@ -16,6 +16,7 @@ from metastore.node.settings.values import ListedMember
 from metastore.node.storage.identity import Identity
 from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol import versions
+from metastore.transport.protocol.envelope import MemberAddresses
 from metastore.transport.protocol.member_ops import MemberInfo, MemberState
 
 
@@ -189,7 +190,7 @@ class AddressBook:
         addresses += [hint.client for hint in self._hints.values() if hint.node_id != self._own_id]
         return _distinct(*addresses)
 
-    def shown_to_clients(self) -> list[tuple[int, str, str]]:
+    def shown_to_clients(self) -> list[MemberAddresses]:
         """Returns (node id, client address, status address) of each member. A restored member can
         lack addresses until it has registered. The settings then provide them, as for a node
         without data."""
@@ -197,7 +198,7 @@ class AddressBook:
         listed = list(self._hints.values()) if len(self._hints) > 1 else []
         for member in self._members or listed:
             source = member if member.peer else self._hints.get(member.node_id, member)
-            shown.append((member.node_id, source.client, source.status))
+            shown.append(MemberAddresses(member.node_id, source.client, source.status))
         return shown
 
 

@@ -22,7 +22,7 @@ from itertools import islice
 from typing import Annotated, TypeAlias
 
 import zmq
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 from metastore.base.decoding import decode
 from metastore.node import logs
@@ -65,7 +65,7 @@ TEXT_CHARACTERS_MAX = 1000  # limit for texts from other nodes, in the log and i
 # The results of member_ops.py
 _Error: TypeAlias = tuple[int, str]
 _Members: TypeAlias = tuple[int, int, int, int, tuple[MemberInfo, ...]]
-_NodeId: TypeAlias = Annotated[int, range(1, NODE_ID_MAX + 1)]
+_NodeId: TypeAlias = Annotated[int, Meta(ge=1)]
 _Places: TypeAlias = tuple[int, BootstrapId, list[tuple[_NodeId, int]]]
 
 
@@ -124,6 +124,8 @@ class RegistrationRequest:
             ((_, bootstrap, directories),) = decode(tuple[_Places], data)
         except ValueError:
             return None
+        if any(node_id > NODE_ID_MAX for node_id, _ in directories):  # too high a bound for msgspec
+            return None
         return place_or_none(listed, self.own.directory_id, bootstrap, dict(directories))
 
 
@@ -136,10 +138,10 @@ def decode_answer_or_none(data: bytes) -> Registered | tuple[int, str] | None:
     """Returns Registered or the error as (code, message). Returns None if `data` is no answer to a
     registration."""
     with suppress(ValueError):
-        (result,) = decode(tuple[_Error | _Members], data)
-        if len(result) == 2:
-            return None if result[0] == schema.Code.OK else result
-        code, leader_id, _, index, members = result
+        ((code, message),) = decode(tuple[_Error], data)
+        return None if code == schema.Code.OK else (code, message)
+    with suppress(ValueError):
+        ((code, leader_id, _, index, members),) = decode(tuple[_Members], data)
         if code == schema.Code.OK:
             return Registered(members, leader_id, index)
     return None

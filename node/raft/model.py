@@ -141,7 +141,7 @@ class SoftState(Struct, frozen=True):
     role: RaftRole = RaftRole.FOLLOWER
 
 
-class ConfigurationState(Struct, frozen=True):
+class ConfigurationState(Struct, frozen=True, array_like=True):
     """A configuration in the form that snapshots contain. All node ids are in ascending order."""
 
     voters: tuple[int, ...] = ()

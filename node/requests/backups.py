@@ -19,13 +19,13 @@ from metastore.engines.snapshots.background import BackgroundWork
 from metastore.engines.snapshots.snapshot_format import SnapshotReader
 from metastore.engines.store import Store
 from metastore.transport.protocol.envelope import (
+    BackupReady,
     BackupRequest,
     ClientBackupFrame,
+    Error,
     ErrorCode,
     Fetch,
-    encode_backup_ready,
-    encode_error,
-    encode_fetched,
+    Fetched,
 )
 
 BACKUPS_MAX = 2  # at the same time; each one keeps a file open and uses the disk
@@ -129,12 +129,14 @@ class Backups:
                 os.close(outcome.descriptor)
                 return
             backup.exported = outcome
-            fields = (outcome.size_bytes, outcome.revision, outcome.index, outcome.sha256)
-            self._answer(done.name[0], encode_backup_ready(done.request_id, *fields))
+            ready = BackupReady(
+                done.request_id, outcome.size_bytes, outcome.revision, outcome.index, outcome.sha256
+            )
+            self._answer(done.name[0], ready.encode())
         elif backup is None:
             return
         elif isinstance(outcome, bytes):
-            self._answer(done.name[0], encode_fetched(done.request_id, outcome))
+            self._answer(done.name[0], Fetched(done.request_id, outcome).encode())
             self._on_piece_read(done.name, backup, done.request_id)
         else:
             self._refuse(done.name[0], done.request_id, ErrorCode.UNAVAILABLE, str(outcome))
@@ -214,7 +216,7 @@ class Backups:
             return
         backup.idle_ticks = 0
         if fetch.at >= backup.exported.size_bytes:
-            self._answer(identity, encode_fetched(fetch.request_id, b""))
+            self._answer(identity, Fetched(fetch.request_id, b"").encode())
             self._drop(name, backup)
             return
         if fetch.at + fetch.length >= backup.exported.size_bytes:
@@ -257,4 +259,4 @@ class Backups:
             backup.exported = None
 
     def _refuse(self, identity: bytes, request_id: int, code: ErrorCode, text: str) -> None:
-        self._answer(identity, encode_error(request_id, code, text))
+        self._answer(identity, Error(request_id, code, text).encode())

@@ -23,11 +23,12 @@ from metastore.transport.protocol.auth_ops import USER_HEADERS
 from metastore.transport.protocol.envelope import (
     BackupRequest,
     ClientFrame,
+    Error,
     ErrorCode,
     Fetch,
     Hello,
+    MemberAddresses,
     Request,
-    encode_error,
 )
 from metastore.transport.protocol.member_ops import CHECK_REPLICAS, MEMBER_OPERATIONS, MEMBERS
 from metastore.transport.protocol.schema import Op
@@ -63,7 +64,7 @@ class RequestHandler:
         self._checker = checker
         self._replies = replies
         self._times = times
-        self._own_addresses = (core.id, own_addresses.client, own_addresses.status)
+        self._own_addresses = MemberAddresses(core.id, own_addresses.client, own_addresses.status)
         self._split_guard = split_guard
         self.is_stopping = False  # whether new writes are refused
         self._tick = 0
@@ -93,15 +94,15 @@ class RequestHandler:
         core, members = self._core, self._address_book.shown_to_clients()
         if self._address_book.is_sole_member or self._split_guard.may_be_copy:
             members = [self._own_addresses]  # the list of a copy leads to the original
-        frame = envelope.encode_welcome(
+        frame = envelope.Welcome(
             hello.request_id,
             self._members.cluster_id,
             core.id,
             core.leader_id,
-            members,
+            tuple(members),
             self._split_guard.history,
             self._split_guard.refusal if self._address_book.has_data else NO_DATA,
-        )
+        ).encode()
         self._replies.add(identity, frame)
 
     def on_new_leader(self) -> None:
@@ -215,7 +216,9 @@ class Quarantine:
         if not (uses_keys(frame) or isinstance(frame, BackupRequest | Fetch)):
             return False
         self.refused_count += 1
-        self._replies.add(identity, encode_error(frame.request_id, ErrorCode.CORRUPT, self.reason))
+        self._replies.add(
+            identity, Error(frame.request_id, ErrorCode.CORRUPT, self.reason).encode()
+        )
         return True
 
 

@@ -25,16 +25,16 @@ from metastore.engines.watches import WatchCursor as TableWatch
 from metastore.transport.client_socket import Delivery
 from metastore.transport.protocol.envelope import (
     Cancel,
+    Canceled,
     Credit,
+    Error,
     ErrorCode,
+    Events,
     ProgressRequest,
+    Watched,
     WatchFlag,
     WatchRequest,
-    encode_canceled,
-    encode_error,
     encode_event_list,
-    encode_events,
-    encode_watched,
 )
 
 ANSWERS_WAITING_MAX: Final = 40_000  # stored answers for one client without room
@@ -188,7 +188,7 @@ class WatchFrames:
                 return
             data = piece.encoded(encode_event_list)
             request_id = self.owned.request_id
-            frame = encode_events(request_id, piece.revision, data, piece.is_fragment)
+            frame = Events(request_id, piece.revision, data, piece.is_fragment).encode()
             self.frames.append(frame)
             room.frames -= 1
             room.bytes -= len(frame)
@@ -260,7 +260,7 @@ class WatchService:
         client = self._clients.take(identity)
         request_id = frame.request_id
         if request_id in client.watches:
-            error = encode_error(request_id, ErrorCode.INVALID, DUPLICATE_ID)
+            error = Error(request_id, ErrorCode.INVALID, DUPLICATE_ID).encode()
             self._clients.answer(client, error)
             return
         watched = normal_range_or_none(frame.key, frame.range_end)
@@ -268,7 +268,7 @@ class WatchService:
         refusal = self._refusal_reason or (self._stale_reason if needs_current else "")
         if refusal or watched is None or self._is_full(client, watched):
             reason = refusal or (EMPTY_RANGE if watched is None else TOO_MANY)
-            self._clients.answer(client, encode_canceled(request_id, 0, reason))
+            self._clients.answer(client, Canceled(request_id, 0, reason).encode())
             self._clients.forget_if_idle(client)
             return
         if not self.count:
@@ -279,7 +279,7 @@ class WatchService:
         owned.watch = self.table.add(owned, watched, _view(frame.flags), start, credit)
         client.watches[request_id] = owned
         self._range_bytes += sum(map(len, watched))
-        self._clients.answer(client, encode_watched(request_id, self._store.revision))
+        self._clients.answer(client, Watched(request_id, self._store.revision).encode())
         if start < self._store.compacted_revision:
             self._cancel(owned, self._store.compacted_revision)
         else:
@@ -398,7 +398,7 @@ class WatchService:
         """Returns a progress notification. The reported revision is correct even if the watch is
         far behind."""
         next_revision = self.table.position_of(owned.watch).revision
-        return encode_events(owned.request_id, min(next_revision - 1, self.table.published))
+        return Events(owned.request_id, min(next_revision - 1, self.table.published)).encode()
 
     # Ends
 
@@ -409,7 +409,7 @@ class WatchService:
             return
         del owned.client.watches[owned.request_id]
         self._remove(owned)
-        canceled = encode_canceled(owned.request_id, compact_revision, reason)
+        canceled = Canceled(owned.request_id, compact_revision, reason).encode()
         self._clients.answer(owned.client, canceled)
         self._clients.forget_if_idle(owned.client)
 
@@ -454,7 +454,7 @@ class WatchService:
         """Ends all watches with a reason that clients may show to their users. Clients can continue
         the watches on another node."""
         for client in self._clients:
-            canceled = [encode_canceled(request_id, 0, reason) for request_id in client.watches]
+            canceled = [Canceled(request_id, 0, reason).encode() for request_id in client.watches]
             if canceled:
                 self._clients.send(client, canceled)
             self._on_client_removed(client)

@@ -144,7 +144,7 @@ class JoinRefused(Exception):
     The text contains the reason that the cluster sent."""
 
 
-class Identity(Struct, frozen=True):
+class Identity(Struct, frozen=True, array_like=True):
     """The identity of a node, as stored in its data directory.
 
     `incarnation` is 1 at the first start and grows at each further one. `has_log` is True if an
@@ -390,6 +390,8 @@ def read_identity(file: Path) -> Identity:
         identity = checked(Identity, astuple(Identity(**record)))
         if not 0 < identity.directory_id < 1 << DIRECTORY_ID_BITS:
             raise ValueError("an invalid directory_id")
+        if identity.joined and max(identity.joined) >= 1 << 64:  # unlike msgpack, JSON has no limit
+            raise ValueError("an invalid bootstrap id")
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
         raise DataDirectoryForeign(
             f"{file} is not an identity file ({error}); restore it from a backup of this node, or "

@@ -89,17 +89,17 @@ class Bench:
         credit: int = PLENTY,
         client: bytes = b"A",
     ) -> None:
-        frame = envelope.encode_watch(request_id, key, range_end, start, flags, credit)
+        frame = envelope.WatchRequest(request_id, key, range_end, start, flags, credit).encode()
         self.ask(frame, client)
 
     def credit(self, request_id: int, count: int, client: bytes = b"A") -> None:
-        self.ask(envelope.encode_credit(request_id, count), client)
+        self.ask(envelope.Credit(request_id, count).encode(), client)
 
     def cancel(self, request_id: int, client: bytes = b"A") -> None:
-        self.ask(envelope.encode_cancel(request_id), client)
+        self.ask(envelope.Cancel(request_id).encode(), client)
 
     def ask_progress(self, request_id: int, client: bytes = b"A") -> None:
-        self.ask(envelope.encode_progress_request(request_id), client)
+        self.ask(envelope.ProgressRequest(request_id).encode(), client)
 
     def ask(self, frame: bytes, client: bytes) -> None:
         decoded: Any = decode_client_frame(frame)
@@ -147,9 +147,9 @@ def message(frame: NodeFrame) -> Any:
     """
     match frame:
         case Watched():
-            return ("watched", *frame)
+            return ("watched", frame.request_id, frame.revision)
         case Canceled():
-            return ("canceled", *frame)
+            return ("canceled", frame.request_id, frame.compact_revision, frame.reason)
         case Error():
             return ("error", frame.request_id)
         case Events(request_id, revision, b"", _):

@@ -21,7 +21,7 @@ class Watcher:
 
     def __init__(self, context: load.Context, endpoint: str) -> None:
         self.socket = load.connect(context, endpoint)
-        self.socket.send(envelope.encode_watch(1, b"bench/", b"bench0", 0, 0, CREDIT))
+        self.socket.send(envelope.WatchRequest(1, b"bench/", b"bench0", 0, 0, CREDIT).encode())
         self.events_count = 0
         self.revision = 0
         self._due_credit = 0
@@ -34,7 +34,7 @@ class Watcher:
                 self.events_count += len(envelope.decode_event_list(frame.events))
                 self._due_credit += 1
         if self._due_credit >= CREDIT // 2:
-            self.socket.send(envelope.encode_credit(1, self._due_credit))
+            self.socket.send(envelope.Credit(1, self._due_credit).encode())
             self._due_credit = 0
 
 

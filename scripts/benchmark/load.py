@@ -83,7 +83,9 @@ class Connection:
         for _ in range(count):
             self._next = (self._next + 7919) % KEYS
             request = self._request(self._next, self._value)
-            frames.append(envelope.encode_request_frame(self._next, 0, request))
+            frames.append(
+                envelope.Request(self._next, envelope.ReadLevel.LINEARIZABLE, request).encode()
+            )
         self.polled.send(frames)
 
     def receive(self) -> int:
@@ -151,7 +153,11 @@ def run_paced(
         for _ in range(clients):
             socket = connect(context, leader)
             sockets.append(PolledSocket(socket))
-            socket.send(envelope.encode_request_frame(0, 0, REQUESTS["get"](0, VALUE)))
+            socket.send(
+                envelope.Request(
+                    0, envelope.ReadLevel.LINEARIZABLE, REQUESTS["get"](0, VALUE)
+                ).encode()
+            )
         for polled in sockets:
             polled.socket.recv_multipart()
         poller = Poller(sockets)
@@ -160,7 +166,7 @@ def run_paced(
             now = time.monotonic()
             while sent < count and started + sent / per_second <= now:
                 request = REQUESTS[kind](sent * 7919 % KEYS, VALUE)
-                frame = envelope.encode_request_frame(sent, 0, request)
+                frame = envelope.Request(sent, envelope.ReadLevel.LINEARIZABLE, request).encode()
                 sockets[sent % clients].send([frame])
                 sent += 1
             due_s = started + sent / per_second - now if sent < count else 10.0
@@ -192,7 +198,9 @@ def fill(endpoints: Sequence[str], count: int, key: Callable[[int], bytes] = key
             while sent < requests and sent - answered < 32:
                 numbers = range(sent * BATCH, min(count, (sent + 1) * BATCH))
                 request = schema.encode_request([schema.put(key(n), VALUE) for n in numbers])
-                socket.send(envelope.encode_request_frame(sent, 0, request))
+                socket.send(
+                    envelope.Request(sent, envelope.ReadLevel.LINEARIZABLE, request).encode()
+                )
                 sent += 1
             for reply in socket.recv_multipart():
                 frame = envelope.decode_node_frame(reply)
@@ -222,7 +230,7 @@ def wait_for_leader(endpoints: Sequence[str], timeout_s: float) -> str:
 
 def _hello(context: Context, endpoint: str) -> envelope.Welcome | None:
     with connect(context, endpoint) as socket:
-        socket.send(envelope.encode_hello(1))
+        socket.send(envelope.Hello(1).encode())
         if not socket.poll(1000):
             return None
         frame = envelope.decode_node_frame(socket.recv())

@@ -80,7 +80,7 @@ class Caller:
     def send(self) -> None:
         self._number += 1
         request = schema.encode_request(self._kind.make(self._workload))
-        frame = envelope.encode_request_frame(self._number, 0, request)
+        frame = envelope.Request(self._number, envelope.ReadLevel.LINEARIZABLE, request).encode()
         self._sent[self._number] = (time.monotonic(), frame)
         self.repeat(self._number)
 
@@ -197,7 +197,7 @@ class Soak:
         socket = self._context.socket(zmq.DEALER)
         socket.linger = 0
         socket.connect(self._endpoints[0])
-        socket.send(envelope.encode_watch(1, BEAT_KEY, credit=WATCH_CREDIT))
+        socket.send(envelope.WatchRequest(1, BEAT_KEY, credit=WATCH_CREDIT).encode())
         self._poller.register(socket, zmq.POLLIN)
         return socket
 
@@ -207,7 +207,7 @@ class Soak:
             if isinstance(frame, envelope.Events):
                 for event in envelope.decode_event_list(frame.events):
                     self.times["event of a watch"].add(time.monotonic() - float(event[0][1]))
-                socket.send(envelope.encode_credit(1, 1))
+                socket.send(envelope.Credit(1, 1).encode())
 
     def _line(self, seconds: float) -> str:
         slowest = max(self.times, key=lambda name: self.times[name].slowest_s)

@@ -31,6 +31,8 @@ from collections.abc import Sequence
 from enum import IntEnum, StrEnum
 from typing import Annotated, Any, NamedTuple, TypeAlias
 
+from msgspec import Meta
+
 from metastore.base.decoding import Unsigned, checked, unpack
 from metastore.transport.protocol.validation import MalformedRequest
 
@@ -92,7 +94,7 @@ class MemberInfo(NamedTuple):
     peer_urls: str = ""
 
 
-_Text: TypeAlias = Annotated[str, range(TEXT_CHARACTERS_MAX + 1)]
+_Text: TypeAlias = Annotated[str, Meta(max_length=TEXT_CHARACTERS_MAX)]
 
 
 class Announcement(NamedTuple):

@@ -8,6 +8,8 @@ MalformedRequest. Its text gives the reason in one sentence.
 from collections.abc import Mapping, Sequence
 from typing import Annotated, Any, TypeAlias
 
+from msgspec import Meta
+
 from metastore.base.decoding import checked
 from metastore.transport.protocol import auth_ops
 from metastore.transport.protocol.auth_ops import (
@@ -24,10 +26,12 @@ IDS = range(1 << 64)  # of nodes and data directories
 NAME_CHARACTERS_MAX = 1024  # of the name of a user or a role
 PASSWORD_HASH_BYTES_MAX = 1024
 
-_PasswordHash: TypeAlias = Annotated[bytes, range(PASSWORD_HASH_BYTES_MAX + 1)]
+_PasswordHash: TypeAlias = Annotated[bytes, Meta(max_length=PASSWORD_HASH_BYTES_MAX)]
 # The types of the fields after the action.
 _ARGUMENTS: Mapping[int, Any] = {
-    AuthAction.ENABLE: tuple[Annotated[bytes, range(SECRET_BYTES, SECRET_BYTES + 1)]],
+    AuthAction.ENABLE: tuple[
+        Annotated[bytes, Meta(min_length=SECRET_BYTES, max_length=SECRET_BYTES)]
+    ],
     AuthAction.DISABLE: tuple[()],
     AuthAction.STATUS: tuple[()],
     AuthAction.USER_ADD: tuple[str, _PasswordHash],

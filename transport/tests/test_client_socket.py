@@ -25,16 +25,7 @@ from metastore.transport.encryption.curve_keys import CLIENT_DOMAIN, CurveServer
 from metastore.transport.handshakes import ZapHandler
 from metastore.transport.limits import LARGE_ANSWER_BYTES
 from metastore.transport.poller import Poller
-from metastore.transport.protocol.envelope import (
-    Error,
-    Hello,
-    Request,
-    Results,
-    decode_node_frame,
-    encode_hello,
-    encode_request_frame,
-    encode_results_frame,
-)
+from metastore.transport.protocol.envelope import Error, Hello, Request, Results, decode_node_frame
 from metastore.transport.sockets import open_router
 from metastore.transport.tests import keyed
 from metastore.transport.tests.helpers import ANY_PORT, collect
@@ -55,14 +46,14 @@ def test_a_hello_and_a_request_arrive_and_their_answer_returns(
     server: ClientSocket, raw: Any
 ) -> None:
     client = raw(server.address)
-    client.send_multipart([encode_hello(1, 9), encode_request_frame(2, 0, b"operations")])
+    client.send_multipart([Hello(1, 9).encode(), Request(2, 0, b"operations").encode()])
     arrived = receive(server)
     assert [message.frame for message in arrived] == [Hello(1, 9), Request(2, 0, b"operations")]
-    answers = [encode_results_frame(2, b"results"), encode_results_frame(3, b"more")]
+    answers = [Results(2, 0, 0, b"results").encode(), Results(3, 0, 0, b"more").encode()]
     assert server.reply(arrived[0].identity, answers)
     assert [decode_node_frame(f) for f in client.recv_multipart()] == [
-        Results(2, b"results"),
-        Results(3, b"more"),
+        Results(2, 0, 0, b"results"),
+        Results(3, 0, 0, b"more"),
     ]
     assert server.counters() == {"received": 2, "replied": 2, "dropped": {}}
 
@@ -70,7 +61,7 @@ def test_a_hello_and_a_request_arrive_and_their_answer_returns(
 def test_a_drain_counts_frames_against_its_budget(server: ClientSocket, raw: Any) -> None:
     client = raw(server.address)
     for number in range(4):
-        client.send_multipart([encode_request_frame(number, 0, b"x")] * 3)
+        client.send_multipart([Request(number, 0, b"x").encode()] * 3)
     arrived: list[ClientMessage] = []
     while len(arrived) < 12:
         batch = server.drain(4)
@@ -84,7 +75,7 @@ def test_a_drain_stops_at_its_byte_limit(
     monkeypatch.setattr(limits, "CLIENT_DRAIN_BYTES_MAX", 10)
     client = raw(server.address)
     for number in range(3):
-        client.send(encode_request_frame(number, 0, bytes(10)))
+        client.send(Request(number, 0, bytes(10)).encode())
     for _ in range(3):
         assert len(receive(server)) == 1
 
@@ -96,7 +87,7 @@ def test_a_drain_stops_at_its_byte_limit(
         (random.Random(1).randbytes(50), 0, "invalid"),
         (b"\x91" * 3000, 0, "invalid"),
         (b"\xdd\xff\xff\xff\xff", 0, "invalid"),
-        (msgpack.packb([1, 2, 5, 0, "text"]), 5, "invalid"),
+        (msgpack.packb([1, 2, 5, 0, "text", False]), 5, "invalid"),
         (msgpack.packb([9, 2, 5, 0, b"bytes"]), 5, "wrong_version"),
     ],
 )
@@ -104,7 +95,7 @@ def test_a_malformed_frame_is_answered_with_an_error_and_the_next_frame_is_proce
     frame: bytes, request_id: int, code: str, server: ClientSocket, raw: Any
 ) -> None:
     client = raw(server.address)
-    client.send_multipart([frame, encode_request_frame(6, 0, b"good")])
+    client.send_multipart([frame, Request(6, 0, b"good").encode()])
     assert [message.frame for message in receive(server)] == [Request(6, 0, b"good")]
     answer = decode_node_frame(client.recv())
     assert isinstance(answer, Error)
@@ -114,7 +105,7 @@ def test_a_malformed_frame_is_answered_with_an_error_and_the_next_frame_is_proce
 
 def test_a_message_of_too_many_frames_is_refused_whole(server: ClientSocket, raw: Any) -> None:
     client = raw(server.address)
-    frame = encode_request_frame(1, 0, b"x")
+    frame = Request(1, 0, b"x").encode()
     client.send_multipart([frame] * (limits.CLIENT_FRAMES_MAX + 1))
     client.send(frame)
     assert len(receive(server)) == 1
@@ -125,7 +116,7 @@ def test_an_answer_to_a_client_that_left_is_dropped_and_counted(
     server: ClientSocket, raw: Any
 ) -> None:
     client = raw(server.address)
-    client.send(encode_hello(1))
+    client.send(Hello(1).encode())
     identity = receive(server)[0].identity
     client.close(0)
     eventually("the connection is closed", lambda: not server.reply(identity, [b"x"]))
@@ -138,11 +129,11 @@ def test_answers_to_a_client_that_does_not_read_are_bounded_and_counted(
 ) -> None:  # H1
     client = raw(server.address)
     client.setsockopt(zmq.RCVHWM, 1)
-    client.send(encode_hello(1))
+    client.send(Hello(1).encode())
     identity = receive(server)[0].identity
     assert any(server.reply(identity, [bytes(256 << 10)]) is Delivery.SLOW for _ in range(10_000))
     assert server.counters()["dropped"] == {SLOW: 1}
-    raw(server.address).send(encode_hello(2))
+    raw(server.address).send(Hello(2).encode())
     assert receive(server)[0].frame == Hello(2, 0)
 
 
@@ -165,12 +156,12 @@ def test_requests_that_were_queued_under_a_replaced_secret_are_dropped(
 ) -> None:
     server, following = with_keys(context), new_keys()
     old = keyed.connect(context, server.address)
-    old.send(encode_hello(1))
+    old.send(Hello(1).encode())
     eventually("the socket is readable", server.pollable.has_message)
     server.ignored_key = keyed.KNOWN.public
     server.change_key(following)
     new = keyed.connect(context, server.address, new_keys(), following.public)
-    new.send(encode_hello(2))
+    new.send(Hello(2).encode())
     assert [message.frame.request_id for message in collect(lambda: server.drain(9), 1)] == [2]
     for socket in (old, new):
         socket.close(0)
@@ -185,16 +176,16 @@ def test_with_keys_every_frame_names_the_key_of_its_own_connection(
     one = keyed.connect(context, server.address)
     two = keyed.connect(context, server.address, other)
     for number in (1, 3):
-        one.send_multipart([encode_hello(number), encode_hello(number + 1)])
-        two.send(encode_hello(number + 10))
+        one.send_multipart([Hello(number).encode(), Hello(number + 1).encode()])
+        two.send(Hello(number + 10).encode())
     arrived = collect(lambda: server.drain(100), 6)
     assert {(message.frame.request_id, message.user) for message in arrived} == {
         *((number, keyed.KNOWN.public) for number in (1, 2, 3, 4)),
         *((number, other.public) for number in (11, 13)),
     }
     by_user = {message.user: message.identity for message in arrived}
-    assert server.reply(by_user[other.public], [encode_results_frame(11, b"for two")])
-    assert decode_node_frame(two.recv()) == Results(11, b"for two")
+    assert server.reply(by_user[other.public], [Results(11, 0, 0, b"for two").encode()])
+    assert decode_node_frame(two.recv()) == Results(11, 0, 0, b"for two")
     server.close()
 
 
@@ -202,15 +193,15 @@ def test_a_client_that_copies_the_id_of_another_client_does_not_receive_its_repl
     server: ClientSocket, raw: Any
 ) -> None:
     owner = raw(server.address, routing_id=b"id")
-    owner.send(encode_hello(1))
+    owner.send(Hello(1).encode())
     [asked] = receive(server)
     thief = raw(server.address, routing_id=b"id")
-    thief.send(encode_hello(2))
+    thief.send(Hello(2).encode())
     later = raw(server.address)
-    later.send(encode_hello(3))
+    later.send(Hello(3).encode())
     assert [message.frame for message in receive(server)] == [Hello(3, 0)]
-    assert server.reply(asked.identity, [encode_results_frame(1, b"secret")])
-    assert decode_node_frame(owner.recv()) == Results(1, b"secret")
+    assert server.reply(asked.identity, [Results(1, 0, 0, b"secret").encode()])
+    assert decode_node_frame(owner.recv()) == Results(1, 0, 0, b"secret")
 
 
 def test_connection_ids_are_not_predictable(context: zmq.Context[Any], raw: Any) -> None:
@@ -230,7 +221,7 @@ def test_with_keys_a_client_that_sets_its_own_routing_id_is_refused_with_the_rea
     zap = ZapHandler(context, lambda domain, key: "", lambda error: None)
     server = ClientSocket(keyed.ANY_PORT, context, CurveServer(keyed.SERVER, CLIENT_DOMAIN))
     chooser = keyed.connect(context, server.address, routing_id=b"worker-1")
-    chooser.send(encode_hello(1))
+    chooser.send(Hello(1).encode())
     eventually(
         "the message is received or dropped",
         lambda: server.drain(10) or server.counters()["dropped"],
@@ -241,7 +232,7 @@ def test_with_keys_a_client_that_sets_its_own_routing_id_is_refused_with_the_rea
     assert "set no ZeroMQ routing id" in answer.message
     assert server.counters()["dropped"] == {OWN_ID: 1}
     ordinary = keyed.connect(context, server.address)
-    ordinary.send(encode_hello(2))
+    ordinary.send(Hello(2).encode())
     assert [
         message.frame.request_id
         for message in eventually("a message arrives", lambda: server.drain(10))
@@ -255,7 +246,7 @@ def test_no_client_can_use_the_id_of_a_forwarded_client(context: zmq.Context[Any
     with context.socket(zmq.DEALER) as chooser:
         chooser.linger, chooser.routing_id = 0, b"\0forwarded"
         chooser.connect(server.address)
-        chooser.send(encode_hello(1))
+        chooser.send(Hello(1).encode())
         assert eventually(
             "the message is received or dropped",
             lambda: server.drain(10) or server.counters()["dropped"],
@@ -277,7 +268,7 @@ def test_large_replies_count_as_unsent_until_the_client_reads_them_or_disconnect
     context.setsockopt(zmq.RCVHWM, 1)  # of the client's socket: it reads nothing ahead
     server = ClientSocket("tcp://127.0.0.1:*", context)
     client = raw(server.address)
-    client.send(encode_hello(1, 9))
+    client.send(Hello(1, 9).encode())
     (identity, _, _), *_ = eventually("a message arrives", lambda: server.drain(10))
     for number in range(10):
         assert server.reply(identity, [b"small", bytes([number]) * SIZE, b"last"])
@@ -305,7 +296,7 @@ def test_a_client_that_reads_no_replies_gets_no_more_while_other_clients_do(
     idle, reading = raw(server.address), raw(server.address)
     identities = []
     for client in (idle, reading):
-        client.send(encode_hello(1, 9))
+        client.send(Hello(1, 9).encode())
         (identity, _, _), *_ = eventually("a message arrives", lambda: server.drain(10))
         identities.append(identity)
     page = bytes(LARGE_ANSWER_BYTES // 4)
@@ -341,7 +332,7 @@ class Asking:
         self.thread.start()
 
     def _run(self) -> None:
-        frame = encode_request_frame(1, 0, b"operations")
+        frame = Request(1, 0, b"operations").encode()
         sent = 0
         while self.answered < MESSAGES_EACH:
             while sent < MESSAGES_EACH and sent - self.answered < WINDOW:
@@ -359,7 +350,7 @@ def test_a_burst_of_messages_is_drained_while_answers_are_sent(  # H4
 ) -> None:
     clients = [Asking(raw(server.address)) for _ in range(CLIENTS)]
     poller = Poller([server.pollable])
-    answer = encode_results_frame(1, b"results")
+    answer = Results(1, 0, 0, b"results").encode()
     arrived = 0
     while arrived < CLIENTS * MESSAGES_EACH:
         assert poller.wait(STALL_MS / 1000), f"stalled after {arrived} messages"

@@ -11,7 +11,7 @@ import zmq
 from metastore.testing.waiting import eventually
 from metastore.transport.client_socket import ClientSocket
 from metastore.transport.poller import PolledSocket, Poller
-from metastore.transport.protocol.envelope import encode_hello
+from metastore.transport.protocol.envelope import Hello
 from metastore.transport.sockets import inproc_address, receive
 
 Pair = tuple[PolledSocket, Any]
@@ -102,10 +102,10 @@ def test_a_reply_that_consumes_the_signal_of_a_request_does_not_hide_it(
 ) -> None:
     server = ClientSocket("tcp://127.0.0.1:*", context)
     poller, client = Poller([server.pollable]), raw(server.address)
-    client.send(encode_hello(1))
+    client.send(Hello(1).encode())
     (first,) = eventually("a message arrives", lambda: server.drain(10))
     eventually("the poller is idle", lambda: not poller.wait(0) or server.drain(10))
-    client.send(encode_hello(2))
+    client.send(Hello(2).encode())
     eventually("the socket is readable", lambda: is_signalled(server.pollable))
     eventually(
         "a send consumes the signal",

@@ -7,7 +7,7 @@ import pytest
 import zmq
 
 from metastore.transport.errors import Malformed
-from metastore.transport.protocol.envelope import Error, ErrorCode, encode_error, encode_hello
+from metastore.transport.protocol.envelope import Error, ErrorCode, Hello
 from metastore.transport.request_client import RequestClient, connect_to_node
 from metastore.transport.tests.helpers import DEADLINE_S
 
@@ -32,12 +32,12 @@ def connected() -> Iterator[Connected]:
         socket.linger = 0
         with RequestClient(socket, zmq.EVENT_HANDSHAKE_FAILED_AUTH) as client:
             socket.connect(f"tcp://127.0.0.1:{port}")
-            assert [client.send(encode_hello), client.send(encode_hello)] == [1, 2]
+            assert [client.send(Hello), client.send(Hello)] == [1, 2]
             yield Connected(client, router, router.recv_multipart()[0])
 
 
 def refusal(request_id: int) -> bytes:
-    return encode_error(request_id, ErrorCode.INVALID, f"request {request_id}")
+    return Error(request_id, ErrorCode.INVALID, f"request {request_id}").encode()
 
 
 def message_of(reply: object) -> str:

@@ -72,7 +72,7 @@ REFUSED: dict[str, Operation] = {
     "other users have the role 'web'": token_add("web", CONFIG, key="second"),
     "exceed the size limit": token_add("new", JOBS),
     "40 characters": auth(AuthAction.TOKEN_ADD, "web", "short", ()),
-    "no known Permission": token_add("new", (3, b"a", b"b")),
+    "invalid enum value 3": token_add("new", (3, b"a", b"b")),
 }
 
 

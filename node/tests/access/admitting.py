@@ -109,7 +109,8 @@ class Admitter:
         if self.held.identities:
             self.barrier.answer(self.store.last_applied)
             self.release()
-        return self.answers[-1][1][1:3]
+        _, error = self.answers[-1]
+        return error.code, error.message
 
     def is_done(self, identity: bytes, frame: ClientFrame = GET, key: str = "") -> bool:
         """Passes a frame to the admission, and returns whether it was accepted. The reply counts as

@@ -53,7 +53,10 @@ def test_only_the_request_of_a_token_gets_a_header(admitter: Admitter, keyed: Ad
     assert keyed.admit(A, PUT, NODE) is PUT
     request = schema.encode_request([as_token(JOB), schema.put(b"app/k", b"")])
     assert keyed.admit(B, PUT, JOB) == (
-        *PUT._replace(request=request),
+        PUT.request_id,
+        PUT.read_level,
+        request,
+        False,
         schema.decode_request(request),
     )
 

@@ -315,7 +315,7 @@ def test_a_quarantined_replica_refuses_reads_and_writes(one: Checked, request_: 
 
 def test_a_quarantined_replica_makes_no_backup(one: Checked) -> None:
     quarantine(one)
-    assert one.quarantine.refuses(CLIENT, envelope.decode_client_frame(envelope.pack((1, 7, 7))))
+    assert one.quarantine.refuses(CLIENT, envelope.BackupRequest(7))
 
 
 @pytest.mark.parametrize("operation", [(int(Op.ALARMS),), members(), check_replicas()])

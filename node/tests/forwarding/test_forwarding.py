@@ -150,7 +150,7 @@ def test_a_forwarded_request_contains_the_key_of_its_client(leading: Leader) -> 
 
 def test_all_replies_of_a_turn_are_sent_to_the_follower_in_one_payload(leading: Leader) -> None:
     identity = leading.message().identity
-    answers = [envelope.encode_results_frame(number, b"r", 7) for number in (1, 2)]
+    answers = [envelope.Results(number, 7, 0, b"r").encode() for number in (1, 2)]
     for answer in answers:
         leading.clients.reply(identity, [answer])
     leading.clients.flush()
@@ -160,7 +160,7 @@ def test_all_replies_of_a_turn_are_sent_to_the_follower_in_one_payload(leading: 
 def test_a_reply_too_large_to_forward_ends_with_an_unknown_outcome(leading: Leader) -> None:
     size = PEER_PAYLOAD_BYTES_MAX - FRAME_OVERHEAD_BYTES
     leading.clients.reply(
-        leading.message().identity, [envelope.encode_results_frame(9, b"x" * size, 7)]
+        leading.message().identity, [envelope.Results(9, 7, 0, b"x" * size).encode()]
     )
     leading.clients.flush()
     [answers] = leading.sent
@@ -174,8 +174,8 @@ def test_a_client_gets_the_leaders_answer_under_its_own_request_id(follower: Fol
     first, second = follower.ask(70, 71), follower.ask(72)
     assert (first.start, first.first, second.start, second.first) == (1, 1, 1, 3)
     assert [client for client, _, _ in first.requests] == [CLIENT] * 2
-    refusal = envelope.encode_error(2, ErrorCode.PERMISSION_DENIED, "no")
-    reported = [envelope.encode_results_frame(1, b"r", 7), refusal]
+    refusal = envelope.Error(2, ErrorCode.PERMISSION_DENIED, "no").encode()
+    reported = [envelope.Results(1, 7, 0, b"r").encode(), refusal]
     follower.forwarder.on_answers(codec.ForwardedReplies(INSTANCE_ID, reported))
     follower.forwarder.on_answers(codec.ForwardedReplies(INSTANCE_ID, reported))
     assert [frame.request_id for frame in follower.node.answers()] == [70, 71]
@@ -183,9 +183,7 @@ def test_a_client_gets_the_leaders_answer_under_its_own_request_id(follower: Fol
 
 def test_a_follower_ignores_replies_to_its_previous_process(follower: Follower) -> None:
     follower.ask(70)
-    reported = codec.ForwardedReplies(
-        OTHER_INSTANCE_ID, [envelope.encode_results_frame(1, b"r", 7)]
-    )
+    reported = codec.ForwardedReplies(OTHER_INSTANCE_ID, [envelope.Results(1, 7, 0, b"r").encode()])
     follower.forwarder.on_answers(reported)
     follower.forwarder.on_lost(codec.RequestsLost(OTHER_INSTANCE_ID, 1, 1))
     assert follower.node.answers() == []
@@ -225,7 +223,7 @@ def test_replies_of_the_previous_leader_are_accepted_for_a_limited_time(follower
     follower.follow(2)
     assert follower.ask(72).start == 3
     follower.tick(FORMER_LEADER_TICKS)
-    reported = codec.ForwardedReplies(INSTANCE_ID, [envelope.encode_results_frame(1, b"r", 7)])
+    reported = codec.ForwardedReplies(INSTANCE_ID, [envelope.Results(1, 7, 0, b"r").encode()])
     follower.forwarder.on_answers(reported)
     assert results(follower.node) == [70]
     follower.tick(1)
@@ -257,7 +255,7 @@ def test_a_follower_limits_the_size_of_unanswered_forwarded_requests(follower: F
     follower.ask(*range(10), data=b"x" * (UNANSWERED_BYTES_MAX // 4))
     requests = [row for sent in follower.sent for row in sent.requests]  # type: ignore[union-attr]
     assert len(requests) == 4
-    reported = [envelope.encode_results_frame(number, b"r", 7) for number in range(1, 5)]
+    reported = [envelope.Results(number, 7, 0, b"r").encode() for number in range(1, 5)]
     follower.forwarder.on_answers(codec.ForwardedReplies(INSTANCE_ID, reported))
     follower.forwarder.flush()
     assert follower.last().first > 4
@@ -273,7 +271,7 @@ def test_a_stopping_follower_answers_all_waiting_requests(follower: Follower) ->
 
 def test_a_forwarded_reply_of_an_unexpected_type_is_malformed(follower: Follower) -> None:
     follower.ask(70)
-    greeting = envelope.encode_welcome(1, 5, 3, 3, [])
+    greeting = envelope.Welcome(1, 5, 3, 3, []).encode()
     with pytest.raises(MalformedMessage):
         follower.forwarder.on_answers(codec.ForwardedReplies(INSTANCE_ID, [greeting]))
     assert len(follower.forwarder._pending) == 1

@@ -29,15 +29,15 @@ Answer = Callable[[int], bytes]
 
 def accepted(leader_id: int = 1) -> Answer:
     result = (0, leader_id, CLUSTER, 3, (tuple(INFO),))
-    return lambda id: envelope.encode_results_frame(id, schema.encode_results((result,)))
+    return lambda id: envelope.Results(id, 0, 0, schema.encode_results((result,))).encode()
 
 
 def refused(code: int, message: str) -> Answer:
-    return lambda id: envelope.encode_results_frame(id, schema.encode_results(((code, message),)))
+    return lambda id: envelope.Results(id, 0, 0, schema.encode_results(((code, message),))).encode()
 
 
 def failed(code: str, message: str = "", leader_id: int = 0) -> Answer:
-    return lambda id: envelope.encode_error(id, code, message, leader_id)
+    return lambda id: envelope.Error(id, code, message, leader_id).encode()
 
 
 class ScriptedNode:
@@ -74,9 +74,9 @@ class ScriptedNode:
         self._thread.start()
 
     def welcome(self, request_id: int) -> bytes:
-        return envelope.encode_welcome(
+        return envelope.Welcome(
             request_id, self.cluster_id, self.node_id, self.leader_id, self.shown
-        )
+        ).encode()
 
     def _died(self, error: BaseException) -> None:
         raise error

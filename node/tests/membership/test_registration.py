@@ -250,7 +250,7 @@ def error_of(report: object) -> Exception:
         failed(ErrorCode.NOT_LEADER),
         failed("permission_denied", "its key is not known"),
         refused(schema.Code.RESOURCE_EXHAUSTED, "metastore: too many members"),
-        lambda id: envelope.encode_results_frame(id, b"\xc1"),
+        lambda id: envelope.Results(id, 0, 0, b"\xc1").encode(),
         refused(0, "a refusal without a code"),
     ],
 )

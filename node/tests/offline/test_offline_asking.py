@@ -31,7 +31,7 @@ def node(leader_id: int) -> Iterator[str]:
         if router.poll(5000):
             identity, frame = router.recv_multipart()
             hello = envelope.decode_client_frame(frame)
-            welcome = envelope.encode_welcome(hello.request_id, CLUSTER_ID, 2, leader_id, ())
+            welcome = envelope.Welcome(hello.request_id, CLUSTER_ID, 2, leader_id, ()).encode()
             router.send_multipart([identity, welcome])
 
     thread = threading.Thread(target=serve)

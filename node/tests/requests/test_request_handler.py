@@ -20,7 +20,7 @@ from metastore.node.settings.schema import Settings
 from metastore.node.tests.driven_node import CLIENT, Runtime, ask, errors, put, results
 from metastore.node.tests.leader_messages import append, normal
 from metastore.transport.protocol import envelope, schema
-from metastore.transport.protocol.envelope import ErrorCode, Hello
+from metastore.transport.protocol.envelope import ErrorCode, Hello, Results
 
 MakeRuntime = Callable[..., Runtime]
 THREE = (1, 2, 3)
@@ -206,7 +206,11 @@ def test_each_client_gets_one_message_with_its_results_and_the_term(alone: Runti
     alone.replies.flush()
     assert [(to, len(frames)) for to, frames in alone.sockets.replied] == [(b"a", 2), (b"b", 1)]
     state = (alone.core.term, alone.core.commit_index)
-    assert alone.answers() == [(1, b"x", *state), (3, b"z", *state), (2, b"y", *state)]
+    assert alone.answers() == [
+        Results(1, *state, b"x"),
+        Results(3, *state, b"z"),
+        Results(2, *state, b"y"),
+    ]
 
 
 READ_ALL = schema.encode_request([schema.range_(b"\0", b"\0"), schema.put(b"k0", b"")])

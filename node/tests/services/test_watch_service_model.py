@@ -18,15 +18,15 @@ from metastore.engines.watches import is_in_range
 from metastore.node.services import watch_service
 from metastore.node.tests.watchers import PROGRESS_TICKS, Bench, commit, install
 from metastore.transport.protocol.envelope import (
+    Cancel,
     Canceled,
+    Credit,
     Events,
     Watched,
     WatchEvent,
     WatchFlag,
+    WatchRequest,
     decode_event_list,
-    encode_cancel,
-    encode_credit,
-    encode_watch,
 )
 from metastore.transport.protocol.schema import Op, Operation, delete_range, put, txn
 
@@ -97,9 +97,9 @@ class Viewer:
         self.identity, self.credit, self.number = identity, credit, self.number + 1
         self.is_confirmed = False
         self.fragments = []
-        return encode_watch(
+        return WatchRequest(
             self.number, self.key, self.range_end, self.next_revision, self.flags, credit
-        )
+        ).encode()
 
 
 class World:
@@ -185,13 +185,13 @@ class World:
             self.wire.gone.add(viewer.identity)
             self.wire.slow.discard(viewer.identity)
         elif viewer.identity not in self.wire.slow:
-            self.bench.ask(encode_cancel(viewer.number), viewer.identity)
+            self.bench.ask(Cancel(viewer.number).encode(), viewer.identity)
             self.wire.take(viewer.identity)
         self.open(viewer, b"%d" % self.clients)
 
     def give_credit(self, viewer: Viewer, count: int) -> None:
         viewer.credit += count
-        self.bench.ask(encode_credit(viewer.number, count), viewer.identity)
+        self.bench.ask(Credit(viewer.number, count).encode(), viewer.identity)
 
     def install_from_one_ahead(self) -> None:
         """Installs a snapshot of another replica that has applied more entries."""

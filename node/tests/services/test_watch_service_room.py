@@ -351,7 +351,7 @@ def test_watches_of_the_same_range_share_one_read_of_the_history_and_one_encodin
     assert all(len(bench.take(b"%d" % number)) == 3 for number in range(100))
 
 
-@pytest.mark.parametrize(("limit", "value"), [("SEND_FRAMES_MAX", 3), ("SEND_BYTES_MAX", 100)])
+@pytest.mark.parametrize(("limit", "value"), [("SEND_FRAMES_MAX", 3), ("SEND_BYTES_MAX", 60)])
 def test_events_beyond_the_limit_of_one_call_are_sent_by_later_calls(
     bench: Bench, limit: str, value: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -1,33 +1,23 @@
-"""Decodes untrusted msgpack, and checks the result against a type annotation.
+"""Decodes untrusted bytes: msgpack reads them, and msgspec checks the values against a type.
 
-    int, bool, float, str, bytes, None     exactly this type; True is no int
-    an Enum                                one of its values
-    a NamedTuple or a dataclass            an array with all its fields, in their order
-    tuple[A, B]                            an array of this length
-    tuple[A, ...], Sequence[A], list[A]    an array of any length
-    dict[K, V]                             a map
-    A | B                                  the first alternative that fits
-    Annotated[A, range(...)]               an A whose value (of an int) or length is in the range
-    Any                                    anything
-
-Each function raises the `error` of its caller, and no other exception. The decoders on the path of
-every request are written by hand, because they must be faster than this module.
+Each function raises the `error` of its caller, and no other exception. A record is a NamedTuple or
+a Struct with `array_like=True`. Its array must contain all fields, also those with a default.
 """
 
-from collections.abc import Callable, Sequence
-from contextlib import suppress
-from enum import Enum
-from functools import cache
-from types import NoneType, UnionType
-from typing import Annotated, Any, TypeAlias, TypeVar, Union, get_args, get_origin, get_type_hints
+import re
+from collections.abc import Callable
+from typing import Annotated, Any, TypeAlias, TypeVar
 
 import msgpack
+import msgspec
+from msgspec import Meta, Struct
+from msgspec.structs import astuple
 
-Unsigned: TypeAlias = Annotated[int, range(1 << 64)]
+Unsigned: TypeAlias = Annotated[int, Meta(ge=0)]  # msgpack has no number above 64 bits
 
 _T = TypeVar("_T")
 _ErrorType: TypeAlias = Callable[[str], Exception]
-_SCALARS = (int, str, bytes, bool, float, NoneType)
+_PROBLEM_CHARACTERS_MAX = 100  # msgspec quotes an invalid value of an enum, which can be huge
 
 
 def decode(kind: type[_T], data: bytes, error: _ErrorType = ValueError) -> _T:
@@ -46,62 +36,31 @@ def unpack(data: bytes, error: _ErrorType = ValueError) -> Any:
 def checked(kind: type[_T], value: object, error: _ErrorType = ValueError) -> _T:
     """Returns an unpacked value as a `kind`."""
     try:
-        result: _T = _convert(kind, value, "a value")
-    except ValueError as cause:
-        raise error(str(cause)) from None
+        # Without `builtin_types`, msgspec would accept text in base64 as bytes.
+        result = msgspec.convert(value, kind, builtin_types=(bytes,))
+    except msgspec.ValidationError as cause:
+        raise error(describe(cause, kind)) from None
+    _check_lengths(result, value, error)
     return result
 
 
-def _convert(kind: Any, value: Any, name: str) -> Any:
-    """Raises ValueError if the value does not fit. The message names the field, but omits the
-    value, which can be huge or secret."""
-    if kind is Any or type(value) is kind:
-        return value
-    origin, arguments = get_origin(kind), get_args(kind)
-    if origin is Annotated:
-        value = _convert(arguments[0], value, name)
-        if (value if type(value) is int else len(value)) not in arguments[1]:
-            raise ValueError(f"{name} is too large or too small")
-        return value
-    if origin in (Union, UnionType):
-        for alternative in arguments:
-            with suppress(ValueError):
-                return _convert(alternative, value, name)
-    elif origin is dict:
-        if type(value) is dict:
-            return dict(_convert_each(arguments, pair, name) for pair in value.items())
-    elif origin is None and issubclass(kind, Enum):
-        for member in kind:
-            if type(value) is type(member.value) and value == member.value:
-                return member
-        raise ValueError(f"{name} is no known {kind.__name__}")
-    elif kind not in _SCALARS and type(value) in (tuple, list):
-        return _convert_array(kind, value, name)
-    raise ValueError(f"{name} has the wrong type {type(value).__name__}")
+def describe(error: msgspec.ValidationError, kind: object) -> str:
+    """Returns the problem with a value of this `kind`. If `kind` is a record, the text begins with
+    the name of the invalid field, for which msgspec reports only the position."""
+    problem, _, path = str(error).partition(" - at ")
+    problem = problem[:1].lower() + problem[1:_PROBLEM_CHARACTERS_MAX].replace("`", "")
+    names = getattr(kind, "__match_args__", ())
+    if (position := re.search(r"`\$\[(\d+)\]", path)) and int(position[1]) < len(names):
+        return f"{names[int(position[1])]}: {problem}"
+    return problem
 
 
-def _convert_array(kind: Any, values: Sequence[Any], name: str) -> Any:
-    origin, arguments = get_origin(kind), get_args(kind)
-    if origin is None:
-        fields = _fields(kind)
-        _check_length(values, len(fields), kind.__name__)
-        return kind(*map(_convert, fields.values(), values, fields))
-    if origin is tuple and ... not in arguments:
-        return _convert_each(arguments, values, name)
-    items = [_convert(arguments[0], value, name) for value in values]
-    return items if origin is list else tuple(items)
-
-
-def _convert_each(kinds: Sequence[Any], values: Sequence[Any], name: str) -> tuple[Any, ...]:
-    _check_length(values, len(kinds), name)
-    return tuple(_convert(kind, value, name) for kind, value in zip(kinds, values, strict=True))
-
-
-def _check_length(values: Sequence[Any], expected: int, name: str) -> None:
-    if len(values) != expected:
-        raise ValueError(f"{name} has {len(values)} fields instead of {expected}")
-
-
-@cache
-def _fields(record: type) -> dict[str, Any]:
-    return get_type_hints(record, include_extras=True)
+def _check_lengths(result: object, value: Any, error: _ErrorType) -> None:
+    """Refuses arrays that msgspec has completed with defaults, or whose end it has ignored."""
+    items = astuple(result) if isinstance(result, Struct) else result
+    if result is value or not isinstance(items, tuple | list):
+        return
+    if len(items) != len(value):
+        raise error(f"{type(result).__name__} has {len(value)} fields instead of {len(items)}")
+    for item, unpacked in zip(items, value, strict=True):
+        _check_lengths(item, unpacked, error)

@@ -92,7 +92,7 @@ def test_an_address_over_the_length_limit_is_refused() -> None:
     update = [5, 4, longest, "", "", "", None, ""]
     assert decode_member_request(msgpack.packb([[MEMBER_CHANGE, [update], False]])).changes
     update[2] += "t"
-    assert "peer is too large" in refusal_of(update)
+    assert "peer: expected str of length <= 300" in refusal_of(update)
 
 
 def test_a_request_with_no_changes_or_too_many_is_refused() -> None:

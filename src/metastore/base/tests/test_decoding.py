@@ -5,6 +5,7 @@ from typing import Annotated, NamedTuple
 
 import msgpack
 import pytest
+from msgspec import Meta, Struct
 
 from metastore.base.decoding import Unsigned, decode
 
@@ -15,7 +16,7 @@ class Color(IntEnum):
 
 class Point(NamedTuple):
     x: Unsigned
-    label: Annotated[str, range(3)] | None
+    label: Annotated[str, Meta(max_length=2)] | None = None
 
 
 class Shape(NamedTuple):
@@ -35,23 +36,33 @@ def test_a_record_is_decoded_with_its_nested_types() -> None:
 @pytest.mark.parametrize(
     ("field", "value", "message"),
     [
-        ("color", 2, "color is no known Color"),
-        ("color", True, "color is no known Color"),
-        ("points", "", "points has the wrong type str"),
+        ("color", 2, "color: invalid enum value 2"),
+        ("color", True, "color: expected int, got bool"),
+        ("points", "", "points: expected array, got str"),
         ("points", [[1]], "Point has 1 fields instead of 2"),
-        ("points", [[True, None]], "x has the wrong type bool"),
-        ("points", [[[], None]], "x has the wrong type tuple"),
-        ("points", [[-1, None]], "x is too large or too small"),
-        ("points", [[1, "abc"]], "label"),
-        ("pair", [True, b"", 1], "pair has 3 fields instead of 2"),
-        ("sizes", {b"a": []}, "sizes has the wrong type bytes"),
-        ("sizes", [], "sizes has the wrong type tuple"),
+        ("points", [[True, None]], "points: expected int, got bool"),
+        ("points", [[-1, None]], "points: expected int >= 0"),
+        ("points", [[1, "abc"]], "points: expected str of length <= 2"),
+        ("pair", [True, b"", 1], "pair: expected array of length 2"),
+        ("pair", [True, "YQ=="], "pair: expected bytes, got str"),
+        ("sizes", {b"a": []}, "sizes: expected str, got bytes"),
+        ("sizes", [], "sizes: expected object, got array"),
     ],
 )
 def test_a_field_that_does_not_fit_is_named(field: str, value: object, message: str) -> None:
     values = list((SHAPE._asdict() | {field: value}).values())
     with pytest.raises(LookupError, match=message):
         decode(Shape, msgpack.packb(values), LookupError)
+
+
+@pytest.mark.parametrize("array", [[1], [1, 2, 3]])
+def test_the_array_of_a_struct_must_have_exactly_its_fields(array: list[int]) -> None:
+    class Size(Struct, array_like=True):
+        width: int
+        height: int = 0
+
+    with pytest.raises(LookupError, match=f"Size has {len(array)} fields instead of 2"):
+        decode(list[Size], msgpack.packb([[1, 2], array]), LookupError)
 
 
 @pytest.mark.parametrize("data", [b"", b"\xc1", b"\x01\x01", b"\xa1\xff", b"\x91" * 5000])

@@ -139,7 +139,7 @@ def test_watch_prints_json_and_reports_a_compaction(cluster: Any) -> None:
             **{"kind": "put", "revision": 3, "key": "a", "value_base64": "/w=="},
             **{"version": 2, "lease": "ff", "previous_value": "1"},
         }
-        node.push(envelope.encode_canceled(watches(node)[-1].request_id, 9, "compacted"))
+        node.push(envelope.Canceled(watches(node)[-1].request_id, 9, "compacted").encode())
         assert b"the oldest revision is 9" in errors_of(process)
     assert process.returncode == 1
 

@@ -30,10 +30,10 @@ from metastore.transport.limits import BACKUP_PIECE_BYTES_MAX
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import (
     BackupReady,
+    BackupRequest,
     ErrorCode,
+    Fetch,
     Fetched,
-    encode_backup_request,
-    encode_fetch,
 )
 from metastore.transport.request_client import Reply, RequestClient
 from metastore.transport.sockets import HANDSHAKE_FAILURES, use_private_id
@@ -212,14 +212,14 @@ class _BackupRequests:
 
     def ask_question(self) -> int:
         level = envelope.ReadLevel.LINEARIZABLE
-        return self._send(lambda rid: envelope.encode_request_frame(rid, level, QUESTION))
+        return self._send(lambda rid: envelope.Request(rid, level, QUESTION))
 
     def ask_backup(self) -> int:
-        return self._send(encode_backup_request)
+        return self._send(BackupRequest)
 
     def ask_piece(self, ready: BackupReady, at: int) -> int:
         backup_id = ready.request_id
-        return self._send(lambda rid: encode_fetch(rid, backup_id, at, BACKUP_PIECE_BYTES_MAX))
+        return self._send(lambda rid: Fetch(rid, backup_id, at, BACKUP_PIECE_BYTES_MAX))
 
     def wait(self, request_id: int) -> Reply:
         """Returns the reply to a request. Raises Unavailable if the node refuses the request or
@@ -236,14 +236,14 @@ class _BackupRequests:
             look()
             if time.monotonic() > deadline:
                 raise Unavailable(f"{self.address} has not made the backup in time")
-            self.wait(self._send(envelope.encode_hello))
+            self.wait(self._send(envelope.Hello))
             reply = self._receive(request_id, min(deadline - time.monotonic(), GREETING_S))
             if reply is not None:
                 return reply
 
-    def _send(self, encode: Callable[[int], bytes]) -> int:
+    def _send(self, make_frame: Callable[[int], envelope.ClientFrame]) -> int:
         try:
-            return self._client.send(encode)
+            return self._client.send(make_frame)
         except zmq.Again:
             raise Unavailable(f"{self.address} accepts no more requests") from None
 

@@ -10,8 +10,6 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
-import msgpack
-
 from metastore.client.connections.environment import Channel
 from metastore.client.connections.watch_state import WatchState
 from metastore.client.errors import (
@@ -46,7 +44,6 @@ FRAMES_BYTES_MAX = 1 << 20
 RECEIVE_MESSAGES_MAX = 256  # the maximum number of messages received in one turn
 FAREWELL_MS_MAX = 200  # milliseconds for sending the last message after the connection was closed
 NOTICE_ID = 0  # replaces the request id of a frame that gets no reply
-FRAME_HEAD_BYTES = 64  # hold the version, the kind and the request id of any frame
 _REFUSALS: dict[str, type[InvalidRequest | RequestRefused]] = {
     ErrorCode.INVALID: InvalidRequest,
     ErrorCode.TOO_LARGE: ResponseTooLarge,
@@ -241,22 +238,21 @@ class Connection:
             # The time of queueing counts, not the time of sending, because the channel to a stopped
             # node can be full.
             self._greeted_at = self._now()
-        self._outbox.append((request_id, envelope.encode_hello(request_id, cluster_id)))
+        self._outbox.append((request_id, envelope.Hello(request_id, cluster_id).encode()))
 
     def ask_for_leader(self, request_id: int, cluster_id: int, other_than: int) -> None:
         """Queues a HELLO that the node answers when it knows a leader other than this one. The
         reply is never overdue."""
         self.question_id, self.other_than, self.asked_at = request_id, other_than, self._now()
-        self.queue_notice(envelope.encode_hello(request_id, cluster_id, other_than))
+        self.queue_notice(envelope.Hello(request_id, cluster_id, other_than).encode())
 
     def queue(self, request_id: int, call: PendingRequest, *, is_forwarded: bool = False) -> None:
         """Queues a call. With `is_forwarded`, the node forwards the call to the leader if the node
         itself does not lead."""
         call.is_forwarded = is_forwarded
-        level, request = int(call.level), call.request
-        frame = envelope.encode_request_frame(request_id, level, request, is_forwarded)
+        frame = envelope.Request(request_id, call.level, call.request, is_forwarded)
         self.waiting[request_id] = call
-        self._outbox.append((request_id, frame))
+        self._outbox.append((request_id, frame.encode()))
 
     def queue_watch(self, request_id: int, stream: WatchState, frame: bytes) -> None:
         self.streams[request_id] = stream
@@ -412,15 +408,3 @@ def too_large(size_bytes: int) -> ResponseTooLarge:
     return ResponseTooLarge(
         f"the answer has {size_bytes} bytes, which is too large; read with a limit, or scan"
     )
-
-
-def peek_request_id(frame: bytes) -> int:
-    """Returns the request id of a frame that is too large to be decoded, or 0 if it has none."""
-    unpacker = msgpack.Unpacker()
-    unpacker.feed(frame[:FRAME_HEAD_BYTES])
-    try:
-        unpacker.read_array_header()
-        _, _, request_id = (unpacker.unpack() for _ in range(3))
-    except Exception:  # the decoder's own errors have no common base
-        return 0
-    return request_id if isinstance(request_id, int) else 0

@@ -30,7 +30,6 @@ from metastore.client.connections.connection import (
     Connection,
     PendingRequest,
     end_call,
-    peek_request_id,
     refusal_error,
     too_large,
     unknown_of,
@@ -385,7 +384,7 @@ class Router:
         if len(frame) > ANSWER_FRAME_BYTES_MAX:
             # The reply to a repeated request would be too large as well. The node is not faulty, so
             # keep the connection.
-            call = connection.waiting.pop(peek_request_id(frame), None)
+            call = connection.waiting.pop(envelope.peek_request_id(frame), None)
             if call is not None:
                 unread = unknown_of(call, "the node's answer is too large to be read")
                 call.fail(too_large(len(frame)) if call.is_read else unread)

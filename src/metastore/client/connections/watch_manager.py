@@ -99,7 +99,7 @@ class WatchManager:
         """Lets the node end the watch, if the watch was sent to a node."""
         if (connection := self._connection_or_none(stream)) is not None:
             del connection.streams[stream.request_id]
-            connection.queue_notice(envelope.encode_cancel(stream.request_id))
+            connection.queue_notice(envelope.Cancel(stream.request_id).encode())
 
     def take(self, stream: WatchState) -> EventBatch | None:
         batch, credit = stream.take()
@@ -112,7 +112,7 @@ class WatchManager:
     def ask_progress(self, stream: WatchState) -> None:
         stream.wants_progress = True
         if (connection := self._connection_or_none(stream)) is not None:
-            connection.queue_notice(envelope.encode_progress_request(stream.request_id))
+            connection.queue_notice(envelope.ProgressRequest(stream.request_id).encode())
 
     def resume(self, now: float) -> None:
         """Assigns each watch without a node to a node."""
@@ -151,7 +151,7 @@ class WatchManager:
         stream.heard_at = now
         if isinstance(frame, Watched) and stream.is_outdated:
             del connection.streams[frame.request_id]
-            connection.queue_notice(envelope.encode_cancel(frame.request_id))
+            connection.queue_notice(envelope.Cancel(frame.request_id).encode())
             text = "the store was restored or replaced; read the present state, and watch again"
             self._fail(stream, Compacted(text, frame.revision))
         elif isinstance(frame, Watched):
@@ -174,7 +174,7 @@ class WatchManager:
         # The previous node may have left a request unanswered. After a move, the reply also shows
         # that the watch has caught up.
         if stream.wants_progress or stream.is_catching_up:
-            connection.queue_notice(envelope.encode_progress_request(frame.request_id))
+            connection.queue_notice(envelope.ProgressRequest(frame.request_id).encode())
         if self._is_outage_logged and not self._moving:
             self._is_outage_logged = False
             # A warning, so that every log with the start of the outage also contains its end.
@@ -213,7 +213,7 @@ class WatchManager:
         for request_id, stream in list(connection.streams.items()):
             if is_silent or not stream.is_answered:
                 del connection.streams[request_id]
-                connection.queue_notice(envelope.encode_cancel(request_id))
+                connection.queue_notice(envelope.Cancel(request_id).encode())
                 self._detach(stream, f"{connection.address} does not answer", 0.0)
 
     def silent(self, now: float) -> Iterator[Connection]:
@@ -253,7 +253,7 @@ class WatchManager:
 
     def _give_credit(self, stream: WatchState, credit: int) -> None:
         if credit and (connection := self._connection_or_none(stream)) is not None:
-            connection.queue_notice(envelope.encode_credit(stream.request_id, credit))
+            connection.queue_notice(envelope.Credit(stream.request_id, credit).encode())
 
     def _connection_or_none(self, stream: WatchState) -> Connection | None:
         connection = self._nodes.connections.get(stream.endpoint)

@@ -92,9 +92,9 @@ class WatchState:
         self._credit_owed = 0
         unread = sum(bool(batch.events) for batch in self._batches)
         credit = CREDIT_FRAMES - unread - self._lent_count
-        return envelope.encode_watch(
+        return envelope.WatchRequest(
             request_id, self.key, self.range_end, self.next_revision, self._flags, credit
-        )
+        ).encode()
 
     def detach(self, trouble: str, retry_at: float) -> None:
         """Removes the watch from its endpoint. `trouble` is the reason, and `retry_at` is the

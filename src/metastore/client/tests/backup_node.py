@@ -45,18 +45,18 @@ class BackupNode:
         self._thread.start()
 
     def answer_question(self, request: envelope.Request) -> bytes:
-        return envelope.encode_results_frame(request.request_id, b"")
+        return envelope.Results(request.request_id, 0, 0, b"").encode()
 
     def make(self, request: BackupRequest) -> bytes:
         self.backups_count += 1
         digest = hashlib.sha256(DATA).digest()
-        return envelope.encode_backup_ready(request.request_id, len(DATA), 7, 3, digest)
+        return envelope.BackupReady(request.request_id, len(DATA), 7, 3, digest).encode()
 
     def piece(self, fetch: Fetch) -> bytes:
         if fetch.at >= len(DATA):
             self.released.set()
         data = self.data[fetch.at : fetch.at + fetch.length]
-        return envelope.encode_fetched(fetch.request_id, data)
+        return envelope.Fetched(fetch.request_id, data).encode()
 
     def close(self) -> None:
         self._stop.send(b"")
@@ -79,7 +79,7 @@ class BackupNode:
 
     def _answer(self, frame: Any) -> bytes | None:
         if isinstance(frame, envelope.Hello):
-            return envelope.encode_welcome(frame.request_id, 1, 1, 1, [])
+            return envelope.Welcome(frame.request_id, 1, 1, 1, []).encode()
         if isinstance(frame, envelope.Request):
             self.questions.append(frame)
             return self.on_question(frame)

@@ -166,7 +166,7 @@ class FakeNode:
             self.watchers[frame.request_id] = identity
             if self.answers_watches:
                 revision = self.cluster.revision
-                self._send(identity, envelope.encode_watched(frame.request_id, revision))
+                self._send(identity, envelope.Watched(frame.request_id, revision).encode())
 
     def _greet(self, identity: bytes, hello: envelope.Hello) -> None:
         self.hellos_count += 1
@@ -174,22 +174,22 @@ class FakeNode:
             return
         code = self.cluster.greeting_error
         if code:
-            self._send(identity, envelope.encode_error(hello.request_id, code, "no entry"))
+            self._send(identity, envelope.Error(hello.request_id, code, "no entry").encode())
             return
         if hello.cluster_id not in (0, self.cluster.cluster_id):
             text = f"this node belongs to another cluster, {self.cluster.cluster_id}"
-            error = envelope.encode_error(hello.request_id, ErrorCode.WRONG_CLUSTER, text)
+            error = envelope.Error(hello.request_id, ErrorCode.WRONG_CLUSTER, text).encode()
             self._send(identity, error)
             return
         self._send(
             identity,
-            envelope.encode_welcome(
+            envelope.Welcome(
                 hello.request_id,
                 self.cluster.cluster_id,
                 self.node_id,
                 self.cluster.leader_id,
                 self.cluster.shown(),
-            ),
+            ).encode(),
         )
 
     def _act(self, identity: bytes, request: envelope.Request) -> bool:
@@ -233,13 +233,13 @@ class FakeNode:
 
     def _serve(self, identity: bytes, request: envelope.Request) -> None:
         results = self.cluster.apply(request.request)
-        frame = envelope.encode_results_frame(request.request_id, results, index=self.index)
+        frame = envelope.Results(request.request_id, 0, self.index, results).encode()
         self._send(identity, frame)
 
     def _refuse(self, identity: bytes, request: envelope.Request, code: str) -> None:
         leader_id = self.cluster.leader_id
         self._send(
-            identity, envelope.encode_error(request.request_id, code, "so it says", leader_id)
+            identity, envelope.Error(request.request_id, code, "so it says", leader_id).encode()
         )
 
     def _send(self, identity: bytes, frame: bytes) -> None:

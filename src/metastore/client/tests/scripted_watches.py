@@ -22,7 +22,7 @@ def send_events(node: Any, revision: int, *events: Any, is_fragment: bool = Fals
     """Sends events to the newest watch. Without events, reports progress."""
     data = envelope.encode_event_list(events) if events else b""
     request_id = watches(node)[-1].request_id
-    node.push(envelope.encode_events(request_id, revision, data, is_fragment))
+    node.push(envelope.Events(request_id, revision, data, is_fragment).encode())
 
 
 WAIT_S = 10.0  # for an event that must happen; a passing test never waits that long

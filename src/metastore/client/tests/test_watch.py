@@ -53,9 +53,9 @@ def test_the_options_of_a_watch_are_sent_to_the_node(cluster: Any) -> None:
         client.watch("a", "b", filters=["delete"], progress=True).close()
     first, second = watches(cluster.leader)
     always = WatchFlag.CURRENT
-    assert first[1:4] == (b"a/", b"a0", 7)
+    assert (first.key, first.range_end, first.start_revision) == (b"a/", b"a0", 7)
     assert first.flags == WatchFlag.PREV_KV | WatchFlag.NO_PUT | always
-    assert second[1:4] == (b"a", b"b", 0)
+    assert (second.key, second.range_end, second.start_revision) == (b"a", b"b", 0)
     assert second.flags == WatchFlag.NO_DELETE | WatchFlag.PROGRESS | always
     assert second.credit == watch_state.CREDIT_FRAMES
 
@@ -106,7 +106,7 @@ def test_a_compacted_watch_delivers_earlier_events_before_it_raises_compacted(cl
     node = cluster.leader
     with client_of(node) as client, client.watch("a", start_revision=3) as watch:
         send_events(node, 4, put(b"a", 4))
-        node.push(envelope.encode_canceled(watches(node)[-1].request_id, 9, "compacted"))
+        node.push(envelope.Canceled(watches(node)[-1].request_id, 9, "compacted").encode())
         wait_until(client, lambda: watch._stream.error is not None)
         assert keys(watch, 1) == [b"a"]
         for _ in range(2):
@@ -140,7 +140,7 @@ def test_a_watch_moves_to_another_node_when_its_node_cancels_the_watch(make_clus
     with client_of(cluster[1]) as client, client.watch("a", start_revision=3) as watch:
         client.admin.known_nodes()
         request_id = watches(cluster[1])[-1].request_id
-        cluster[1].push(envelope.encode_canceled(request_id, 0, "the node is stopping"))
+        cluster[1].push(envelope.Canceled(request_id, 0, "the node is stopping").encode())
         wait_until(client, lambda: "the node is stopping" in watch.trouble)
         wait_until(client, lambda: watch.trouble == "")
     assert len(watches(cluster[1])) == len(watches(cluster[2])) == 1
@@ -202,7 +202,7 @@ def test_an_error_reply_to_a_watch_is_raised_to_the_caller(
         thread = threading.Thread(target=make)
         thread.start()
         node.wait_for(lambda: len(watches(node)) == 1)
-        node.push(envelope.encode_error(watches(node)[0].request_id, code, "not here"))
+        node.push(envelope.Error(watches(node)[0].request_id, code, "not here").encode())
         thread.join(WAIT_S)
     assert [type(failure) for failure in failures] == [error]
     assert "not here" in str(failures[0])
@@ -215,7 +215,7 @@ def test_watches_of_one_connection_get_their_own_events(cluster: Any) -> None:
         with client.watch("b") as second:
             send_events(node, 5, put(b"b", 5))
             events = envelope.encode_event_list([put(b"a", 6)])
-            node.push(envelope.encode_events(first_id, 6, events))
+            node.push(envelope.Events(first_id, 6, events).encode())
             assert (keys(first, 1), keys(second, 1)) == ([b"a"], [b"b"])
             client.put("c", "1")
     assert len(set(node.watchers.values())) == 1

@@ -57,7 +57,7 @@ async def test_a_watch_without_a_reply_and_a_refused_watch_have_different_errors
         failures.TIMED_OUT,
     )
     request_id = frames(cluster, envelope.WatchRequest)[0].request_id
-    cluster[1].push(envelope.encode_canceled(request_id, 0, watch_service.TOO_MANY))
+    cluster[1].push(envelope.Canceled(request_id, 0, watch_service.TOO_MANY).encode())
     await eventually(lambda: watch.trouble.code is Status.RESOURCE_EXHAUSTED)
     assert watch.trouble.message == failures.TOO_MANY_WATCHES
 
@@ -97,7 +97,7 @@ async def test_the_error_of_a_watch_is_reported_after_its_buffered_events(
     follower = await following(link)
     scripted_watches.send_events(cluster[1], 3, scripted_watches.put(b"k", 3))
     request_id = frames(cluster, envelope.WatchRequest)[0].request_id
-    cluster[1].push(envelope.encode_canceled(request_id, 9))
+    cluster[1].push(envelope.Canceled(request_id, 9).encode())
     await eventually(lambda: follower.watch._error is not None)
     assert follower.watch.error is None
     follower.watch.take()
@@ -115,7 +115,7 @@ async def test_watches_that_were_closed_together_report_no_more_events(
     reported = [follower.news_count for follower in followers]
     for number, frame in enumerate(frames(cluster, envelope.WatchRequest)):
         data = envelope.encode_event_list([scripted_watches.put(b"%d" % number, 3)])
-        cluster[1].push(envelope.encode_events(frame.request_id, 3, data))
+        cluster[1].push(envelope.Events(frame.request_id, 3, data).encode())
     await eventually(lambda: bool(followers[2].watch.waiting))
     assert [follower.news_count for follower in followers[:2]] == reported[:2]
 
@@ -142,7 +142,7 @@ async def test_watches_that_receive_the_same_events_share_one_decoded_copy(
     followers = [await following(link) for _ in range(2)]
     data = envelope.encode_event_list([scripted_watches.put(b"k", 3)])
     for frame in frames(cluster, envelope.WatchRequest):
-        cluster[1].push(envelope.encode_events(frame.request_id, 3, data))
+        cluster[1].push(envelope.Events(frame.request_id, 3, data).encode())
     await eventually(lambda: all(follower.watch.waiting for follower in followers))
     first, second = [follower.watch.take().events for follower in followers]
     assert first is second

@@ -117,7 +117,7 @@ class Deployment:
         keys = {number: b"%d/%d" % (self._writes, number) for number in channels}
         for number, channel in channels.items():
             request = schema.encode_request([ops.put(keys[number], "")])
-            channel.send([envelope.encode_request_frame(1, 0, request)])
+            channel.send([envelope.Request(1, envelope.ReadLevel.LINEARIZABLE, request).encode()])
         self.simulation.run_for(WRITE_S)
         serving = []
         for number, channel in channels.items():

@@ -67,7 +67,7 @@ class MistakenNode:
         if self.node.loop is not None:
             for number in range(self._rng.randrange(1, WRITES_MAX)):
                 request = schema.encode_request([ops.put(f"mistaken/{number}", "lost")])
-                frame = envelope.encode_request_frame(1, int(ReadLevel.LINEARIZABLE), request)
+                frame = envelope.Request(1, ReadLevel.LINEARIZABLE, request).encode()
                 clients: Any = self.node.real.sockets.clients
                 clients.arrive(b"nobody who waits", [frame])
 

@@ -88,7 +88,7 @@ def ask_leader(harm: Harm, operation: tuple[object, ...]) -> bool:
     if leader is None:
         return False
     request = schema.encode_request([operation])
-    frame = envelope.encode_request_frame(1, int(ReadLevel.LINEARIZABLE), request)
+    frame = envelope.Request(1, ReadLevel.LINEARIZABLE, request).encode()
     leader.real.sockets.clients.arrive(b"nobody who waits", [frame])  # type: ignore[attr-defined]
     return True
 

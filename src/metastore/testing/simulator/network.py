@@ -30,7 +30,7 @@ from metastore.transport.peers.peer_handshake import (
     sender_of,
 )
 from metastore.transport.peers.peer_transport import UNKNOWN_PEER
-from metastore.transport.protocol.envelope import decode_client_frame, encode_error
+from metastore.transport.protocol.envelope import Error, decode_client_frame
 
 
 @dataclass(slots=True)
@@ -430,7 +430,7 @@ class SimulatedClients:
                     messages.append(ClientMessage(name, decode_client_frame(data)))
                 except Malformed as error:
                     self._dropped.count(ANYBODY, "malformed")
-                    self.reply(name, [encode_error(error.request_id, error.code, error.reason)])
+                    self.reply(name, [Error(error.request_id, error.code, error.reason).encode()])
         self._counts["received"] += len(messages)
         return messages
 

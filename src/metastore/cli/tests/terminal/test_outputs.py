@@ -17,7 +17,7 @@ from metastore.client.tests.backup_node import BackupNode
 from metastore.client.tests.stored_backups import write_backup
 from metastore.transport.addresses import address_for_client
 from metastore.transport.encryption.secret import read_secret_file
-from metastore.transport.protocol.envelope import BackupRequest, encode_backup_ready
+from metastore.transport.protocol.envelope import BackupReady, BackupRequest
 
 
 def command(*arguments: object) -> Result:
@@ -39,7 +39,7 @@ def node(folder: Path) -> Iterator[BackupNode]:
 
     def make(request: BackupRequest) -> bytes:
         digest = hashlib.sha256(data).digest()
-        return encode_backup_ready(request.request_id, len(data), 7, 3, digest)
+        return BackupReady(request.request_id, len(data), 7, 3, digest).encode()
 
     with zmq.Context() as context:
         made = BackupNode(context)

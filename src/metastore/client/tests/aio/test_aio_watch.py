@@ -74,7 +74,7 @@ def test_calls_wait_until_an_earlier_watch_is_accepted_but_keep_alives_do_not(cl
             schema.Op.PUT,
             schema.Op.LEASE_KEEP_ALIVE,
         ]
-        node.push(envelope.encode_watched(watches(node)[0].request_id, 1))
+        node.push(envelope.Watched(watches(node)[0].request_id, 1).encode())
         await asyncio.gather(*calls)
         await watch.close()
 
@@ -114,7 +114,7 @@ def test_cancelling_the_first_read_does_not_end_a_watch(cluster: Any) -> None:
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(watch.get(), 0.01)
         await eventually(lambda: len(watches(node)) == 1)
-        node.push(envelope.encode_watched(watches(node)[0].request_id, 1))
+        node.push(envelope.Watched(watches(node)[0].request_id, 1).encode())
         send_events(node, 2, put(b"a", 2))
         await eventually(watch._stream.has_batch)
         async with watch:
@@ -140,7 +140,7 @@ def test_a_watch_resumes_after_a_broken_connection_and_yields_revisions(cluster:
             assert watches(node)[1].start_revision == 3
             await watch.ask_progress()
             await eventually(lambda: isinstance(node.watch_frames[-1], envelope.ProgressRequest))
-            node.push(envelope.encode_events(watches(node)[1].request_id, 7, b""))
+            node.push(envelope.Events(watches(node)[1].request_id, 7, b"").encode())
             assert (await anext(revisions)).revision == 7
 
     run(cluster, body)
@@ -186,7 +186,7 @@ def test_a_compacted_asyncio_watch_delivers_earlier_events_before_it_raises_comp
         async with client.watch("a", start_revision=3) as watch:
             send_events(node, 4, put(b"a", 4))
             send_events(node, 5, put(b"a", 5))
-            node.push(envelope.encode_canceled(watches(node)[-1].request_id, 9, "compacted"))
+            node.push(envelope.Canceled(watches(node)[-1].request_id, 9, "compacted").encode())
             await eventually(lambda: watch._stream.error is not None)
             assert [(await anext(watch)).item.mod_revision for _ in range(2)] == [4, 5]
             for _ in range(2):

@@ -103,7 +103,7 @@ def test_a_backup_that_fails_its_check_does_not_replace_the_old_file(
 
 
 def refusing(code: str) -> Any:
-    return lambda request: envelope.encode_error(request.request_id, code, "refused")
+    return lambda request: envelope.Error(request.request_id, code, "refused").encode()
 
 
 @pytest.mark.parametrize(
@@ -161,7 +161,7 @@ def test_a_backup_request_is_repeated_if_the_node_is_busy_with_other_backups(
     def refuse_once(request: BackupRequest) -> bytes:
         node.on_backup = node.make
         text = "2 backups of this node are in progress"
-        return envelope.encode_error(request.request_id, ErrorCode.UNAVAILABLE, text)
+        return envelope.Error(request.request_id, ErrorCode.UNAVAILABLE, text).encode()
 
     node.on_backup = refuse_once
     assert fetch(node, target).revision == 7

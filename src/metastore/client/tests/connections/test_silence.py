@@ -264,7 +264,7 @@ def test_a_frame_that_needs_no_reply_does_not_make_the_node_count_as_silent(
 ) -> None:
     node = cluster.leader
     connection = connect(cluster, Clock())
-    connection.queue_notice(envelope.encode_credit(1, 8))
+    connection.queue_notice(envelope.Credit(1, 8).encode())
     connection.send_queued()
     node.wait_for(lambda: len(node.watch_frames) > 0)
     assert not connection.is_silent(Clock().now + 2 * SILENCE_S_MAX)

@@ -167,7 +167,7 @@ def test_a_watch_resumes_on_a_new_connection_after_malformed_events(cluster: Any
     node = cluster.leader
     with client_of(node) as client, client.watch("a", start_revision=4) as watch:
         request_id = watches(node)[-1].request_id
-        node.push(envelope.encode_events(request_id, 9, b"\xc1"))
+        node.push(envelope.Events(request_id, 9, b"\xc1").encode())
         wait_until(client, lambda: len(watches(node)) == 2)
         assert watches(node)[1].start_revision == 4
         send_events(node, 5, put(b"a", 5))

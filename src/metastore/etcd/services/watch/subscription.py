@@ -75,7 +75,7 @@ class WatchSpec:
     @classmethod
     def from_request(cls, request: Any) -> "WatchSpec":
         """Converts a WatchCreateRequest. As in etcd, an empty key means the smallest key."""
-        flags = int(WatchFlag.PREV_KV) if request.prev_kv else 0
+        flags = WatchFlag.PREV_KV if request.prev_kv else 0
         for kind in request.filters:
             flags |= FILTERS.get(kind, 0)
         return cls(

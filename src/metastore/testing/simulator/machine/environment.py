@@ -107,7 +107,7 @@ class SimulatedRegistrar:
     def probe(self, probe: Probe, addresses: Sequence[str]) -> None:
         name = f"node {self._machine}"
         channels = {at: self._network.connect(name, at, self._machine) for at in addresses}
-        frame = envelope.encode_request_frame(1, ReadLevel.LINEARIZABLE, encode_probe(probe))
+        frame = envelope.Request(1, ReadLevel.LINEARIZABLE, encode_probe(probe)).encode()
 
         def send() -> None:
             for channel in channels.values():
@@ -149,8 +149,8 @@ class SimulatedRegistrar:
         channel.on_change = lambda: self._process.after(
             0.0, self._read, "hears of its registration"
         )
-        hello = envelope.encode_hello(_HELLO, self._cluster_id)
-        join = envelope.encode_request_frame(_JOIN, int(ReadLevel.LINEARIZABLE), self._request)
+        hello = envelope.Hello(_HELLO, self._cluster_id).encode()
+        join = envelope.Request(_JOIN, ReadLevel.LINEARIZABLE, self._request).encode()
         # The frames are sent after the connection is established, because earlier frames would be
         # lost.
 

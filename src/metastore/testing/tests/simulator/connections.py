@@ -25,7 +25,7 @@ class Connection:
     def send(self, operation: Any, level: ReadLevel = ReadLevel.LINEARIZABLE) -> None:
         self._request_id += 1
         request = schema.encode_request([operation])
-        frame = envelope.encode_request_frame(self._request_id, int(level), request)
+        frame = envelope.Request(self._request_id, level, request).encode()
         self._channel.send([frame])
 
     def write(self, value: str) -> None:

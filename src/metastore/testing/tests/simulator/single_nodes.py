@@ -101,18 +101,18 @@ class SingleNode:
         if isinstance(frame, envelope.Hello):
             members = owner.members()
             welcome = (frame.request_id, 1, self.node_id, owner.leader_id, members)
-            return [envelope.encode_welcome(*welcome)]
+            return [envelope.Welcome(*welcome).encode()]
         if isinstance(frame, envelope.WatchRequest):
             self.watches[identity, frame.request_id] = frame
             past: Iterator[Any] = iter(())
             if frame.start_revision:
                 past = owner.store.history(frame.start_revision, owner.store.revision)
-            watched = envelope.encode_watched(frame.request_id, owner.store.revision)
+            watched = envelope.Watched(frame.request_id, owner.store.revision).encode()
             return [watched, *frames_of(frame, frame.request_id, list(past))]
         if isinstance(frame, envelope.Cancel):
             self.watches.pop((identity, frame.request_id), None)
         if isinstance(frame, envelope.ProgressRequest):
-            return [envelope.encode_events(frame.request_id, owner.store.revision)]
+            return [envelope.Events(frame.request_id, owner.store.revision).encode()]
         return [] if not isinstance(frame, envelope.Request) else self._serve(frame)
 
     def _serve(self, request: envelope.Request) -> list[bytes]:
@@ -123,13 +123,13 @@ class SingleNode:
         if act == "ignore":
             return []
         if act not in ("", "lose"):
-            return [envelope.encode_error(request.request_id, act, "so it is", owner.leader_id)]
+            return [envelope.Error(request.request_id, act, "so it is", owner.leader_id).encode()]
         if schema.is_read_only(operations):
             reply = owner.store.read(request.request)
         else:
             owner.applied.append(operations)
             reply = owner.apply(schema.encode_batch([request.request]))
-        return [] if act else [envelope.encode_results_frame(request.request_id, reply, TERM)]
+        return [] if act else [envelope.Results(request.request_id, TERM, 0, reply).encode()]
 
 
 def frames_of(watch: envelope.WatchRequest, request_id: int, events: list[Any]) -> list[bytes]:
@@ -141,6 +141,6 @@ def frames_of(watch: envelope.WatchRequest, request_id: int, events: list[Any]) 
         if is_in:
             by_revision.setdefault(event[0][3], []).append((event[0], None))
     return [
-        envelope.encode_events(request_id, revision, envelope.encode_event_list(found))
+        envelope.Events(request_id, revision, envelope.encode_event_list(found)).encode()
         for revision, found in by_revision.items()
     ]

@@ -9,12 +9,7 @@ from metastore.testing.simulator.cluster import SimulatedNodes
 from metastore.testing.simulator.network import ClientChannel, address_of
 from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.envelope import (
-    ReadLevel,
-    Results,
-    decode_node_frame,
-    encode_request_frame,
-)
+from metastore.transport.protocol.envelope import ReadLevel, Request, Results, decode_node_frame
 
 CLIENTS = 3
 BURSTS = 200
@@ -42,7 +37,7 @@ class Burst:
             request = schema.encode_request([operation])
             is_write = operation[0] == schema.Op.PUT
             level = ReadLevel.LINEARIZABLE
-            channel.send([encode_request_frame(1, level, request, may_be_forwarded=is_write)])
+            channel.send([Request(1, level, request, may_be_forwarded=is_write).encode()])
 
         return send
 

@@ -40,7 +40,7 @@ def shrunk_to_the_first(size: int) -> Deployment:
     leader = deployment.machines[1].real
     for number in deployment.listed[1:]:
         change = member_ops.member_change([ChangeById(ChangeKind.REMOVE, number)])
-        frame = envelope.encode_request_frame(1, 0, schema.encode_request([change]))
+        frame = envelope.Request(1, 0, schema.encode_request([change])).encode()
         leader.sockets.clients.arrive(b"operator", [frame])
         deployment.simulation.run_until(
             lambda n=number: n in leader.cluster.members.membership.removed, 5
