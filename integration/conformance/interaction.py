@@ -85,6 +85,7 @@ def _config(
         pre_vote=directive.flag("prevote"),
         check_quorum=directive.flag("checkquorum"),
         read_only=_READ_ONLY[read_only],
+        disable_proposal_forwarding=False,
         disable_change_validation=directive.flag("disable-conf-change-validation"),
         step_down_on_removal=directive.flag("step-down-on-removal"),
         random=random.Random(node_id),

@@ -14,4 +14,22 @@
 
 config.py and events.py define the settings and the log events of the core. Tests check the
 conditions in invariants.py after each step.
+
+The core follows the design of etcd-io/raft (https://github.com/etcd-io/raft), and reproduces the
+output of its scenario files. These names correspond to each other:
+
+    etcd-io/raft                     here
+    RawNode, Ready, Config           RaftCore, Ready, RaftConfig
+    raft, stepLeader and the like    Raft and RaftState, the table HANDLERS
+    raftLog, unstable, Storage       RaftLog, Unstable, LogReader
+    ProgressTracker, Progress        Tracker, Progress
+    Changer, ConfChangeV2            Changer, ConfigurationChange
+    readOnly                         ReadQueue
+    MsgApp, MsgSnap, MsgHeartbeat    AppendEntries, InstallSnapshot, Heartbeat
+    MsgVote, MsgPreVote              RequestVote, RequestPreVote
+    MsgHup, MsgBeat, MsgProp         Campaign, SendHeartbeats, Propose
+    MsgStorageAppend, ...Resp        StorageAppend, ...Reply
+    maybeSendAppend, bcastAppend     maybe_send_append, broadcast_append
+
+docs/internals/differences-from-the-paper.md lists where the core behaves differently.
 """

@@ -49,15 +49,14 @@ class RaftConfig(Struct, frozen=True, kw_only=True):
     is_synced: bool = True
     tracer: Tracer | None = None
 
-    # These are options only for etcd's scenario files and for tests. The comments show the one
-    # value that a node uses.
-    async_storage_writes: bool = False  # True
-    pre_vote: bool = True  # True
-    check_quorum: bool = True  # True
-    read_only: ReadOnly = ReadOnly.SAFE  # SAFE; its lease reads use RaftCore.want_lease
-    disable_proposal_forwarding: bool = False  # True
-    disable_change_validation: bool = False  # False
-    step_down_on_removal: bool = False  # True
+    # A node uses the defaults. The other values are only for etcd's scenario files and for tests.
+    async_storage_writes: bool = True
+    pre_vote: bool = True
+    check_quorum: bool = True
+    read_only: ReadOnly = ReadOnly.SAFE  # the lease reads of a node use RaftCore.want_lease
+    disable_proposal_forwarding: bool = True
+    disable_change_validation: bool = False
+    step_down_on_removal: bool = True
 
     @property
     def lease_ticks(self) -> int:

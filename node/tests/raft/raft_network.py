@@ -34,7 +34,11 @@ from metastore.node.tests.raft.raft_server import Server
 
 PROTECTIONS: dict[str, Any] = {"pre_vote": True, "check_quorum": True, "step_down_on_removal": True}
 # The settings of a real node, but with fewer heartbeats than ticks to save time.
-AS_A_NODE: dict[str, Any] = {**PROTECTIONS, "heartbeat_ticks": 3}
+AS_A_NODE: dict[str, Any] = {
+    **PROTECTIONS,
+    "disable_proposal_forwarding": True,
+    "heartbeat_ticks": 3,
+}
 TICKS_MAX = 400  # limit for a wait that should succeed
 # Tests need far fewer. A higher number means that two nodes send each other messages without end.
 DELIVERIES_MAX = 100_000

@@ -5,7 +5,7 @@
 
 The server does the work of a node's loop: it writes, syncs when necessary, sends and applies. Its
 state is stored only in snapshots, so a restart applies all entries after the last snapshot again.
-With `async_storage_writes=True`, the storage works only when the test calls `write` or `apply`.
+With `slow_storage=True`, the storage works only when the test calls `write` or `apply`.
 The core's invariants are checked after each event.
 """
 
@@ -39,6 +39,7 @@ from metastore.node.raft.model import (
     Entry,
     EntryType,
     HardState,
+    PeerNotFound,
     RaftRole,
     ReadState,
     Snapshot,
@@ -56,7 +57,7 @@ class Stage(Enum):
     """The points at which a server can be killed while it processes a Ready."""
 
     WRITTEN = "written, not synced"
-    SYNCED = "synced, nothing sent"
+    SYNCED = "synced, no promise sent"
     SENT = "sent, not applied"
 
 
@@ -99,6 +100,8 @@ class Disk:
 class Server:
     """A core, its disk and its state machine, whose `values` are the applied data as text."""
 
+    async_storage_writes = True  # the default; the fixture `storage_mode` tries both values
+
     def __init__(
         self,
         node_id: int = 1,
@@ -108,6 +111,7 @@ class Server:
         log: Iterable[int | Entry] = (),
         hard_state: HardState | None = None,
         snapshot: Snapshot | None = None,
+        slow_storage: bool = False,
         **settings: Any,
     ) -> None:
         """Creates and starts the server. `settings` are those of RaftConfig.
@@ -131,6 +135,7 @@ class Server:
         self._store(entries, hard_state)
         disk.sync()
         self.settings = settings
+        self.slow_storage = slow_storage
         self.watcher: Watcher | None = None
         self.starts = self.term_seen = 0
         self.start()
@@ -153,6 +158,9 @@ class Server:
             "random": random.Random(self.id * 1000 + self.starts),
             "pre_vote": False,
             "check_quorum": False,
+            "step_down_on_removal": False,
+            "disable_proposal_forwarding": False,
+            "async_storage_writes": self.slow_storage or self.async_storage_writes,
             "applied": self.applied_index,
             **self.settings,
         }
@@ -197,50 +205,74 @@ class Server:
     # The work that the core requests
 
     def read(self) -> list[Message]:
-        """Completes all local work, or queues it if the storage is asynchronous. Returns the
+        """Completes all local work, or queues it if the storage is slow. Returns the
         messages to other nodes.
         """
         sent: list[Message] = []
         while self.is_running and self.core.has_ready():
             ready = self.core.ready()
-            is_async = self.settings.get("async_storage_writes")
-            sent += self._queue(ready) if is_async else self.complete(ready)
+            sent += self._queue(ready) if self.slow_storage else self.complete(ready)
         return sent
 
     def complete(self, ready: Ready) -> list[Message]:
-        """Processes one Ready and advances the core. Returns the messages that it sent before it
-        finished or was killed.
-        """
+        """Processes one Ready. Returns the messages that the server sent before it finished or was
+        killed."""
         sent: list[Message] = []
         with suppress(Died):
-            self._write(ready)
-            self._maybe_die(Stage.WRITTEN)
-            if ready.must_sync or ready.snapshot is not None:
-                self._sync()
-            self._maybe_die(Stage.SYNCED)
-            sent += ready.messages
-            self._maybe_die(Stage.SENT)
-            if ready.snapshot is not None:
-                self._install(ready.snapshot)
-            self.read_states += ready.read_states
-            for entry in ready.committed:
-                self._apply(entry)
-            self.core.advance()
+            if self.core.config.async_storage_writes:
+                self._complete_async(ready, sent)
+            else:
+                self._complete_sync(ready, sent)
             check_invariants(self.core.raft)
         return sent
 
-    def _write(self, ready: Ready) -> None:
-        """Writes a Ready. A commit index that changed alone is written with the next entries."""
-        state = ready.hard_state or self._held
-        is_alone = not (ready.entries or ready.snapshot or ready.must_sync)
+    def _complete_sync(self, ready: Ready, sent: list[Message]) -> None:
+        self._persist(ready, ready.must_sync)
+        sent += ready.messages
+        self._maybe_die(Stage.SENT)
+        if ready.snapshot is not None:
+            self._install(ready.snapshot)
+        self.read_states += ready.read_states
+        for entry in ready.committed:
+            self._apply(entry)
+        self.core.advance()
+
+    def _complete_async(self, ready: Ready, sent: list[Message]) -> None:
+        """Like a node, sends the messages before the write. Only requests for votes wait for it."""
+        messages = self._queue(ready)
+        sent += [message for message in messages if type(message) is not RequestVote]
+        append = self.appends.popleft() if self.appends else StorageAppend()
+        self._persist(append, ready.must_sync)
+        sent += [message for message in messages if type(message) is RequestVote]
+        sent += [reply for reply in append.responses if reply.to != self.id]
+        self._maybe_die(Stage.SENT)
+        if append.snapshot is not None:
+            self._install(append.snapshot)
+        self.read_states += ready.read_states
+        for reply in append.responses:
+            if reply.to == self.id:
+                with suppress(PeerNotFound):  # this server was removed meanwhile
+                    self.core.step(reply)
+        self.apply()
+
+    def _persist(self, work: Ready | StorageAppend, must_sync: bool) -> None:
+        """Writes and syncs. A commit index that changed alone is written with the next entries."""
+        state = work.hard_state or self._held
+        is_alone = not (must_sync or work.snapshot)
         self._held = state if is_alone else None
-        if is_alone:
-            return
-        if (snapshot := ready.snapshot) is not None:
+        if not is_alone:
+            self._write(work, state)
+        self._maybe_die(Stage.WRITTEN)
+        if not is_alone:
+            self._sync()
+        self._maybe_die(Stage.SYNCED)
+
+    def _write(self, work: Ready | StorageAppend, state: HardState | None) -> None:
+        if (snapshot := work.snapshot) is not None:
             self.disk.write(lambda storage: storage.apply_snapshot(snapshot))
         if self.watcher is not None:
-            self.watcher.wrote(self, ready.entries)
-        self._store(ready.entries, state)
+            self.watcher.wrote(self, work.entries)
+        self._store(work.entries, state)
 
     def _store(self, entries: Sequence[Entry], state: HardState | None) -> None:
         self.disk.write(lambda storage: storage.append(entries))
@@ -255,7 +287,7 @@ class Server:
             self.is_running = False
             raise Died
 
-    # Asynchronous storage
+    # Slow storage
 
     def _queue(self, ready: Ready) -> list[Message]:
         """Queues the storage work of a Ready. Returns the messages that may be sent now."""

@@ -10,6 +10,8 @@ from metastore.node.raft.model import HardState, RaftFailed, RaftRole
 from metastore.node.tests.raft.raft_server import Server
 from metastore.node.tests.raft.roles import as_leader
 
+pytestmark = pytest.mark.usefixtures("storage_mode")
+
 PRE_VOTE = pytest.mark.parametrize("pre_vote", [False, True], ids=["vote", "pre-vote"])
 FOLLOWER, PRE, CANDIDATE, LEADER = (
     RaftRole.FOLLOWER,

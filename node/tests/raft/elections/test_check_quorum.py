@@ -22,6 +22,8 @@ from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server
 from metastore.node.tests.raft.roles import roles, terms
 
+pytestmark = pytest.mark.usefixtures("storage_mode")
+
 
 def is_leader(server: Server) -> bool:
     return server.core.role is RaftRole.LEADER

@@ -19,6 +19,8 @@ from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import Server
 from metastore.node.tests.raft.roles import put_in_role, roles, terms
 
+pytestmark = pytest.mark.usefixtures("storage_mode")
+
 PRE_VOTE = pytest.mark.parametrize("pre_vote", [False, True], ids=["vote", "pre-vote"])
 LIVE: tuple[int, ...] = ()
 HOLE = None

@@ -14,6 +14,8 @@ from metastore.node.raft.messages import (
 from metastore.node.raft.model import Entry, HardState, RaftRole
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server, grant, refuse
 
+pytestmark = pytest.mark.usefixtures("storage_mode")
+
 
 def follower() -> Server:
     server = Server(1)

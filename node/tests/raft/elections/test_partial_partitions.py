@@ -33,7 +33,7 @@ ONE_WAY_SEEDS = 100
 TICKS_MAX = 8 * ELECTION_TIMEOUT_TICKS
 QUIET_TICKS = 5 * ELECTION_TIMEOUT_TICKS
 
-pytestmark = pytest.mark.timeout(TIMEOUT_SECONDS)
+pytestmark = [pytest.mark.timeout(TIMEOUT_SECONDS), pytest.mark.usefixtures("storage_mode")]
 
 
 def decided_by(leader: int, holders: Iterable[int], seed: int = 0) -> Network:

@@ -3,6 +3,7 @@
 Comments contain the name of the corresponding test of etcd's Raft library.
 """
 
+import pytest
 from msgspec.structs import replace
 
 from metastore.node.raft.messages import Heartbeat, RequestPreVote, RequestPreVoteReply
@@ -10,6 +11,8 @@ from metastore.node.raft.model import HardState, RaftRole
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import Server
 from metastore.node.tests.raft.roles import roles, terms
+
+pytestmark = pytest.mark.usefixtures("storage_mode")
 
 IN_TERM_1 = HardState(term=1)
 

@@ -35,7 +35,7 @@ BEFORE: Settings = {"pre_vote": False, "check_quorum": True}
 OTHER: Settings = {"pre_vote": True, "check_quorum": False}
 NOW: Settings = {"pre_vote": True, "check_quorum": True}
 
-pytestmark = pytest.mark.timeout(0 if IS_LONG else 400)
+pytestmark = [pytest.mark.timeout(0 if IS_LONG else 400), pytest.mark.usefixtures("storage_mode")]
 
 
 def positions(lengths: Sequence[int] = LENGTHS) -> list[Position]:

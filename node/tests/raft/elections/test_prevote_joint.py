@@ -10,6 +10,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import combinations
 from typing import NamedTuple
 
+import pytest
+
 from metastore.node.raft.model import (
     ConfigurationChange,
     Entry,
@@ -20,6 +22,8 @@ from metastore.node.raft.model import (
 from metastore.node.tests.raft.change_group import changes
 from metastore.node.tests.raft.raft_network import AS_A_NODE, Network
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server, entries_of
+
+pytestmark = pytest.mark.usefixtures("storage_mode")
 
 TICKS_MAX = 8 * ELECTION_TIMEOUT_TICKS
 SIX = (1, 2, 3, 4, 5, 6)

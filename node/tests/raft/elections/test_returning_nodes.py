@@ -12,6 +12,8 @@ from metastore.node.tests.raft.raft_checks import Broken
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS
 
+pytestmark = pytest.mark.usefixtures("storage_mode")
+
 AWAY_TICKS = 50 * ELECTION_TIMEOUT_TICKS
 BACK_TICKS = 5 * ELECTION_TIMEOUT_TICKS
 # One complete check without replies, after a check that still had some.

@@ -7,6 +7,8 @@ import pytest
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS
 
+pytestmark = pytest.mark.usefixtures("storage_mode")
+
 STEPS = 400
 FIVE = (1, 2, 3, 4, 5)
 # A request and its reply can take twice as long. The longest random election timeout is only half

@@ -7,6 +7,8 @@ from metastore.node.raft.model import RaftRole
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS
 
+pytestmark = pytest.mark.usefixtures("storage_mode")
+
 
 def led_by_1(*successors: int) -> Network:
     network = Network.of(len(successors) + 1, pre_vote=True, check_quorum=True)

@@ -26,6 +26,8 @@ from metastore.node.raft.progress import ProgressState
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server
 
+pytestmark = pytest.mark.usefixtures("storage_mode")
+
 
 def elected(**settings: Any) -> Network:
     """Returns three nodes, of which 1 leads."""

@@ -7,6 +7,8 @@ from metastore.node.raft.model import RaftRole
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import Server, grant, refuse
 
+pytestmark = pytest.mark.usefixtures("storage_mode")
+
 # B1: repeated answers
 
 

@@ -21,7 +21,7 @@ from metastore.node.tests.raft.raft_server import Server, accept, grant
 
 def leader(**settings: Any) -> Server:
     """Returns node 1 of 3 after its election. The empty entry of its term is committed."""
-    server = Server(1, async_storage_writes=True, **settings)
+    server = Server(1, slow_storage=True, **settings)
     server.core.campaign()
     requests = [message for message in server.settle() if isinstance(message, RequestVote)]
     server.step(*(grant(request) for request in requests))
@@ -89,7 +89,7 @@ def test_a_leader_does_not_count_its_own_entry_before_the_write_is_confirmed() -
 
 
 def test_a_follower_acknowledges_entries_only_after_they_are_written() -> None:
-    server = Server(2, async_storage_writes=True)
+    server = Server(2, slow_storage=True)
     entries = tuple(Entry(1, index) for index in (1, 2, 3))
     server.step(AppendEntries(sender=1, to=2, term=1, entries=entries))
     assert server.read() == []
@@ -97,7 +97,7 @@ def test_a_follower_acknowledges_entries_only_after_they_are_written() -> None:
 
 
 def test_a_vote_is_sent_only_after_it_is_written() -> None:
-    server = Server(2, async_storage_writes=True)
+    server = Server(2, slow_storage=True)
     server.step(RequestVote(sender=1, to=2, term=1))
     assert server.read() == []
     (vote,) = server.write()
@@ -131,7 +131,7 @@ def test_a_write_confirmed_in_a_later_term_does_not_make_its_entries_stable() ->
     # Meanwhile, the entry may have been replaced twice. The second replacement looks the same but
     # is not written yet. The write of the later term confirms the current entry.
     events: list[EventKind] = []
-    server = Server(2, async_storage_writes=True, tracer=lambda kind, _: events.append(kind))
+    server = Server(2, slow_storage=True, tracer=lambda kind, _: events.append(kind))
     server.step(AppendEntries(sender=1, to=2, term=1, entries=(Entry(1, 1),)))
     server.read()
     server.step(Heartbeat(sender=3, to=2, term=2))

@@ -18,6 +18,8 @@ from metastore.node.raft.node import LOCAL, REPLIES
 from metastore.node.raft.ready import ReadyMaker
 from metastore.node.tests.raft.raft_server import Server, accept, entries_of
 
+pytestmark = pytest.mark.usefixtures("storage_mode")
+
 VOTERS = ConfigurationState(voters=(1, 2))
 
 
@@ -79,7 +81,7 @@ def test_a_confirmed_read_is_returned_only_once() -> None:
 
 def test_has_ready_consumes_no_work_and_advance_drops_no_new_work() -> None:
     # RawNodeConsumeReady
-    server = Server(1)
+    server = Server(1, async_storage_writes=False)
     first, second = (m.ReadIndex(sender=3, to=1, context=text) for text in (b"first", b"second"))
     server.step(m.Heartbeat(sender=2, to=1, term=1))
     server.read()
@@ -104,8 +106,7 @@ def test_a_restarted_server_applies_only_committed_entries() -> None:
     assert ready.hard_state is None
     assert ready.soft_state is None
     assert not ready.must_sync
-    assert ready.messages == ()
-    server.complete(ready)
+    assert server.complete(ready) == []
     assert not server.core.has_ready()
 
 
@@ -145,8 +146,7 @@ def test_a_ready_contains_only_changed_states() -> None:
 def test_a_commit_index_alone_needs_no_sync() -> None:
     # The commit index can be restored from a leader. The term, the vote and the entries cannot.
     server = Server(1)
-    server.core.ready()
-    server.core.advance()
+    server.read()
     (append, _) = [one for one in server.elect() if isinstance(one, m.AppendEntries)]
     server.step(accept(append))
     ready = server.core.ready()
@@ -167,7 +167,7 @@ def test_a_vote_alone_needs_a_sync() -> None:
 def test_advance_returns_the_own_acknowledgement_then_the_write_then_the_apply_reply() -> None:
     # The node's own acknowledgement must come first, because the apply reply may append the end of
     # a joint configuration. The write must be confirmed before any entry counts as applied.
-    server = Server(1, voters=(1,))
+    server = Server(1, voters=(1,), async_storage_writes=False)
     server.core.campaign()
     server.complete(server.core.ready())
     server.complete(server.core.ready())

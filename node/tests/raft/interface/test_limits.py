@@ -17,6 +17,8 @@ from metastore.node.raft.model import NO_LIMIT, Entry, HardState, ProposalDroppe
 from metastore.node.raft.storage import MemoryStorage
 from metastore.node.tests.raft.raft_server import Server
 
+pytestmark = pytest.mark.usefixtures("storage_mode")
+
 ENTRY = b"testdata"
 COUNT_MAX = 1024
 
@@ -100,7 +102,7 @@ def write_all(server: Server) -> None:
 
 def test_applying_stops_at_the_limit_until_the_first_batch_is_acknowledged() -> None:
     # TestCommitPaginationWithAsyncStorageWrites
-    server = Server(1, voters=(1,), async_storage_writes=True, max_append_bytes=2048)
+    server = Server(1, voters=(1,), slow_storage=True, max_append_bytes=2048)
     server.core.campaign()
     server.settle()
     for _ in range(3):
@@ -116,7 +118,7 @@ def test_applying_stops_at_the_limit_until_the_first_batch_is_acknowledged() -> 
 def test_entries_are_applied_only_after_they_are_durable_on_this_node() -> None:
     # The two other nodes have the entry, so it is committed. If this node applied it before it is
     # durable, a crash could leave the state machine ahead of the log.
-    server = Server(1, async_storage_writes=True)
+    server = Server(1, slow_storage=True)
     server.core.campaign()
     (append,) = (m for m in server.core.ready().messages if isinstance(m, StorageAppend))
     server.step(*append.responses)

@@ -13,6 +13,8 @@ from metastore.node.raft.model import (
 from metastore.node.raft.progress import ProgressState
 from metastore.node.tests.raft.raft_server import Server, entries_of
 
+pytestmark = pytest.mark.usefixtures("storage_mode")
+
 VOTERS = ConfigurationState(voters=(1, 2, 3))
 
 

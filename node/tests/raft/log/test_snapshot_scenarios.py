@@ -12,6 +12,8 @@ from metastore.node.raft.storage import LogCompacted, MemoryStorage
 from metastore.node.tests.raft.raft_checks import check
 from metastore.node.tests.raft.raft_network import Network
 
+pytestmark = pytest.mark.usefixtures("storage_mode")
+
 # D2
 
 SNAPSHOTS_MAX = 2  # during one return of a follower; the first may be lost

@@ -28,6 +28,8 @@ from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server
 from metastore.node.tests.raft.roles import appends, as_leader, progress_of, proposed
 
+pytestmark = pytest.mark.usefixtures("storage_mode")
+
 INDEX = TERM = 11
 
 
@@ -159,7 +161,7 @@ def test_a_snapshot_that_was_restored_is_not_restored_again() -> None:
     install(server, snapshot_of(1, 2, 3))
     ready = server.core.ready()
     assert ready.snapshot is None
-    assert list(ready.messages) == [AppendEntriesReply(sender=2, to=1, term=TERM, index=INDEX)]
+    assert server.complete(ready) == [AppendEntriesReply(sender=2, to=1, term=TERM, index=INDEX)]
 
 
 def test_an_outdated_snapshot_does_not_change_the_log() -> None:
@@ -258,7 +260,7 @@ def test_a_snapshot_that_the_log_already_contains_does_not_replace_the_log(
     install(server, snapshot_of(1, 2, index=index, term=1), term=1)
     ready = server.core.ready()
     assert ready.snapshot is None
-    assert list(ready.messages) == [AppendEntriesReply(sender=2, to=1, term=1, index=commit)]
+    assert server.complete(ready) == [AppendEntriesReply(sender=2, to=1, term=1, index=commit)]
     assert server.core.commit_index == commit
     assert server.log == log
 

@@ -1,9 +1,13 @@
 """Tests the reports of a leader before a membership change or a leadership transfer."""
 
+import pytest
+
 from metastore.node.raft.messages import AppendEntriesReply, TimeoutNow
 from metastore.node.raft.model import Change, ChangeType, ConfigurationChange, Transition
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS
+
+pytestmark = pytest.mark.usefixtures("storage_mode")
 
 LEARN_4 = ConfigurationChange((Change(ChangeType.ADD_LEARNER, 4),))
 

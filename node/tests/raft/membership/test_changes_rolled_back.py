@@ -11,6 +11,8 @@ from metastore.node.raft.model import EntryType, Transition
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import Stage
 
+pytestmark = pytest.mark.usefixtures("storage_mode")
+
 BEFORE = "voters=(1 2 3) learners=(4)"
 CHANGES = ["v4", "r3", "l3", "l5", "r4", "v4 r3", "v5 l1 r2"]
 

@@ -27,6 +27,8 @@ from metastore.node.raft.model import (
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import Server, accept
 
+pytestmark = pytest.mark.usefixtures("storage_mode")
+
 AUTO, IMPLICIT, EXPLICIT = Transition.AUTO, Transition.JOINT_IMPLICIT, Transition.JOINT_EXPLICIT
 ADD_2 = Change(ChangeType.ADD_VOTER, 2)
 LEARN_1, LEARN_2, LEARN_3 = (Change(ChangeType.ADD_LEARNER, node) for node in (1, 2, 3))
@@ -160,7 +162,7 @@ def test_a_joint_configuration_of_a_deposed_leader_is_left_by_the_next_leader() 
 def test_a_joint_configuration_is_not_left_before_its_own_change_is_applied() -> None:
     # The entry before the change and the change itself are applied in two batches. The driver
     # applies the new configuration before it reports the first batch as applied.
-    server = Server(1, voters=(1,), async_storage_writes=True, max_committed_bytes_per_ready=1)
+    server = Server(1, voters=(1,), slow_storage=True, max_committed_bytes_per_ready=1)
     server.core.campaign()
     server.core.raft.step(RequestVoteReply(sender=1, to=1, term=1))
     server.core.propose_change(change(LEARN_2, transition=IMPLICIT))

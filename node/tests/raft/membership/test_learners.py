@@ -11,6 +11,8 @@ from metastore.node.raft.model import RaftRole, Transition
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server
 
+pytestmark = pytest.mark.usefixtures("storage_mode")
+
 
 def test_a_learner_starts_no_election() -> None:
     # LearnerElectionTimeout

@@ -23,6 +23,8 @@ from metastore.node.raft.model import (
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server, accept
 
+pytestmark = pytest.mark.usefixtures("storage_mode")
+
 
 def add(node: int) -> ConfigurationChange:
     return ConfigurationChange((Change(ChangeType.ADD_VOTER, node),))

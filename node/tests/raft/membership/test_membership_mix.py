@@ -2,14 +2,15 @@
 
 import pytest
 
-from metastore.node.raft.model import ConfigurationChange, EntryType
+from metastore.node.raft.messages import StorageAppend
+from metastore.node.raft.model import ConfigurationChange, EntryType, HardState
 from metastore.node.raft.ready import Ready
 from metastore.node.tests.raft.membership_mix import Mix
 from metastore.node.tests.raft.raft_checks import LOST, Broken
 from metastore.node.tests.raft.raft_server import Server
 from metastore.node.tests.raft.seeds import TIMEOUT_SECONDS, run_seeds
 
-pytestmark = pytest.mark.timeout(TIMEOUT_SECONDS)
+pytestmark = [pytest.mark.timeout(TIMEOUT_SECONDS), pytest.mark.usefixtures("storage_mode")]
 
 SEEDS = 60
 
@@ -32,11 +33,11 @@ def test_membership_changes_and_random_faults_lose_nothing_and_elect_one_leader_
 class Hasty(Server):
     """Applies a configuration when it is written, and keeps it after a truncation."""
 
-    def _write(self, ready: Ready) -> None:
-        for entry in ready.entries:
+    def _write(self, work: Ready | StorageAppend, state: HardState | None) -> None:
+        for entry in work.entries:
             if entry.type is EntryType.CONFIGURATION:
                 self.core.apply_change(ConfigurationChange.decode(entry.data))
-        super()._write(ready)
+        super()._write(work, state)
 
 
 class Unsynced(Server):

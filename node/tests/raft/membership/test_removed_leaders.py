@@ -2,7 +2,11 @@
 nodes have the change (§4.2.2).
 """
 
+import pytest
+
 from metastore.node.tests.raft.raft_network import Network
+
+pytestmark = pytest.mark.usefixtures("storage_mode")
 
 
 def the_leader_alone_has_its_removal() -> Network:

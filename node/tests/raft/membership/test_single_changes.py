@@ -15,6 +15,8 @@ import pytest
 from metastore.node.tests.raft.raft_checks import LOST, Broken
 from metastore.node.tests.raft.raft_network import Network
 
+pytestmark = pytest.mark.usefixtures("storage_mode")
+
 
 def two_leaders_add_a_member_each() -> Network:
     """Nodes 1 to 4 are the members, and two leaders each add one.

@@ -21,6 +21,8 @@ from metastore.node.raft.model import (
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import Server
 
+pytestmark = pytest.mark.usefixtures("storage_mode")
+
 ELECTION_TIMEOUT_TICKS = 10
 
 

@@ -26,6 +26,8 @@ from metastore.node.raft.model import (
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import Server
 
+pytestmark = pytest.mark.usefixtures("storage_mode")
+
 SAFE: dict[str, Any] = {"read_only": ReadOnly.SAFE}
 LEASE: dict[str, Any] = {"read_only": ReadOnly.LEASE, "check_quorum": True}
 

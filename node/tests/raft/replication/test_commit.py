@@ -21,6 +21,8 @@ from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import Server
 from metastore.node.tests.raft.roles import progress_of
 
+pytestmark = pytest.mark.usefixtures("storage_mode")
+
 
 def leader_that_reached_one_of_four() -> Network:
     network = Network.of(5)
@@ -120,7 +122,7 @@ def the_same_entry_written_over_and_back() -> Server:
     restores the first version. The first write completes and the entry is reported as committed.
     Then the second write completes.
     """
-    server = Server(2, async_storage_writes=True)
+    server = Server(2, slow_storage=True)
     first, other = Entry(1, 1, data=b"first"), Entry(2, 1, data=b"other")
     for sender, term, entry in ((1, 1, first), (3, 2, other), (1, 3, first)):
         server.step(AppendEntries(sender=sender, to=2, term=term, entries=(entry,)))

@@ -8,6 +8,8 @@ from metastore.node.raft.messages import AppendEntries, Message, ReadIndex, Time
 from metastore.node.raft.model import Change, ChangeType, ConfigurationChange
 from metastore.node.tests.raft.raft_server import Server, accept
 
+pytestmark = pytest.mark.usefixtures("storage_mode")
+
 
 def leader(listeners: Collection[int] = ()) -> Server:
     server = Server(voters=(1, 2, 3))

@@ -2,7 +2,11 @@
 counting replicas. Entry 2 is the first entry of each leader.
 """
 
+import pytest
+
 from metastore.node.tests.raft.raft_network import Network
+
+pytestmark = pytest.mark.usefixtures("storage_mode")
 
 
 def stand_until_elected(network: Network, node_id: int) -> None:

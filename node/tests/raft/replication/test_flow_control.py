@@ -18,6 +18,8 @@ from metastore.node.raft.progress import ProgressState
 from metastore.node.tests.raft.raft_server import Server
 from metastore.node.tests.raft.roles import appends, as_leader, progress_of, proposed
 
+pytestmark = pytest.mark.usefixtures("storage_mode")
+
 WINDOW = 8
 FROM_2 = HeartbeatReply(sender=2, to=1, term=1)
 

@@ -14,6 +14,8 @@ from metastore.node.raft.model import Entry, HardState
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import Server, accept, entries_of, grant
 
+pytestmark = pytest.mark.usefixtures("storage_mode")
+
 
 def proposed(server: Server, data: bytes = b"some data") -> list[AppendEntries]:
     server.core.propose(data)
@@ -34,7 +36,7 @@ def test_a_leader_appends_a_command_and_sends_it_to_all_in_parallel() -> None:
     ready = server.core.ready()
     entry = Entry(1, 2, data=b"some data")
     assert tuple(ready.entries) == (entry,)
-    assert list(ready.messages) == [
+    assert appends(ready.messages) == [
         AppendEntries(
             sender=1,
             to=node,

@@ -14,6 +14,8 @@ from metastore.node.raft.model import HardState, RaftRole
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server
 
+pytestmark = pytest.mark.usefixtures("storage_mode")
+
 
 @pytest.mark.parametrize(("log", "term"), [((1,), 2), ((1, 2), 3)])
 def test_a_vote_request_contains_the_last_index_and_term_of_the_candidates_log(

@@ -20,6 +20,8 @@ from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import Server, accept, entries_of
 from metastore.node.tests.raft.roles import appends, as_leader, progress_of, proposed
 
+pytestmark = pytest.mark.usefixtures("storage_mode")
+
 
 @pytest.mark.parametrize(
     ("prev_index", "prev_term", "new", "index"),
@@ -175,7 +177,7 @@ def test_one_rejection_skips_a_whole_term(
     assert append.prev_log_index == len(leader_log)
     # Not through step() and read(): a log compacted above its commit index breaks an invariant.
     follower.core.step(append)
-    (reply,) = follower.core.ready().messages
+    (reply,) = follower.core.raft.messages_after_append
     assert isinstance(reply, AppendEntriesReply)
     assert reply.rejected
     assert (reply.hint_term, reply.hint_index) == hint
