@@ -54,7 +54,9 @@ def test_a_client_does_not_leave_its_cluster_for_a_member_that_was_started_alone
         deployment.run_alone(1)
         deployment.start(1, ())
         deployment.simulation.run_for(3.0)
-        assert all(client.get("key", level="local") for _ in range(3))
+        for _ in range(10):  # the client connects to the first machine again only during a call
+            deployment.simulation.run_for(0.5)
+            assert client.get("key", level="local")
         assert client.get("key")
 
 
