@@ -335,7 +335,7 @@ def test_the_running_node_checks_its_data_directory_and_the_free_space() -> None
     check = opening.directory_check(directory)
     for count in range(opening.DIRECTORY_CHECK_TICKS + 1):
         ticks = SimpleNamespace(count=count)
-        check(cast("Any", SimpleNamespace(ticks=ticks, health=health)))
+        check(cast("Any", SimpleNamespace(ticks=ticks, monitoring=SimpleNamespace(health=health))))
     assert (checks, health.free_bytes) == ([1], 1)
 
 

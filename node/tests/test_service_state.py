@@ -34,7 +34,7 @@ class Node:
         self.now += seconds
         node: Any = SimpleNamespace(
             core=SimpleNamespace(leader_id=self.leader_id),
-            requests=SimpleNamespace(is_stopping=self.is_stopping),
+            serving=SimpleNamespace(requests=SimpleNamespace(is_stopping=self.is_stopping)),
             waits_for=lambda: self.waits_for,
         )
         self.manager.reports.clear()
