@@ -271,7 +271,7 @@ def test_the_activity_shows_holders_waiters_and_dead_messages(
                     "queues",
                     "^shop/mails1 message waiting$",
                     process,
-                    "1 dead message.*1 attempt: <img",
+                    "1 dead message#[1-9].*1 attempt: <img",
                 )
                 shows("leases", "of 10.min left", process, "shop/")
             assert page.locator("main img, main script, main b").count() == 0

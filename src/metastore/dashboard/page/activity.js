@@ -119,7 +119,7 @@ const reason = (text) => el("small", { class: "reason", title: text }, text);
 
 function queueRow({ name, waiting_count, claim_count, dead_count, claims, dead_messages }) {
   const text = keyText(name);
-  const idOf = (key) => key.replace(/^.*#0*/, "#");
+  const idOf = (key) => key.replace(/^.*\/0*/, "#");
   const messageLink = (key) => el("a", { href: addressOfKey(key), class: "id" }, idOf(key));
   const claim = (one) =>
     line(messageLink(keyText(one.key)), one.is_delayed ? note("waits for a retry") : who(one));
