@@ -12,42 +12,17 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Any, TypeAlias
 
-from metastore.transport.protocol.schema import (
-    ATOMIC_OPERATIONS,
-    CORRUPT_CLUSTER,
-    NO_SPACE,
-    Alarm,
-    Code,
-    Flag,
-    Op,
-    Operation,
-    Result,
-)
+from metastore.transport.protocol.operations import Alarm, Operation
+from metastore.transport.protocol.results import Code, Failure, Result
+from metastore.transport.protocol.schema import CORRUPT_CLUSTER, NO_SPACE
 
 # Returns a Result, or None for an operation that the leader itself proposed. An operation that can
 # delete keys returns this value through records.Sliced.
-Execute: TypeAlias = Callable[[Operation], Any]
-Table: TypeAlias = Mapping[int, Execute]
+Execute: TypeAlias = Callable[[Any], Any]
+Table: TypeAlias = Mapping[type[Operation], Execute]
 
-_TXN = int(Op.TXN)
-_NO_SPACE: Result = (int(Code.RESOURCE_EXHAUSTED), NO_SPACE)
-_CORRUPT: Result = (int(Code.DATA_LOSS), CORRUPT_CLUSTER)
-# The operations that etcd refuses while the alarm CORRUPT is set for any member. Reads, keep-alives
-# and changes of users and members stay allowed, because an operator needs them for the repair.
-_WRITES = (
-    Op.PUT,
-    Op.DELETE_RANGE,
-    Op.TXN,
-    *ATOMIC_OPERATIONS,
-    Op.COMPACT,
-    Op.LEASE_GRANT,
-    Op.SHARED_LEASE_GRANT,
-    Op.LEASE_REVOKE,
-    Op.LEASE_EXPIRE,
-    Op.LEASE_RESUME,
-)
-# The operations that a full store can refuse, see `needs_space`.
-_GROWING = tuple(map(int, (Op.PUT, Op.LEASE_GRANT, Op.TXN, Op.EXTENDED_PUT, Op.ADD)))
+_NO_SPACE = Failure(Code.RESOURCE_EXHAUSTED, NO_SPACE)
+_CORRUPT = Failure(Code.DATA_LOSS, CORRUPT_CLUSTER)
 
 
 class Alarms:
@@ -75,38 +50,24 @@ def _switched(items: tuple[Any, ...], item: object, is_on: bool) -> tuple[Any, .
     return tuple(sorted({*items, item} if is_on else {*items} - {item}))
 
 
-def allowed(table: Table, alarms: Alarms) -> dict[int, Execute]:
+def allowed(table: Table, alarms: Alarms) -> dict[type[Operation], Execute]:
     """Returns a copy of the table in which the operations that the alarms forbid are refused."""
     if Alarm.CORRUPT in alarms.active:
-        return {**table, **{code: _refuse_as_corrupt for code in _WRITES if code in table}}
+        return {**table, **{kind: _refuse_as_corrupt for kind in table if kind.changes_data}}
     return _without_space(table) if Alarm.NOSPACE in alarms.active else dict(table)
 
 
-def _without_space(table: Table) -> dict[int, Execute]:
+def _without_space(table: Table) -> dict[type[Operation], Execute]:
     """Returns a copy of the table in which operations that can enlarge the store are refused.
 
     Deletes, reads, keep-alives and compactions stay allowed, because they are needed to free
     space. So do the writes with which consumers take and finish messages, and hold locks."""
-    guarded = {
-        code: partial(_if_no_space_needed, table[code]) for code in _GROWING if code in table
-    }
-    return {**table, **guarded}
+    return {kind: partial(_if_no_space_needed, execute) for kind, execute in table.items()}
 
 
 def _if_no_space_needed(execute: Execute, operation: Operation) -> Any:
-    return _NO_SPACE if needs_space(operation) else execute(operation)
+    return _NO_SPACE if operation.grows_store else execute(operation)
 
 
 def _refuse_as_corrupt(_: Operation) -> Result:
     return _CORRUPT
-
-
-def needs_space(operation: Operation) -> bool:
-    """Returns whether a full store refuses the operation. In a transaction, branches that will not
-    be taken count too, as in etcd."""
-    code = operation[0]
-    if code == _TXN:
-        return any(needs_space(nested) for branch in operation[2:] for nested in branch)
-    if code in (Op.EXTENDED_PUT, Op.ADD):
-        return not operation[4 if code == Op.EXTENDED_PUT else 3] & Flag.RESERVE
-    return code in _GROWING

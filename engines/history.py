@@ -18,7 +18,7 @@ class History(NamedTuple):
 
     lineage: Unsigned = 0  # the origin of the first bootstrap, which all later histories keep
     began_us: Unsigned = 0  # since 1970
-    is_pending: bool = False  # restored, but no leader has proposed NEW_HISTORY yet
+    is_pending: bool = False  # restored, but no leader has proposed NewHistory yet
     keeps_revision: bool = False  # as after `etcdutl snapshot restore`
 
     def begin(self, wall_ms: int, revision: int) -> tuple["History", int]:

@@ -21,14 +21,30 @@ from metastore.engines.validation import (
     TOO_MANY_LEASES,
     TTL_TOO_LARGE,
 )
-from metastore.transport.protocol.schema import (
-    LEASE_EXISTS,
-    Code,
-    Op,
-    Operation,
-    Result,
+from metastore.transport.protocol.operations import (
+    LeaseCheckpoint,
+    LeaseExpire,
+    LeaseGrant,
+    LeaseKeepAlive,
+    LeaseResume,
+    LeaseRevoke,
+    LeaseStamp,
+    LeaseTimeToLive,
+    ListLeases,
+    SharedLeaseGrant,
     Stamp,
 )
+from metastore.transport.protocol.results import (
+    Code,
+    Failure,
+    GrantOk,
+    KeepAliveOk,
+    LeasesOk,
+    Result,
+    StoreOk,
+    TimeToLiveOk,
+)
+from metastore.transport.protocol.schema import LEASE_EXISTS
 
 # The minimum of etcd with its default election timeout. A shorter TTL is raised to this value.
 LEASE_TTL_MIN_S = 2
@@ -40,7 +56,6 @@ CHOSEN_LEASE_MIN = 1 << 53  # ids that the store chooses are at least this large
 LEASE_ROW = b"lease/"
 LEASED_ROW = b"leased/"
 
-_OK = int(Code.OK)
 _ID = struct.Struct(">q")
 _LEASE = struct.Struct(">qqqB")
 _STAMP = struct.Struct(">qqq")
@@ -324,73 +339,72 @@ class LeaseOperations:
         self._leases = leases
         self._keys = keys
 
-    def grant(self, operation: Operation, index: int, place: int) -> Result:
-        """Carries out a LEASE_GRANT. If the request has no lease id, an id is chosen.
+    def grant(self, operation: LeaseGrant, index: int, place: int) -> Result:
+        """Carries out a LeaseGrant. If the request has no lease id, an id is chosen.
 
         `index` is the index of the log entry. `place` is the place of the operation in the entry.
         The chosen id depends on both, so it is the same on every replica."""
-        code, lease, ttl_s = operation
+        lease, ttl_s = operation.lease, operation.ttl_s
         if ttl_s > LEASE_TTL_MAX_S:
             return TTL_TOO_LARGE
         if self._leases.exists(lease):
-            return (int(Code.FAILED_PRECONDITION), LEASE_EXISTS)
-        extra = SHARED_LEASES_EXTRA if code == Op.SHARED_LEASE_GRANT else 0
+            return Failure(Code.FAILED_PRECONDITION, LEASE_EXISTS)
+        extra = SHARED_LEASES_EXTRA if isinstance(operation, SharedLeaseGrant) else 0
         if len(self._leases) >= LEASES_MAX + extra:
             return TOO_MANY_LEASES
         ttl_s = max(ttl_s, LEASE_TTL_MIN_S)
         if lease == 0:
             lease = self._leases.unused_id(index, place)
         self._leases.add(lease, ttl_s, index)
-        return (_OK, self._keys.revision, lease, ttl_s)
+        return GrantOk(self._keys.revision, lease, ttl_s)
 
-    def revoke(self, operation: Operation) -> Sliced[Result]:
-        lease = operation[1]
+    def revoke(self, operation: LeaseRevoke) -> Sliced[Result]:
+        lease = operation.lease
         if not self._leases.exists(lease):
             return NO_SUCH_LEASE
         yield from self._end(lease)
-        return (_OK, self._keys.revision)
+        return StoreOk(self._keys.revision)
 
-    def keep_alive(self, operation: Operation, index: int) -> Result:
-        """Carries out a LEASE_KEEP_ALIVE. `index` is the index of the log entry."""
-        return (_OK, self._keys.revision, self._leases.renew(operation[1], index) or 0)
+    def keep_alive(self, operation: LeaseKeepAlive, index: int) -> Result:
+        """Carries out a LeaseKeepAlive. `index` is the index of the log entry."""
+        return KeepAliveOk(self._keys.revision, self._leases.renew(operation.lease, index) or 0)
 
-    def time_to_live(self, operation: Operation, remaining_s: int | None = None) -> Result:
-        """Carries out a LEASE_TIME_TO_LIVE.
+    def time_to_live(self, operation: LeaseTimeToLive, remaining_s: int | None = None) -> Result:
+        """Carries out a LeaseTimeToLive.
 
         `remaining_s` is the remaining time that the lease clock of this node measured. If
         `remaining_s` is None, the result has the last replicated value, which is the same on every
         replica."""
-        lease = self._leases.get(operation[1])
+        lease = self._leases.get(operation.lease)
         if lease is None:
-            return (_OK, self._keys.revision, -1, 0, ())
+            return TimeToLiveOk(self._keys.revision, -1, 0, ())
         if remaining_s is None:
             remaining_s = lease.to_live_s
-        keys = tuple(lease.keys) if operation[2] else ()
-        return (_OK, self._keys.revision, remaining_s, lease.ttl_s, keys)
+        keys = tuple(lease.keys) if operation.with_keys else ()
+        return TimeToLiveOk(self._keys.revision, remaining_s, lease.ttl_s, keys)
 
-    def list_all(self, _: Operation) -> Result:
-        return (_OK, self._keys.revision, self._leases.ids())
+    def list_all(self, _: ListLeases) -> Result:
+        return LeasesOk(self._keys.revision, self._leases.ids())
 
     # Operations that only the leader itself proposes
 
-    def expire(self, operation: Operation) -> Sliced[None]:
+    def expire(self, operation: LeaseExpire) -> Sliced[None]:
         """Ends an expired lease, unless it was renewed or granted again after the leader's check.
 
         In that case, the client has already received a successful reply, so the lease must stay."""
-        _, lease, renewed_at = operation
-        found = self._leases.get(lease)
-        if found is not None and found.renewed_at == renewed_at:
-            yield from self._end(lease)
+        found = self._leases.get(operation.lease)
+        if found is not None and found.renewed_at == operation.renewed_at:
+            yield from self._end(operation.lease)
 
-    def set_remaining(self, operation: Operation) -> None:
-        self._leases.set_remaining(*operation[1:])
+    def set_remaining(self, operation: LeaseCheckpoint) -> None:
+        self._leases.set_remaining(operation.lease, operation.renewed_at, operation.remaining_s)
 
-    def stamp(self, operation: Operation) -> None:
-        self._leases.stamp_new(Stamp(*operation[1:]))
+    def stamp(self, operation: LeaseStamp) -> None:
+        self._leases.stamp_new(operation.stamp)
 
-    def resume(self, operation: Operation) -> Sliced[None]:
+    def resume(self, operation: LeaseResume) -> Sliced[None]:
         """Ends the leases whose time has run out since their stamp, and shortens the others."""
-        now = Stamp(*operation[1:])
+        now = operation.stamp
         for lease in self._leases.ids():
             if not self._leases.count_time(lease, now):
                 yield from self._end(lease)

@@ -14,7 +14,7 @@ from metastore.engines.meta_rows import Scalars
 from metastore.engines.reading.range_counts import OldCounts
 from metastore.engines.reading.ranges import PAGE_BYTES, SLICE_KEYS, pages, read_range
 from metastore.engines.reading.response_budget import ResponseBudget
-from metastore.engines.reading.write_costs import WriteBudget, charge
+from metastore.engines.reading.write_costs import PlainOperation, WriteBudget, charge
 from metastore.engines.records import (
     CREATE,
     KEY,
@@ -37,10 +37,28 @@ from metastore.engines.validation import (
     NO_SUCH_LEASE,
     put_refusal,
 )
-from metastore.transport.protocol.schema import Flag, Op, Operation, Result
+from metastore.transport.protocol.operations import (
+    AtomicOperation,
+    Compact,
+    DeleteRange,
+    ExtendedPut,
+    Flag,
+    Put,
+    Range,
+    Txn,
+)
+from metastore.transport.protocol.results import (
+    DeleteOk,
+    ExtendedPutOk,
+    Failure,
+    PutOk,
+    RangeOk,
+    Result,
+    StoreOk,
+)
 
 FIRST_REVISION = 1  # the revision of an empty store; the first write has revision 2
-# The number of changes that a physical COMPACT processes before its reply. The rest is processed in
+# The number of changes that a physical Compact processes before its reply. The rest is processed in
 # the background, because a long history would block the loop of every node.
 COMPACT_AT_ONCE_CHANGES = 1_000
 DELETED_AT_ONCE = 500  # keys in one slice; takes about 2 ms in memory, and 10 ms with RocksDB
@@ -49,11 +67,6 @@ EVENTS_MAX = 1_000  # a delete adds no events beyond this number; see `unreporte
 # Small operations can replace or delete large values, which the events and the unwritten changes of
 # an engine then hold in memory. After so many bytes, both are released.
 REPLACED_BYTES_MAX = 16 << 20
-
-_RANGE, _EXTENDED_PUT = int(Op.RANGE), int(Op.EXTENDED_PUT)
-_OF_A_LOCK = (int(Flag.RESERVE), 0)  # the flags and the TTL of an extended put
-_PREV_KV, _IGNORE_VALUE = int(Flag.PREV_KV), int(Flag.IGNORE_VALUE)
-_IGNORE_LEASE = int(Flag.IGNORE_LEASE)
 
 
 class KeySpace:
@@ -90,27 +103,26 @@ class KeySpace:
         self._get = records.get  # the hot path
         self._put = records.put
 
-    def put(self, operation: Operation) -> Result:
-        _, key, _, lease, flags = operation
-        if flags or lease or not key:
+    def put(self, operation: Put) -> PutOk | Failure:
+        if operation.flags or operation.lease or not operation.key:
             refusal = put_refusal(operation) or self._put_problem(operation)
             if refusal is not None:
                 return refusal
-            if flags & (_PREV_KV | _IGNORE_VALUE):
+            if operation.has_read_cost:
                 self.charge((operation,))
         return self.put_at(operation, self.revision + 1)
 
-    def charge(self, operations: Sequence[Operation]) -> None:
+    def charge(self, operations: Sequence[PlainOperation]) -> None:
         """Must be called before the operations are carried out. Raises BudgetExceeded."""
         if self.write_budget is not None:
             charge(self.write_budget, self.records, operations)
 
-    def put_at(self, operation: Operation, revision: int) -> Result:
+    def put_at(self, operation: Put, revision: int) -> PutOk:
         """Carries out a put that was already found to be valid, at `revision`.
 
         `revision` is the next revision. Within a transaction, an earlier write can already have
         made this revision the newest one."""
-        _, key, value, lease, flags = operation
+        key, value, lease, flags = operation.key, operation.value, operation.lease, operation.flags
         previous = self._get(key)
         if previous is None:
             record: KeyValue = (key, value, revision, revision, 1, lease)
@@ -119,9 +131,9 @@ class KeySpace:
                 self._leases.attach(lease, key)
         else:
             _, old_value, created, _, version, old_lease = previous
-            if flags & _IGNORE_VALUE:
+            if flags & Flag.IGNORE_VALUE:
                 value = old_value
-            if flags & _IGNORE_LEASE:
+            if flags & Flag.IGNORE_LEASE:
                 lease = old_lease
             elif lease != old_lease:
                 self._move(key, old_lease, lease)
@@ -134,16 +146,15 @@ class KeySpace:
         self.size_bytes += len(key) + len(value) + RECORD_OVERHEAD_BYTES
         if self.events is not None:
             self.events.append((record, previous))
-        return (0, revision, previous if flags & _PREV_KV else None)
+        return PutOk(revision, previous if flags & Flag.PREV_KV else None)
 
-    def _put_problem(self, operation: Operation) -> Result | None:
+    def _put_problem(self, operation: Put) -> Failure | None:
         """Returns an error if the current state does not allow a well-formed put, else None.
 
         In a transaction, etcd makes these two checks in the opposite order."""
-        _, key, _, lease, flags = operation
-        if lease and not self._leases.exists(lease):
+        if operation.lease and not self._leases.exists(operation.lease):
             return NO_SUCH_LEASE
-        if flags & IGNORES and self._get(key) is None:
+        if operation.flags & IGNORES and self._get(operation.key) is None:
             return NO_SUCH_KEY
         return None
 
@@ -173,27 +184,26 @@ class KeySpace:
         lowest, highest = self.unreported or (first, last)
         self.unreported = (min(first, lowest), max(last, highest))
 
-    def delete_range(self, operation: Operation) -> Sliced[Result]:
-        if not operation[1]:
+    def delete_range(self, operation: DeleteRange) -> Sliced[Result]:
+        if not operation.key:
             return NO_KEY
-        if operation[3] & _PREV_KV:
+        if operation.has_read_cost:
             self.charge((operation,))
         return (yield from self.delete_range_at(operation, self.revision + 1))
 
-    def delete_range_at(self, operation: Operation, revision: int) -> Sliced[Result]:
+    def delete_range_at(self, operation: DeleteRange, revision: int) -> Sliced[DeleteOk]:
         """Deletes all keys of the range at `revision`.
 
         If the range contains no key, the revision of the store does not change."""
-        _, key, range_end, flags = operation
         self.delete_count += 1
         count = 0
         previous: list[KeyValue] = []
-        for deleted in pages(self.records, key, range_end, 0, self._slice_keys):
+        for deleted in pages(self.records, operation.key, operation.range_end, 0, self._slice_keys):
             yield from self._delete(deleted, revision)
             count += len(deleted)
-            if flags & _PREV_KV:
+            if operation.flags & Flag.PREV_KV:
                 previous += deleted
-        return (0, self.revision, count, previous if flags & _PREV_KV else ())
+        return DeleteOk(self.revision, count, previous)
 
     def delete_leased(self, lease: int) -> Sliced[None]:
         """Deletes all keys of the lease, in key order and at one revision."""
@@ -238,19 +248,23 @@ class KeySpace:
             yield
             self._left_in_slice = self._slice_keys
 
-    def range(self, operation: Operation, *, may_encode: bool = False) -> Result:
-        """Carries out a RANGE or a FILTERED_RANGE. The result contains the records, not copies.
+    def range(self, operation: Range, *, may_encode: bool = False) -> RangeOk | Failure:
+        """Carries out a range. The result contains the records, not copies.
         With `may_encode`, the result can contain EncodedRecords.
 
         Raises BudgetExceeded if the operation reads more than `budget` allows."""
-        key, range_end, _, revision, flags = operation[1:6]
-        if not (range_end or revision or flags) and key and operation[0] == _RANGE:
+        key, revision = operation.key, operation.revision
+        if (
+            key
+            and type(operation) is Range
+            and not (operation.range_end or revision or operation.flags)
+        ):
             record = self._get(key)
             if record is None:
-                return (0, self.revision, (), False, 0)
+                return RangeOk(self.revision, (), False, 0)
             if self.budget is not None:
                 self.budget.take_one(record)
-            return (0, self.revision, (record,), False, 1)
+            return RangeOk(self.revision, (record,), False, 1)
         if not key:
             return NO_KEY
         if revision > self.revision:
@@ -262,37 +276,43 @@ class KeySpace:
             self.records, operation, self.revision, known, budget, may_encode=may_encode
         )
 
-    def charged_range(self, operation: Operation) -> Result:
+    def charged_range(self, operation: Range) -> Result:
         """Carries out a range outside of a transaction, within `write_budget`."""
-        key, _, _, revision = operation[1:5]
+        key, revision = operation.key, operation.revision
         if key and (revision <= 0 or self.compacted_revision <= revision <= self.revision):
             self.charge((operation,))
         return self.range(operation)
 
-    def txn(self, operation: Operation) -> Sliced[Result]:
+    def txn(self, operation: Txn) -> Sliced[Result]:
         return transactions.execute(self, self._leases, operation)
 
-    def atomic(self, operation: Operation) -> Sliced[Result]:
-        """Carries out one of schema.ATOMIC_OPERATIONS."""
-        if operation[0] == _EXTENDED_PUT and operation[4:] == _OF_A_LOCK:  # the most frequent one
-            result = self.put(operation[:5])
-            return result if result[0] else (*result, operation[1])
+    def atomic(self, operation: AtomicOperation) -> Sliced[Result]:
+        if (
+            isinstance(operation, ExtendedPut)
+            and operation.flags == Flag.RESERVE
+            and not operation.ttl_s
+        ):
+            # The put of a lock is the most frequent case, and needs no transaction.
+            result = self.put(Put(operation.key, operation.value, operation.lease, 0))
+            if isinstance(result, Failure):
+                return result
+            return ExtendedPutOk(result.revision, None, operation.key)
         return (yield from transactions.execute_atomic(self, self._leases, operation))
 
-    def compact(self, operation: Operation) -> Result:
+    def compact(self, operation: Compact) -> Result:
         """Makes all revisions before the given one unreadable.
 
         `compact_step` deletes the old versions later. If the operation requests a physical
         compaction, `compact_if_urgent` deletes the first ones."""
-        _, revision, is_physical = operation
+        revision = operation.revision
         # As in etcd, a store that was never compacted accepts the revision 0.
         if revision <= self.compacted_revision and (revision or self.compacted_revision):
             return COMPACTED_AWAY
         if revision > self.revision:
             return IN_THE_FUTURE
         self.compacted_revision = revision
-        self._is_compaction_urgent |= bool(is_physical)
-        return (0, self.revision)
+        self._is_compaction_urgent |= operation.is_physical
+        return StoreOk(self.revision)
 
     def compact_if_urgent(self) -> None:
         """Must be called after a group of entries. Within the group, all old versions must stay,

@@ -13,11 +13,11 @@ from typing import Final
 
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.meta_rows import decode_owner, encode_owner, in_order
+from metastore.transport.protocol.results import Code, Failure
 from metastore.transport.protocol.schema import (
     REPLY_TOO_LARGE,
     SESSION_ANSWERED,
     SESSION_NOT_FOUND,
-    Code,
     encode_results,
 )
 
@@ -38,7 +38,7 @@ _NOT_KEPT: Final = b""
 
 
 def _refusal(sentence: str) -> bytes:
-    return encode_results(((int(Code.FAILED_PRECONDITION), sentence),))
+    return encode_results((Failure(Code.FAILED_PRECONDITION, sentence),))
 
 
 _NOT_FOUND = _refusal(SESSION_NOT_FOUND)

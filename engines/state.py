@@ -16,7 +16,7 @@ from typing import Any, TypeAlias
 
 from metastore.engines.alarms import Alarms, allowed
 from metastore.engines.auth.authorizer import Authorizer
-from metastore.engines.auth.operations import AuthOperations
+from metastore.engines.auth.operations import CHANGES, READS, AuthOperations
 from metastore.engines.auth.tables import ADMINISTRATOR, AUTH_ROW, AuthTables
 from metastore.engines.contract import SKIPPED, EntryUnreadable, LogEntry, StorageDamaged
 from metastore.engines.leases import LEASE_ROW, LEASED_ROW, LeaseOperations, Leases
@@ -28,36 +28,61 @@ from metastore.engines.reading.write_costs import (
     ENTRY_COST_MAX,
     READS_TOO_MUCH,
     WriteBudget,
-    may_read,
-    reads_lists,
 )
 from metastore.engines.records import Records, Sliced, at_once
 from metastore.engines.sessions import REPLY_ROW, SESSION_ROW, SessionTable
-from metastore.transport.protocol.auth_ops import AS_TOKEN, USER_HEADERS
-from metastore.transport.protocol.schema import (
-    ATOMIC_OPERATIONS,
-    Code,
-    MalformedRequest,
-    Op,
+from metastore.transport.protocol.auth_ops import CallerHeader, TokenHeader
+from metastore.transport.protocol.operations import (
+    Add,
+    AlarmChange,
+    Claim,
+    Compact,
+    ComputeDigest,
+    DeleteRange,
+    ExtendedPut,
+    FilteredRange,
+    Hash,
+    LeaderAlarm,
+    LeaseCheckpoint,
+    LeaseExpire,
+    LeaseGrant,
+    LeaseKeepAlive,
+    LeaseResume,
+    LeaseRevoke,
+    LeaseStamp,
+    LeaseTimeToLive,
+    ListAlarms,
+    ListLeases,
+    NewHistory,
     Operation,
-    Result,
+    Put,
+    QuarantineChange,
+    Range,
+    SessionClose,
+    SessionHeader,
+    SessionOpen,
+    SharedLeaseGrant,
+    Txn,
+    Unquarantine,
+    is_read_only,
+)
+from metastore.transport.protocol.results import AlarmsOk, Code, Failure, Result, StoreOk
+from metastore.transport.protocol.schema import (
+    MalformedRequest,
     decode_batch,
     decode_internal_or_none,
     decode_request,
     encode_results,
-    is_read_only,
 )
 
-# A function returns a Result. If its operation may need several slices, it returns Sliced[Result].
-_Table: TypeAlias = dict[int, Callable[[Operation], Any]]
+# The handler of each class of operations. It returns a Result, or Sliced[Result] if its operation
+# may need several slices.
+_Table: TypeAlias = dict[type[Operation], Callable[[Any], Any]]
 
 HASH_ELSEWHERE = "metastore: a hash must be the only operation of its request"
 NOT_A_READ = "only reads are answered without the log"
 
-_OK = int(Code.OK)
-_READS_TOO_MUCH = (int(Code.INVALID_ARGUMENT), f"metastore: {READS_TOO_MUCH}")
-_SESSION = int(Op.SESSION)
-_TIME_TO_LIVE, _LEASES, _AUTH = int(Op.LEASE_TIME_TO_LIVE), int(Op.LEASES), int(Op.AUTH)
+_READS_TOO_MUCH = Failure(Code.INVALID_ARGUMENT, f"metastore: {READS_TOO_MUCH}")
 
 
 class State:
@@ -93,16 +118,16 @@ class State:
         self.is_checked = False  # set when an applied entry requests a digest; Store clears it
         self._listing: _Table = {
             # Without the lease clock, because clocks differ between replicas.
-            _TIME_TO_LIVE: self._lease_operations.time_to_live,
-            _LEASES: self._lease_operations.list_all,
-            _AUTH: self._auth_operations.execute,
+            LeaseTimeToLive: self._lease_operations.time_to_live,
+            ListLeases: self._lease_operations.list_all,
+            **dict.fromkeys(READS, self._auth_operations.execute),
         }
         self._all_operations = self._operations()
         self._read_table: _Table = {
             **self._all_operations,
-            _TIME_TO_LIVE: self._time_to_live,
-            int(Op.RANGE): partial(self.keys.range, may_encode=True),
-            int(Op.TXN): lambda operation: at_once(self.keys.txn(operation)),
+            LeaseTimeToLive: self._time_to_live,
+            Range: partial(self.keys.range, may_encode=True),
+            Txn: lambda operation: at_once(self.keys.txn(operation)),
         }
         self._choose_tables()
 
@@ -139,7 +164,7 @@ class State:
         # leader must not let leases expire.
         if internal is not None and internal[0] == entry.term:
             for operation in internal[1]:
-                work = self._internal_table[operation[0]](operation)
+                work = self._internal_table[type(operation)](operation)
                 if type(work) is GeneratorType:
                     yield from work
         replies = []
@@ -159,7 +184,7 @@ class State:
 
     def read(self, request: bytes | Sequence[Operation]) -> bytes:
         """Returns the encoded reply to a read-only request, from the current state. The reply is an
-        error if the request is malformed, contains a write or contains HASH."""
+        error if the request is malformed, contains a write or contains Hash."""
         try:
             operations = decode_request(request) if isinstance(request, bytes) else request
         except MalformedRequest as error:
@@ -167,19 +192,17 @@ class State:
         if not is_read_only(operations):
             return _invalid(NOT_A_READ)
         table = self._read_table
-        if operations[0][0] in USER_HEADERS:
-            table, operations = self._as_user(table, operations)
-        return encode_read_results([table[operation[0]](operation) for operation in operations])
+        if isinstance(header := operations[0], CallerHeader):
+            table, operations = self._as_user(table, header, operations[1:])
+        return encode_read_results([table[type(operation)](operation) for operation in operations])
 
     def read_lists(self, operation: Operation) -> Result:
-        """Returns the result of a LEASES, a LEASE_TIME_TO_LIVE or an AUTH that only reads, as when
-        the operation is applied."""
-        result: Result = self._listing[operation[0]](operation)
+        """Returns the result of a ListLeases, a LeaseTimeToLive or an AuthRead, as when the
+        operation is applied."""
+        result: Result = self._listing[type(operation)](operation)
         return result
 
     def _lists_within_budget(self, operation: Operation) -> Result:
-        if not reads_lists(operation):  # a change of users or roles
-            return self._auth_operations.execute(operation)
         if self.keys.write_budget is not None:
             self.keys.write_budget.check()
         return self._within_budget(self.read_lists(operation))
@@ -190,136 +213,140 @@ class State:
         return result
 
     def _answer(self, operations: Sequence[Operation], budget: WriteBudget) -> Sliced[bytes]:
-        """Carries out one request and returns its reply. A request with a SESSION header is carried
+        """Carries out one request and returns its reply. A request with a SessionHeader is carried
         out only once."""
         is_entry_full = self.entry_cost >= ENTRY_COST_MAX
         table, self.leases.next_owner = self._table, ADMINISTRATOR
-        if operations[0][0] == AS_TOKEN:  # before the session, whose replies are its owner's
-            table, operations = self._as_user(table, operations)
-        is_numbered = operations[0][0] == _SESSION
-        if is_numbered:
-            _, session, sequence, answered_below = operations[0]
-            kept = self.sessions.begin(session, sequence, answered_below, self._next_place())
+        # A token comes before the session, because only its owner may get the stored replies.
+        if isinstance(token := operations[0], TokenHeader):
+            table, operations = self._as_user(table, token, operations[1:])
+        if isinstance(first := operations[0], SessionHeader):
+            place = self._next_place()
+            kept = self.sessions.begin(first.session, first.sequence, first.answered_below, place)
             if kept is not None:
                 budget.take_bytes(kept)  # the node copies it for each repetition
                 return SKIPPED if is_entry_full else kept
             operations = operations[1:]
         # Other requests continue. A renewal must, because it can have been confirmed in advance.
-        if is_entry_full and any(map(may_read, operations)):
+        if is_entry_full and any(operation.has_read_cost for operation in operations):
             return SKIPPED
-        if operations[0][0] in USER_HEADERS:
-            table, operations = self._as_user(table, operations)
+        if isinstance(header := operations[0], CallerHeader):
+            table, operations = self._as_user(table, header, operations[1:])
         results = []
         for operation in operations:
             try:
-                result = table[operation[0]](operation)
+                result = table[type(operation)](operation)
                 results.append((yield from result) if type(result) is GeneratorType else result)
             except BudgetExceeded:
                 results.append(_READS_TOO_MUCH)
             if self.keys.replaceable_bytes < 0:
                 yield from self.keys.release()
         reply = encode_results(results)
-        if is_numbered:
-            self.sessions.keep(session, sequence, reply)
+        if isinstance(first, SessionHeader):
+            self.sessions.keep(first.session, first.sequence, reply)
         return reply
 
     def _as_user(
-        self, table: _Table, operations: Sequence[Operation]
+        self, table: _Table, header: CallerHeader, operations: Sequence[Operation]
     ) -> tuple[_Table, Sequence[Operation]]:
-        """Returns the table for a request with a user's header, and the operations after it.
+        """Returns the table for a request with a user's header, and the operations to carry out.
 
         The user needs permission for all operations. Otherwise, the table returns the same error
         for each of them, and a session after the header is not used."""
-        header, operations = operations[0], operations[1:]
         refusal = self.authorizer.refusal_or_none(header, operations)
         if refusal is None:
             self.leases.next_owner = self.authorizer.owner_of(header)
             return table, operations
-        refused = [operation for operation in operations if operation[0] != _SESSION]
-        return {operation[0]: lambda _: refusal for operation in refused}, refused
+        refused = [operation for operation in operations if type(operation) is not SessionHeader]
+        return {type(operation): lambda _: refusal for operation in refused}, refused
 
     # The tables of operations, and the operations that involve more than the keys
 
     def _operations(self) -> _Table:
         keys, leases = self.keys, self._lease_operations
         return {
-            int(Op.PUT): keys.put,
-            int(Op.DELETE_RANGE): keys.delete_range,
-            int(Op.RANGE): keys.charged_range,
-            int(Op.FILTERED_RANGE): keys.charged_range,
-            int(Op.TXN): keys.txn,
-            **dict.fromkeys(ATOMIC_OPERATIONS, keys.atomic),
-            int(Op.COMPACT): keys.compact,
-            int(Op.LEASE_GRANT): self._grant,
-            int(Op.SHARED_LEASE_GRANT): self._grant,
-            int(Op.LEASE_REVOKE): leases.revoke,
-            int(Op.LEASE_KEEP_ALIVE): self._keep_alive,
+            Put: keys.put,
+            DeleteRange: keys.delete_range,
+            Range: keys.charged_range,
+            FilteredRange: keys.charged_range,
+            Txn: keys.txn,
+            ExtendedPut: keys.atomic,
+            Add: keys.atomic,
+            Claim: keys.atomic,
+            Compact: keys.compact,
+            LeaseGrant: self._grant,
+            SharedLeaseGrant: self._grant,
+            LeaseRevoke: leases.revoke,
+            LeaseKeepAlive: self._keep_alive,
             **dict.fromkeys(self._listing, self._lists_within_budget),
-            int(Op.HASH): _refuse_hash,
-            int(Op.ALARMS): self._list_alarms,
-            int(Op.ALARM_CHANGE): self._change_alarm,
-            int(Op.UNQUARANTINE): self._unquarantine,
-            int(Op.SESSION_OPEN): self._open_session,
-            int(Op.SESSION_CLOSE): self._close_session,
+            **dict.fromkeys(CHANGES, self._auth_operations.execute),
+            Hash: _refuse_hash,
+            ListAlarms: self._list_alarms,
+            AlarmChange: self._change_alarm,
+            Unquarantine: self._unquarantine,
+            SessionOpen: self._open_session,
+            SessionClose: self._close_session,
         }
 
     def _internal_operations(self) -> _Table:
         return {
-            int(Op.LEASE_EXPIRE): self._lease_operations.expire,
-            int(Op.LEASE_CHECKPOINT): self._lease_operations.set_remaining,
-            int(Op.LEASE_STAMP): self._lease_operations.stamp,
-            int(Op.LEASE_RESUME): self._lease_operations.resume,
-            int(Op.ALARM): self._change_alarm,
-            int(Op.QUARANTINE): lambda operation: self.alarms.quarantine(*operation[1:]),
-            int(Op.NEW_HISTORY): self._begin_history,
-            int(Op.CHECK): self._ask_for_digest,
-            int(Op.COMPACT): self.keys.compact,
+            LeaseExpire: self._lease_operations.expire,
+            LeaseCheckpoint: self._lease_operations.set_remaining,
+            LeaseStamp: self._lease_operations.stamp,
+            LeaseResume: self._lease_operations.resume,
+            LeaderAlarm: self._change_alarm,
+            QuarantineChange: self._change_quarantine,
+            NewHistory: self._begin_history,
+            ComputeDigest: self._ask_for_digest,
+            Compact: self.keys.compact,
         }
 
-    def _grant(self, operation: Operation) -> Result:
+    def _grant(self, operation: LeaseGrant) -> Result:
         return self._lease_operations.grant(operation, *self._next_place())
 
-    def _keep_alive(self, operation: Operation) -> Result:
+    def _keep_alive(self, operation: LeaseKeepAlive) -> Result:
         return self._lease_operations.keep_alive(operation, self._index)
 
-    def _time_to_live(self, operation: Operation) -> Result:
-        if self.remaining_s is None or not self.leases.exists(operation[1]):
+    def _time_to_live(self, operation: LeaseTimeToLive) -> Result:
+        if self.remaining_s is None or not self.leases.exists(operation.lease):
             return self._lists_within_budget(operation)
-        remaining_s = self.remaining_s(operation[1])
+        remaining_s = self.remaining_s(operation.lease)
         return self._within_budget(self._lease_operations.time_to_live(operation, remaining_s))
 
-    def _list_alarms(self, _: Operation) -> Result:
-        return (_OK, self.keys.revision, self.alarms.active, self.alarms.quarantined)
+    def _list_alarms(self, _: ListAlarms) -> Result:
+        return AlarmsOk(self.keys.revision, self.alarms.active, self.alarms.quarantined)
 
-    def _change_alarm(self, operation: Operation) -> Result:
-        self.alarms.change(*operation[1:])
+    def _change_alarm(self, operation: AlarmChange) -> Result:
+        self.alarms.change(operation.alarm.value, operation.is_on)
         self._choose_tables()
-        return (_OK, self.keys.revision)
+        return StoreOk(self.keys.revision)
 
-    def _unquarantine(self, operation: Operation) -> Result:
-        self.alarms.unquarantine(*operation[1:])
-        return (_OK, self.keys.revision)
+    def _change_quarantine(self, operation: QuarantineChange) -> None:
+        self.alarms.quarantine(operation.node_id, operation.directory_id, operation.is_on)
 
-    def _begin_history(self, operation: Operation) -> None:
+    def _unquarantine(self, operation: Unquarantine) -> Result:
+        self.alarms.unquarantine(operation.node_id)
+        return StoreOk(self.keys.revision)
+
+    def _begin_history(self, operation: NewHistory) -> None:
         if not self.history.is_pending:
             return
-        _, wall_ms = operation
-        self.history, revision = self.history.begin(wall_ms, self.keys.revision)
+        self.history, revision = self.history.begin(operation.wall_ms, self.keys.revision)
         self.leases.salt = self.history.began_us
         if revision != self.keys.revision:
             # A client with a revision of the old history must not read other data under it.
             self.keys.revision = self.keys.compacted_revision = revision
 
-    def _ask_for_digest(self, _: Operation) -> None:
+    def _ask_for_digest(self, _: ComputeDigest) -> None:
         self.is_checked = True
 
-    def _open_session(self, operation: Operation) -> Result:
-        self.sessions.open(operation[1], self._next_place(), self.leases.next_owner)
-        return (_OK, self.keys.revision)
+    def _open_session(self, operation: SessionOpen) -> Result:
+        self.sessions.open(operation.session, self._next_place(), self.leases.next_owner)
+        return StoreOk(self.keys.revision)
 
-    def _close_session(self, operation: Operation) -> Result:
-        self.sessions.close(operation[1])
-        return (_OK, self.keys.revision)
+    def _close_session(self, operation: SessionClose) -> Result:
+        self.sessions.close(operation.session)
+        return StoreOk(self.keys.revision)
 
     def _next_place(self) -> tuple[int, int]:
         self._place += 1
@@ -406,9 +433,9 @@ class State:
         return scalars
 
 
-def _refuse_hash(_: Operation) -> Result:
-    return (int(Code.UNIMPLEMENTED), HASH_ELSEWHERE)
+def _refuse_hash(_: Hash) -> Result:
+    return Failure(Code.UNIMPLEMENTED, HASH_ELSEWHERE)
 
 
 def _invalid(sentence: str) -> bytes:
-    return encode_results(((int(Code.INVALID_ARGUMENT), sentence),))
+    return encode_results((Failure(Code.INVALID_ARGUMENT, sentence),))

@@ -27,26 +27,26 @@ from metastore.engines.meta_rows import MetaRow
 from metastore.engines.mvcc import DELETED_AT_ONCE, KeySpace
 from metastore.engines.reading.ranges import select_within
 from metastore.engines.reading.response_budget import BudgetExceeded, ResponseBudget
-from metastore.engines.reading.write_costs import WriteBudget, may_read, reads_lists
+from metastore.engines.reading.write_costs import WriteBudget
 from metastore.engines.records import KeyValue, Sliced, at_once
 from metastore.engines.snapshots.background import Work
 from metastore.engines.snapshots.digests import Digest, FrozenState, digest_of, hash_reply
 from metastore.engines.snapshots.directory import SnapshotDirectory
 from metastore.engines.snapshots.snapshot_format import SnapshotHeader
 from metastore.engines.state import State
-from metastore.transport.protocol.schema import (
+from metastore.transport.protocol.auth_ops import CallerHeader
+from metastore.transport.protocol.operations import (
+    Claim,
+    DeleteRange,
+    ExtendedPut,
     Flag,
-    Op,
     Operation,
-    Result,
-    SortOrder,
+    Put,
+    Range,
+    Txn,
     prefix_end,
 )
-
-_PUT, _DELETE_RANGE = int(Op.PUT), int(Op.DELETE_RANGE)
-_EXTENDED_PUT, _CLAIM = int(Op.EXTENDED_PUT), int(Op.CLAIM)
-_FILTERED, _TXN = int(Op.FILTERED_RANGE), int(Op.TXN)
-_COUNT_ONLY, _NO_COUNT = int(Flag.COUNT_ONLY), int(Flag.NO_COUNT)
+from metastore.transport.protocol.results import Failure
 
 WRITER, HASHER, DIGESTER = "snapshot-writer", "hasher", "digester"  # names of background work
 
@@ -141,10 +141,11 @@ class Store(ABC):
         return self._state.history
 
     def report_digests(self, report: Callable[[Digest], None]) -> None:
-        """Sets the function that receives the Digest (digests.py) for each applied CHECK.
+        """Sets the function that receives the Digest (digests.py) for each applied ComputeDigest.
 
-        The digest covers the state after the entry with the CHECK. Another thread computes the
-        digest and calls `report`. A CHECK is ignored if the previous digest is not finished."""
+        The digest covers the state after the entry with the ComputeDigest. Another thread computes
+        the digest and calls `report`. A ComputeDigest is ignored if the previous digest is not
+        finished."""
         self._report_digest = report
 
     def apply(self, entries: Sequence[LogEntry]) -> Sequence[Applied]:
@@ -199,9 +200,9 @@ class Store(ABC):
     def read(
         self, request: bytes | Sequence[Operation], budget: ResponseBudget | None = None
     ) -> bytes:
-        """Returns the reply to a read-only request (schema.is_read_only) from the current state.
+        """Returns the reply to a read-only request (`is_read_only`) from the current state.
 
-        HASH gets an error, because a hash takes too long; use `hash_at`. Raises BudgetExceeded if
+        Hash gets an error, because a hash takes too long; use `hash_at`. Raises BudgetExceeded if
         the request reads more than `budget` allows. A caller that has decoded the request passes
         its operations.
         """
@@ -250,19 +251,19 @@ class Store(ABC):
     def set_lease_clock(self, remaining_s: Callable[[int], int]) -> None:
         """Sets the function that returns the remaining seconds of a lease.
 
-        `read` calls this function for LEASE_TIME_TO_LIVE."""
+        `read` calls this function for LeaseTimeToLive."""
         self._state.remaining_s = remaining_s
 
     def lease_renewed_at(self, lease: int) -> int:
         """Returns the index of the entry that granted the lease or last renewed it, or 0 if none.
 
-        The leader puts this index into LEASE_EXPIRE. If the lease is renewed before LEASE_EXPIRE is
+        The leader puts this index into LeaseExpire. If the lease is renewed before LeaseExpire is
         applied, the index no longer matches and the lease stays."""
         found = self._state.leases.get(lease)
         return 0 if found is None else found.renewed_at
 
     def granted_ttl_s(self, lease: int) -> int:
-        """Returns the TTL of a lease that only LEASE_REVOKE or LEASE_EXPIRE can end. Returns 0 for
+        """Returns the TTL of a lease that only LeaseRevoke or LeaseExpire can end. Returns 0 for
         an unknown lease, and for the lease of a key with a TTL."""
         found = self._state.leases.get(lease)
         return 0 if found is None or found.is_own else found.ttl_s
@@ -278,7 +279,9 @@ class Store(ABC):
         """A number that grows with each change of users, roles and tokens."""
         return self._state.auth.revision
 
-    def refusal_or_none(self, header: Operation, operations: Sequence[Operation]) -> Result | None:
+    def refusal_or_none(
+        self, header: CallerHeader, operations: Sequence[Operation]
+    ) -> Failure | None:
         """Returns the error that the operations would get now because of the user in the header
         (auth_ops.py), or None if they are allowed. Also works while the store is busy."""
         return self._state.authorizer.refusal_or_none(header, operations)
@@ -286,7 +289,7 @@ class Store(ABC):
     def cost_of(self, operations: Sequence[Operation]) -> float:
         """Returns how much a write would read from the current state, as a share of READ_BYTES_MAX
         or READ_KEYS_MAX. The result is infinite if the write exceeds a limit."""
-        reading = [operation for operation in operations if may_read(operation)]
+        reading = [operation for operation in operations if operation.has_read_cost]
         if not reading:
             return 0.0
         budget = WriteBudget()
@@ -312,7 +315,7 @@ class Store(ABC):
         self.applied = SnapshotMeta(index, term, configuration or self.applied.configuration)
 
     def hash_at(self, revision: int, done: Callable[[bytes], None]) -> None:
-        """Computes the reply to HASH for the state at the time of the call, on another thread.
+        """Computes the reply to Hash for the state at the time of the call, on another thread.
 
         The other thread calls `done` with the reply, which is encoded by schema.encode_results.
         `revision` 0 means the newest revision."""
@@ -474,41 +477,43 @@ class Store(ABC):
 
 def _read(state: State, operations: Sequence[Operation], budget: ResponseBudget) -> None:
     """Reads what the operations would return. Raises BudgetExceeded."""
-    keys, records = state.keys, state.keys.records
+    records = state.keys.records
     for operation in operations:
-        code = operation[0]
-        if not may_read(operation):
+        if not operation.has_read_cost:
             continue
-        if code == _TXN:
-            for _, _, compared, range_end, _ in operation[1]:
-                if range_end:
-                    select_within(budget, records, compared, range_end, 0, 0, True)
-            other = budget.copy()
-            _read(state, operation[2], budget)
-            _read(state, operation[3], other)
-            budget.reduce_to(other)
-        elif code == _CLAIM:  # the first key stands for the first free one
-            select_within(budget, records, operation[1], prefix_end(operation[1]), 0, 1, False)
-        elif code in (_PUT, _EXTENDED_PUT):
-            record = records.get(operation[1])
-            if record is not None:
-                budget.take_one(record)
-        elif code == _DELETE_RANGE:
-            select_within(budget, records, operation[1], operation[2], 0, 0, False)
-        elif reads_lists(operation):
-            budget.take_lists(state.read_lists(operation))
-        else:
-            _read_range(keys, operation, budget)
+        match operation:
+            case Txn():
+                for compare in operation.compares:
+                    if compare.range_end:
+                        select_within(budget, records, compare.key, compare.range_end, 0, 0, True)
+                other = budget.copy()
+                _read(state, operation.success, budget)
+                _read(state, operation.failure, other)
+                budget.reduce_to(other)
+            case Claim(prefix=prefix):  # the first key stands for the first free one
+                select_within(budget, records, prefix, prefix_end(prefix), 0, 1, False)
+            case Put(key=key) | ExtendedPut(key=key):
+                record = records.get(key)
+                if record is not None:
+                    budget.take_one(record)
+            case DeleteRange(key=key, range_end=range_end):
+                select_within(budget, records, key, range_end, 0, 0, False)
+            case Range():
+                _read_range(state.keys, operation, budget)
+            case _:
+                budget.take_lists(state.read_lists(operation))
 
 
-def _read_range(keys: KeySpace, operation: Operation, budget: ResponseBudget) -> None:
-    key, range_end, limit, revision, flags = operation[1:6]
+def _read_range(keys: KeySpace, operation: Range, budget: ResponseBudget) -> None:
+    key, range_end, flags = operation.key, operation.range_end, operation.flags
+    limit, revision = operation.limit, operation.revision
     if revision and not keys.compacted_revision <= revision < keys.revision:
         revision = 0  # refused when the operation is applied, or the newest one
-    counts_all = bool(revision) and not flags & _NO_COUNT and (flags & _COUNT_ONLY or limit > 0)
-    if not key or (flags & _COUNT_ONLY and not counts_all):
+    counts_all = (
+        bool(revision) and not flags & Flag.NO_COUNT and bool(flags & Flag.COUNT_ONLY or limit > 0)
+    )
+    if not key or (flags & Flag.COUNT_ONLY and not counts_all):
         return
-    needs_all = operation[0] == _FILTERED and (operation[6] != SortOrder.NONE or any(operation[8:]))
     # The count of an old revision can need a look at every key of the range.
-    wanted = 0 if needs_all or counts_all or limit <= 0 else limit
+    wanted = 0 if operation.reads_whole_range or counts_all or limit <= 0 else limit
     select_within(budget, keys.records, key, range_end, revision, wanted, counts_all)

@@ -10,7 +10,7 @@ Used by mvcc.py. A transaction is executed in three steps, as in etcd:
 
 After these steps, no write can fail.
 
-The *atomic operations* EXTENDED_PUT, ADD and CLAIM read and write in one step. Without them, a
+The *atomic operations* ExtendedPut, Add and Claim read and write in one step. Without them, a
 client would have to repeat a transaction until no other client comes between its read and write.
 """
 
@@ -18,12 +18,14 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
 from operator import eq, gt, lt, ne
-from typing import Any, NamedTuple, Protocol, TypeAlias
+from typing import Any, NamedTuple, Protocol, TypeAlias, cast
+
+from msgspec import structs
 
 from metastore.engines.leases import Leases
 from metastore.engines.reading.ranges import pages, select_within
 from metastore.engines.reading.response_budget import ResponseBudget
-from metastore.engines.reading.write_costs import WriteBudget
+from metastore.engines.reading.write_costs import PlainOperation, WriteBudget
 from metastore.engines.records import (
     CREATE,
     KEY,
@@ -51,17 +53,35 @@ from metastore.engines.validation import (
     txn_refusal,
     writes_twice,
 )
-from metastore.transport.protocol.schema import (
-    ATOMIC_OPERATIONS,
+from metastore.transport.protocol.operations import (
+    Add,
+    AtomicOperation,
+    Claim,
+    Compare,
     CompareResult,
     CompareTarget,
+    DeleteRange,
+    ExtendedPut,
     Flag,
-    Op,
     Operation,
-    Result,
+    Put,
+    Range,
+    Txn,
     prefix_end,
-    put,
 )
+from metastore.transport.protocol.results import (
+    AddOk,
+    ClaimOk,
+    DeleteOk,
+    ExtendedPutOk,
+    Failure,
+    PutOk,
+    RangeOk,
+    Result,
+    StoreOk,
+    TxnOk,
+)
+from metastore.transport.protocol.schema import put
 
 NUMBERS = range(-(1 << 63), 1 << 63)
 KEYS_PER_REVISION = 10_000  # of a sequence, so that its numbers grow with the revision
@@ -71,10 +91,7 @@ CURSORS_MAX = 1_000
 CURSOR_BYTES_MAX = 4_096
 
 _NUMBER = re.compile(rb"-?[0-9]{1,19}")
-_ADD, _CLAIM = int(Op.ADD), int(Op.CLAIM)
-_PREV_KV, _IF_ABSENT, _SEQUENTIAL = int(Flag.PREV_KV), int(Flag.IF_ABSENT), int(Flag.SEQUENTIAL)
 
-_PUT, _DELETE_RANGE, _TXN = int(Op.PUT), int(Op.DELETE_RANGE), int(Op.TXN)
 _FIELD = {
     CompareTarget.VERSION: VERSION,
     CompareTarget.CREATE: CREATE,
@@ -92,18 +109,18 @@ _NO_REVISION = 0  # in the result of a nested transaction, because etcd leaves i
 
 
 class Resolved(NamedTuple):
-    """The effect of one operation. `fields` follow the revision in its result. With `ttl_s`, the
-    key gets a lease of its own."""
+    """The effect of one operation. `result` gets its revision when the puts are applied. With
+    `ttl_s`, the key gets a lease of its own."""
 
-    puts: Sequence[Operation]
-    fields: tuple[Any, ...]
+    puts: Sequence[Put]
+    result: StoreOk
     ttl_s: int = 0
 
 
 class OperationRefused(Exception):
     """The state does not allow an operation. `result` is the error for its whole transaction."""
 
-    def __init__(self, result: Result) -> None:
+    def __init__(self, result: Failure) -> None:
         self.result = result
 
 
@@ -140,24 +157,30 @@ class Resolver:
         self._number = (revision + 1) * KEYS_PER_REVISION
         self._claimed: dict[tuple[bytes, bytes], bytes] = {}  # the last key, by the two prefixes
 
-    def resolve(self, operation: Operation) -> Resolved:
+    def resolve(self, operation: AtomicOperation) -> Resolved:
         """Raises OperationRefused or BudgetExceeded."""
         self.is_used = True
-        if operation[0] == _ADD:
-            return self._add(operation[1], operation[2])
-        return self._claim(operation) if operation[0] == _CLAIM else self._put(operation)
+        match operation:
+            case ExtendedPut():
+                return self._put(operation)
+            case Add():
+                write, number = self._add(operation.key, operation.amount)
+                return Resolved((write,), AddOk(_NO_REVISION, number))
+            case Claim():
+                return self._claim(operation)
 
-    def _put(self, operation: Operation) -> Resolved:
-        _, key, value, lease, flags, ttl_s = operation
-        if flags & _SEQUENTIAL:
+    def _put(self, operation: ExtendedPut) -> Resolved:
+        key, flags = operation.key, operation.flags
+        if flags & Flag.SEQUENTIAL:
             key = self._next_key(key)
-        previous = self._records.get(key) if flags & (_PREV_KV | _IF_ABSENT) else None
-        shown = previous if flags & _PREV_KV else None
+        previous = self._records.get(key) if flags & (Flag.PREV_KV | Flag.IF_ABSENT) else None
+        shown = previous if flags & Flag.PREV_KV else None
         if shown is not None and self._budget is not None:
             self._budget.take_one(shown)
-        if flags & _IF_ABSENT and previous is not None:
-            return Resolved((), (shown, None))
-        return Resolved((put(key, value, lease=lease),), (shown, key), ttl_s)
+        if flags & Flag.IF_ABSENT and previous is not None:
+            return Resolved((), ExtendedPutOk(_NO_REVISION, shown, None))
+        write = put(key, operation.value, lease=operation.lease)
+        return Resolved((write,), ExtendedPutOk(_NO_REVISION, shown, key), operation.ttl_s)
 
     def _next_key(self, prefix: bytes) -> bytes:
         while True:
@@ -166,7 +189,8 @@ class Resolver:
             if self._records.get(key) is None:  # a plain put can have taken the name
                 return key
 
-    def _add(self, key: bytes, amount: int) -> Resolved:
+    def _add(self, key: bytes, amount: int) -> tuple[Put, int]:
+        """Returns the put that stores the sum, and the sum."""
         record = self._records.get(key)
         if record is not None and not _NUMBER.fullmatch(record[VALUE]):
             raise OperationRefused(NOT_A_NUMBER)
@@ -174,22 +198,24 @@ class Resolver:
         if number not in NUMBERS:
             raise OperationRefused(NUMBER_TOO_LARGE)
         lease = 0 if record is None else record[LEASE]
-        return Resolved((put(key, b"%d" % number, lease=lease),), (number,))
+        return put(key, b"%d" % number, lease=lease), number
 
-    def _claim(self, operation: Operation) -> Resolved:
-        _, prefix, claims, counts, lease = operation
+    def _claim(self, operation: Claim) -> Resolved:
+        prefix, claims = operation.prefix, operation.claims
         if self._budget is not None:
             self._budget.check()
         record = self._free_or_none(prefix, claims)
         if record is None:
-            return Resolved((), (None, 0))
+            return Resolved((), ClaimOk(_NO_REVISION, None, 0))
         if self._budget is not None:
             self._budget.take_one(record)
         self._claimed[prefix, claims] = record[KEY]
         name = record[KEY][len(prefix) :]
-        counted = self._add(counts + name, 1) if counts else Resolved((), (0,))
-        claim = put(claims + name, b"", lease=lease)
-        return Resolved((claim, *counted.puts), (record, *counted.fields))
+        claim = put(claims + name, b"", lease=operation.lease)
+        if not operation.counts:
+            return Resolved((claim,), ClaimOk(_NO_REVISION, record, 0))
+        write, count = self._add(operation.counts + name, 1)
+        return Resolved((claim, write), ClaimOk(_NO_REVISION, record, count))
 
     def _free_or_none(self, prefix: bytes, claims: bytes) -> KeyValue | None:
         """Returns the first key with the prefix that has no claim, not even of this transaction."""
@@ -238,7 +264,7 @@ class Resolver:
         return key, skipped
 
 
-_Step: TypeAlias = "Operation | Resolved | _Branch"
+_Step: TypeAlias = "PlainOperation | Resolved | _Branch"
 
 
 class TxnKeys(Protocol):
@@ -252,11 +278,11 @@ class TxnKeys(Protocol):
     compacted_revision: int
     cursors: Cursors
 
-    def charge(self, operations: Sequence[Operation]) -> None: ...
+    def charge(self, operations: Sequence[PlainOperation]) -> None: ...
     def release(self) -> Sliced[None]: ...
-    def range(self, operation: Operation) -> Result: ...
-    def put_at(self, operation: Operation, revision: int) -> Result: ...
-    def delete_range_at(self, operation: Operation, revision: int) -> Sliced[Result]: ...
+    def range(self, operation: Range) -> RangeOk | Failure: ...
+    def put_at(self, operation: Put, revision: int) -> PutOk: ...
+    def delete_range_at(self, operation: DeleteRange, revision: int) -> Sliced[DeleteOk]: ...
 
 
 class _Branch(NamedTuple):
@@ -266,21 +292,21 @@ class _Branch(NamedTuple):
     steps: list[_Step]
 
 
-def execute(keys: TxnKeys, leases: Leases, operation: Operation) -> Sliced[Result]:
-    """Executes a TXN operation and returns its result. Returns an error result, and writes nothing,
+def execute(keys: TxnKeys, leases: Leases, operation: Txn) -> Sliced[Result]:
+    """Executes a Txn operation and returns its result. Returns an error result, and writes nothing,
     if any check fails. Raises BudgetExceeded if the transaction reads or compares more than
     `keys.budget` or `keys.write_budget` allows. Nothing is written in this case either."""
     return txn_refusal(operation) or (yield from _execute(keys, leases, operation))
 
 
-def execute_atomic(keys: TxnKeys, leases: Leases, operation: Operation) -> Sliced[Result]:
-    """Executes one of schema.ATOMIC_OPERATIONS, as a transaction of this one operation."""
-    alone = (_TXN, (), (operation,), ())
+def execute_atomic(keys: TxnKeys, leases: Leases, operation: AtomicOperation) -> Sliced[Result]:
+    """Executes the operation as a transaction of one step."""
+    alone = Txn((), (operation,), ())
     result = atomic_refusal(operation) or (yield from _execute(keys, leases, alone))
-    return result if result[0] else result[3][0]
+    return result.results[0] if isinstance(result, TxnOk) else result
 
 
-def _execute(keys: TxnKeys, leases: Leases, operation: Operation) -> Sliced[Result]:
+def _execute(keys: TxnKeys, leases: Leases, operation: Txn) -> Sliced[TxnOk | Failure]:
     resolver = Resolver(
         keys.records, keys.cursors, keys.revision, keys.compacted_revision, keys.write_budget
     )
@@ -298,24 +324,25 @@ def _execute(keys: TxnKeys, leases: Leases, operation: Operation) -> Sliced[Resu
         return refusal
     keys.charge(operations)
     results = yield from _run(keys, leases, plan, keys.revision + 1)
-    return (0, keys.revision, plan.succeeded, results)
+    return TxnOk(keys.revision, plan.succeeded, results)
 
 
-def _plan(keys: TxnKeys, resolver: Resolver, operation: Operation) -> _Branch:
-    _, compares, success, failure = operation
-    succeeded = all(_compare(keys, compare) for compare in compares)
+def _plan(keys: TxnKeys, resolver: Resolver, operation: Txn) -> _Branch:
+    succeeded = all(_compare(keys, compare) for compare in operation.compares)
     steps: list[_Step] = []
-    for step in success if succeeded else failure:
-        if step[0] == _TXN:
+    for step in operation.success if succeeded else operation.failure:
+        if isinstance(step, PlainOperation):
+            steps.append(step)
+        elif isinstance(step, Txn):
             steps.append(_plan(keys, resolver, step))
         else:
-            steps.append(resolver.resolve(step) if step[0] in ATOMIC_OPERATIONS else step)
+            steps.append(resolver.resolve(step))
     return _Branch(succeeded, steps)
 
 
-def _compare(keys: TxnKeys, compare: Sequence[Any]) -> bool:
+def _compare(keys: TxnKeys, compare: Compare) -> bool:
     """Returns whether a comparison holds. A comparison of a range must hold for every key in it."""
-    result, target, key, range_end, operand = compare
+    target, key, range_end = compare.target, compare.key, compare.range_end
     budget = keys.write_budget if range_end else None
     if budget is not None:
         budget.check()
@@ -325,18 +352,18 @@ def _compare(keys: TxnKeys, compare: Sequence[Any]) -> bool:
     else:
         strips = target != CompareTarget.VALUE
         found = select_within(keys.budget, keys.records, key, range_end, 0, 0, strips)
-    holds, field, is_missing = _HOLDS[result], _FIELD[target], True
+    holds, field, is_missing = _HOLDS[compare.result], _FIELD[target], True
     for record in found:
         is_missing = False
         if budget is not None:
             budget.take_one(tombstone(record[KEY], 0))  # the value does not stay in memory
-        if not holds(record[field], operand):
+        if not holds(record[field], compare.operand):
             return False
     # A missing key has no value, so no comparison of values holds. Its numbers are 0.
-    return not is_missing or (target != CompareTarget.VALUE and holds(0, operand))
+    return not is_missing or (target != CompareTarget.VALUE and holds(0, compare.operand))
 
 
-def _flat(plan: _Branch, leases: Leases) -> Iterator[Operation]:
+def _flat(plan: _Branch, leases: Leases) -> Iterator[PlainOperation]:
     """Yields the plain operations of the plan. Raises OperationRefused."""
     for step in plan.steps:
         if isinstance(step, _Branch):
@@ -351,20 +378,19 @@ def _flat(plan: _Branch, leases: Leases) -> Iterator[Operation]:
 
 def _put_problem(
     records: Records, operations: Sequence[Operation], lease_exists: Callable[[int], bool]
-) -> Result | None:
+) -> Failure | None:
     for operation in operations:
-        if operation[0] == _PUT:
-            _, key, _, lease, flags = operation
-            if flags & IGNORES and records.get(key) is None:
+        if isinstance(operation, Put):
+            if operation.flags & IGNORES and records.get(operation.key) is None:
                 return NO_SUCH_KEY
-            if lease and not lease_exists(lease):
+            if operation.lease and not lease_exists(operation.lease):
                 return NO_SUCH_LEASE
     return None
 
 
-def _range_problem(keys: TxnKeys, operations: Sequence[Operation]) -> Result | None:
+def _range_problem(keys: TxnKeys, operations: Sequence[Operation]) -> Failure | None:
     for operation in operations:
-        if operation[0] not in (_PUT, _DELETE_RANGE) and (revision := operation[4]):
+        if isinstance(operation, Range) and (revision := operation.revision):
             if revision > keys.revision:
                 return IN_THE_FUTURE
             if revision < keys.compacted_revision:
@@ -372,24 +398,24 @@ def _range_problem(keys: TxnKeys, operations: Sequence[Operation]) -> Result | N
     return None
 
 
-def _run(keys: TxnKeys, leases: Leases, plan: _Branch, revision: int) -> Sliced[list[Result]]:
+def _run(keys: TxnKeys, leases: Leases, plan: _Branch, revision: int) -> Sliced[list[StoreOk]]:
     """Applies all writes at `revision`. Reads of the current state include the earlier writes."""
-    results: list[Result] = []
+    results: list[StoreOk] = []
     for step in plan.steps:
         if isinstance(step, _Branch):
             nested = yield from _run(keys, leases, step, revision)
-            results.append((0, _NO_REVISION, step.succeeded, nested))
+            results.append(TxnOk(_NO_REVISION, step.succeeded, nested))
         elif isinstance(step, Resolved):
-            for _, key, value, lease, flags in step.puts:
+            for write in step.puts:
                 own = leases.add_own(step.ttl_s, revision) if step.ttl_s else 0
-                keys.put_at((_PUT, key, value, own or lease, flags), revision)
-            results.append((0, keys.revision, *step.fields))
-        elif step[0] == _PUT:
+                keys.put_at(structs.replace(write, lease=own) if own else write, revision)
+            results.append(structs.replace(step.result, revision=keys.revision))
+        elif isinstance(step, Put):
             results.append(keys.put_at(step, revision))
-        elif step[0] == _DELETE_RANGE:
+        elif isinstance(step, DeleteRange):
             results.append((yield from keys.delete_range_at(step, revision)))
         else:
-            results.append(keys.range(step))
+            results.append(cast(RangeOk, keys.range(step)))  # its key and revision were checked
         if keys.replaceable_bytes < 0:
             yield from keys.release()
     return results

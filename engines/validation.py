@@ -10,38 +10,42 @@ from typing import NamedTuple
 
 from metastore.engines.reading.ranges import NO_END
 from metastore.transport.protocol import schema
+from metastore.transport.protocol.operations import (
+    AtomicOperation,
+    Claim,
+    DeleteRange,
+    ExtendedPut,
+    Flag,
+    Operation,
+    Put,
+    Range,
+    Txn,
+    TxnStep,
+)
+from metastore.transport.protocol.results import Code, Failure
 from metastore.transport.protocol.schema import (
-    ATOMIC_OPERATIONS,
     COMPACTED,
     FUTURE_REVISION,
     LEASE_NOT_FOUND,
     LEASE_TTL_TOO_LARGE,
     TXN_OPERATIONS_MAX,
-    Code,
-    Flag,
-    Op,
-    Operation,
-    Result,
 )
 
 LEASE_TTL_MAX_S = 9_000_000_000  # the maximum of etcd
-NO_SUCH_LEASE: Result = (int(Code.NOT_FOUND), LEASE_NOT_FOUND)
-IN_THE_FUTURE: Result = (int(Code.OUT_OF_RANGE), FUTURE_REVISION)
-COMPACTED_AWAY: Result = (int(Code.OUT_OF_RANGE), COMPACTED)
-TTL_TOO_LARGE: Result = (int(Code.OUT_OF_RANGE), LEASE_TTL_TOO_LARGE)
-TOO_MANY_LEASES: Result = (int(Code.RESOURCE_EXHAUSTED), "metastore: too many leases")
+NO_SUCH_LEASE = Failure(Code.NOT_FOUND, LEASE_NOT_FOUND)
+IN_THE_FUTURE = Failure(Code.OUT_OF_RANGE, FUTURE_REVISION)
+COMPACTED_AWAY = Failure(Code.OUT_OF_RANGE, COMPACTED)
+TTL_TOO_LARGE = Failure(Code.OUT_OF_RANGE, LEASE_TTL_TOO_LARGE)
+TOO_MANY_LEASES = Failure(Code.RESOURCE_EXHAUSTED, "metastore: too many leases")
 
-# Plain ints, because an operation with a member of Flag takes ten times as long.
-_IGNORE_VALUE, _IGNORE_LEASE = int(Flag.IGNORE_VALUE), int(Flag.IGNORE_LEASE)
-IGNORES = _IGNORE_VALUE | _IGNORE_LEASE
+IGNORES = Flag.IGNORE_VALUE | Flag.IGNORE_LEASE
 
-_PUT, _DELETE_RANGE, _TXN = int(Op.PUT), int(Op.DELETE_RANGE), int(Op.TXN)
 
 _END, _START, _PUT_HERE = range(3)  # the sort order at equal keys: a range does not contain its end
 
 
-def invalid(message: str) -> Result:
-    return (int(Code.INVALID_ARGUMENT), message)
+def invalid(message: str) -> Failure:
+    return Failure(Code.INVALID_ARGUMENT, message)
 
 
 NO_KEY = invalid(schema.KEY_NOT_PROVIDED)
@@ -55,72 +59,79 @@ NUMBER_TOO_LARGE = invalid("the sum does not fit into 64 bits")
 PREFIXES_OVERLAP = invalid("no prefix of a claim may begin with another one")
 
 
-def put_refusal(operation: Operation) -> Result | None:
+def put_refusal(operation: Put) -> Failure | None:
     """Returns an error if the put is not well-formed, else None."""
-    _, key, value, lease, flags = operation
-    if not key:
+    if not operation.key:
         return NO_KEY
-    if flags & _IGNORE_VALUE and value:
+    if operation.flags & Flag.IGNORE_VALUE and operation.value:
         return NEEDLESS_VALUE
-    if flags & _IGNORE_LEASE and lease:
+    if operation.flags & Flag.IGNORE_LEASE and operation.lease:
         return NEEDLESS_LEASE
     return None
 
 
-def txn_refusal(operation: Operation) -> Result | None:
-    """Returns the error result for an invalid TXN operation, or None if the operation is valid."""
+def txn_refusal(operation: Txn) -> Failure | None:
+    """Returns the error result for an invalid Txn operation, or None if the operation is valid."""
     refusal = _fields_refusal(operation, TXN_OPERATIONS_MAX)
     if refusal is None and _writes_or_none(operation) is None:
         return KEY_TWICE
     return refusal
 
 
-def _fields_refusal(operation: Operation, operations_max: int) -> Result | None:
+def _fields_refusal(operation: Txn, operations_max: int) -> Failure | None:
     """Returns the first error in the fields of a transaction, or None. The limit of nested
     transactions is `operations_max` minus the length of the longest list, as in etcd."""
-    _, compares, success, failure = operation
-    left = operations_max - max(len(compares), len(success), len(failure))
+    longest = max(len(operation.compares), len(operation.success), len(operation.failure))
+    left = operations_max - longest
     if left < 0:
         return TOO_MANY
-    if not all(compare[2] for compare in compares):
+    if not all(compare.key for compare in operation.compares):
         return NO_KEY
-    for branch in (success, failure):
-        for nested in branch:
-            refusal = _field_refusal(nested, left)
-            if refusal is not None:
-                return refusal
+    for step in operation.steps:
+        refusal = _field_refusal(step, left)
+        if refusal is not None:
+            return refusal
     return None
 
 
-def _field_refusal(operation: Operation, operations_max: int) -> Result | None:
-    if operation[0] == _TXN:
-        return _fields_refusal(operation, operations_max)
-    if operation[0] == _PUT:
-        return put_refusal(operation)
-    if operation[0] in ATOMIC_OPERATIONS:
-        return atomic_refusal(operation)
-    return None if operation[1] else NO_KEY
+def _field_refusal(operation: TxnStep, operations_max: int) -> Failure | None:
+    match operation:
+        case Put():
+            return put_refusal(operation)
+        case Txn():
+            return _fields_refusal(operation, operations_max)
+        case Range() | DeleteRange():
+            return None if operation.key else NO_KEY
+    return atomic_refusal(operation)
 
 
-def atomic_refusal(operation: Operation) -> Result | None:
-    """Returns an error if one of schema.ATOMIC_OPERATIONS is not well-formed, else None."""
-    if not operation[1]:
+def atomic_refusal(operation: AtomicOperation) -> Failure | None:
+    """Returns an error if the operation is not well-formed, else None."""
+    if isinstance(operation, Claim):
+        return _claim_refusal(operation)
+    if not operation.key:
         return NO_KEY
-    if operation[0] == Op.EXTENDED_PUT:
-        _, _, _, lease, _, ttl_s = operation
-        if lease and ttl_s:
+    if isinstance(operation, ExtendedPut):
+        if operation.lease and operation.ttl_s:
             return NEEDLESS_LEASE
-        return TTL_TOO_LARGE if ttl_s > LEASE_TTL_MAX_S else None
-    if operation[0] == Op.CLAIM:
-        prefixes = operation[1:4] if operation[3] else operation[1:3]
-        if any(one.startswith(other) for one, other in permutations(prefixes, 2)):
-            return PREFIXES_OVERLAP
+        return TTL_TOO_LARGE if operation.ttl_s > LEASE_TTL_MAX_S else None
+    return None
+
+
+def _claim_refusal(operation: Claim) -> Failure | None:
+    if not operation.prefix:
+        return NO_KEY
+    prefixes = [operation.prefix, operation.claims]
+    if operation.counts:
+        prefixes.append(operation.counts)
+    if any(one.startswith(other) for one, other in permutations(prefixes, 2)):
+        return PREFIXES_OVERLAP
     return None
 
 
 def writes_twice(operations: Sequence[Operation]) -> bool:
     """Returns whether two of these puts and deletes write the same key."""
-    return _writes_or_none((_TXN, (), operations)) is None
+    return _writes_or_none(schema.txn((), operations)) is None
 
 
 class _Writes(NamedTuple):
@@ -130,13 +141,13 @@ class _Writes(NamedTuple):
     deletes: Sequence[tuple[bytes, bytes | None]]  # [start, end); no upper bound if end is None
 
 
-def _writes_or_none(operation: Operation) -> _Writes | None:
+def _writes_or_none(operation: Txn) -> _Writes | None:
     """Returns all keys that the operation can write. Returns None if two steps of one branch, at
     any nesting level, can write the same key. Two deletes of the same key are allowed, because the
     second one finds nothing."""
     puts: set[bytes] = set()
     deletes: list[tuple[bytes, bytes | None]] = []
-    for branch in operation[2:]:
+    for branch in (operation.success, operation.failure):
         steps: list[_Writes] = []
         for nested in branch:
             step = _step_or_none(nested)
@@ -152,14 +163,14 @@ def _writes_or_none(operation: Operation) -> _Writes | None:
 
 
 def _step_or_none(operation: Operation) -> _Writes | None:
-    if operation[0] == _TXN:
-        return _writes_or_none(operation)
-    if operation[0] == _PUT:
-        return _Writes((operation[1],), ())
-    if operation[0] == _DELETE_RANGE:
-        _, key, range_end, _ = operation
-        end = None if range_end == NO_END else range_end or key + b"\x00"
-        return _Writes((), ((key, end),))
+    match operation:
+        case Put(key=key):
+            return _Writes((key,), ())
+        case DeleteRange(key=key, range_end=range_end):
+            end = None if range_end == NO_END else range_end or key + b"\x00"
+            return _Writes((), ((key, end),))
+        case Txn():
+            return _writes_or_none(operation)
     return _Writes((), ())
 
 

@@ -22,7 +22,7 @@ from metastore.engines.records import KEY, MOD, is_tombstone, record_bytes
 
 T = TypeVar("T")
 Range: TypeAlias = tuple[bytes, bytes]
-"""(key, range_end), as in the RANGE operation of schema.py."""
+"""(key, range_end), as in the operation Range."""
 
 
 FRAME_BYTES: Final = 1 << 20  # a frame is filled with whole revisions up to this size

@@ -62,13 +62,13 @@ class HasWatches(NamedTuple):
 
 
 class CaughtUp(NamedTuple):
-    """The sender has caught up after its start, and answers every CHECK from now on."""
+    """The sender has caught up after its start, and answers every ComputeDigest from now on."""
 
     wants_check: bool
 
 
 class DigestReport(NamedTuple):
-    """The digest of the sender's state as of the CHECK at (`check_index`, `term`)."""
+    """The digest of the sender's state as of the ComputeDigest at (`check_index`, `term`)."""
 
     format: int
     check_index: _Number

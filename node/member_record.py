@@ -19,7 +19,7 @@ from metastore.node.raft.changes import Changer, ChangeRefused, restore
 from metastore.node.raft.model import ConfigurationChange, ConfigurationState
 from metastore.transport.peers.peer_handshake import NO_BOOTSTRAP, BootstrapId
 from metastore.transport.protocol.member_ops import MemberInfo, MemberState, Role
-from metastore.transport.protocol.versions import FIRST_VERSION
+from metastore.transport.protocol.operations import FIRST_VERSION
 
 _FORMAT = 2
 _ORIGIN_BYTES = 8

@@ -14,7 +14,7 @@ from metastore.node.raft.model import NO_NODE
 from metastore.node.raft.node import RaftCore
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import ErrorCode
-from metastore.transport.protocol.schema import Op, Operation
+from metastore.transport.protocol.operations import Operation
 
 Waiter: TypeAlias = tuple[bytes, int]
 """A request that waits for its reply: (id of the client's connection, request id)."""
@@ -23,24 +23,7 @@ ANSWERED: Waiter = (b"", 0)  # takes the place of a request that got its reply e
 # byte, and all of those have 5 bytes.
 FORWARDED = b"\0forwarded"
 STOPPING = "this node is stopping"
-SEVERAL = 0  # in place of the code of an operation, for requests with more than one
-_KINDS = {
-    SEVERAL: "batch",
-    Op.PUT: "put",
-    Op.DELETE_RANGE: "delete",
-    Op.RANGE: "range",
-    Op.FILTERED_RANGE: "range",
-    Op.TXN: "txn",
-    Op.EXTENDED_PUT: "put",
-    Op.ADD: "put",
-    Op.CLAIM: "txn",
-    Op.LEASE_GRANT: "lease",
-    Op.SHARED_LEASE_GRANT: "lease",
-    Op.LEASE_REVOKE: "lease",
-    Op.LEASE_KEEP_ALIVE: "lease",
-    Op.LEASE_TIME_TO_LIVE: "lease",
-    Op.LEASES: "lease",
-}
+_LABELS = ("batch", "put", "delete", "range", "txn", "lease", "other")  # see `metric_label`
 
 
 class DecodedRequest(NamedTuple):
@@ -49,8 +32,13 @@ class DecodedRequest(NamedTuple):
     waiter: Waiter
     data: bytes  # the encoded operations, which a write copies into the log
     operations: Sequence[Operation]
-    code: int  # of the only operation after the headers, or SEVERAL
+    single: Operation | None  # the operation after the headers, or None if there are several
     arrival_s: float
+
+    @property
+    def label(self) -> str:
+        """The kind of the request in the metrics."""
+        return "batch" if self.single is None else self.single.metric_label
 
 
 class RequestTimes:
@@ -61,15 +49,15 @@ class RequestTimes:
     def __init__(self, clock: Callable[[], float]) -> None:
         self.clock = clock
         self.arrival_s = 0.0
-        self.by_kind = {kind: Histogram() for kind in (*_KINDS.values(), "other")}
+        self.by_kind = {label: Histogram() for label in _LABELS}
         self.writes_per_entry = Histogram(COUNT_BOUNDS)
 
-    def add(self, arrivals: Sequence[tuple[int, float]], *, is_entry: bool = False) -> None:
-        """Records that requests get their replies now. Each has a code and a time of arrival.
+    def add(self, arrivals: Sequence[tuple[str, float]], *, is_entry: bool = False) -> None:
+        """Records that requests get their replies now. Each has a label and a time of arrival.
         `is_entry` states that they are the writes of one log entry."""
         now = self.clock()
-        for (code, arrival_s), equal in groupby(arrivals):
-            histogram, count = self.by_kind[_KINDS.get(code, "other")], len(list(equal))
+        for (label, arrival_s), equal in groupby(arrivals):
+            histogram, count = self.by_kind[label], len(list(equal))
             histogram.counts[bisect_left(DURATION_BOUNDS_S, now - arrival_s)] += count
             histogram.total += (now - arrival_s) * count
         if is_entry:

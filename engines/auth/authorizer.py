@@ -1,18 +1,18 @@
 """Decides for each operation of a request whether its user may carry it out.
 
-All permissions are decided here, for tokens and for the users of the etcd API. An operation that is
-not listed in `_RULES` needs the role root. The checks are stricter than those of etcd 3.5, which
-does not check:
+Each operation declares what it needs (`missing_permission` in protocol/operations.py), and
+this module decides what a user has. An operation that declares nothing needs the role root. The
+checks are stricter than those of etcd 3.5, which does not check:
 
 * operations in nested transactions
 * the lease and the previous value of a put in a transaction
-* whether there is a user for COMPACT, LEASES, the keys of a lease and changes of alarms
+* whether there is a user for Compact, ListLeases, the keys of a lease and changes of alarms
 
 A check returns what the user may not do, such as "write 'a/k'", or "" if the user may.
 """
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from metastore.engines.auth.tables import AuthTables, User
@@ -21,32 +21,31 @@ from metastore.engines.reading.ranges import NO_END
 from metastore.engines.sessions import SessionTable
 from metastore.engines.validation import NO_KEY, put_refusal, txn_refusal
 from metastore.transport.protocol import auth_ops
-from metastore.transport.protocol.auth_ops import AS_TOKEN, ROOT, AuthAction, Need, Permission
-from metastore.transport.protocol.schema import (
-    Code,
-    Flag,
-    Op,
+from metastore.transport.protocol.auth_ops import ROOT, CallerHeader, Permission, TokenHeader
+from metastore.transport.protocol.operations import (
+    DeleteRange,
     Operation,
-    Result,
+    Put,
+    Range,
+    Txn,
+    missing_permission,
     prefix_end,
-    ranges_of,
 )
+from metastore.transport.protocol.results import Code, Failure
 
-OLD_REVISION: Final[Result] = (int(Code.INVALID_ARGUMENT), auth_ops.AUTH_OLD_REVISION)
-DENIED: Final[Result] = (int(Code.PERMISSION_DENIED), auth_ops.PERMISSION_DENIED)
-NO_NAME: Final[Result] = (int(Code.INVALID_ARGUMENT), auth_ops.USER_EMPTY)
-NO_TOKEN: Final[Result] = (int(Code.PERMISSION_DENIED), auth_ops.UNKNOWN_TOKEN)
+OLD_REVISION: Final = Failure(Code.INVALID_ARGUMENT, auth_ops.AUTH_OLD_REVISION)
+DENIED: Final = Failure(Code.PERMISSION_DENIED, auth_ops.PERMISSION_DENIED)
+NO_NAME: Final = Failure(Code.INVALID_ARGUMENT, auth_ops.USER_EMPTY)
+NO_TOKEN: Final = Failure(Code.PERMISSION_DENIED, auth_ops.UNKNOWN_TOKEN)
 
 CALLERS_MAX = 10_000  # the number of cached callers; the cache is cleared when it is full
 SHOWN_BYTES_MAX = 100  # of a key in an error message
 
 _ONLY_ROOT = "do this; it needs the cluster secret or the role root"
-_PREV_KV, _IF_ABSENT = int(Flag.PREV_KV), int(Flag.IF_ABSENT)
-_OF_RANGES = frozenset(map(int, (Op.RANGE, Op.FILTERED_RANGE, Op.DELETE_RANGE)))
 
 
 class KeySet:
-    """The union of several ranges (key, range_end). `range_end` is that of a RANGE (schema.py).
+    """The union of several ranges (key, range_end). `range_end` is that of a Range.
 
     As in etcd, adjacent and overlapping ranges are merged, so several can together cover one."""
 
@@ -109,7 +108,7 @@ def _end(key: bytes, range_end: bytes) -> bytes | None:
 
 class UserRights:
     """The permissions of a user without the role root. The user has shown a token, or has logged
-    in at the gateway as in etcd."""
+    in at the gateway as in etcd. Implements Rights."""
 
     def __init__(
         self, name: str, has_token: bool, tables: AuthTables, leases: Leases, sessions: SessionTable
@@ -124,13 +123,6 @@ class UserRights:
         grants = tables.grants_of(user)
         self.reads = KeySet(grant[1:] for grant in grants if grant[0] != Permission.WRITE)
         self.writes = KeySet(grant[1:] for grant in grants if grant[0] != Permission.READ)
-
-    def check(self, operations: Iterable[Operation]) -> str:
-        for operation in operations:
-            rule = _RULES.get(operation[0])
-            if lack := _ONLY_ROOT if rule is None else rule(self, operation):
-                return lack
-        return ""
 
     def read(self, key: bytes, range_end: bytes = b"") -> str:
         return "" if self.reads.covers(key, range_end) else f"read {_shown(key, range_end)}"
@@ -154,6 +146,34 @@ class UserRights:
             return ""
         return f"use the lease {lease_id:x}, which is not its own"
 
+    def grant_lease(self) -> str:
+        return "" if self.writes or not self.has_token else "write, so it may not grant a lease"
+
+    def list_keys_of_lease(self, lease_id: int) -> str:
+        may_see = self.is_known and self.reads.covers_all(self.leases.keys_of(lease_id))
+        return "" if may_see else f"read all keys of the lease {lease_id:x}"
+
+    def list_leases(self) -> str:
+        may_list = self.reads.covers(b"\0", b"\0") if self.has_token else self.is_known
+        return "" if may_list else "read all keys, so it may not list all leases"
+
+    def compact(self) -> str:
+        """A compaction takes the history from all users. etcd allows it to each of them."""
+        return "" if self.is_known and not self.has_token else _ONLY_ROOT
+
+    def use_session(self, session_id: int) -> str:
+        session = self.sessions.get(session_id)
+        return "" if session is None or self.owns(session.owner) else "use another user's session"
+
+    def see_user(self, name: str) -> str:
+        return "" if name == self.name else _ONLY_ROOT
+
+    def see_role(self, name: str) -> str:
+        return "" if name in self.roles else _ONLY_ROOT
+
+    def administer(self) -> str:
+        return _ONLY_ROOT
+
 
 class Authorizer:
     """Checks a request with the header of a user before any of its operations is carried out."""
@@ -167,31 +187,33 @@ class Authorizer:
         ] = {}  # valid for `_revision` of the tables
         self._revision = tables.revision
 
-    def refusal_or_none(self, header: Operation, operations: Sequence[Operation]) -> Result | None:
+    def refusal_or_none(
+        self, header: CallerHeader, operations: Sequence[Operation]
+    ) -> Failure | None:
         """Returns an error unless the user of the header may carry out all `operations`."""
         tables = self._tables
-        if header[0] == AS_TOKEN:  # always checked, also while auth is off
-            token = tables.tokens.get(header[1])
+        if isinstance(header, TokenHeader):  # always checked, also while auth is off
+            token = tables.tokens.get(header.key)
             if token is None:
                 return NO_TOKEN
             caller = self._caller(token.user, has_token=True)
-            lack = "" if ROOT in caller.roles else caller.check(operations)
-            return (DENIED[0], f"the user {token.user!r} may not {lack}") if lack else None
-        _, name, revision = header
+            lack = "" if ROOT in caller.roles else missing_permission(operations, caller)
+            return Failure(DENIED.code, f"the user {token.user!r} may not {lack}") if lack else None
+        name = header.user
         # Check the revision even while auth is off. Otherwise, a gateway that has not noticed the
         # change would continue to accept its logins.
-        if revision < tables.revision:
+        if header.auth_revision < tables.revision:
             return OLD_REVISION
         if not tables.is_enabled or ROOT in (caller := self._caller(name, has_token=False)).roles:
             return None
         for operation in operations:
-            if caller.check((operation,)):  # the clients of etcd compare the texts of errors
+            if operation.missing_permission(caller):  # the clients of etcd compare the error texts
                 return _shape_refusal(operation) or (DENIED if name else NO_NAME)
         return None
 
-    def owner_of(self, header: Operation) -> str | None:
+    def owner_of(self, header: CallerHeader) -> str | None:
         """Returns the owner of the leases and sessions that an allowed request creates."""
-        return self._tables.tokens[header[1]].user if header[0] == AS_TOKEN else None
+        return self._tables.tokens[header.key].user if isinstance(header, TokenHeader) else None
 
     def _caller(self, name: str, *, has_token: bool) -> UserRights:
         if self._revision != self._tables.revision or len(self._callers) >= CALLERS_MAX:
@@ -204,15 +226,18 @@ class Authorizer:
         return caller
 
 
-def _shape_refusal(operation: Operation) -> Result | None:
+def _shape_refusal(operation: Operation) -> Failure | None:
     """Returns an error if the operation is not well-formed, else None.
 
     etcd makes this check before it checks the user, so this error has priority."""
-    if operation[0] == Op.PUT:
-        return put_refusal(operation)
-    if operation[0] == Op.TXN:
-        return txn_refusal(operation)
-    return NO_KEY if operation[0] in _OF_RANGES and not operation[1] else None
+    match operation:
+        case Put():
+            return put_refusal(operation)
+        case Txn():
+            return txn_refusal(operation)
+        case Range(key=b"") | DeleteRange(key=b""):
+            return NO_KEY
+    return None
 
 
 def _shown(key: bytes, range_end: bytes) -> str:
@@ -222,101 +247,3 @@ def _shown(key: bytes, range_end: bytes) -> str:
     if range_end == prefix_end(key):
         return f"the keys with the prefix {first}"
     return f"the keys from {first} to {end}" if range_end else first
-
-
-# The rules, one for each operation
-
-
-def _put(caller: UserRights, operation: Operation) -> str:
-    _, key, _, lease, flags = operation
-    lack = caller.write(key) or (caller.read(key) if flags & _PREV_KV else "")
-    return lack or (caller.use_lease(lease) if lease else "")
-
-
-def _extended_put(caller: UserRights, operation: Operation) -> str:
-    _, key, _, lease, flags, _ = operation
-    lack = caller.write(*ranges_of(operation)[0]) or caller.use_lease(lease)
-    return lack or (caller.read(key) if flags & (_PREV_KV | _IF_ABSENT) else "")
-
-
-def _add(caller: UserRights, operation: Operation) -> str:
-    lacks = (caller.write(*keys) or caller.read(*keys) for keys in ranges_of(operation))
-    return next(filter(None, lacks), "")
-
-
-def _claim(caller: UserRights, operation: Operation) -> str:
-    return _add(caller, operation) or caller.use_lease(operation[4])
-
-
-def _range(caller: UserRights, operation: Operation) -> str:
-    return caller.read(operation[1], operation[2])
-
-
-def _delete(caller: UserRights, operation: Operation) -> str:
-    _, key, range_end, flags = operation
-    return caller.write(key, range_end) or (caller.read(key, range_end) if flags & _PREV_KV else "")
-
-
-def _txn(caller: UserRights, operation: Operation) -> str:
-    """Checks both branches. Otherwise, the result would reveal which branch was taken."""
-    _, compares, success, failure = operation
-    lack = next(filter(None, (caller.read(*compare[2:4]) for compare in compares)), "")
-    return lack or caller.check(success) or caller.check(failure)
-
-
-def _grant(caller: UserRights, _: Operation) -> str:
-    return "" if caller.writes or not caller.has_token else "write, so it may not grant a lease"
-
-
-def _time_to_live(caller: UserRights, operation: Operation) -> str:
-    _, lease, wants_keys = operation
-    may_see = caller.is_known and caller.reads.covers_all(caller.leases.keys_of(lease))
-    return "" if may_see or not wants_keys else f"read all keys of the lease {lease:x}"
-
-
-def _leases(caller: UserRights, _: Operation) -> str:
-    may_list = caller.reads.covers(b"\0", b"\0") if caller.has_token else caller.is_known
-    return "" if may_list else "read all keys, so it may not list all leases"
-
-
-def _compact(caller: UserRights, _: Operation) -> str:
-    """A compaction takes the history from all users. etcd allows it to each of them."""
-    return "" if caller.is_known and not caller.has_token else _ONLY_ROOT
-
-
-def _session(caller: UserRights, operation: Operation) -> str:
-    session = caller.sessions.get(operation[1])
-    return "" if session is None or caller.owns(session.owner) else "use another user's session"
-
-
-def _auth(caller: UserRights, operation: Operation) -> str:
-    _, action, *fields = operation
-    if action == AuthAction.CHECK and fields[0] != Need.ADMIN:
-        return (caller.read if fields[0] == Need.READ else caller.write)(*fields[1:])
-    is_own_user = action == AuthAction.USER_GET and fields[0] == caller.name
-    is_own_role = action == AuthAction.ROLE_GET and fields[0] in caller.roles
-    return "" if is_own_user or is_own_role else _ONLY_ROOT
-
-
-_RULES: Mapping[int, Callable[[UserRights, Operation], str]] = {
-    int(Op.PUT): _put,
-    int(Op.DELETE_RANGE): _delete,
-    int(Op.RANGE): _range,
-    int(Op.FILTERED_RANGE): _range,
-    int(Op.TXN): _txn,
-    int(Op.EXTENDED_PUT): _extended_put,
-    int(Op.ADD): _add,
-    int(Op.CLAIM): _claim,
-    int(Op.COMPACT): _compact,
-    int(Op.LEASE_GRANT): _grant,
-    int(Op.SHARED_LEASE_GRANT): _grant,
-    int(Op.LEASE_REVOKE): lambda caller, revoke: caller.use_lease(revoke[1]),
-    int(Op.LEASE_KEEP_ALIVE): lambda caller, renewal: caller.use_lease(renewal[1], is_renewal=True),
-    int(Op.LEASE_TIME_TO_LIVE): _time_to_live,
-    int(Op.LEASES): _leases,
-    int(Op.ALARMS): lambda caller, _: "",
-    int(Op.SESSION): _session,
-    int(Op.SESSION_OPEN): _session,
-    int(Op.SESSION_CLOSE): _session,
-    int(Op.AUTH): _auth,
-}

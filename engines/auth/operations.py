@@ -25,73 +25,113 @@ from metastore.engines.auth.tables import (
 from metastore.engines.mvcc import KeySpace
 from metastore.engines.validation import invalid
 from metastore.transport.protocol import auth_ops
-from metastore.transport.protocol.auth_ops import ROOT, AuthAction
-from metastore.transport.protocol.schema import Code, Operation, Result
+from metastore.transport.protocol.auth_ops import (
+    ROOT,
+    AuthChange,
+    AuthDisable,
+    AuthEnable,
+    AuthRead,
+    AuthStatus,
+    AuthStatusOk,
+    CredentialsGet,
+    CredentialsOk,
+    GrantsOk,
+    ListRoles,
+    ListTokens,
+    ListUsers,
+    NamesOk,
+    PermissionCheck,
+    RoleAdd,
+    RoleDelete,
+    RoleGet,
+    RoleGrant,
+    RoleRevoke,
+    TokenAdd,
+    TokenGet,
+    TokenRecord,
+    TokenRevoke,
+    TokensOk,
+    UserAdd,
+    UserChangePassword,
+    UserDelete,
+    UserGet,
+    UserGrant,
+    UserRevoke,
+)
+from metastore.transport.protocol.operations import Operation
+from metastore.transport.protocol.results import Code, Failure, Result, StoreOk
 
 NO_ROOM: Final = "metastore: users, roles or permissions exceed the size limit"
 
 
-def _failed(message: str) -> Result:
-    return (int(Code.FAILED_PRECONDITION), message)
+def _failed(message: str) -> Failure:
+    return Failure(Code.FAILED_PRECONDITION, message)
 
 
 _MISMANAGED = invalid(auth_ops.INVALID_MANAGEMENT)
 _NO_USER = _failed(auth_ops.USER_NOT_FOUND)
 _NO_ROLE = _failed(auth_ops.ROLE_NOT_FOUND)
-_FULL: Result = (int(Code.RESOURCE_EXHAUSTED), NO_ROOM)
+_FULL = Failure(Code.RESOURCE_EXHAUSTED, NO_ROOM)
 
 
 class AuthOperations:
-    """Carries out AUTH operations that schema.decode_request has checked. Each AuthAction has
-    the method of its name."""
+    """Carries out the operations that schema.decode_request has checked."""
 
     def __init__(self, tables: AuthTables, keys: KeySpace) -> None:
         self._tables = tables
         self._keys = keys
 
     def execute(self, operation: Operation) -> Result:
-        return _ACTIONS[operation[1]](self, *operation[2:])
+        return _HANDLERS[type(operation)](self, operation)
 
     # Auth as a whole
 
-    def _enable(self, token_secret: bytes) -> Result:
+    def _enable(self, operation: AuthEnable) -> Result:
         root = self._tables.users.get(ROOT)  # always exists while auth is on
         if root is None:
             return _failed(auth_ops.ROOT_NOT_FOUND)
         if ROOT not in root.roles:
             return _failed(auth_ops.ROOT_ROLE_NOT_FOUND)
-        self._tables.enable(token_secret)
+        self._tables.enable(operation.token_secret)
         return self._done()  # As in etcd, enabling auth creates no new auth revision.
 
-    def _disable(self) -> Result:
+    def _disable(self, _: AuthDisable) -> Result:
         if self._tables.is_enabled:
             self._tables.disable()
         return self._done()
 
-    def _status(self) -> Result:
-        return self._done(self._tables.is_enabled, self._tables.revision)
+    def _status(self, _: AuthStatus) -> Result:
+        return AuthStatusOk(self._keys.revision, self._tables.is_enabled, self._tables.revision)
 
-    def _credentials(self, name: str) -> Result:
+    def _credentials(self, operation: CredentialsGet) -> Result:
         tables = self._tables
-        user = tables.users.get(name, User(b"", 0))
-        known = (user.password_hash, user.password_revision, tables.token_secret)
-        return self._done(tables.is_enabled, tables.revision, *known)
+        user = tables.users.get(operation.user, User(b"", 0))
+        return CredentialsOk(
+            revision=self._keys.revision,
+            is_enabled=tables.is_enabled,
+            auth_revision=tables.revision,
+            password_hash=user.password_hash,
+            password_revision=user.password_revision,
+            token_secret=tables.token_secret,
+        )
 
-    def _check(self, *_: Any) -> Result:
+    def _check(self, _: PermissionCheck) -> Result:
         """Succeeds always, because authorizer.py has already refused callers without permission."""
         return self._done()
 
     # Users
 
-    def _user_add(self, name: str, password_hash: bytes) -> Result:
+    def _user_add(self, operation: UserAdd) -> Result:
+        name = operation.user
         tables = self._tables
         if not name:
             return invalid(auth_ops.USER_EMPTY)
         if name in tables.users:
             return _failed(auth_ops.USER_EXISTS)
-        return self._set_user(name, User(password_hash, tables.revision + 1))
+        return self._set_user(name, User(operation.password_hash, tables.revision + 1))
 
-    def _user_delete(self, name: str) -> Result:
+    def _user_delete(self, operation: UserDelete) -> Result:
+        name = operation.user
         tables = self._tables
         if tables.is_enabled and name == ROOT:
             return _MISMANAGED
@@ -102,14 +142,17 @@ class AuthOperations:
         tables.change((USER_ROW, name, None), *tokens)
         return self._changed()
 
-    def _user_change_password(self, name: str, password_hash: bytes) -> Result:
+    def _user_change_password(self, operation: UserChangePassword) -> Result:
         tables = self._tables
-        user = tables.users.get(name)
+        user = tables.users.get(operation.user)
         if user is None:
             return _NO_USER
-        return self._set_user(name, User(password_hash, tables.revision + 1, user.roles))
+        return self._set_user(
+            operation.user, User(operation.password_hash, tables.revision + 1, user.roles)
+        )
 
-    def _user_grant(self, name: str, role: str) -> Result:
+    def _user_grant(self, operation: UserGrant) -> Result:
+        name, role = operation.user, operation.role
         user = self._tables.users.get(name)
         if user is None:
             return _NO_USER
@@ -121,7 +164,8 @@ class AuthOperations:
         insort(roles, role)
         return self._set_user(name, user._replace(roles=tuple(roles)))
 
-    def _user_revoke(self, name: str, role: str) -> Result:
+    def _user_revoke(self, operation: UserRevoke) -> Result:
+        name, role = operation.user, operation.role
         if self._tables.is_enabled and name == role == ROOT:
             return _MISMANAGED
         user = self._tables.users.get(name)
@@ -131,26 +175,28 @@ class AuthOperations:
             return _failed(auth_ops.ROLE_NOT_GRANTED)
         return self._set_user(name, _without_role(user, role))
 
-    def _user_get(self, name: str) -> Result:
-        user = self._tables.users.get(name)
-        return _NO_USER if user is None else self._done(user.roles)
+    def _user_get(self, operation: UserGet) -> Result:
+        user = self._tables.users.get(operation.user)
+        return _NO_USER if user is None else NamesOk(self._keys.revision, user.roles)
 
-    def _user_list(self) -> Result:
-        return self._done(tuple(sorted(self._tables.users)))
+    def _user_list(self, _: ListUsers) -> Result:
+        return NamesOk(self._keys.revision, tuple(sorted(self._tables.users)))
 
     def _set_user(self, name: str, user: User) -> Result:
         return self._changed() if self._tables.put_user(name, user) else _FULL
 
     # Roles
 
-    def _role_add(self, name: str) -> Result:
+    def _role_add(self, operation: RoleAdd) -> Result:
+        name = operation.role
         if not name:
             return invalid(auth_ops.ROLE_EMPTY)
         if name in self._tables.roles:
             return _failed(auth_ops.ROLE_EXISTS)
         return self._changed() if self._tables.put_role(name, ()) else _FULL
 
-    def _role_delete(self, name: str) -> Result:
+    def _role_delete(self, operation: RoleDelete) -> Result:
+        name = operation.role
         tables = self._tables
         if tables.is_enabled and name == ROOT:
             return _MISMANAGED
@@ -163,15 +209,17 @@ class AuthOperations:
                 tables.put_user(holder, _without_role(user, name))
         return self._changed()
 
-    def _role_grant(self, name: str, permission: int, key: bytes, range_end: bytes) -> Result:
+    def _role_grant(self, operation: RoleGrant) -> Result:
+        name, key, range_end = operation.role, operation.key, operation.range_end
         role = self._tables.roles.get(name)
         if role is None:
             return _NO_ROLE
         others = [grant for grant in role if grant[1:] != (key, range_end)]
-        insort(others, (permission, key, range_end), key=lambda grant: grant[1:])
+        insort(others, (operation.permission.value, key, range_end), key=lambda grant: grant[1:])
         return self._changed() if self._tables.put_role(name, tuple(others)) else _FULL
 
-    def _role_revoke(self, name: str, key: bytes, range_end: bytes) -> Result:
+    def _role_revoke(self, operation: RoleRevoke) -> Result:
+        name, key, range_end = operation.role, operation.key, operation.range_end
         role = self._tables.roles.get(name)
         if role is None:
             return _NO_ROLE
@@ -182,16 +230,17 @@ class AuthOperations:
         self._tables.put_role(name, others)
         return self._changed()
 
-    def _role_get(self, name: str) -> Result:
-        role = self._tables.roles.get(name)
-        return _NO_ROLE if role is None else self._done(role)
+    def _role_get(self, operation: RoleGet) -> Result:
+        role = self._tables.roles.get(operation.role)
+        return _NO_ROLE if role is None else GrantsOk(self._keys.revision, role)
 
-    def _role_list(self) -> Result:
-        return self._done(tuple(sorted(self._tables.roles)))
+    def _role_list(self, _: ListRoles) -> Result:
+        return NamesOk(self._keys.revision, tuple(sorted(self._tables.roles)))
 
     # Tokens
 
-    def _token_add(self, name: str, key: str, grants: Role) -> Result:
+    def _token_add(self, operation: TokenAdd) -> Result:
+        name, key, grants = operation.user, operation.key, operation.grants
         tables = self._tables
         if not name:
             return invalid(auth_ops.USER_EMPTY)
@@ -201,13 +250,16 @@ class AuthOperations:
             return _failed(f"there is no user {name!r}; name the prefixes that it may use")
         changes: list[Any] = [(TOKEN_ROW, key, StoredToken(name, tables.revision + 1))]
         if grants:
-            by_range = {grant[1:]: grant for grant in grants}
-            role = tuple(by_range[keys] for keys in sorted(by_range))
+            by_range = {(start, end): permission.value for permission, start, end in grants}
+            role = tuple((by_range[keys], *keys) for keys in sorted(by_range))
             user = tables.users.get(name, User(b"", tables.revision + 1))
             if problem := self._why_not_own_role(name, user, role):
                 return _failed(f"{problem}; choose another name, or give no prefixes")
             changes += (ROLE_ROW, name, role), (USER_ROW, name, user._replace(roles=(name,)))
-        return self._changed(self._described([key])) if tables.change(*changes) else _FULL
+        if not tables.change(*changes):
+            return _FULL
+        tables.advance()
+        return self._described([key])
 
     def _why_not_own_role(self, name: str, user: User, role: Role) -> str:
         """Returns why a token would get more than `role`, or why other users would be affected."""
@@ -220,47 +272,73 @@ class AuthOperations:
         is_changed = tables.roles.get(name) != role
         return f"other users have the role {name!r}" if is_shared and is_changed else ""
 
-    def _token_revoke(self, name: str, token_id: int) -> Result:
+    def _token_revoke(self, operation: TokenRevoke) -> Result:
+        name, token_id = operation.user, operation.token_id
         tokens = self._tables.tokens
         keys = [key for key in self._keys_of_tokens(name) if token_id in (0, tokens[key].id)]
         if not keys:
             which = f" {token_id}" if token_id else ""
-            return (int(Code.NOT_FOUND), f"the user {name!r} has no token{which}")
+            return Failure(Code.NOT_FOUND, f"the user {name!r} has no token{which}")
         revoked = self._described(keys)
         self._tables.change(*((TOKEN_ROW, key, None) for key in keys))
-        return self._changed(revoked)
+        self._tables.advance()
+        return revoked
 
-    def _token_list(self) -> Result:
-        return self._done(self._described(self._tables.tokens))
+    def _token_list(self, _: ListTokens) -> Result:
+        return self._described(self._tables.tokens)
 
-    def _token_get(self, key: str) -> Result:
-        return self._done(self._described([key] if key in self._tables.tokens else []))
+    def _token_get(self, operation: TokenGet) -> Result:
+        return self._described([operation.key] if operation.key in self._tables.tokens else [])
 
     def _keys_of_tokens(self, name: str) -> list[str]:
         return [key for key, token in self._tables.tokens.items() if token.user == name]
 
-    def _described(self, keys: Iterable[str]) -> tuple[Any, ...]:
+    def _described(self, keys: Iterable[str]) -> TokensOk:
         tables, rows = self._tables, []
         for token, key in sorted((tables.tokens[key], key) for key in keys):
             user = tables.users[token.user]
-            rows.append((*token, key, user.roles, tuple(tables.grants_of(user))))
-        return tuple(rows)
+            grants = tuple(tables.grants_of(user))
+            rows.append(TokenRecord(token.user, token.id, key, user.roles, grants))
+        return TokensOk(self._keys.revision, tuple(rows))
 
     # Results
 
-    def _done(self, *more: Any) -> Result:
-        return (int(Code.OK), self._keys.revision, *more)
+    def _done(self) -> Result:
+        return StoreOk(self._keys.revision)
 
-    def _changed(self, *more: Any) -> Result:
+    def _changed(self) -> Result:
         self._tables.advance()
-        return self._done(*more)
+        return self._done()
 
 
 # Functions instead of bound methods: bound methods would form a reference cycle. A replaced state
 # must be freed without the garbage collector.
-_ACTIONS: Mapping[int, Callable[..., Result]] = {
-    action: getattr(AuthOperations, f"_{action.name.lower()}") for action in AuthAction
+_HANDLERS: Mapping[type[Operation], Callable[[AuthOperations, Any], Result]] = {
+    AuthEnable: AuthOperations._enable,
+    AuthDisable: AuthOperations._disable,
+    AuthStatus: AuthOperations._status,
+    CredentialsGet: AuthOperations._credentials,
+    PermissionCheck: AuthOperations._check,
+    UserAdd: AuthOperations._user_add,
+    UserDelete: AuthOperations._user_delete,
+    UserChangePassword: AuthOperations._user_change_password,
+    UserGrant: AuthOperations._user_grant,
+    UserRevoke: AuthOperations._user_revoke,
+    UserGet: AuthOperations._user_get,
+    ListUsers: AuthOperations._user_list,
+    RoleAdd: AuthOperations._role_add,
+    RoleDelete: AuthOperations._role_delete,
+    RoleGrant: AuthOperations._role_grant,
+    RoleRevoke: AuthOperations._role_revoke,
+    RoleGet: AuthOperations._role_get,
+    ListRoles: AuthOperations._role_list,
+    TokenAdd: AuthOperations._token_add,
+    TokenRevoke: AuthOperations._token_revoke,
+    ListTokens: AuthOperations._token_list,
+    TokenGet: AuthOperations._token_get,
 }
+READS = [kind for kind in _HANDLERS if issubclass(kind, AuthRead)]
+CHANGES = [kind for kind in _HANDLERS if issubclass(kind, AuthChange)]
 
 
 def _without_role(user: User, role: str) -> User:

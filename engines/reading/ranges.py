@@ -23,7 +23,15 @@ from metastore.engines.records import (
     Records,
     record_bytes,
 )
-from metastore.transport.protocol.schema import Flag, Op, Operation, Result, SortOrder, SortTarget
+from metastore.transport.protocol.operations import (
+    FilteredRange,
+    Flag,
+    Range,
+    SortOrder,
+    SortTarget,
+)
+from metastore.transport.protocol.results import Code, RangeOk, Result
+from metastore.transport.protocol.schema import encode_result
 
 _RECORD_START = {0x96}  # the first byte of a msgpack array with six elements
 _packer = msgpack.Packer()  # shared, as in schema.py; no other thread can run during a call
@@ -43,8 +51,6 @@ FEW_KEYS = 2_000  # a page of the client has no more
 SLICE_VISITS = 1_000  # of keys at an old revision, most of which may have been deleted before
 LIMIT_MAX = 1 << 62  # more than the possible number of keys; itertools.islice refuses 1 << 63
 
-_FILTERED = int(Op.FILTERED_RANGE)
-_KEYS_ONLY, _COUNT_ONLY, _NO_COUNT = int(Flag.KEYS_ONLY), int(Flag.COUNT_ONLY), int(Flag.NO_COUNT)
 _FIELD = {
     SortTarget.KEY: KEY,
     SortTarget.VERSION: VERSION,
@@ -55,7 +61,7 @@ _FIELD = {
 
 
 class EncodedRecords(list[bytes]):
-    """Takes the place of the list of records in the result of a RANGE.
+    """Takes the place of the `rows` of a RangeOk.
 
     RocksDB stores each record in the encoding of a reply. Decoding and encoding a long range again
     would take several times as long as reading it."""
@@ -77,11 +83,14 @@ def encode_read_results(results: Sequence[Result]) -> bytes:
 
 
 def _pieces(result: Result) -> Iterable[bytes]:
-    if len(result) < 3 or type(result[2]) is not EncodedRecords:
-        return (_pack(result),)
-    status, revision, records, *rest = result
-    start = (_array_start(len(result)), _pack(status), _pack(revision), _array_start(len(records)))
-    return (*start, *records, *map(_pack, rest))
+    if type(result) is not RangeOk:
+        return (encode_result(result),)
+    # The general encoder would copy each row, which makes a long range a third slower.
+    rows: Sequence[Any] = result.rows
+    if type(rows) is not EncodedRecords:
+        return (_pack((Code.OK, result.revision, rows, result.more, result.count)),)
+    start = (_array_start(5), _pack(Code.OK), _pack(result.revision), _array_start(len(rows)))
+    return (*start, *rows, _pack(result.more), _pack(result.count))
 
 
 def select(
@@ -188,33 +197,32 @@ def _count_few_or_none(
 
 def read_range(
     records: Records,
-    operation: Operation,
+    operation: Range,
     newest: int,
     known: OldCounts,
     budget: ResponseBudget | None = None,
     *,
     may_encode: bool = False,
-) -> Result:
-    """Returns the result of a RANGE or FILTERED_RANGE. `newest` is the revision of the state.
+) -> RangeOk:
+    """Returns the result of a range. `newest` is the revision of the state.
     `known` contains counts of the same records. With `may_encode`, the result can contain
     EncodedRecords.
 
     Raises BudgetExceeded if the operation reads more than `budget` allows. If the range is filtered
     or sorted, all examined records count, not only the returned ones. With a `budget`, also raises
     ReadUnfinished."""
-    key, range_end, limit, revision, flags = operation[1:6]
-    limit = min(limit, LIMIT_MAX)
+    key, range_end, flags = operation.key, operation.range_end, operation.flags
+    limit, revision = min(operation.limit, LIMIT_MAX), operation.revision
     if revision < 0 or revision == newest:
         revision = 0
-    if flags & _COUNT_ONLY:
+    if flags & Flag.COUNT_ONLY:
         at_once = 0 if budget is None else budget.counted_at_once(0)
         total = count(records, key, range_end, revision, newest, known, at_once)
-        return (0, newest, (), False, total)
-    is_filtered = operation[0] == _FILTERED
-    # One record more than the limit shows whether there are more. As in etcd, a sort target without
-    # a sort order does not read the whole range: only the records within the limit are sorted.
-    wanted = limit + 1 if limit > 0 and not (is_filtered and needs_all(operation)) else 0
-    strips = bool(flags & _KEYS_ONLY)
+        return RangeOk(newest, (), False, total)
+    is_filtered = isinstance(operation, FilteredRange)
+    # One record more than the limit shows whether there are more.
+    wanted = limit + 1 if limit > 0 and not operation.reads_whole_range else 0
+    strips = bool(flags & Flag.KEYS_ONLY)
     found: list[Any] | None = None
     if budget is None:
         found = select(records, key, range_end, revision, wanted)
@@ -225,21 +233,21 @@ def read_range(
             strips_early = strips and not is_filtered
             found = select_within(budget, records, key, range_end, revision, wanted, strips_early)
     total = len(found)
-    if total == wanted > 0 and not flags & _NO_COUNT:
+    if total == wanted > 0 and not flags & Flag.NO_COUNT:
         at_once = 0 if budget is None else budget.counted_at_once(total)
         total = count(records, key, range_end, revision, newest, known, at_once)
         if budget is not None and not revision:
             # The client usually reads the next pages at this revision. Without a budget, the newest
             # revision can still change, because a transaction may be running.
             known.add(newest, key, None if range_end == NO_END else range_end, total)
-    if is_filtered:
+    if isinstance(operation, FilteredRange):
         found = _arrange(found, operation)
     has_more = 0 < limit < len(found)
     if has_more:
         del found[limit:]
     if strips:
         found = _without_values(found)
-    return (0, newest, found, has_more, len(found) if flags & _NO_COUNT else total)
+    return RangeOk(newest, found, has_more, len(found) if flags & Flag.NO_COUNT else total)
 
 
 def select_within(
@@ -322,23 +330,18 @@ def _without_values(found: list[KeyValue]) -> list[KeyValue]:
     return [(record[KEY], b"", *record[CREATE:]) for record in found]
 
 
-def needs_all(operation: Operation) -> bool:
-    """Returns whether a FILTERED_RANGE reads its whole range, whatever its limit is."""
-    return operation[6] != SortOrder.NONE or any(operation[8:])
-
-
-def _arrange(found: list[KeyValue], operation: Operation) -> list[KeyValue]:
+def _arrange(found: list[KeyValue], operation: FilteredRange) -> list[KeyValue]:
     """Returns the records filtered and sorted. `found` must be in key order.
 
     A minimum or maximum revision of 0 means no bound."""
-    order, target, mod_min, mod_max, create_min, create_max = operation[6:]
-    if mod_max:
+    order, target = operation.sort_order, operation.sort_target
+    if mod_max := operation.max_mod_revision:
         found = [record for record in found if record[MOD] <= mod_max]
-    if mod_min:
+    if mod_min := operation.min_mod_revision:
         found = [record for record in found if record[MOD] >= mod_min]
-    if create_max:
+    if create_max := operation.max_create_revision:
         found = [record for record in found if record[CREATE] <= create_max]
-    if create_min:
+    if create_min := operation.min_create_revision:
         found = [record for record in found if record[CREATE] >= create_min]
     if target != SortTarget.KEY or order == SortOrder.DESCEND:
         found.sort(key=itemgetter(_FIELD[target]), reverse=order == SortOrder.DESCEND)

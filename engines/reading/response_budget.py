@@ -6,8 +6,11 @@ For requests that go through the log, see write_costs.py.
 from collections.abc import Sequence
 from typing import Final, TypeAlias
 
+from msgspec import structs
+
 from metastore.engines.records import KEY, VALUE, KeyValue, OldPage
-from metastore.transport.protocol.schema import Result, encode_results
+from metastore.transport.protocol.results import Result
+from metastore.transport.protocol.schema import encode_results
 
 # The maximum overhead of a record in a reply, in addition to its key and value: four numbers and
 # their encoding.
@@ -107,7 +110,9 @@ class ResponseBudget:
     def take_lists(self, result: Result) -> None:
         """Counts a result that lists leases, users, roles or the keys of a lease. Only the bytes
         are limited, because a cluster can have more leases than one request may read keys."""
-        listed = sum([len(field) for field in result if isinstance(field, list | tuple)])
+        listed = sum(
+            [len(field) for field in structs.astuple(result) if isinstance(field, list | tuple)]
+        )
         self._spend(0, len(encode_results((result,))) + listed * FRAMING_BYTES)
 
     def _spend(self, keys: int, size_bytes: int) -> None:

@@ -7,11 +7,17 @@ the engine nor on the progress of the compaction, and a change needs a new clust
 
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice
+from typing import TypeAlias
 
-from metastore.engines.reading.ranges import LIMIT_MAX, NO_END, SLICE_KEYS, needs_all, pages
+from metastore.engines.reading.ranges import LIMIT_MAX, NO_END, SLICE_KEYS, pages
 from metastore.engines.reading.response_budget import ResponseBudget
 from metastore.engines.records import KEY, VALUE, KeyValue, Records
-from metastore.transport.protocol.schema import Flag, Op, Operation, is_read_only
+from metastore.transport.protocol.operations import (
+    DeleteRange,
+    Flag,
+    Put,
+    Range,
+)
 
 READ_BYTES_MAX = 16 << 20
 READ_KEYS_MAX = 100_000  # as many as in the reply of a read
@@ -22,12 +28,7 @@ READS_TOO_MUCH = (
     f"{READ_BYTES_MAX >> 20} MiB; read in a request of its own, and delete without prev_kv"
 )
 
-_PUT, _DELETE_RANGE = int(Op.PUT), int(Op.DELETE_RANGE)
-_EXTENDED_PUT, _CLAIM = int(Op.EXTENDED_PUT), int(Op.CLAIM)
-_RANGE, _FILTERED, _TXN = int(Op.RANGE), int(Op.FILTERED_RANGE), int(Op.TXN)
-_LISTING = frozenset(map(int, (Op.LEASES, Op.LEASE_TIME_TO_LIVE, Op.AUTH)))
-_PREV_KV, _IGNORE_VALUE = int(Flag.PREV_KV), int(Flag.IGNORE_VALUE)
-_COUNT_ONLY = int(Flag.COUNT_ONLY)
+PlainOperation: TypeAlias = Put | DeleteRange | Range
 
 
 class WriteBudget(ResponseBudget):
@@ -44,38 +45,22 @@ class WriteBudget(ResponseBudget):
         return 1.0 - min(self.bytes_left / READ_BYTES_MAX, self.keys_left / READ_KEYS_MAX)
 
 
-def may_read(operation: Operation) -> bool:
-    """Returns whether the operation can have a cost. A put that keeps the value has one, because it
-    stores a copy."""
-    code = operation[0]
-    if code in (_PUT, _EXTENDED_PUT):
-        return bool(operation[4] & (_PREV_KV | _IGNORE_VALUE))
-    if code == _DELETE_RANGE:
-        return bool(operation[3] & _PREV_KV)
-    return code in (_TXN, _RANGE, _FILTERED, _CLAIM) or reads_lists(operation)
-
-
-def reads_lists(operation: Operation) -> bool:
-    """Returns whether the result can contain leases, keys of a lease, users or roles."""
-    return operation[0] in _LISTING and is_read_only((operation,))
-
-
-def charge(budget: ResponseBudget, records: Records, operations: Sequence[Operation]) -> None:
+def charge(budget: ResponseBudget, records: Records, operations: Sequence[PlainOperation]) -> None:
     """Counts at least what these valid puts, deletes and ranges will read if they are carried out
     as one transaction. Raises BudgetExceeded."""
     written: list[KeyValue] = []
     deleted: list[tuple[bytes, bytes]] = []
     for operation in operations:
-        if is_reading := may_read(operation):
+        if is_reading := operation.has_read_cost:
             budget.check()
-        if operation[0] == _PUT:
-            _, key, value, _, flags = operation
+        if isinstance(operation, Put):
+            key, value = operation.key, operation.value
             if is_reading and (previous := records.get(key)) is not None:
                 budget.take_one(previous)
-                value = previous[VALUE] if flags & _IGNORE_VALUE else value
+                value = previous[VALUE] if operation.flags & Flag.IGNORE_VALUE else value
             written.append((key, value, 0, 0, 0, 0))
-        elif operation[0] == _DELETE_RANGE:
-            _, key, range_end, _ = operation
+        elif isinstance(operation, DeleteRange):
+            key, range_end = operation.key, operation.range_end
             for record in _remaining(records, key, range_end, deleted) if is_reading else ():
                 budget.take_one(record)
             deleted.append((key, range_end or key + b"\0"))
@@ -85,16 +70,17 @@ def charge(budget: ResponseBudget, records: Records, operations: Sequence[Operat
 
 
 def _read_by(
-    operation: Operation,
+    operation: Range,
     records: Records,
     written: Sequence[KeyValue],
     deleted: Sequence[tuple[bytes, bytes]],
 ) -> Iterator[KeyValue]:
     """Yields all records that a range can read after the earlier writes of its transaction."""
-    key, range_end, limit, revision, flags = operation[1:6]
-    if flags & _COUNT_ONLY:
+    key, range_end = operation.key, operation.range_end
+    limit, revision = operation.limit, operation.revision
+    if operation.flags & Flag.COUNT_ONLY:
         return
-    if not 0 < limit < LIMIT_MAX or (operation[0] == _FILTERED and needs_all(operation)):
+    if not 0 < limit < LIMIT_MAX or operation.reads_whole_range:
         limit = LIMIT_MAX
     if revision > 0:
         yield from islice(

@@ -51,7 +51,7 @@ from metastore.engines.rocksdb.snapshots import Checkpoints
 from metastore.engines.snapshots.background import BackgroundWork, Work
 from metastore.engines.snapshots.snapshot_format import SnapshotHeader, WritingStopped
 from metastore.engines.store import WRITER, Store
-from metastore.transport.protocol.schema import Operation
+from metastore.transport.protocol.operations import Operation
 
 _DATABASE, _SNAPSHOTS = "database", "snapshots"  # names in the store's directory
 

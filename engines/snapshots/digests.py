@@ -24,7 +24,8 @@ from metastore.engines.meta_rows import SCALARS_ROW, MetaRow, Scalars, decode_sc
 from metastore.engines.records import KeyValue, visible
 from metastore.engines.snapshots.background import PAUSE_S
 from metastore.engines.validation import COMPACTED_AWAY, IN_THE_FUTURE
-from metastore.transport.protocol.schema import Code, encode_results
+from metastore.transport.protocol.results import Code, Failure, HashOk
+from metastore.transport.protocol.schema import encode_results
 
 DIGEST_BYTES = 16
 DIGEST_FORMAT = 1  # must increase whenever the same state gives another digest; see `digest_of`
@@ -126,7 +127,7 @@ def hash_versions(versions: Iterable[KeyValue], compacted: int, revision: int) -
 def hash_reply(
     state: FrozenState, revision: int, stopped: Callable[[], bool], pause: Callable[[float], None]
 ) -> bytes:
-    """Returns the encoded reply to a HASH at `revision`; 0 means the newest revision. The reply is
+    """Returns the encoded reply to a Hash at `revision`; 0 means the newest revision. The reply is
     an error if the store is damaged, or is closed during the computation."""
     hashed = revision if revision > 0 else state.revision
     if hashed < state.compacted:
@@ -136,9 +137,9 @@ def hash_reply(
     try:
         value = hash_versions(_in_turns(state.versions, stopped, pause), state.compacted, hashed)
     except (StorageDamaged, StorageFailed) as error:
-        return encode_results(((Code.FAILED_PRECONDITION, str(error)),))
+        return encode_results((Failure(Code.FAILED_PRECONDITION, str(error)),))
     compacted = state.compacted or _NEVER_COMPACTED
-    return encode_results(((Code.OK, state.revision, value, compacted, hashed),))
+    return encode_results((HashOk(state.revision, value, compacted, hashed),))
 
 
 def _in_turns(

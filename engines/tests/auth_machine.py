@@ -7,23 +7,31 @@ from typing import Any
 from metastore.engines.tests.state_machine import Machine
 from metastore.transport.protocol.auth_ops import (
     SECRET_BYTES,
-    AuthAction,
+    AuthDisable,
+    AuthEnable,
+    AuthStatus,
     Permission,
-    as_token,
-    as_user,
-    auth,
+    RoleAdd,
+    RoleGrant,
+    TokenAdd,
+    TokenHeader,
+    UserAdd,
+    UserGrant,
+    UserHeader,
 )
-from metastore.transport.protocol.schema import Code, Op, Operation, put
+from metastore.transport.protocol.operations import LeaseGrant, Operation, SessionOpen
+from metastore.transport.protocol.results import Code
+from metastore.transport.protocol.schema import put
 
 READ, WRITE, BOTH = Permission
 OWN, FOREIGN = 7, 8  # leases: OWN has only keys that "u" may write, FOREIGN also others
 SECRET = b"s" * SECRET_BYTES
 ROOT_IS_THERE = (
-    auth(AuthAction.USER_ADD, "root", b"hash"),
-    auth(AuthAction.USER_GRANT, "root", "root"),
+    UserAdd("root", b"hash"),
+    UserGrant("root", "root"),
 )
-ENABLE = auth(AuthAction.ENABLE, SECRET)
-DISABLE = auth(AuthAction.DISABLE)
+ENABLE = AuthEnable(SECRET)
+DISABLE = AuthDisable()
 
 
 def done(*results: Any) -> bool:
@@ -32,17 +40,17 @@ def done(*results: Any) -> bool:
 
 def revision_of(machine: Machine) -> int:
     """Returns the auth revision."""
-    revision: int = machine.read(*auth(AuthAction.STATUS))[3]
+    revision: int = machine.read(AuthStatus())[3]
     return revision
 
 
 def add_user(machine: Machine, name: str, *grants: tuple[Permission, bytes, bytes]) -> None:
     """Adds a user with a role of the same name and these permissions."""
     operations = [
-        auth(AuthAction.USER_ADD, name, b"hash"),
-        auth(AuthAction.ROLE_ADD, name),
-        *(auth(AuthAction.ROLE_GRANT, name, int(grant[0]), *grant[1:]) for grant in grants),
-        auth(AuthAction.USER_GRANT, name, name),
+        UserAdd(name, b"hash"),
+        RoleAdd(name),
+        *(RoleGrant(name, int(grant[0]), *grant[1:]) for grant in grants),
+        UserGrant(name, name),
     ]
     assert done(*machine.run(*operations))
 
@@ -54,7 +62,7 @@ def key_of(name: str) -> str:
 
 def token_add(user: str, *grants: tuple[int, bytes, bytes], key: str = "") -> Operation:
     plain = tuple((int(permission), *keys) for permission, *keys in grants)
-    return auth(AuthAction.TOKEN_ADD, user, key_of(key or user), plain)
+    return TokenAdd(user, key_of(key or user), plain)
 
 
 def guarded() -> Machine:
@@ -66,12 +74,12 @@ def guarded() -> Machine:
 
 def named(machine: Machine, user: str, *operations: Operation) -> Any:
     """Sends one request in the user's name at the current auth revision. Returns the results."""
-    return machine.run(as_user(user, revision_of(machine)), *operations)
+    return machine.run(UserHeader(user, revision_of(machine)), *operations)
 
 
 def with_token(machine: Machine, user: str, *operations: Operation) -> Any:
     """Sends one request as a node does for the token of this user. Returns the results."""
-    return machine.run(as_token(key_of(user)), *operations)
+    return machine.run(TokenHeader(key_of(user)), *operations)
 
 
 def one_named(machine: Machine, user: str, operation: Operation) -> Any:
@@ -87,8 +95,8 @@ def peopled() -> Machine:
     add_user(
         machine, "u", (READ, b"a", b"c"), (READ, b"c", b"e"), (BOTH, b"p", b"q"), (WRITE, b"w", b"")
     )
-    named(machine, "", (Op.LEASE_GRANT, OWN, 60), (Op.LEASE_GRANT, FOREIGN, 60))
-    machine.run((Op.SESSION_OPEN, 1))
+    named(machine, "", LeaseGrant(OWN, 60), LeaseGrant(FOREIGN, 60))
+    machine.run(SessionOpen(1))
     machine.run(put(b"p", b"1", lease=OWN), put(b"w", b"1", lease=OWN))
     machine.run(put(b"p1", b"1", lease=FOREIGN), put(b"z", b"1", lease=FOREIGN))
     return machine

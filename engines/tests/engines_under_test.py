@@ -12,13 +12,12 @@ from typing import Any
 
 import pytest
 
+from metastore.base.decoding import unpack
 from metastore.engines.contract import LogRecord, RaftStatus, SnapshotMeta
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.rocksdb.store import RocksStore
+from metastore.transport.protocol.operations import ComputeDigest, Operation
 from metastore.transport.protocol.schema import (
-    Op,
-    Operation,
-    decode_results,
     encode_batch,
     encode_internal,
     encode_request,
@@ -63,7 +62,7 @@ def apply_data(store: Any, data: bytes, term: int = TERM) -> Sequence[bytes]:
 def run(store: Any, *operations: Operation) -> Sequence[Any]:
     """Applies the operations as the only request of the next entry. Returns their results."""
     (reply,) = apply_data(store, encode_batch([encode_request(operations)]))
-    return decode_results(reply)
+    return unpack(reply)
 
 
 def run_each(store: Any, *operations: Operation) -> None:
@@ -78,7 +77,7 @@ def run_internal(store: Any, *operations: Operation, term: int = TERM) -> None:
 
 
 def read(store: Any, operation: Operation) -> Any:
-    (result,) = decode_results(store.read(encode_request([operation])))
+    (result,) = unpack(store.read(encode_request([operation])))
     return result
 
 
@@ -110,7 +109,7 @@ def digest_of(store: Any, term: int = TERM) -> Any:
     """Returns the Digest of the state after a CHECK, which is applied as the next entry."""
     digests: queue.Queue[Any] = queue.Queue()
     store.report_digests(digests.put)
-    run_internal(store, (Op.CHECK,), term=term)
+    run_internal(store, ComputeDigest(), term=term)
     return digests.get(timeout=30)
 
 
@@ -118,5 +117,5 @@ def hash_of(store: Any, revision: int = 0) -> Any:
     """Returns the result of HASH at the revision."""
     replies: queue.Queue[bytes] = queue.Queue()
     store.hash_at(revision, replies.put)
-    (result,) = decode_results(replies.get(timeout=30))
+    (result,) = unpack(replies.get(timeout=30))
     return result

@@ -5,7 +5,7 @@ from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.meta_rows import Scalars
 from metastore.engines.mvcc import KeySpace
 from metastore.engines.records import KeyValue
-from metastore.transport.protocol.schema import Code, Result
+from metastore.transport.protocol.results import Code, Failure, Result
 
 LEASE = 5
 
@@ -28,11 +28,11 @@ def empty_keys(leases: Leases | None = None) -> KeySpace:
 
 
 def invalid(message: str) -> Result:
-    return (Code.INVALID_ARGUMENT, message)
+    return Failure(Code.INVALID_ARGUMENT, message)
 
 
 def out_of_range(message: str) -> Result:
-    return (Code.OUT_OF_RANGE, message)
+    return Failure(Code.OUT_OF_RANGE, message)
 
 
 def content(keys: KeySpace) -> dict[bytes, bytes]:

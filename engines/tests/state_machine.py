@@ -6,13 +6,56 @@ from collections.abc import Iterator, Sequence
 from itertools import groupby
 from typing import Any
 
+from msgspec import structs
+
+from metastore.base.decoding import unpack
 from metastore.engines.contract import LogRecord
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.records import KEY, MOD, KeyValue, visible
 from metastore.engines.state import State
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.auth_ops import SECRET_BYTES, AuthAction, as_token, as_user, auth
-from metastore.transport.protocol.schema import Code, Op, Operation
+from metastore.transport.protocol.auth_ops import (
+    SECRET_BYTES,
+    AuthDisable,
+    AuthEnable,
+    CredentialsGet,
+    RoleAdd,
+    RoleDelete,
+    RoleGet,
+    RoleGrant,
+    RoleRevoke,
+    TokenAdd,
+    TokenHeader,
+    TokenRevoke,
+    UserAdd,
+    UserChangePassword,
+    UserDelete,
+    UserGrant,
+    UserHeader,
+    UserRevoke,
+)
+from metastore.transport.protocol.operations import (
+    Compact,
+    Hash,
+    LeaderAlarm,
+    LeaseCheckpoint,
+    LeaseExpire,
+    LeaseGrant,
+    LeaseKeepAlive,
+    LeaseResume,
+    LeaseRevoke,
+    LeaseStamp,
+    LeaseTimeToLive,
+    ListAlarms,
+    ListLeases,
+    Operation,
+    QuarantineChange,
+    SessionClose,
+    SessionHeader,
+    SessionOpen,
+    Unquarantine,
+)
+from metastore.transport.protocol.results import Code, Failure
 
 TERM = 3
 ALL = (b"\x00", b"\x00")
@@ -38,14 +81,14 @@ class Machine:
         try:
             schema.decode_request(request)
         except schema.MalformedRequest as error:
-            return schema.encode_results([(int(Code.INVALID_ARGUMENT), str(error))])
+            return schema.encode_results([Failure(Code.INVALID_ARGUMENT, str(error))])
         (reply,) = self.apply(schema.encode_batch([request]))
         return reply
 
     def run(self, *operations: Operation) -> Sequence[Any]:
-        return schema.decode_results(self.send(*operations))
+        return unpack(self.send(*operations))
 
-    def one(self, *operation: Any) -> Any:
+    def one(self, operation: Operation) -> Any:
         (result,) = self.run(operation)
         return result
 
@@ -55,17 +98,17 @@ class Machine:
         assert self.apply(schema.encode_internal(proposed_in, seen), term) == []
 
     def _seen(self, operation: Operation) -> Operation:
-        if operation[2:3] != (SEEN,):
+        if not isinstance(operation, LeaseExpire | LeaseCheckpoint) or operation.renewed_at != SEEN:
             return operation
-        lease = self.state.leases.get(operation[1])
-        return (*operation[:2], lease.renewed_at if lease is not None else 0, *operation[3:])
+        lease = self.state.leases.get(operation.lease)
+        return structs.replace(operation, renewed_at=0 if lease is None else lease.renewed_at)
 
-    def read(self, *operation: Any) -> Any:
-        (result,) = schema.decode_results(self.state.read(schema.encode_request([operation])))
+    def read(self, operation: Operation) -> Any:
+        (result,) = unpack(self.state.read(schema.encode_request([operation])))
         return result
 
     def keys(self) -> list[bytes]:
-        return [kv[0] for kv in self.read(*schema.range_(*ALL))[2]]
+        return [kv[0] for kv in self.read(schema.range_(*ALL))[2]]
 
     def reload(self) -> None:
         """Replaces the state by a copy, as a snapshot does. Only versions, order and meta rows are
@@ -106,32 +149,34 @@ def random_entries(seed: int, count: int) -> Iterator[tuple[int, bytes]]:
 def _request(rng: random.Random) -> bytes:
     operations = [_operation(rng) for _ in range(rng.randint(1, 3))]
     if rng.random() < 0.2 and not any(map(_is_secret, operations)):
-        operations.insert(0, as_user(rng.choice(("", "root", "u1", "u2")), rng.randint(1, 90)))
+        operations.insert(0, UserHeader(rng.choice(("", "root", "u1", "u2")), rng.randint(1, 90)))
     if rng.random() < 0.4:
         sequence = rng.randint(1, 30)
         answered_below = sequence - rng.randint(0, 20)
-        operations.insert(0, (Op.SESSION, rng.randint(1, 4), sequence, answered_below))
-    if rng.random() < 0.1 and not any(_is_secret(op) or op[0] == Op.AS for op in operations):
-        operations.insert(0, as_token(rng.choice("abc") * 40))
+        operations.insert(0, SessionHeader(rng.randint(1, 4), sequence, answered_below))
+    if rng.random() < 0.1 and not any(
+        _is_secret(op) or type(op) is UserHeader for op in operations
+    ):
+        operations.insert(0, TokenHeader(rng.choice("abc") * 40))
     return schema.encode_request(operations)
 
 
 def _is_secret(operation: Operation) -> bool:
     """Returns whether no client may send this operation in a user's name."""
-    return operation[:2] == (Op.AUTH, AuthAction.CREDENTIALS)
+    return isinstance(operation, CredentialsGet)
 
 
 def _internal(rng: random.Random, number: int) -> Operation:
     lease, renewed_at = rng.randint(1, 6), number + 1 - rng.randint(0, 9)
     return rng.choice(
         (
-            (Op.LEASE_EXPIRE, lease, renewed_at),
-            (Op.LEASE_CHECKPOINT, lease, renewed_at, rng.randint(-1, 50)),
-            (Op.LEASE_STAMP, 1, number * 300, number * 300),
-            (Op.LEASE_RESUME, rng.randint(1, 2), number * 300, number * 400),
-            (Op.ALARM, rng.choice((1, 1, 2)), rng.random() < 0.3),
-            (Op.COMPACT, rng.randint(1, 60), False),
-            (Op.QUARANTINE, rng.randint(1, 2), rng.randint(1, 2), rng.random() < 0.5),
+            LeaseExpire(lease, renewed_at),
+            LeaseCheckpoint(lease, renewed_at, rng.randint(-1, 50)),
+            LeaseStamp(1, number * 300, number * 300),
+            LeaseResume(rng.randint(1, 2), number * 300, number * 400),
+            LeaderAlarm(rng.choice((1, 1, 2)), rng.random() < 0.3),
+            Compact(rng.randint(1, 60), False),
+            QuarantineChange(rng.randint(1, 2), rng.randint(1, 2), rng.random() < 0.5),
         )
     )
 
@@ -145,19 +190,19 @@ def _operation(rng: random.Random) -> Operation:
         return _of_keys(rng, lease if rng.random() < 0.5 else 0)
     return rng.choice(
         (
-            (Op.LEASE_GRANT, lease, rng.randint(-5, 99)),
-            (Op.LEASE_GRANT, lease, rng.randint(-5, 99)),
-            (Op.LEASE_REVOKE, lease),
-            (Op.LEASE_KEEP_ALIVE, lease),
-            (Op.LEASE_TIME_TO_LIVE, lease, True),
-            (Op.LEASES,),
-            (Op.HASH, 0),
-            (Op.ALARMS,),
-            (Op.UNQUARANTINE, rng.randint(1, 2)),
-            (Op.SESSION_OPEN, rng.randint(1, 5)),
-            (Op.SESSION_OPEN, rng.randint(1, 5)),
-            (Op.SESSION_CLOSE, rng.randint(1, 5)),
-            (Op.COMPACT, rng.randint(1, 60), rng.random() < 0.5),
+            LeaseGrant(lease, rng.randint(-5, 99)),
+            LeaseGrant(lease, rng.randint(-5, 99)),
+            LeaseRevoke(lease),
+            LeaseKeepAlive(lease),
+            LeaseTimeToLive(lease, True),
+            ListLeases(),
+            Hash(0),
+            ListAlarms(),
+            Unquarantine(rng.randint(1, 2)),
+            SessionOpen(rng.randint(1, 5)),
+            SessionOpen(rng.randint(1, 5)),
+            SessionClose(rng.randint(1, 5)),
+            Compact(rng.randint(1, 60), rng.random() < 0.5),
         )
     )
 
@@ -165,27 +210,25 @@ def _operation(rng: random.Random) -> Operation:
 def _of_auth(rng: random.Random) -> Operation:
     user, role = rng.choice(("root", "u1", "u2")), rng.choice(("root", "r1", "r2"))
     key = b"%02d" % rng.randint(0, 20)
-    return auth(
-        *rng.choice(
-            (
-                (AuthAction.USER_ADD, user, rng.randbytes(2)),
-                (AuthAction.ROLE_ADD, role),
-                (AuthAction.USER_GRANT, user, role),
-                (AuthAction.USER_GRANT, "root", "root"),
-                (AuthAction.ROLE_GRANT, role, rng.randint(0, 2), key, b"30"),
-                (AuthAction.ROLE_REVOKE, role, key, b"30"),
-                (AuthAction.USER_REVOKE, user, role),
-                (AuthAction.USER_DELETE, user),
-                (AuthAction.ROLE_DELETE, role),
-                (AuthAction.USER_CHANGE_PASSWORD, user, rng.randbytes(2)),
-                (AuthAction.ENABLE, rng.randbytes(SECRET_BYTES)),
-                (AuthAction.ENABLE, rng.randbytes(SECRET_BYTES)),
-                (AuthAction.DISABLE,),
-                (AuthAction.CREDENTIALS, user),
-                (AuthAction.ROLE_GET, role),
-                (AuthAction.TOKEN_ADD, user, rng.choice("abc") * 40, ((2, key, b"30"),)),
-                (AuthAction.TOKEN_REVOKE, user, 0),
-            )
+    return rng.choice(
+        (
+            UserAdd(user, rng.randbytes(2)),
+            RoleAdd(role),
+            UserGrant(user, role),
+            UserGrant("root", "root"),
+            RoleGrant(role, rng.randint(0, 2), key, b"30"),
+            RoleRevoke(role, key, b"30"),
+            UserRevoke(user, role),
+            UserDelete(user),
+            RoleDelete(role),
+            UserChangePassword(user, rng.randbytes(2)),
+            AuthEnable(rng.randbytes(SECRET_BYTES)),
+            AuthEnable(rng.randbytes(SECRET_BYTES)),
+            AuthDisable(),
+            CredentialsGet(user),
+            RoleGet(role),
+            TokenAdd(user, rng.choice("abc") * 40, ((2, key, b"30"),)),
+            TokenRevoke(user, 0),
         )
     )
 

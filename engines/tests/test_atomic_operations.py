@@ -5,6 +5,7 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
+from msgspec import structs
 
 from metastore.client import ops
 from metastore.engines import leases, transactions
@@ -19,7 +20,12 @@ from metastore.engines.validation import (
     TOO_MANY_LEASES,
 )
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.schema import Op
+from metastore.transport.protocol.operations import (
+    LeaseExpire,
+    SessionHeader,
+    SessionOpen,
+    SharedLeaseGrant,
+)
 
 CLAIM = ops.claim("jobs/", "taken/", counts="counts/")
 
@@ -30,7 +36,7 @@ def machine() -> Machine:
 
 
 def record(machine: Machine, key: str | bytes) -> Any:
-    return machine.read(*ops.get(key))[2][0]
+    return machine.read(ops.get(key))[2][0]
 
 
 def test_add_begins_at_zero_and_keeps_the_lease(machine: Machine) -> None:
@@ -42,8 +48,8 @@ def test_add_begins_at_zero_and_keeps_the_lease(machine: Machine) -> None:
 
 
 def test_a_repeated_request_of_a_session_is_applied_once(machine: Machine) -> None:
-    machine.run((Op.SESSION_OPEN, 1), ops.put("jobs/a", ""), ops.put("jobs/b", ""))
-    request = ((Op.SESSION, 1, 1, 1), ops.add("n"), ops.put_next("s/", ""), CLAIM)
+    machine.run(SessionOpen(1), ops.put("jobs/a", ""), ops.put("jobs/b", ""))
+    request = (SessionHeader(1, 1, 1), ops.add("n"), ops.put_next("s/", ""), CLAIM)
     first, keys = machine.run(*request), machine.keys()
     assert (machine.run(*request), machine.keys()) == (first, keys)
 
@@ -64,29 +70,31 @@ def test_a_refused_operation_leaves_its_whole_transaction_without_effect(
     machine: Machine, operation: Any, refusal: Any
 ) -> None:
     machine.run(ops.put("text", "1_0"), ops.put("large", str(2**63 - 1)))
-    assert machine.one(*ops.txn([], [ops.put("first", "", ttl_s=9), operation])) == refusal
+    assert machine.one(ops.txn([], [ops.put("first", "", ttl_s=9), operation])) == structs.astuple(
+        refusal
+    )
     assert (machine.keys(), len(machine.state.leases)) == ([b"large", b"text"], 0)
 
 
 def test_the_keys_of_a_sequence_grow_and_replace_no_key(machine: Machine) -> None:
-    first = machine.one(*ops.put_next("s/", "a"))[3]
+    first = machine.one(ops.put_next("s/", "a"))[3]
     machine.run(ops.delete(first), ops.put(b"s/%020d" % 50_000, "planted"))
-    both = machine.one(*ops.txn([], [ops.put_next("s/", "b"), ops.put_next("s/", "c")]))[3]
+    both = machine.one(ops.txn([], [ops.put_next("s/", "b"), ops.put_next("s/", "c")]))[3]
     assert first < both[0][3] < both[1][3]
-    stored = machine.read(*ops.range("s/", prefix=True))[2]
+    stored = machine.read(ops.range("s/", prefix=True))[2]
     assert [item[1] for item in stored] == [b"planted", b"b", b"c"]
 
 
 def test_if_absent_stores_only_the_first_value(machine: Machine) -> None:
-    assert machine.one(*ops.put("k", "a", if_absent=True)) == (0, 2, None, b"k")
-    found = machine.one(*ops.put("k", "b", if_absent=True, prev_kv=True, ttl_s=5))
+    assert machine.one(ops.put("k", "a", if_absent=True)) == (0, 2, None, b"k")
+    found = machine.one(ops.put("k", "b", if_absent=True, prev_kv=True, ttl_s=5))
     assert (found, len(machine.state.leases)) == ((0, 2, (b"k", b"a", 2, 2, 1, 0), None), 0)
 
 
 def test_a_key_with_a_ttl_ends_with_its_own_lease(machine: Machine) -> None:
     machine.run(ops.txn([], [ops.put("a", "", ttl_s=60), ops.put("b", "", ttl_s=1)]))
     assert [change.ttl_s for change in machine.state.leases.take_changes()] == [60, 2]
-    machine.lead((Op.LEASE_EXPIRE, record(machine, "b")[5], SEEN))
+    machine.lead(LeaseExpire(record(machine, "b")[5], SEEN))
     assert machine.keys() == [b"a"]
 
 
@@ -106,14 +114,16 @@ def test_keys_with_a_ttl_leave_leases_for_locks(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(leases, "LEASES_MAX", 1)
-    assert machine.run(ops.put("a", "", ttl_s=5), ops.put("b", "", ttl_s=5))[1] == TOO_MANY_LEASES
-    assert machine.one(Op.SHARED_LEASE_GRANT, 7, 10)[0] == 0
+    assert machine.run(ops.put("a", "", ttl_s=5), ops.put("b", "", ttl_s=5))[1] == structs.astuple(
+        TOO_MANY_LEASES
+    )
+    assert machine.one(SharedLeaseGrant(7, 10))[0] == 0
 
 
 def test_a_claim_takes_the_first_free_key_and_counts(machine: Machine) -> None:
     machine.run(ops.lease_grant(60, 7), *(ops.put(f"jobs/{name}", name) for name in "abc"))
     leased = ops.claim("jobs/", "taken/", counts="counts/", lease=7)
-    both = machine.one(*ops.txn([], [leased, CLAIM]))[3]
+    both = machine.one(ops.txn([], [leased, CLAIM]))[3]
     assert [(result[2][1], result[3]) for result in both] == [(b"a", 1), (b"b", 1)]
     machine.run(ops.lease_revoke(7))
     found = [(result[2] and result[2][1], result[3]) for result in machine.run(*[CLAIM] * 3)]

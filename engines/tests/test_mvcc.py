@@ -15,6 +15,8 @@ from metastore.engines.tests.key_spaces import (
     leases_with,
     out_of_range,
 )
+from metastore.transport.protocol.operations import Compact, Operation
+from metastore.transport.protocol.results import Code, DeleteOk, Failure, PutOk, StoreOk
 from metastore.transport.protocol.schema import (
     COMPACTED,
     FUTURE_REVISION,
@@ -23,9 +25,6 @@ from metastore.transport.protocol.schema import (
     LEASE_NOT_FOUND,
     LEASE_PROVIDED,
     VALUE_PROVIDED,
-    Code,
-    Op,
-    Operation,
     delete_range,
     put,
     range_,
@@ -36,7 +35,7 @@ from metastore.transport.protocol.schema import (
 def test_the_first_write_of_an_empty_store_is_revision_2() -> None:
     keys = empty_keys()
     assert keys.revision == 1
-    assert keys.put(put(b"k", b"v")) == (Code.OK, 2, None)
+    assert keys.put(put(b"k", b"v")) == PutOk(2, None)
     assert keys.records.get(b"k") == (b"k", b"v", 2, 2, 1, 0)
 
 
@@ -44,8 +43,8 @@ def test_a_put_increments_the_version_and_keeps_the_create_revision() -> None:
     keys = empty_keys()
     keys.put(put(b"k", b"1"))
     before = keys.records.get(b"k")
-    assert keys.put(put(b"k", b"2", prev_kv=True)) == (Code.OK, 3, before)
-    assert keys.put(put(b"k", b"2")) == (Code.OK, 4, None)
+    assert keys.put(put(b"k", b"2", prev_kv=True)) == PutOk(3, before)
+    assert keys.put(put(b"k", b"2")) == PutOk(4, None)
     assert keys.records.get(b"k") == (b"k", b"2", 2, 4, 3, 0)
 
 
@@ -62,21 +61,18 @@ def test_a_delete_removes_all_keys_of_its_range_in_one_revision() -> None:
     for key in (b"b", b"a", b"c"):
         keys.put(put(key, b"v"))
     gone = [keys.records.get(key) for key in (b"a", b"b")]
-    assert at_once(keys.delete_range(delete_range(b"a", b"c", prev_kv=True))) == (
-        Code.OK,
-        5,
-        2,
-        gone,
+    assert at_once(keys.delete_range(delete_range(b"a", b"c", prev_kv=True))) == DeleteOk(
+        5, 2, gone
     )
     assert list(keys.records.changes(5, 5)) == [tombstone(b"a", 5), tombstone(b"b", 5)]
-    assert at_once(keys.delete_range(delete_range(b"c", b"\x00"))) == (Code.OK, 6, 1, ())
+    assert at_once(keys.delete_range(delete_range(b"c", b"\x00"))) == DeleteOk(6, 1, [])
 
 
 def test_a_delete_of_nothing_makes_no_revision() -> None:
     keys = empty_keys()
     keys.put(put(b"k", b"v"))
     for nothing in (delete_range(b"a"), delete_range(b"l", b"m"), delete_range(b"z", b"a")):
-        assert at_once(keys.delete_range(nothing)) == (Code.OK, 2, 0, ())
+        assert at_once(keys.delete_range(nothing)) == DeleteOk(2, 0, [])
     assert keys.revision == 2
 
 
@@ -139,7 +135,7 @@ def test_a_key_is_attached_only_to_the_lease_of_its_last_put() -> None:
 
 def test_a_put_reports_an_unknown_lease_before_a_missing_key() -> None:
     keys = empty_keys()
-    not_found = (Code.NOT_FOUND, LEASE_NOT_FOUND)
+    not_found = Failure(Code.NOT_FOUND, LEASE_NOT_FOUND)
     assert keys.put(put(b"k", b"v", lease=9)) == not_found
     assert keys.put(put(b"k", b"", lease=9, ignore_value=True)) == not_found
     assert keys.revision == 1
@@ -190,7 +186,7 @@ def test_the_size_counts_every_version_and_tombstone() -> None:
 
 
 def compact(revision: int, *, physical: bool = False) -> Operation:
-    return (int(Op.COMPACT), revision, physical)
+    return Compact(revision, physical)
 
 
 def written(times: int = 5) -> KeySpace:
@@ -203,7 +199,7 @@ def written(times: int = 5) -> KeySpace:
 
 def test_the_revision_0_can_be_compacted_until_the_first_real_compaction() -> None:
     keys = written()
-    assert keys.compact(compact(0)) == (Code.OK, 6)
+    assert keys.compact(compact(0)) == StoreOk(6)
     assert keys.compact(compact(-1)) == out_of_range(COMPACTED)
 
 
@@ -214,7 +210,7 @@ def test_compacted_and_future_revisions_cannot_be_compacted() -> None:
         assert keys.compact(compact(revision)) == out_of_range(COMPACTED)
     assert keys.compact(compact(7)) == out_of_range(FUTURE_REVISION)
     assert keys.compacted_revision == 4
-    assert keys.compact(compact(6)) == (Code.OK, 6)
+    assert keys.compact(compact(6)) == StoreOk(6)
 
 
 def test_compaction_removes_versions_in_slices_and_reduces_the_size() -> None:

@@ -12,7 +12,14 @@ from metastore.engines.sessions import KEPT_OVERHEAD_BYTES
 from metastore.engines.state import State
 from metastore.engines.tests.state_machine import Machine
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.schema import Code, Op, Operation
+from metastore.transport.protocol.operations import (
+    LeaseGrant,
+    Operation,
+    SessionClose,
+    SessionHeader,
+    SessionOpen,
+)
+from metastore.transport.protocol.results import Code
 
 NOT_FOUND = ((Code.FAILED_PRECONDITION, schema.SESSION_NOT_FOUND),)
 ANSWERED = ((Code.FAILED_PRECONDITION, schema.SESSION_ANSWERED),)
@@ -23,14 +30,14 @@ PUT = schema.put(b"k", b"v")
 @pytest.fixture
 def machine() -> Machine:
     machine = Machine()
-    machine.one(Op.SESSION_OPEN, 1)
+    machine.one(SessionOpen(1))
     return machine
 
 
 def command(
     machine: Machine, sequence: int, *operations: Operation, below: int = 0, session: int = 1
 ) -> Any:
-    return machine.run((Op.SESSION, session, sequence, below), *(operations or (PUT,)))
+    return machine.run(SessionHeader(session, sequence, below), *(operations or (PUT,)))
 
 
 def revision(machine: Machine) -> Any:
@@ -46,14 +53,14 @@ def test_a_repeated_command_gets_its_first_reply_and_changes_nothing(machine: Ma
 
 
 def test_a_command_repeated_in_the_same_entry_is_carried_out_once(machine: Machine) -> None:
-    request = schema.encode_request([(Op.SESSION, 1, 1, 0), PUT])
+    request = schema.encode_request([SessionHeader(1, 1, 0), PUT])
     first, second = machine.apply(schema.encode_batch([request, request]))
     assert first == second
     assert revision(machine) == 2
 
 
 def test_a_repeated_command_gets_the_stored_results_of_all_its_operations(machine: Machine) -> None:
-    operations = (PUT, schema.range_(b"k"), schema.delete_range(b"k"), (Op.LEASE_GRANT, 0, 5))
+    operations = (PUT, schema.range_(b"k"), schema.delete_range(b"k"), LeaseGrant(0, 5))
     first = command(machine, 1, *operations)
     assert [result[0] for result in first] == [Code.OK] * 4
     assert command(machine, 1, *operations) == first
@@ -63,7 +70,7 @@ def test_a_repeated_command_gets_its_first_error_again(machine: Machine) -> None
     with_lease = schema.put(b"k", b"v", lease=7)
     first = command(machine, 1, with_lease)
     assert first[0][0] == Code.NOT_FOUND
-    machine.one(Op.LEASE_GRANT, 7, 30)
+    machine.one(LeaseGrant(7, 30))
     assert command(machine, 1, with_lease) == first
 
 
@@ -96,7 +103,7 @@ def test_replies_that_the_client_has_received_are_removed(machine: Machine) -> N
     one_reply = len(schema.encode_results(((0, 50, None),))) + KEPT_OVERHEAD_BYTES
     assert machine.state.sessions.bytes_kept == 4 * one_reply
     assert len([*machine.state.sessions.reply_rows()]) == 4
-    machine.one(Op.SESSION_CLOSE, 1)
+    machine.one(SessionClose(1))
     assert machine.state.sessions.bytes_kept == 0
 
 
@@ -109,20 +116,20 @@ def test_a_very_large_answered_below_does_not_slow_down_a_session(machine: Machi
 
 def test_opening_an_open_session_keeps_its_replies(machine: Machine) -> None:
     first = command(machine, 1)
-    assert machine.one(Op.SESSION_OPEN, 1) == (0, 2)
+    assert machine.one(SessionOpen(1)) == (0, 2)
     assert command(machine, 1) == first
 
 
 def test_a_closed_session_is_gone_and_closing_it_again_is_no_error(machine: Machine) -> None:
     command(machine, 1)
-    assert machine.one(Op.SESSION_CLOSE, 1) == (0, 2)
-    assert machine.one(Op.SESSION_CLOSE, 1) == (0, 2)
+    assert machine.one(SessionClose(1)) == (0, 2)
+    assert machine.one(SessionClose(1)) == (0, 2)
     assert command(machine, 1) == NOT_FOUND
     assert machine.state.sessions.bytes_kept == 0
 
 
 def test_a_command_that_closes_its_own_session_leaves_nothing_behind(machine: Machine) -> None:
-    assert command(machine, 1, (Op.SESSION_CLOSE, 1)) == ((0, 1),)
+    assert command(machine, 1, SessionClose(1)) == ((0, 1),)
     assert machine.state.sessions.bytes_kept == 0
     assert len(machine.state.sessions) == 0
 
@@ -130,7 +137,7 @@ def test_a_command_that_closes_its_own_session_leaves_nothing_behind(machine: Ma
 def test_a_repeated_command_with_a_too_large_reply_gets_an_error(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    machine.one(*schema.put(b"large", bytes(100)))
+    machine.one(schema.put(b"large", bytes(100)))
     monkeypatch.setattr(sessions, "REPLY_BYTES_MAX", 99)
     operations = (PUT, schema.range_(b"large"))
     assert command(machine, 1, *operations)[0] == (0, 3, None)
@@ -156,14 +163,14 @@ def test_the_least_recently_used_session_is_evicted_first(
 ) -> None:
     monkeypatch.setattr(sessions, "SESSIONS_MAX", 3)
     for session in (2, 3):
-        machine.one(Op.SESSION_OPEN, session)
+        machine.one(SessionOpen(session))
     command(machine, 1, session=1)
     command(machine, 1, session=1)
-    machine.one(Op.SESSION_OPEN, 2)
+    machine.one(SessionOpen(2))
     machine.reload()  # the order of use is kept
-    machine.one(Op.SESSION_OPEN, 4)
+    machine.one(SessionOpen(4))
     assert command(machine, 1, session=3) == NOT_FOUND
-    machine.one(Op.SESSION_OPEN, 5)
+    machine.one(SessionOpen(5))
     assert command(machine, 2, session=1) == NOT_FOUND
     assert command(machine, 1, session=2)[0][0] == Code.OK
 
@@ -173,9 +180,9 @@ def test_a_repeated_command_counts_as_a_use_of_its_session(
 ) -> None:
     monkeypatch.setattr(sessions, "SESSIONS_MAX", 2)
     command(machine, 1)
-    machine.one(Op.SESSION_OPEN, 2)
+    machine.one(SessionOpen(2))
     command(machine, 1)
-    machine.one(Op.SESSION_OPEN, 3)
+    machine.one(SessionOpen(3))
     assert command(machine, 1, session=2) == NOT_FOUND
     assert command(machine, 1)[0][0] == Code.OK
 
@@ -185,9 +192,9 @@ def test_sessions_opened_in_one_entry_are_evicted_in_their_order_of_use(
 ) -> None:
     monkeypatch.setattr(sessions, "SESSIONS_MAX", 2)
     machine = Machine()
-    machine.run((Op.SESSION_OPEN, 9), (Op.SESSION_OPEN, 1))
+    machine.run(SessionOpen(9), SessionOpen(1))
     machine.reload()
-    machine.one(Op.SESSION_OPEN, 5)
+    machine.one(SessionOpen(5))
     assert command(machine, 1, session=9) == NOT_FOUND
     assert command(machine, 1, session=1)[0][0] == Code.OK
 
@@ -208,7 +215,7 @@ def test_a_command_whose_reply_was_evicted_is_refused_and_not_applied_again(
 def test_the_least_recently_used_session_is_evicted_if_replies_need_too_many_bytes(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    machine.one(Op.SESSION_OPEN, 2)
+    machine.one(SessionOpen(2))
     command(machine, 1, session=1)
     command(machine, 1, session=2)
     monkeypatch.setattr(sessions, "KEPT_BYTES_MAX", machine.state.sessions.bytes_kept)
@@ -227,14 +234,14 @@ def test_the_largest_possible_session_fits_into_the_limit_for_all_sessions() -> 
 
 def test_session_replies_and_their_size_are_kept_after_a_reload(machine: Machine) -> None:
     first = command(machine, 5)
-    machine.one(Op.SESSION_OPEN, -3)
+    machine.one(SessionOpen(-3))
     command(machine, -2, session=-3)
     bytes_kept = machine.state.sessions.bytes_kept
     machine.reload()
     assert machine.state.sessions.bytes_kept == bytes_kept
     assert command(machine, 5) == first
-    machine.one(Op.SESSION_CLOSE, 1)
-    machine.one(Op.SESSION_CLOSE, -3)
+    machine.one(SessionClose(1))
+    machine.one(SessionClose(-3))
     assert machine.state.sessions.bytes_kept == 0
 
 

@@ -2,9 +2,11 @@
 
 import itertools
 from collections.abc import Iterator
+from typing import get_args
 
 import pytest
 
+from metastore.base.decoding import unpack
 from metastore.engines import sessions
 from metastore.engines import state as state_module
 from metastore.engines.contract import EntryUnreadable, StorageDamaged
@@ -13,7 +15,28 @@ from metastore.engines.meta_rows import SCALARS_ROW, MetaRow
 from metastore.engines.state import State
 from metastore.engines.tests.state_machine import TERM, Machine, random_entries, visible_versions
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.schema import Code, Op
+from metastore.transport.protocol.operations import (
+    Compact,
+    FilteredRange,
+    Hash,
+    Header,
+    InternalOperation,
+    LeaseCheckpoint,
+    LeaseExpire,
+    LeaseGrant,
+    LeaseKeepAlive,
+    LeaseRevoke,
+    ListLeases,
+    Operation,
+    Put,
+    Range,
+    SessionClose,
+    SessionHeader,
+    SessionOpen,
+    Txn,
+)
+from metastore.transport.protocol.results import Code
+from metastore.transport.protocol.schema import StoreOperation, code_of
 
 PUT = schema.put(b"k", b"v")
 ENTRIES = 300
@@ -93,21 +116,21 @@ EDGES = [(1 << 64) - 1, 1 << 63, (1 << 63) - 1, -1, -(1 << 63)]
 def test_operations_with_the_largest_and_smallest_numbers_get_a_reply(number: int) -> None:
     machine = Machine()
     machine.state.collect_changed_rows()
-    machine.run(PUT, PUT, (Op.LEASE_GRANT, 1, 30), (Op.SESSION_OPEN, 1))
+    machine.run(PUT, PUT, LeaseGrant(1, 30), SessionOpen(1))
     for revision, end in itertools.product((0, 2, number), (b"", b"z", b"\0")):
-        machine.one(Op.RANGE, b"k", end, number, revision, 0)
-        machine.one(Op.FILTERED_RANGE, b"k", end, number, revision, 0, 1, 1, number, 0, 0, 0)
-        nested = (Op.RANGE, b"k", end, number, revision, 0)
-        machine.one(Op.TXN, ((0, 0, b"k", end, number),), (nested,), (nested,))
-    for code in (Op.SESSION_OPEN, Op.LEASE_KEEP_ALIVE, Op.LEASE_REVOKE, Op.SESSION_CLOSE):
-        machine.one(code, number)
-    machine.one(Op.PUT, b"k", b"", number, number)
-    machine.one(Op.COMPACT, number, True)
+        machine.one(Range(b"k", end, number, revision, 0))
+        machine.one(FilteredRange(b"k", end, number, revision, 0, 1, 1, number, 0, 0, 0))
+        nested = Range(b"k", end, number, revision, 0)
+        machine.one(Txn(((0, 0, b"k", end, number),), (nested,), (nested,)))
+    for kind in (SessionOpen, LeaseKeepAlive, LeaseRevoke, SessionClose):
+        machine.one(kind(number))
+    machine.one(Put(b"k", b"", number, number))
+    machine.one(Compact(number, True))
     for lease_or_session, other in itertools.product((1, number), EDGES):
-        machine.one(Op.LEASE_GRANT, lease_or_session, other)
-        machine.run((Op.SESSION, lease_or_session, number, other), PUT)
+        machine.one(LeaseGrant(lease_or_session, other))
+        machine.run(SessionHeader(lease_or_session, number, other), PUT)
     if number < 1 << 63:  # a leader never proposes larger numbers
-        machine.lead((Op.LEASE_EXPIRE, 1, number), (Op.LEASE_CHECKPOINT, 1, number, number))
+        machine.lead(LeaseExpire(1, number), LeaseCheckpoint(1, number, number))
     machine.reload()
 
 
@@ -116,22 +139,27 @@ def test_one_reply_per_request_in_order() -> None:
     requests = [
         schema.encode_request([PUT]),
         schema.encode_request([schema.put(b"", b"v")]),
-        schema.encode_request([PUT, schema.range_(b"k"), (Op.LEASES,)]),
+        schema.encode_request([PUT, schema.range_(b"k"), ListLeases()]),
     ]
     replies = machine.apply(schema.encode_batch(requests))
-    first, bad, last = map(schema.decode_results, replies)
+    first, bad, last = map(unpack, replies)
     assert first == ((0, 2, None),)
     assert bad[0][0] == Code.INVALID_ARGUMENT
     assert len(bad) == 1
     assert [result[:2] for result in last] == [(0, 3), (0, 3), (0, 3)]
 
 
-UNREADABLE = [(99, b"k"), (*PUT, 0), (*PUT[:4], 512), schema.txn([], [(99, b"k")])]
+UNREADABLE = [
+    (99, b"k"),
+    (1, b"k", b"v", 0, 0, 0),
+    Put(b"k", b"v", 0, 512),
+    schema.txn([], [(99, b"k")]),
+]
 
 
 @pytest.mark.parametrize("operation", UNREADABLE, ids=["code", "field", "flag", "nested"])
 def test_an_entry_with_an_operation_of_a_later_release_raises_entry_unreadable(
-    operation: schema.Operation,
+    operation: Operation,
 ) -> None:  # I3
     machine = Machine()
     requests = [schema.encode_request([one]) for one in (PUT, operation)]
@@ -152,7 +180,7 @@ def test_an_entry_with_an_operation_of_a_later_release_raises_entry_unreadable(
         b"\x93\xc0\xc0\xc0",
         b"\x93\xc0\x03\xc4\x01\xc1",
         schema.encode_internal(TERM, [PUT]),
-        schema.encode_internal(TERM, [(Op.LEASE_EXPIRE, 1)]),
+        schema.encode_internal(TERM, [(code_of(LeaseExpire), 1)]),
     ],
 )
 def test_an_entry_with_an_unknown_format_raises_entry_unreadable(data: bytes) -> None:  # I3
@@ -175,39 +203,39 @@ def test_an_entry_may_hold_no_requests(data: bytes) -> None:
 
 def test_a_client_cannot_send_internal_operations_of_the_leader() -> None:
     machine = Machine()
-    machine.one(Op.LEASE_GRANT, 7, 30)
-    assert machine.one(Op.LEASE_EXPIRE, 7, 0)[0] == Code.INVALID_ARGUMENT
-    assert machine.read(Op.LEASES)[2] == (7,)
+    machine.one(LeaseGrant(7, 30))
+    assert machine.one(LeaseExpire(7, 0))[0] == Code.INVALID_ARGUMENT
+    assert machine.read(ListLeases())[2] == (7,)
 
 
 def test_a_leader_may_compact_in_its_term_only() -> None:
     machine = Machine()
     machine.run(PUT, PUT, PUT)
-    machine.lead((Op.COMPACT, 3, False), term=4, proposed_in=3)
+    machine.lead(Compact(3, False), term=4, proposed_in=3)
     assert machine.state.keys.compacted_revision == 0
-    machine.lead((Op.COMPACT, 3, False))
+    machine.lead(Compact(3, False))
     assert machine.state.keys.compacted_revision == 3
 
 
 def test_a_hash_operation_is_refused_in_log_entries_and_in_reads() -> None:
     machine = Machine()
     refusal = (Code.UNIMPLEMENTED, state_module.HASH_ELSEWHERE)
-    assert machine.run(PUT, (Op.HASH, 0)) == ((0, 2, None), refusal)
-    assert machine.read(Op.HASH, 0) == refusal
+    assert machine.run(PUT, Hash(0)) == ((0, 2, None), refusal)
+    assert machine.read(Hash(0)) == refusal
 
 
 @pytest.mark.parametrize(
-    "operation", [PUT, (Op.LEASE_KEEP_ALIVE, 1), (Op.SESSION_OPEN, 1), schema.txn([], [PUT])]
+    "operation", [PUT, LeaseKeepAlive(1), SessionOpen(1), schema.txn([], [PUT])]
 )
-def test_the_read_method_refuses_write_operations(operation: schema.Operation) -> None:
+def test_the_read_method_refuses_write_operations(operation: Operation) -> None:
     machine = Machine()
     before = everything(machine.state)
-    assert machine.read(*operation) == (Code.INVALID_ARGUMENT, state_module.NOT_A_READ)
+    assert machine.read(operation) == (Code.INVALID_ARGUMENT, state_module.NOT_A_READ)
     assert everything(machine.state) == before
 
 
 def test_a_read_of_bad_bytes_gets_an_error_reply() -> None:
-    (result,) = schema.decode_results(Machine().state.read(b"\xc1"))
+    (result,) = unpack(Machine().state.read(b"\xc1"))
     assert result[0] == Code.INVALID_ARGUMENT
 
 
@@ -225,3 +253,10 @@ def test_loading_an_unknown_or_malformed_row_raises_storage_damaged(
 ) -> None:
     with pytest.raises(StorageDamaged):
         State(MemoryRecords(), [row])
+
+
+def test_every_operation_has_a_handler() -> None:
+    state = Machine().state
+    for_clients = {kind for kind in get_args(StoreOperation) if not issubclass(kind, Header)}
+    assert set(state._operations()) == for_clients
+    assert set(state._internal_operations()) == set(get_args(InternalOperation))

@@ -13,6 +13,8 @@ from metastore.engines.tests.key_spaces import (
     invalid,
     out_of_range,
 )
+from metastore.transport.protocol.operations import Compact, CompareResult, CompareTarget, Operation
+from metastore.transport.protocol.results import Code, DeleteOk, Failure, PutOk, RangeOk, TxnOk
 from metastore.transport.protocol.schema import (
     COMPACTED,
     DUPLICATE_KEY,
@@ -23,10 +25,6 @@ from metastore.transport.protocol.schema import (
     LEASE_PROVIDED,
     TOO_MANY_OPERATIONS,
     VALUE_PROVIDED,
-    Code,
-    CompareResult,
-    CompareTarget,
-    Operation,
     compare,
     delete_range,
     put,
@@ -53,9 +51,9 @@ def keys() -> KeySpace:
 
 def holds(keys: KeySpace, *compares: object) -> bool:
     operation = txn(compares)  # type: ignore[arg-type]
-    status, revision, succeeded, results = at_once(keys.txn(operation))
-    assert (status, revision, results) == (Code.OK, keys.revision, [])
-    return bool(succeeded)
+    result = at_once(keys.txn(operation))
+    assert (result.revision, result.results) == (keys.revision, [])
+    return bool(result.succeeded)
 
 
 # Comparisons
@@ -120,14 +118,13 @@ def test_a_transaction_succeeds_if_all_comparisons_hold_or_if_there_are_none(
 def test_a_transaction_returns_the_results_of_the_chosen_branch_in_order(keys: KeySpace) -> None:
     no = compare(VERSION, EQUAL, b"a", 1)
     failure = [put(b"c", b"3", prev_kv=True), range_(b"c"), delete_range(b"b")]
-    assert at_once(keys.txn(txn([no], [put(b"x", b"")], failure))) == (
-        Code.OK,
+    assert at_once(keys.txn(txn([no], [put(b"x", b"")], failure))) == TxnOk(
         5,
         False,
         [
-            (Code.OK, 5, None),
-            (Code.OK, 5, ((b"c", b"3", 5, 5, 1, 0),), False, 1),
-            (Code.OK, 5, 1, ()),
+            PutOk(5, None),
+            RangeOk(5, ((b"c", b"3", 5, 5, 1, 0),), False, 1),
+            DeleteOk(5, 1, []),
         ],
     )
     assert content(keys) == {b"a": b"1", b"c": b"3"}
@@ -135,34 +132,35 @@ def test_a_transaction_returns_the_results_of_the_chosen_branch_in_order(keys: K
 
 def test_each_result_contains_the_revision_at_the_time_of_its_operation(keys: KeySpace) -> None:
     steps = [range_(b"a"), delete_range(b"x"), put(b"c", b""), delete_range(b"x"), range_(b"a")]
-    results = at_once(keys.txn(txn((), steps)))[3]
-    assert [result[1] for result in results] == [4, 4, 5, 5, 5]
+    results = at_once(keys.txn(txn((), steps))).results
+    assert [result.revision for result in results] == [4, 4, 5, 5, 5]
 
 
 def test_a_transaction_creates_one_revision_for_all_writes_and_none_without_writes(
     keys: KeySpace,
 ) -> None:
     nested = txn((), [put(b"d", b"")])
-    assert at_once(keys.txn(txn((), [put(b"c", b""), nested, delete_range(b"a", b"c")])))[1] == 5
+    assert (
+        at_once(keys.txn(txn((), [put(b"c", b""), nested, delete_range(b"a", b"c")]))).revision == 5
+    )
     assert [record[0] for record in keys.records.changes(5, 5)] == [b"c", b"d", b"a", b"b"]
     for nothing in ([], [range_(b"a")], [delete_range(b"x")], [txn((), [])]):
-        assert at_once(keys.txn(txn((), nothing)))[1] == 5
+        assert at_once(keys.txn(txn((), nothing))).revision == 5
     assert keys.revision == 5
 
 
 def test_a_read_of_an_older_revision_does_not_see_the_transaction(keys: KeySpace) -> None:
     steps = [put(b"a", b"new"), range_(b"a", revision=4), range_(b"a")]
-    _, before, after = at_once(keys.txn(txn((), steps)))[3]
-    assert [before[2][0][1], after[2][0][1]] == [b"1", b"new"]
+    _, before, after = at_once(keys.txn(txn((), steps))).results
+    assert [before.rows[0][1], after.rows[0][1]] == [b"1", b"new"]
 
 
 def test_a_nested_transaction_has_no_revision_of_its_own(keys: KeySpace) -> None:
     nested = txn([compare(VERSION, EQUAL, b"a", 7)], (), [put(b"c", b"")])
-    assert at_once(keys.txn(txn((), [nested]))) == (
-        Code.OK,
+    assert at_once(keys.txn(txn((), [nested]))) == TxnOk(
         5,
         True,
-        [(Code.OK, 0, False, [(Code.OK, 5, None)])],
+        [TxnOk(0, False, [PutOk(5, None)])],
     )
 
 
@@ -184,7 +182,7 @@ def refused(keys: KeySpace, operation: Operation) -> object:
 
 
 BAD_STEPS = [
-    (put(b"c", b"", lease=9), (Code.NOT_FOUND, LEASE_NOT_FOUND)),
+    (put(b"c", b"", lease=9), Failure(Code.NOT_FOUND, LEASE_NOT_FOUND)),
     (put(b"c", b"", ignore_value=True), invalid(KEY_NOT_FOUND)),
     (put(b"c", b"", ignore_lease=True), invalid(KEY_NOT_FOUND)),
     (put(b"c", b"", lease=9, ignore_value=True), invalid(KEY_NOT_FOUND)),
@@ -198,15 +196,15 @@ BAD_STEPS = [
 def test_an_invalid_operation_in_the_chosen_branch_refuses_the_transaction(
     keys: KeySpace, step: Operation, error: object
 ) -> None:
-    keys.compact((6, 3, False))
+    keys.compact(Compact(3, False))
     assert refused(keys, txn((), [put(b"first", b""), step])) == error
     assert refused(keys, txn((), [put(b"first", b""), txn((), [step])])) == error
-    assert at_once(keys.txn(txn((), [put(b"first", b"")], [step])))[0] == Code.OK
+    assert isinstance(at_once(keys.txn(txn((), [put(b"first", b"")], [step]))), TxnOk)
 
 
 def test_puts_are_checked_before_ranges(keys: KeySpace) -> None:
     steps = [range_(b"a", revision=99), put(b"c", b"", lease=9)]
-    assert refused(keys, txn((), steps)) == (Code.NOT_FOUND, LEASE_NOT_FOUND)
+    assert refused(keys, txn((), steps)) == Failure(Code.NOT_FOUND, LEASE_NOT_FOUND)
 
 
 # Refusals that do not depend on the state: on either branch
@@ -242,7 +240,7 @@ def puts(count: int, prefix: bytes = b"k") -> list[Operation]:
 
 def test_128_operations_are_allowed_in_each_list(keys: KeySpace) -> None:
     yes = compare(VERSION, EQUAL, b"a", 2)
-    assert at_once(keys.txn(txn([yes] * 128, puts(128), puts(128))))[0] == Code.OK
+    assert isinstance(at_once(keys.txn(txn([yes] * 128, puts(128), puts(128)))), TxnOk)
     for too_many in (
         txn([yes] * 129),
         txn((), puts(129)),
@@ -255,7 +253,7 @@ def test_a_nested_transaction_shares_the_operation_limit_of_the_outer_one(keys: 
     def nested(outer: int, inner: int) -> Operation:
         return txn((), [*puts(outer - 1), txn((), puts(inner, b"n"))])
 
-    assert at_once(keys.txn(nested(64, 64)))[0] == Code.OK
+    assert isinstance(at_once(keys.txn(nested(64, 64))), TxnOk)
     assert refused(keys, nested(64, 65)) == invalid(TOO_MANY_OPERATIONS)
     assert refused(keys, nested(128, 1)) == invalid(TOO_MANY_OPERATIONS)
 
@@ -303,4 +301,4 @@ def test_no_key_is_written_twice_on_a_branch(keys: KeySpace, steps: list[Operati
 def test_a_transaction_that_cannot_write_a_key_twice_is_accepted(
     keys: KeySpace, steps: list[Operation]
 ) -> None:
-    assert at_once(keys.txn(txn((), steps)))[0] == Code.OK
+    assert isinstance(at_once(keys.txn(txn((), steps))), TxnOk)

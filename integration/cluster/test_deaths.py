@@ -19,11 +19,12 @@ from node_processes import SOCKETS, NodeProcesses, eventually
 from metastore.node.exit_codes import NodeExitCode
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.protocol.envelope import Request
-from metastore.transport.protocol.schema import Op, encode_request
+from metastore.transport.protocol.operations import Put
+from metastore.transport.protocol.schema import encode_request
 from metastore.transport.sockets import open_dealer
 
 WITH_KEYS = ("keys", "handshakes")
-PUT = Request(1, 0, encode_request([(Op.PUT, b"k", b"v", 0, 0)])).encode()
+PUT = Request(1, 0, encode_request([Put(b"k", b"v", 0, 0)])).encode()
 
 
 @contextmanager

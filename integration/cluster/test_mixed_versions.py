@@ -7,7 +7,7 @@ import signal
 from collections.abc import Callable
 
 import pytest
-from node_changes import PUT_OF_NEXT_RELEASE
+from node_changes import PutOfNextRelease
 from node_processes import BOTH_ENGINES, NodeProcesses, eventually
 from replicas import details, wait_applied, wait_for_same_hash
 from workloads.load import Written, start_writers
@@ -15,6 +15,7 @@ from workloads.load import Written, start_writers
 from metastore import Client, InvalidRequest
 from metastore.node.exit_codes import NodeExitCode
 from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.schema import code_of
 from metastore.transport.protocol.versions import CLUSTER_VERSION_MAX
 
 MakeCluster = Callable[..., NodeProcesses]
@@ -60,18 +61,18 @@ def test_a_rolling_upgrade_and_downgrade_under_load_loses_no_write(cluster: Node
 
 def put_as_next_release(client: Client, key: bytes, value: bytes) -> int:
     """Returns the revision. Raises the same errors as `put`."""
-    operation = (PUT_OF_NEXT_RELEASE, key, value)
+    operation = PutOfNextRelease(key, value)
     call = client._perform([operation], None, ReadLevel.LINEARIZABLE)
     if call.error is not None:
         raise call.error
-    return int(call.results[0][1])
+    return int(call.results[0].revision)
 
 
 def check_it_stops(cluster: NodeProcesses, node_id: int) -> None:
     assert cluster.wait_gone(node_id) == NodeExitCode.STORAGE
     last = cluster.log(node_id).splitlines()[-1]
     assert "was written by a later release" in last
-    assert f"unknown operation {PUT_OF_NEXT_RELEASE}" in last
+    assert f"unknown operation {code_of(PutOfNextRelease)}" in last
     assert "upgrade this node" in last
 
 

@@ -3,6 +3,7 @@ the requests with which libzmq checks keys.
 """
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 import msgpack
@@ -11,39 +12,89 @@ from fuzzing.targets import Target, each, of_one
 
 from metastore.engines.contract import EntryUnreadable, LogRecord
 from metastore.engines.memory.store import empty_state
-from metastore.node.access.admission import decode_operations, operations_to_allow
+from metastore.node.access.admission import operations_to_allow
 from metastore.transport import handshakes, status_socket
 from metastore.transport.errors import Malformed
 from metastore.transport.protocol import auth_ops, envelope, member_ops, schema
-from metastore.transport.protocol.auth_ops import AuthAction, auth
-from metastore.transport.protocol.member_ops import ChangeKind, MemberRequest, Role
+from metastore.transport.protocol.auth_ops import (
+    AuthDisable,
+    AuthEnable,
+    AuthStatus,
+    CredentialsGet,
+    ListTokens,
+    ListUsers,
+    PermissionCheck,
+    RoleAdd,
+    RoleGet,
+    RoleGrant,
+    RoleRevoke,
+    TokenAdd,
+    TokenHeader,
+    TokenRevoke,
+    UserAdd,
+    UserChangePassword,
+    UserDelete,
+    UserGrant,
+    UserHeader,
+)
+from metastore.transport.protocol.member_ops import (
+    Announcement,
+    Enrollment,
+    JoinRequest,
+    ListMembers,
+    MemberInfo,
+    MembersOk,
+    MemberUpdate,
+    MoveLeader,
+    Promote,
+    Remove,
+    Role,
+)
+from metastore.transport.protocol.operations import (
+    Compact,
+    Hash,
+    LeaderAlarm,
+    LeaseCheckpoint,
+    LeaseExpire,
+    LeaseGrant,
+    LeaseKeepAlive,
+    LeaseRevoke,
+    LeaseTimeToLive,
+    ListAlarms,
+    ListLeases,
+    Operation,
+    SessionClose,
+    SessionHeader,
+    SessionOpen,
+)
+from metastore.transport.protocol.results import DeleteOk, Failure, GrantOk, PutOk, RangeOk, TxnOk
 
 KV = (b"a", b"value", 3, 4, 2, 0)
 _MEMBER = (2, "tcp://127.0.0.1:12001", "tcp://127.0.0.1:12002")
 _PLACES = ("tcp://a:1", "tcp://a:2", "tcp://a:3", "tcp://a:4")
 
 _TOKEN = "k" * auth_ops.KEY_CHARACTERS
-_TOKEN_ADD = auth(AuthAction.TOKEN_ADD, "web", _TOKEN, ((2, b"a", b"b"),))
-_ROOT = (auth_ops.as_user("root", 99),)
-AUTH_OPERATIONS: tuple[tuple[schema.Operation, ...], ...] = (
+_TOKEN_ADD = TokenAdd("web", _TOKEN, ((2, b"a", b"b"),))
+_ROOT = (UserHeader("root", 99),)
+AUTH_OPERATIONS: tuple[tuple[Operation, ...], ...] = (
     (
-        auth(AuthAction.USER_ADD, "root", b"hash"),
-        auth(AuthAction.USER_GRANT, "root", "root"),
-        auth(AuthAction.ROLE_ADD, "r"),
-        auth(AuthAction.ROLE_GRANT, "r", 2, b"a", b"c"),
-        auth(AuthAction.ENABLE, b"s" * auth_ops.SECRET_BYTES),
+        UserAdd("root", b"hash"),
+        UserGrant("root", "root"),
+        RoleAdd("r"),
+        RoleGrant("r", 2, b"a", b"c"),
+        AuthEnable(b"s" * auth_ops.SECRET_BYTES),
     ),
-    (*_ROOT, auth(AuthAction.USER_LIST), auth(AuthAction.ROLE_GET, "r"), schema.range_(b"a")),
-    (*_ROOT, auth(AuthAction.ROLE_REVOKE, "r", b"a", b"c"), auth(AuthAction.DISABLE)),
-    (*_ROOT, auth(AuthAction.CHECK, 1, b"a", b"\0")),
-    (*_ROOT, (schema.Op.HASH, 0)),
-    ((schema.Op.SESSION, 5, 2, 1), auth_ops.as_user("", 1), schema.put(b"s", b"1", lease=7)),
-    (_TOKEN_ADD, auth(AuthAction.TOKEN_LIST), auth(AuthAction.TOKEN_REVOKE, "web", 0)),
-    (auth_ops.as_token(_TOKEN), (schema.Op.SESSION, 5, 3, 1), schema.put(b"a", b"1")),
-    (auth(AuthAction.CREDENTIALS, "root"), auth(AuthAction.STATUS)),
-    (auth(AuthAction.USER_CHANGE_PASSWORD, "root", b""), auth(AuthAction.USER_DELETE, "root")),
+    (*_ROOT, ListUsers(), RoleGet("r"), schema.range_(b"a")),
+    (*_ROOT, RoleRevoke("r", b"a", b"c"), AuthDisable()),
+    (*_ROOT, PermissionCheck(1, b"a", b"\0")),
+    (*_ROOT, Hash(0)),
+    (SessionHeader(5, 2, 1), UserHeader("", 1), schema.put(b"s", b"1", lease=7)),
+    (_TOKEN_ADD, ListTokens(), TokenRevoke("web", 0)),
+    (TokenHeader(_TOKEN), SessionHeader(5, 3, 1), schema.put(b"a", b"1")),
+    (CredentialsGet("root"), AuthStatus()),
+    (UserChangePassword("root", b""), UserDelete("root")),
 )
-OPERATIONS: tuple[tuple[schema.Operation, ...], ...] = (
+OPERATIONS: tuple[tuple[Operation, ...], ...] = (
     (schema.put(b"a", b"1"),),
     (schema.put(b"a", b"1", lease=7, prev_kv=True), schema.range_(b"", b"\0")),
     (schema.delete_range(b"a", b"c", prev_kv=True),),
@@ -55,38 +106,53 @@ OPERATIONS: tuple[tuple[schema.Operation, ...], ...] = (
             [schema.delete_range(b"b")],
         ),
     ),
-    ((schema.Op.COMPACT, 1, False), (schema.Op.HASH, 0), (schema.Op.ALARMS,)),
-    ((schema.Op.LEASE_GRANT, 7, 60), (schema.Op.LEASE_KEEP_ALIVE, 7)),
-    ((schema.Op.LEASE_TIME_TO_LIVE, 7, True), (schema.Op.LEASES,), (schema.Op.LEASE_REVOKE, 7)),
-    ((schema.Op.SESSION_OPEN, 5),),
-    ((schema.Op.SESSION, 5, 1, 1), schema.put(b"s", b"1")),
-    ((schema.Op.SESSION_CLOSE, 5),),
+    (Compact(1, False), Hash(0), ListAlarms()),
+    (LeaseGrant(7, 60), LeaseKeepAlive(7)),
+    (LeaseTimeToLive(7, True), ListLeases(), LeaseRevoke(7)),
+    (SessionOpen(5),),
+    (SessionHeader(5, 1, 1), schema.put(b"s", b"1")),
+    (SessionClose(5),),
     *AUTH_OPERATIONS,
 )
 REQUESTS = tuple(map(schema.encode_request, OPERATIONS))
 _INTERNAL = (
-    schema.encode_internal(3, ((schema.Op.LEASE_EXPIRE, 7, 1), (schema.Op.ALARM, 1, True))),
-    schema.encode_internal(3, ((schema.Op.LEASE_CHECKPOINT, 7, 1, 30), (6, 1, False))),
+    schema.encode_internal(3, (LeaseExpire(7, 1), LeaderAlarm(1, True))),
+    schema.encode_internal(3, (LeaseCheckpoint(7, 1, 30), Compact(1, False))),
 )
+# The results of _ANSWERED
 _RESULTS = (
-    ((0, 3, None), (0, 4, KV)),
-    ((0, 3, 1, (KV,)), (0, 3, (KV, KV), False, 2)),
-    ((0, 3, True, ((0, 3, None),)), (3, "no"), (0, 3, 7, 60)),
+    PutOk(4, KV),
+    DeleteOk(3, 1, (KV,)),
+    RangeOk(3, (KV, KV), False, 2),
+    TxnOk(3, True, (PutOk(3, None),)),
+    Failure(3, "no"),
+    GrantOk(3, 7, 60),
+    MembersOk(2, 9, 1, (MemberInfo(2, "voter", "member", *_PLACES, 5, 0, "", "", ""),)),
+)
+_PUT = schema.put(b"a", b"1")
+_ANSWERED = (
+    _PUT,
+    schema.delete_range(b"a"),
+    schema.range_(b"a"),
+    schema.txn([], [_PUT]),
+    _PUT,
+    LeaseGrant(7, 60),
+    ListMembers(),
 )
 _CHANGES = (
-    (ChangeKind.ADD, 4, Role.VOTER.value, *_PLACES, 0, "https://h:2380"),
-    (ChangeKind.JOIN, 4, Role.LEARNER.value, *_PLACES, 1 << 60, "four", "http://h:1", "", 1, None),
-    (ChangeKind.JOIN, 5, Role.VOTER.value, *_PLACES, 1 << 60, "", "", "", 2, (1 << 63, 0)),
-    (ChangeKind.UPDATE, 4, *_PLACES, None, ""),
+    Announcement(4, Role.VOTER.value, *_PLACES, 0, "https://h:2380"),
+    JoinRequest(4, Role.LEARNER.value, *_PLACES, 1 << 60, "four", "http://h:1", "", 1, None),
+    JoinRequest(5, Role.VOTER.value, *_PLACES, 1 << 60, "", "", "", 2, (1 << 63, 0)),
+    MemberUpdate(4, *_PLACES, None, ""),
 )
 MEMBER_REQUESTS = tuple(
     schema.encode_request((operation,))
     for operation in (
-        member_ops.members(),
-        member_ops.move_leader(2),
+        ListMembers(),
+        MoveLeader(2),
         member_ops.member_change(_CHANGES),
-        member_ops.member_change(((ChangeKind.PROMOTE, 4), (ChangeKind.REMOVE, 5)), is_forced=True),
-        member_ops.member_change(((ChangeKind.ENROLL, 0, "voter", "a", "b", "c", "d", 7, 4, 9),)),
+        member_ops.member_change((Promote(4), Remove(5)), is_forced=True),
+        member_ops.member_change((Enrollment(0, "voter", "a", "b", "c", "d", 7, 4, 9),)),
     )
 )
 
@@ -111,7 +177,7 @@ CLIENT_FRAMES = (
 _EVENTS = envelope.encode_event_list(((KV, None), ((b"b", b"", 0, 5, 0, 0), KV)))
 NODE_FRAMES = (
     envelope.Welcome(1, 9, 1, 2, (_MEMBER, (3, "", ""))).encode(),
-    envelope.Results(3, 0, 0, schema.encode_results(_RESULTS[0])).encode(),
+    envelope.Results(3, 0, 0, schema.encode_results(_RESULTS[:1])).encode(),
     envelope.Error(3, "not_leader", "node 2 leads", 2).encode(),
     envelope.Watched(5, 8).encode(),
     envelope.Events(5, 8, _EVENTS, True).encode(),
@@ -130,23 +196,16 @@ def _encoded(frame: envelope.Frame) -> Parts:
     return (frame.encode(),)
 
 
-def _member_request(request: MemberRequest) -> Parts:
-    operation: Sequence[Any] = member_ops.members()
-    if request.operation == member_ops.MOVE_LEADER:
-        operation = member_ops.move_leader(request.target)
-    elif request.operation == member_ops.MEMBER_CHANGE:
-        operation = member_ops.member_change(request.changes, is_forced=request.is_forced)
-    return (schema.encode_request((operation,)),)
-
-
 def _permission(parts: Parts) -> Any:
     """Checks whether a token may send a decoded frame."""
     frame = envelope.decode_client_frame(b"".join(parts))
-    requested = decode_operations(frame.request) if isinstance(frame, envelope.Request) else ()
+    requested = (
+        schema.decode_client_request(frame.request) if isinstance(frame, envelope.Request) else ()
+    )
     operations = operations_to_allow(frame, requested)
     state = empty_state().state
     state.apply(LogRecord(3, 1, 0, schema.encode_batch([schema.encode_request([_TOKEN_ADD])])))
-    refusal = state.authorizer.refusal_or_none(auth_ops.as_token(_TOKEN), operations)
+    refusal = state.authorizer.refusal_or_none(TokenHeader(_TOKEN), operations)
     state.let_go()
     return refusal
 
@@ -230,16 +289,15 @@ def targets() -> Sequence[Target]:
         Target(
             "member request",
             each(*MEMBER_REQUESTS),
-            one(member_ops.decode_member_request),
+            one(schema.decode_client_request),
             request,
-            _member_request,
+            lambda operations: (schema.encode_request(operations),),
         ),
-        # The client wraps every exception of this decoder (routing.py).
         Target(
             "results",
-            tuple((schema.encode_results(r),) for r in _RESULTS),
-            one(schema.decode_results),
-            (ValueError,),
+            each(schema.encode_results(_RESULTS), schema.encode_results(_RESULTS[:1])),
+            one(partial(schema.decode_results, _ANSWERED)),
+            (schema.MalformedResults,),
         ),
         Target("permission", each(*CLIENT_FRAMES), _permission, (Malformed, *request)),
         Target("applied entry", applied, _applied),

@@ -22,7 +22,19 @@ from metastore.engines.records import at_once
 from metastore.engines.rocksdb.store import RocksStore
 from metastore.engines.store import Store
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.schema import Flag, Op, Operation
+from metastore.transport.protocol.operations import (
+    Claim,
+    Compact,
+    ExtendedPut,
+    Flag,
+    LeaseGrant,
+    LeaseRevoke,
+    LeaseTimeToLive,
+    Operation,
+    SessionHeader,
+    SessionOpen,
+    SortOrder,
+)
 
 MEMORY_BYTES_MAX = 256 << 20  # that Python allocates for one group of entries
 REPLY_BYTES_MAX = 17 << 20
@@ -46,15 +58,15 @@ def _use(rng: random.Random, revision: int) -> Callable[[int], Operation]:
     """Returns a function that makes the nth of many small operations, which can each read much."""
     key, end = rng.choice(KEYS[:3]), rng.choice((b"", b"l"))
     plain = schema.range_(key, end, limit=rng.randrange(3))
-    flags = int(Flag.PREV_KV | Flag.IF_ABSENT)
+    flags = Flag.PREV_KV | Flag.IF_ABSENT
     uses: list[Callable[[int], Operation]] = [
         lambda _: plain,
-        lambda _: schema.filtered_range(plain, sort_order=schema.SortOrder.DESCEND),
+        lambda _: schema.filtered_range(plain, sort_order=SortOrder.DESCEND),
         lambda _: schema.range_(key, end, revision=revision),
         lambda n: schema.put(key, b"", ignore_value=True, prev_kv=n % 2 == 0),
         lambda n: plain if n else schema.delete_range(key, prev_kv=True),
-        lambda _: (Op.EXTENDED_PUT, key, b"", 0, flags, 0),
-        lambda n: schema.claim(b"k/", b"c/%d/" % n, lease=LEASE),
+        lambda _: ExtendedPut(key, b"", 0, flags, 0),
+        lambda n: Claim(b"k/", b"c/%d/" % n, b"", LEASE),
         lambda _: schema.txn([schema.compare(0, 0, key, 1, end)], [plain], [plain]),
     ]
     return rng.choice(uses)
@@ -74,12 +86,12 @@ def _requests(rng: random.Random, index: int) -> Iterator[list[Operation]]:
         yield from ([operation] for operation in (write, *uses))
     elif shape == 3:
         yield [write]
-        yield from [[(Op.SESSION, SESSION, index, 0), use(0)]] * len(uses)
+        yield from [[SessionHeader(SESSION, index, 0), use(0)]] * len(uses)
     elif shape == 4:
-        yield [write, *[(Op.LEASE_TIME_TO_LIVE, LEASE, True)] * len(uses)]
+        yield [write, *[LeaseTimeToLive(LEASE, True)] * len(uses)]
     else:
-        yield [(Op.LEASE_REVOKE, LEASE), (Op.LEASE_GRANT, LEASE, 60), write]
-        yield [(Op.COMPACT, index, False), *uses]
+        yield [LeaseRevoke(LEASE), LeaseGrant(LEASE, 60), write]
+        yield [Compact(index, False), *uses]
 
 
 def _apply_group(store: Store, entries: Sequence[LogRecord]) -> list[int]:
@@ -104,7 +116,7 @@ def _apply_group(store: Store, entries: Sequence[LogRecord]) -> list[int]:
 def play_round(seed: str, folder: Path) -> None:
     """Applies a random log to two new stores in the folder. Raises Finding."""
     rng = random.Random(seed)
-    log: list[list[list[Operation]]] = [[[(Op.LEASE_GRANT, LEASE, 60), (Op.SESSION_OPEN, SESSION)]]]
+    log: list[list[list[Operation]]] = [[[LeaseGrant(LEASE, 60), SessionOpen(SESSION)]]]
     log += [list(_requests(rng, index)) for index in range(2, ENTRIES + 1)]
     entries = [
         LogRecord(1, index, 0, schema.encode_batch(list(map(schema.encode_request, requests))))

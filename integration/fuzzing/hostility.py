@@ -23,8 +23,8 @@ from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.errors import Malformed
 from metastore.transport.peers.peer_handshake import Header, encode_header
 from metastore.transport.protocol import envelope
-from metastore.transport.protocol.member_ops import MEMBERS, decode_member_request
-from metastore.transport.protocol.schema import MalformedRequest
+from metastore.transport.protocol.member_ops import NodeOperation
+from metastore.transport.protocol.schema import MalformedRequest, decode_client_request
 
 CONNECTIONS = 8  # to each socket, kept open for a while
 HELD = 20  # raw connections that stay open without sending more
@@ -224,6 +224,9 @@ def _is_harmless(frame: bytes) -> bool:
     if not isinstance(decoded, envelope.Request):
         return True
     try:
-        return decode_member_request(decoded.request).operation == MEMBERS
+        first, *_ = decode_client_request(decoded.request)
     except MalformedRequest:
-        return len(decoded.request) <= WRITE_BYTES_MAX
+        first = None
+    if isinstance(first, NodeOperation):
+        return first.is_read
+    return len(decoded.request) <= WRITE_BYTES_MAX

@@ -117,6 +117,7 @@ _INFO = MemberInfo(
     0,
     "one",
     "http://a:5,https://a:6",
+    "",
 )
 _ANSWERS = (
     schema.encode_results(((0, 1, CLUSTER, 6, (_INFO,)),)),

@@ -19,9 +19,11 @@ from fuzzing.attacking import Attack, Plan
 from fuzzing.decoding import Finding
 from fuzzing.hostility import Context, set_curve
 
+from metastore.base.decoding import unpack
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.peers.peer_handshake import Header
 from metastore.transport.protocol import envelope, schema
+from metastore.transport.protocol.results import Code
 
 WARM_UP = 0.3  # share of the time
 GROWTH_MIB_MAX = 64.0  # of a node after its warm-up
@@ -80,8 +82,8 @@ class _Asking:
             return  # the node is not the leader at the moment
         if not isinstance(answer, envelope.Results):
             raise Finding(f"{self._target.name}: a good request was answered with {answer!r}")
-        put, found = schema.decode_results(answer.results)
-        if (put[0], found[0]) != (schema.Code.OK, schema.Code.OK) or found[2][0][1] != value:
+        put, found = unpack(answer.results)
+        if (put[0], found[0]) != (Code.OK, Code.OK) or found[2][0][1] != value:
             raise Finding(f"{self._target.name}: wrote {value!r} and read {found!r}")
 
     def _wait_for_leader(self) -> None:

@@ -1,9 +1,9 @@
-"""Every operation, action and frame, tried on a real node by each kind of caller.
+"""Every operation and frame, tried on a real node by each kind of caller.
 
 The owner may write a/, and has a lease and a session. The reader may read a/. The tenant may write
 b/. The stranger knows only the cluster's public key. etcd's auth is off. A refusal must come as an
-ERROR frame, which shows that the request has not reached the log. A new operation, action or frame
-fails this test until it has a rule here.
+ERROR frame, which shows that the request has not reached the log. A new operation or frame fails
+this test until it has a rule here.
 """
 
 from collections.abc import Iterator
@@ -11,15 +11,77 @@ from contextlib import ExitStack
 from typing import Any, NamedTuple, get_args
 
 import pytest
+from msgspec import structs
 from tenants import RawConnection, add_token
 
 from metastore.testing import LocalCluster
 from metastore.transport.encryption.curve_keys import new_keys
 from metastore.transport.protocol import envelope, member_ops, schema
-from metastore.transport.protocol.auth_ops import AuthAction, Need, as_token, as_user, auth
+from metastore.transport.protocol.auth_ops import (
+    AuthDisable,
+    AuthEnable,
+    AuthStatus,
+    CredentialsGet,
+    ListRoles,
+    ListTokens,
+    ListUsers,
+    Need,
+    PermissionCheck,
+    RoleAdd,
+    RoleDelete,
+    RoleGet,
+    RoleGrant,
+    RoleRevoke,
+    TokenAdd,
+    TokenGet,
+    TokenHeader,
+    TokenRevoke,
+    UserAdd,
+    UserChangePassword,
+    UserDelete,
+    UserGet,
+    UserGrant,
+    UserHeader,
+    UserRevoke,
+)
 from metastore.transport.protocol.envelope import ErrorCode, Kind, ReadLevel
-from metastore.transport.protocol.schema import Op, Operation, put, range_
-from metastore.transport.protocol.validation import INTERNAL_SHAPES, SHAPES
+from metastore.transport.protocol.member_ops import (
+    ChangeMembers,
+    CheckReplicas,
+    ListMembers,
+    MemberOperation,
+    MoveLeader,
+    Remove,
+)
+from metastore.transport.protocol.operations import (
+    Add,
+    AlarmChange,
+    Claim,
+    Compact,
+    DeleteRange,
+    ExtendedPut,
+    FilteredRange,
+    Hash,
+    Header,
+    InternalOperation,
+    LeaseGrant,
+    LeaseKeepAlive,
+    LeaseRevoke,
+    LeaseTimeToLive,
+    ListAlarms,
+    ListLeases,
+    Operation,
+    Put,
+    Range,
+    SessionClose,
+    SessionHeader,
+    SessionOpen,
+    SharedLeaseGrant,
+    Txn,
+    Unquarantine,
+    is_read_only,
+)
+from metastore.transport.protocol.schema import StoreOperation, put, range_
 
 KEY, LEASE, SESSION = b"a/k", 7, 9
 NOBODY: set[str] = set()
@@ -36,59 +98,57 @@ class Rule(NamedTuple):
     allowed: set[str]
 
 
-OPERATIONS: dict[int, Rule] = {
-    Op.PUT: Rule(put(KEY, b"1"), OWNER),
-    Op.DELETE_RANGE: Rule(schema.delete_range(KEY), OWNER),
-    Op.RANGE: Rule(range_(KEY), READERS),
-    Op.FILTERED_RANGE: Rule(schema.filtered_range(range_(KEY)), READERS),
-    Op.TXN: Rule(schema.txn([], [range_(KEY)], [put(KEY, b"1")]), OWNER),
-    Op.EXTENDED_PUT: Rule((Op.EXTENDED_PUT, KEY, b"1", 0, 0, 60), OWNER),
-    Op.ADD: Rule((Op.ADD, KEY, 1, 0), OWNER),
-    Op.CLAIM: Rule(schema.claim(b"a/jobs/", b"a/claims/"), OWNER),
-    Op.COMPACT: Rule((Op.COMPACT, 1, False), NOBODY),
-    Op.LEASE_GRANT: Rule((Op.LEASE_GRANT, 0, 60), WRITERS),
-    Op.SHARED_LEASE_GRANT: Rule((Op.SHARED_LEASE_GRANT, 0, 60), WRITERS),
-    Op.LEASE_REVOKE: Rule((Op.LEASE_REVOKE, LEASE), OWNER),
-    Op.LEASE_KEEP_ALIVE: Rule((Op.LEASE_KEEP_ALIVE, LEASE), OWNER),
-    Op.LEASE_TIME_TO_LIVE: Rule((Op.LEASE_TIME_TO_LIVE, LEASE, True), READERS),
-    Op.LEASES: Rule((Op.LEASES,), NOBODY),
-    Op.HASH: Rule((Op.HASH, 0), NOBODY),
-    Op.SESSION: Rule((Op.SESSION, SESSION, 1, 0), OWNER),
-    Op.SESSION_OPEN: Rule((Op.SESSION_OPEN, SESSION), OWNER),
-    Op.SESSION_CLOSE: Rule((Op.SESSION_CLOSE, SESSION), OWNER),
-    Op.ALARMS: Rule((Op.ALARMS,), USERS),
-    Op.ALARM_CHANGE: Rule((Op.ALARM_CHANGE, 1, True), NOBODY),
-    Op.UNQUARANTINE: Rule((Op.UNQUARANTINE, 1), NOBODY),
-    Op.AS: Rule(as_user("root", 1 << 40), NOBODY),
-    Op.AS_TOKEN: Rule(as_token("k" * 40), NOBODY),
-    member_ops.MEMBERS: Rule(member_ops.members(), USERS),
-    member_ops.MEMBER_CHANGE: Rule(member_ops.member_change([(4, 1)]), NOBODY),
-    member_ops.MOVE_LEADER: Rule(member_ops.move_leader(), NOBODY),
-    member_ops.CHECK_REPLICAS: Rule(member_ops.check_replicas(), NOBODY),
-}
-ACTIONS: dict[AuthAction, Rule] = {
-    AuthAction.ENABLE: Rule((b"s" * 32,), NOBODY),
-    AuthAction.DISABLE: Rule((), NOBODY),
-    AuthAction.STATUS: Rule((), NOBODY),
-    AuthAction.USER_ADD: Rule(("new", b""), NOBODY),
-    AuthAction.USER_DELETE: Rule(("owner",), NOBODY),
-    AuthAction.USER_CHANGE_PASSWORD: Rule(("owner", b""), NOBODY),
-    AuthAction.USER_GRANT: Rule(("owner", "root"), NOBODY),
-    AuthAction.USER_REVOKE: Rule(("owner", "owner"), NOBODY),
-    AuthAction.USER_GET: Rule(("owner",), OWNER),
-    AuthAction.USER_LIST: Rule((), NOBODY),
-    AuthAction.ROLE_ADD: Rule(("new",), NOBODY),
-    AuthAction.ROLE_DELETE: Rule(("owner",), NOBODY),
-    AuthAction.ROLE_GRANT: Rule(("owner", 2, b"\0", b"\0"), NOBODY),
-    AuthAction.ROLE_REVOKE: Rule(("owner", b"a/", b"a0"), NOBODY),
-    AuthAction.ROLE_GET: Rule(("owner",), OWNER),
-    AuthAction.ROLE_LIST: Rule((), NOBODY),
-    AuthAction.CREDENTIALS: Rule(("owner",), NOBODY),
-    AuthAction.CHECK: Rule((int(Need.READ), KEY, b""), READERS),
-    AuthAction.TOKEN_ADD: Rule(("owner", "k" * 40, ()), NOBODY),
-    AuthAction.TOKEN_REVOKE: Rule(("owner", 0), NOBODY),
-    AuthAction.TOKEN_LIST: Rule((), NOBODY),
-    AuthAction.TOKEN_GET: Rule(("k" * 40,), NOBODY),
+OPERATIONS: dict[type[Operation], Rule] = {
+    Put: Rule(put(KEY, b"1"), OWNER),
+    DeleteRange: Rule(schema.delete_range(KEY), OWNER),
+    Range: Rule(range_(KEY), READERS),
+    FilteredRange: Rule(schema.filtered_range(range_(KEY)), READERS),
+    Txn: Rule(schema.txn([], [range_(KEY)], [put(KEY, b"1")]), OWNER),
+    ExtendedPut: Rule(ExtendedPut(KEY, b"1", 0, 0, 60), OWNER),
+    Add: Rule(Add(KEY, 1, 0), OWNER),
+    Claim: Rule(Claim(b"a/jobs/", b"a/claims/", b"", 0), OWNER),
+    Compact: Rule(Compact(1, False), NOBODY),
+    LeaseGrant: Rule(LeaseGrant(0, 60), WRITERS),
+    SharedLeaseGrant: Rule(SharedLeaseGrant(0, 60), WRITERS),
+    LeaseRevoke: Rule(LeaseRevoke(LEASE), OWNER),
+    LeaseKeepAlive: Rule(LeaseKeepAlive(LEASE), OWNER),
+    LeaseTimeToLive: Rule(LeaseTimeToLive(LEASE, True), READERS),
+    ListLeases: Rule(ListLeases(), NOBODY),
+    Hash: Rule(Hash(0), NOBODY),
+    SessionHeader: Rule(SessionHeader(SESSION, 1, 0), OWNER),
+    SessionOpen: Rule(SessionOpen(SESSION), OWNER),
+    SessionClose: Rule(SessionClose(SESSION), OWNER),
+    ListAlarms: Rule(ListAlarms(), USERS),
+    AlarmChange: Rule(AlarmChange(1, True), NOBODY),
+    Unquarantine: Rule(Unquarantine(1), NOBODY),
+    UserHeader: Rule(UserHeader("root", 1 << 40), NOBODY),
+    TokenHeader: Rule(TokenHeader("k" * 40), NOBODY),
+    ListMembers: Rule(ListMembers(), USERS),
+    ChangeMembers: Rule(member_ops.member_change([Remove(1)]), NOBODY),
+    MoveLeader: Rule(MoveLeader(0), NOBODY),
+    CheckReplicas: Rule(CheckReplicas(), NOBODY),
+    AuthEnable: Rule(AuthEnable(b"s" * 32), NOBODY),
+    AuthDisable: Rule(AuthDisable(), NOBODY),
+    AuthStatus: Rule(AuthStatus(), NOBODY),
+    UserAdd: Rule(UserAdd("new", b""), NOBODY),
+    UserDelete: Rule(UserDelete("owner"), NOBODY),
+    UserChangePassword: Rule(UserChangePassword("owner", b""), NOBODY),
+    UserGrant: Rule(UserGrant("owner", "root"), NOBODY),
+    UserRevoke: Rule(UserRevoke("owner", "owner"), NOBODY),
+    UserGet: Rule(UserGet("owner"), OWNER),
+    ListUsers: Rule(ListUsers(), NOBODY),
+    RoleAdd: Rule(RoleAdd("new"), NOBODY),
+    RoleDelete: Rule(RoleDelete("owner"), NOBODY),
+    RoleGrant: Rule(RoleGrant("owner", 2, b"\0", b"\0"), NOBODY),
+    RoleRevoke: Rule(RoleRevoke("owner", b"a/", b"a0"), NOBODY),
+    RoleGet: Rule(RoleGet("owner"), OWNER),
+    ListRoles: Rule(ListRoles(), NOBODY),
+    CredentialsGet: Rule(CredentialsGet("owner"), NOBODY),
+    PermissionCheck: Rule(PermissionCheck(Need.READ, KEY, b""), READERS),
+    TokenAdd: Rule(TokenAdd("owner", "k" * 40, ()), NOBODY),
+    TokenRevoke: Rule(TokenRevoke("owner", 0), NOBODY),
+    ListTokens: Rule(ListTokens(), NOBODY),
+    TokenGet: Rule(TokenGet("k" * 40), NOBODY),
 }
 _GET = schema.encode_request([range_(KEY)])
 FRAMES: dict[Kind, Rule] = {
@@ -121,10 +181,10 @@ class Tenants:
         return RawConnection(self.cluster, self.keys[caller])
 
     def check(self, allowed: set[str], *operations: Operation) -> None:
-        levels = ReadLevel if schema.is_read_only(operations) else [ReadLevel.LINEARIZABLE]
+        levels = ReadLevel if is_read_only(operations) else [ReadLevel.LINEARIZABLE]
         with ExitStack() as stack:
             connections = {caller: stack.enter_context(self.connect(caller)) for caller in CALLERS}
-            created = [(Op.LEASE_GRANT, LEASE, 600), (Op.SESSION_OPEN, SESSION)]
+            created = [LeaseGrant(LEASE, 600), SessionOpen(SESSION)]
             assert connections["owner"].ask(*created, put(b"a/l", b"", lease=LEASE))[-1][0] == 0
             for caller in set(CALLERS) - allowed:
                 replies = {connections[caller].ask(*operations, level=level) for level in levels}
@@ -140,32 +200,28 @@ def tenants() -> Iterator[Tenants]:
         yield Tenants(cluster)
 
 
-def test_every_operation_action_and_frame_has_a_rule() -> None:
-    assert {*OPERATIONS, Op.AUTH} == {*SHAPES, Op.AUTH, *member_ops.MEMBER_OPERATIONS}
-    assert set(Op) <= {*OPERATIONS, Op.AUTH, *INTERNAL_SHAPES}
-    assert set(ACTIONS) == set(AuthAction)
+def test_every_operation_and_frame_has_a_rule() -> None:
+    assert set(OPERATIONS) == {*get_args(StoreOperation), *get_args(MemberOperation)}
     assert set(FRAMES) == set(Kind) - {Kind.ERROR}
     frames = {type(envelope.decode_client_frame(rule.request)) for rule in FRAMES.values()}
     assert frames == set(get_args(envelope.ClientFrame))
 
 
-@pytest.mark.parametrize("code", OPERATIONS)
-def test_an_operation_is_allowed_only_by_its_rule(tenants: Tenants, code: int) -> None:
-    operation, allowed = OPERATIONS[code]
-    is_header = code in (Op.SESSION, Op.AS, Op.AS_TOKEN)
-    assert operation[0] == code
+@pytest.mark.parametrize("kind", OPERATIONS)
+def test_an_operation_is_allowed_only_by_its_rule(tenants: Tenants, kind: type[Operation]) -> None:
+    operation, allowed = OPERATIONS[kind]
+    is_header = issubclass(kind, Header)
+    assert type(operation) is kind
     tenants.check(allowed, operation, *([range_(KEY)] if is_header else []))
 
 
-@pytest.mark.parametrize("action", ACTIONS)
-def test_an_action_is_allowed_only_by_its_rule(tenants: Tenants, action: AuthAction) -> None:
-    fields, allowed = ACTIONS[action]
-    tenants.check(allowed, auth(action, *fields))
-
-
-@pytest.mark.parametrize("code", set(INTERNAL_SHAPES) - set(SHAPES))
-def test_no_token_can_send_an_operation_of_the_leader(tenants: Tenants, code: int) -> None:
-    operation = (code, *(kind(1) for kind in INTERNAL_SHAPES[code][1:]))
+@pytest.mark.parametrize(
+    "kind", [kind for kind in get_args(InternalOperation) if kind not in OPERATIONS]
+)
+def test_no_token_can_send_an_operation_of_the_leader(
+    tenants: Tenants, kind: type[Operation]
+) -> None:
+    operation = kind(*(True if field.type is bool else 1 for field in structs.fields(kind)))
     for caller in CALLERS:
         with tenants.connect(caller) as connection:
             assert connection.ask(operation) in (ErrorCode.PERMISSION_DENIED, ErrorCode.INVALID)
@@ -177,7 +233,7 @@ def test_a_frame_is_allowed_only_by_its_rule(tenants: Tenants, rule: Rule) -> No
     for caller in CALLERS:
         with tenants.connect(caller) as connection:
             # Some allowed frames get no reply. The reply to a later read shows that none will come.
-            alarms = schema.encode_request([(Op.ALARMS,)])
+            alarms = schema.encode_request([ListAlarms()])
             connection.send(frame, envelope.Request(2, 0, alarms).encode())
             reply = connection.receive()
         is_denied = isinstance(reply, envelope.Error) and (reply.request_id, reply.code) == (

@@ -43,6 +43,8 @@ from metastore.transport.encryption.secret import create_secret_file, read_secre
 from metastore.transport.encryption.tokens import Token, format_url
 from metastore.transport.peers.peer_handshake import Header, encode_header
 from metastore.transport.protocol import envelope, member_ops, schema
+from metastore.transport.protocol.member_ops import MoveLeader
+from metastore.transport.protocol.operations import Operation
 from metastore.transport.snapshots.snapshot_frames import encode_offer
 from metastore.transport.sockets import HANDSHAKE_FAILURES
 
@@ -296,12 +298,12 @@ def test_the_node_listens_only_at_the_ports_that_these_tests_try(node: Started) 
 
 
 def test_the_client_socket_serves_only_the_reader(node: Started) -> None:
-    def request(operation: schema.Operation, is_forwarded: bool = False) -> bytes:
+    def request(operation: Operation, is_forwarded: bool = False) -> bytes:
         return envelope.Request(1, 0, schema.encode_request([operation]), is_forwarded).encode()
 
     read = request(schema.range_(b"a/hidden-key"))
     others = [request(schema.put(b"a/k", b""), is_forwarded) for is_forwarded in (False, True)]
-    others += [request(member_ops.move_leader()), envelope.BackupRequest(1).encode()]
+    others += [request(MoveLeader(0)), envelope.BackupRequest(1).encode()]
     others += [envelope.WatchRequest(1, b"c").encode(), request(member_ops.member_change([(4, 1)]))]
     for caller in ALL:
         reply = exchange(node, node.sockets.client, caller, read) or b""

@@ -11,8 +11,9 @@ from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 from metastore.transport.encryption.curve_keys import new_keys
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.auth_ops import AuthAction, auth
+from metastore.transport.protocol.auth_ops import RoleRevoke, TokenRevoke, UserGrant
 from metastore.transport.protocol.envelope import ErrorCode
+from metastore.transport.protocol.operations import Hash
 
 WAIT_S = 10
 
@@ -198,8 +199,8 @@ def test_a_change_reaches_open_connections_and_watches_before_any_later_event(
 ) -> None:
     client = client_of(cluster, add_token(operator, change, write=["w/", "x/"]), timeout_s=WAIT_S)
     taking = {
-        "revocation": auth(AuthAction.TOKEN_REVOKE, change, 0),
-        "permission": auth(AuthAction.ROLE_REVOKE, change, b"w/", b"w0"),
+        "revocation": TokenRevoke(change, 0),
+        "permission": RoleRevoke(change, b"w/", b"w0"),
     }
     with client, client.watch("w/", prefix=True) as watch, operator.watch("w/k") as of_admin:
         client.put("w/k", "before")
@@ -247,7 +248,7 @@ def test_only_a_token_of_root_may_administer_the_cluster(
         assert client.admin.leases() is not None
         with pytest.raises(PermissionDenied, match="needs the cluster secret or the role root"):
             client.admin.tokens()
-        operator.batch([auth(AuthAction.USER_GRANT, "all", "root")])
+        operator.batch([UserGrant("all", "root")])
         assert client.admin.tokens() == operator.admin.tokens()
         assert client.admin.check_replicas().is_alike
-        assert client.batch([(int(schema.Op.HASH), 0)])[0].hash
+        assert client.batch([Hash(0)])[0].hash

@@ -9,7 +9,8 @@ from replicas import at_node, details, wait_for_same_hash
 
 from metastore import Client, MetastoreError, RequestRefused, ops, version
 from metastore.cli.main import cli
-from metastore.transport.protocol.schema import Alarm, Code
+from metastore.transport.protocol.operations import Alarm
+from metastore.transport.protocol.results import Code
 
 QUOTA_BYTES = 200_000
 VALUE = b"x" * 2_000

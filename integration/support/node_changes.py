@@ -7,6 +7,8 @@ exception at its first task.
 from collections.abc import Callable
 from typing import Any
 
+from msgspec import Struct
+
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.state import State
 from metastore.node.membership.registration import Registrar
@@ -15,7 +17,10 @@ from metastore.node.runtime.loop import NodeLoop
 from metastore.node.runtime.node import Node
 from metastore.node.storage.disk import DiskWriter
 from metastore.transport.handshakes import HandshakeMonitor, ZapHandler
-from metastore.transport.protocol import schema, validation, versions
+from metastore.transport.protocol import schema, versions
+from metastore.transport.protocol.operations import Operation
+from metastore.transport.protocol.results import PutOk
+from metastore.transport.protocol.schema import StoreOperation
 from metastore.transport.snapshots.snapshot_receiver import SnapshotReceiver
 from metastore.transport.status_socket import StatusServer
 
@@ -43,23 +48,30 @@ BROKEN: dict[str, Callable[[], None]] = {
 }
 
 
-PUT_OF_NEXT_RELEASE = 31  # no operation of a client has this code
+class PutOfNextRelease(Operation, frozen=True, tag=31):
+    key: bytes
+    value: bytes
+
+    result_type = PutOk
+    cluster_version = versions.CLUSTER_VERSION_MAX + 1
+
+
+class _NextRequest(Struct, array_like=True):
+    operations: tuple[StoreOperation | PutOfNextRelease, ...]
 
 
 def _know_more() -> None:
-    """Simulates a node of the next release, which supports one more operation: the put [31, key,
-    value].
-    """
+    """Simulates a node of the next release, which supports one more operation."""
     versions.CLUSTER_VERSION_MAX += 1
-    versions.INTRODUCED_IN[PUT_OF_NEXT_RELEASE] = versions.CLUSTER_VERSION_MAX
-    validation.SHAPES[PUT_OF_NEXT_RELEASE] = (int, bytes, bytes)
+    schema._KINDS[_NextRequest] = schema._KINDS[schema._StoreRequest]  # type: ignore[index]
+    schema._StoreRequest = _NextRequest  # type: ignore[assignment, misc]
     operations = State._operations
 
     def with_one_more(state: State) -> Any:
         def put(operation: Any) -> Any:
-            return state.keys.put(schema.put(*operation[1:]))
+            return state.keys.put(schema.put(operation.key, operation.value))
 
-        return operations(state) | {PUT_OF_NEXT_RELEASE: put}
+        return operations(state) | {PutOfNextRelease: put}
 
     State._operations = with_one_more  # type: ignore[method-assign]
 

@@ -5,6 +5,7 @@ from typing import Any
 import zmq
 
 from metastore import Client
+from metastore.base.decoding import unpack
 from metastore.client.tokens import Prefixes
 from metastore.testing import LocalCluster
 from metastore.transport.encryption.curve_keys import Keys, new_keys
@@ -18,6 +19,7 @@ from metastore.transport.protocol.envelope import (
     Results,
     decode_node_or_backup_frame,
 )
+from metastore.transport.protocol.operations import Operation
 from metastore.transport.request_client import Reply
 
 REPLY_MS = 10_000
@@ -68,11 +70,11 @@ class RawConnection:
         self._frames = self._frames or self._socket.recv_multipart()
         return decode_node_or_backup_frame(self._frames.pop(0))
 
-    def ask(self, *operations: schema.Operation, level: int = 0, forward: bool = False) -> Any:
+    def ask(self, *operations: Operation, level: int = 0, forward: bool = False) -> Any:
         """Returns the results, or the code of the error as text."""
         self.send(Request(1, ReadLevel(level), schema.encode_request(operations), forward).encode())
         reply = self.receive()
         if isinstance(reply, Error):
             return reply.code
         assert isinstance(reply, Results)
-        return schema.decode_results(reply.results)
+        return unpack(reply.results)

@@ -14,7 +14,6 @@ from typing import Any, Final, NamedTuple
 
 from msgspec import Struct
 
-from metastore.base import decoding
 from metastore.engines.store import Store
 from metastore.node.access import strangers
 from metastore.node.logs import Logger
@@ -25,7 +24,7 @@ from metastore.node.replies import FORWARDED, Replies
 from metastore.transport.client_socket import OWN_GATEWAY, ClientMessage
 from metastore.transport.limits import REQUESTS_IN_FLIGHT_MAX
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.auth_ops import UNKNOWN_TOKEN, AuthAction, Need, as_token, auth
+from metastore.transport.protocol.auth_ops import UNKNOWN_TOKEN, Need, PermissionCheck, TokenHeader
 from metastore.transport.protocol.envelope import (
     Cancel,
     ClientFrame,
@@ -38,17 +37,13 @@ from metastore.transport.protocol.envelope import (
     Request,
     WatchRequest,
 )
-from metastore.transport.protocol.member_ops import (
-    MEMBER_OPERATIONS,
-    MEMBERS,
-    decode_member_request,
-)
-from metastore.transport.protocol.schema import MalformedRequest, Operation
-from metastore.transport.protocol.validation import check_operations
+from metastore.transport.protocol.member_ops import NodeOperation
+from metastore.transport.protocol.operations import Operation
+from metastore.transport.protocol.schema import MalformedRequest
 
 HELD_BYTES_MAX: Final = 16 << 20
 FRAME_BYTES: Final = 1 << 10  # the memory of a frame without its request or keys, generously
-_AS_ROOT = (auth(AuthAction.CHECK, int(Need.ADMIN), b"", b""),)
+_AS_ROOT = (PermissionCheck(Need.ADMIN, b"", b""),)
 IDLE_MS_MAX: Final = 60_000  # a connection without frames for this long is no longer counted
 IDLE_CHECKS_MIN: Final = 256  # minimum number of connections that one tick checks for idleness
 REFUSED_MAX: Final = 256  # users with their own counters; the rest count as OTHERS
@@ -144,22 +139,9 @@ class TokenRequest(NamedTuple):
     operations: Sequence[Operation]
 
 
-def decode_operations(request: bytes) -> Sequence[Operation]:
-    """Returns the operations for the store, or one operation on the members. Raises
-    MalformedRequest."""
-    try:
-        return schema.decode_request(request)
-    except MalformedRequest:
-        match decoding.unpack(request, MalformedRequest):
-            case [[int(code), *fields]] if code in MEMBER_OPERATIONS:
-                decode_member_request(request)
-                return ((code, *fields),)
-        raise
-
-
-def _reading(key: bytes, range_end: bytes) -> Sequence[schema.Operation]:
+def _reading(key: bytes, range_end: bytes) -> Sequence[Operation]:
     """Returns the operations that stand for a watch of these keys."""
-    return (auth(AuthAction.CHECK, int(Need.READ), key, range_end),)
+    return (PermissionCheck(Need.READ, key, range_end),)
 
 
 class _Connection(Struct):
@@ -254,7 +236,9 @@ class RequestAdmission:
         if is_confirmed is None and identity in self.held.identities:
             denial = "an earlier request waits"  # the frames of a connection must stay in order
         elif self._store.user_of_token(key) is not None:
-            operations = decode_operations(frame.request) if isinstance(frame, Request) else ()
+            operations = (
+                schema.decode_client_request(frame.request) if isinstance(frame, Request) else ()
+            )
             if not (denial := self._denial(key, operations_to_allow(frame, operations))):
                 return _with_header(key, frame, operations)
         # The other node has accepted a forwarded key, which can be that of the next secret.
@@ -272,8 +256,8 @@ class RequestAdmission:
         return admitted
 
     def _denial(self, key: str, operations: Sequence[Operation]) -> str:
-        refusal = self._store.refusal_or_none(as_token(key), operations)
-        return "" if refusal is None else str(refusal[1])
+        refusal = self._store.refusal_or_none(TokenHeader(key), operations)
+        return "" if refusal is None else refusal.message
 
     def why_not_watch(self, identity: bytes, key: bytes, range_end: bytes) -> str:
         """Returns why an existing watch is no longer allowed, or "" if it is still allowed."""
@@ -318,9 +302,6 @@ class RequestAdmission:
 def operations_to_allow(frame: ClientFrame, operations: Sequence[Operation]) -> Sequence[Operation]:
     """Returns the operations that a token must be allowed, in order to send this frame."""
     if isinstance(frame, Request):
-        code = operations[0][0]
-        if code in MEMBER_OPERATIONS:
-            return () if code == MEMBERS else _AS_ROOT
         return operations
     if isinstance(frame, WatchRequest):
         return _reading(frame.key, frame.range_end)
@@ -332,10 +313,10 @@ def _with_header(
     key: str, frame: ClientFrame, operations: Sequence[Operation]
 ) -> ClientFrame | TokenRequest:
     """Adds the header of the token to a request for the store. Raises MalformedRequest."""
-    if not isinstance(frame, Request) or operations[0][0] in MEMBER_OPERATIONS:
+    if not isinstance(frame, Request) or isinstance(operations[0], NodeOperation):
         return frame
-    operations = (as_token(key), *operations)
-    check_operations(operations)  # every replica must be able to decode them with the header
+    operations = (TokenHeader(key), *operations)
+    schema.check_request(operations)  # every replica must be able to decode them with the header
     request = schema.encode_request(operations)
     return TokenRequest(
         frame.request_id, frame.read_level, request, frame.may_be_forwarded, operations

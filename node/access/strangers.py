@@ -8,6 +8,7 @@ A member proves itself by the random id of its data directory. So the node shows
 stranger. Only between `member add` and the first start can anybody claim a member, as in etcd.
 """
 
+from msgspec import structs
 from msgspec.structs import replace
 
 from metastore.node.member_record import Membership
@@ -15,9 +16,10 @@ from metastore.node.membership.enrollment import id_for
 from metastore.transport.protocol import member_ops, schema
 from metastore.transport.protocol.envelope import ClientFrame, Hello, Request
 from metastore.transport.protocol.member_ops import (
-    Change,
+    ChangeMembers,
     Enrollment,
     JoinRequest,
+    MemberChange,
     Probe,
     addresses_in,
 )
@@ -47,9 +49,10 @@ def admitted_or_refusal(frame: ClientFrame, membership: Membership) -> ClientFra
     if not isinstance(frame, Request):
         return ONLY_THE_GATEWAY
     try:
-        changes = member_ops.decode_member_request(frame.request).changes
+        operation, *_ = schema.decode_client_request(frame.request)
     except schema.MalformedRequest:
         return ONLY_THE_GATEWAY
+    changes = operation.changes if isinstance(operation, ChangeMembers) else ()
     if len(changes) == 1 and isinstance(changes[0], Probe):  # the answer names no directory
         return frame
     if len(changes) != 1 or not isinstance(changes[0], Enrollment | JoinRequest):
@@ -63,7 +66,7 @@ def admitted_or_refusal(frame: ClientFrame, membership: Membership) -> ClientFra
 
 def _registration_or_none(
     change: Enrollment | JoinRequest, membership: Membership
-) -> Change | None:
+) -> MemberChange | None:
     node_id, addresses, directory_id = change.node_id, addresses_in(change), change.directory_id
     if not membership.index:
         return change  # a bootstrap uses the addresses in the settings
@@ -80,7 +83,7 @@ def _registration_or_none(
         # As in etcd, only `member update` moves a member. A sole one registers with itself.
         kept = addresses if len(membership.members) == 1 else member.addresses
         peer, client, status, snapshot = kept
-        return change._replace(peer=peer, client=client, status=status, snapshot=snapshot)
+        return structs.replace(change, peer=peer, client=client, status=status, snapshot=snapshot)
     # A restored member is active, but has no directory until it registers.
     is_restored = isinstance(change, JoinRequest) and not member.directory_id
     is_free = is_restored or node_id not in membership.active_ids

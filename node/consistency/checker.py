@@ -1,10 +1,10 @@
 """Starts comparisons of the replicas, and handles the results.
 
-This module runs on the loop. The leader proposes a CHECK through the log, so each replica computes
-the digest of its state as of the same entry. Each node then sends its digest to the leader. This
-message may be lost, so a replica without an answer is not judged. The leader also proposes the
-results through the log, again and again until the state contains them. The leader treats itself
-like any other replica.
+This module runs on the loop. The leader proposes a ComputeDigest through the log, so each replica
+computes the digest of its state as of the same entry. Each node then sends its digest to the
+leader. This message may be lost, so a replica without an answer is not judged. The leader also
+proposes the results through the log, again and again until the state contains them. The leader
+treats itself like any other replica.
 """
 
 from collections.abc import Callable, Collection
@@ -27,7 +27,14 @@ from metastore.node.services.leader_tasks import LeaderProposals
 from metastore.node.settings.schema import Settings
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ErrorCode
-from metastore.transport.protocol.schema import Alarm, Code, Op, Operation
+from metastore.transport.protocol.member_ops import ReplicasOk
+from metastore.transport.protocol.operations import (
+    Alarm,
+    ComputeDigest,
+    LeaderAlarm,
+    Operation,
+    QuarantineChange,
+)
 
 TIMEOUT_MS = 60_000  # for the answers of the replicas; longer if this node's own digest takes long
 OWN_DURATIONS = 3  # multiple of the own digest's duration that is added to TIMEOUT_MS
@@ -71,7 +78,7 @@ class ConsistencyChecker:
         self._computes_digests = False
         self._tick = 0
         self._last_digest_tick = 0
-        self._proposed_tick = 0  # tick of the last CHECK that this node proposed
+        self._proposed_tick = 0  # tick of the last ComputeDigest that this node proposed
         self._comparison: ReplicaComparison | None = None  # the newest one; only on the leader
         self._is_settled = True  # whether this comparison needs no more answers
         self._was_skipped = False  # whether a replica that has started may never answer it
@@ -151,7 +158,7 @@ class ConsistencyChecker:
         self._counts["digests"] += 1
         applied = digest.applied
         if applied.term != self._core.term:
-            return  # an earlier leader proposed this CHECK
+            return  # an earlier leader proposed this ComputeDigest
         self._last_digest_tick = self._tick
         value = with_members(digest)
         if value == UNREADABLE:
@@ -175,7 +182,7 @@ class ConsistencyChecker:
         if isinstance(message, CaughtUp):
             self._is_requested |= message.wants_check
             if comparison is not None and not comparison.has_all([sender]):
-                # The sender may have skipped this CHECK, so clients get a new comparison.
+                # The sender may have skipped this ComputeDigest, so clients get a new comparison.
                 self._next_waiters += self._waiters
                 self._waiters, self._was_skipped = [], True
             return
@@ -204,7 +211,7 @@ class ConsistencyChecker:
         return 0 < self._interval_ticks <= elapsed_ticks
 
     def _begin(self) -> None:
-        if not self._proposals.propose([(int(Op.CHECK),)]):
+        if not self._proposals.propose([ComputeDigest()]):
             return
         core = self._core
         replicas, voters = replicas_of(self._members.membership)
@@ -265,14 +272,12 @@ class ConsistencyChecker:
         if Alarm.CORRUPT in self._store.alarms:
             self._must_raise_alarm = False
         operations: list[Operation] = [
-            (int(Op.QUARANTINE), node_id, directory_id, True)
+            QuarantineChange(node_id, directory_id, True)
             for node_id, directory_id in self._to_quarantine.items()
         ]
-        operations += [
-            (int(Op.QUARANTINE), *replica, False) for replica in self._outdated(quarantined)
-        ]
+        operations += [QuarantineChange(*replica, False) for replica in self._outdated(quarantined)]
         if self._must_raise_alarm:
-            operations.append((int(Op.ALARM), int(Alarm.CORRUPT), True))
+            operations.append(LeaderAlarm(Alarm.CORRUPT, True))
         if operations:
             self._proposals.propose(operations)
 
@@ -290,4 +295,4 @@ class ConsistencyChecker:
 
 def _reply(leader_id: int, comparison: ReplicaComparison) -> bytes:
     rows = comparison.rows()
-    return schema.encode_results([(int(Code.OK), leader_id, comparison.index, rows)])
+    return schema.encode_results([ReplicasOk(leader_id, comparison.index, tuple(rows))])

@@ -38,8 +38,8 @@ class ReplicaDigest(Struct, frozen=True):
 
 
 class ReplicaComparison:
-    """Compares the states as of one log entry, the CHECK at (`index`, `term`). `replicas` contains
-    the data directory of each member. `voters` contains the ids of the voters."""
+    """Compares the states as of one log entry, the ComputeDigest at (`index`, `term`). `replicas`
+    contains the data directory of each member. `voters` contains the ids of the voters."""
 
     def __init__(
         self, index: int, term: int, replicas: Mapping[int, int], voters: Collection[int]

@@ -13,8 +13,8 @@ from metastore.node.raft.node import RaftCore
 from metastore.node.replies import Replies, Waiter
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ErrorCode
-from metastore.transport.protocol.member_ops import NO_SUCH_MEMBER
-from metastore.transport.protocol.schema import Code
+from metastore.transport.protocol.member_ops import NO_SUCH_MEMBER, MoveOk
+from metastore.transport.protocol.results import Code
 
 TRANSFER_TIMEOUTS = 2  # in election timeouts; the core cancels a transfer after one
 
@@ -103,7 +103,7 @@ class LeadershipTransfer:
 
 
 def moved_reply(leader_id: int) -> bytes:
-    return schema.encode_results([(int(Code.OK), leader_id)])
+    return schema.encode_results([MoveOk(leader_id)])
 
 
 def check_successor(node_id: int, membership: Membership, alive: Collection[int]) -> None:

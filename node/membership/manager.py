@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Protocol
 
-from msgspec import Struct
+from msgspec import Struct, structs
 
 from metastore.node import logs
 from metastore.node.member_record import Membership, decode_change
@@ -32,22 +32,19 @@ from metastore.node.settings.values import MEMBERS_MAX
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.member_ops import (
-    CHECK_REPLICAS,
-    MEMBERS,
-    MOVE_LEADER,
     OTHER_BOOTSTRAP,
-    ChangeById,
-    ChangeKind,
+    ChangeMembers,
     Enrollment,
+    EnrollmentOk,
     JoinRequest,
     MemberChange,
-    MemberRequest,
+    MembersOk,
+    MoveLeader,
     Probe,
     ProbeAnswer,
-    decode_member_request,
+    ProbeOk,
+    Promote,
 )
-from metastore.transport.protocol.schema import Code
-from metastore.transport.protocol.validation import MalformedRequest
 
 GONE_TIMEOUTS = 3  # election timeouts of silence, after which an empty node may replace a member
 BUSY = "another change of the members is under way, or this leader has only just been elected"
@@ -134,10 +131,11 @@ class MembershipManager:
         return self._node_id in self.membership.removed and self._farewell_ticks <= 0
 
     def list_reply(self) -> bytes:
-        """Returns the encoded results of MEMBERS. Every completed change has the same results."""
+        """Returns the encoded results of ListMembers. Every completed change has the same
+        results."""
         infos = self.membership.infos()
         return schema.encode_results(
-            [(int(Code.OK), self._core.leader_id, self.cluster_id, self.membership.index, infos)]
+            [MembersOk(self._core.leader_id, self.cluster_id, self.membership.index, tuple(infos))]
         )
 
     def successor_or_none(self, leaves: Collection[int] = ()) -> int | None:
@@ -181,40 +179,37 @@ class MembershipManager:
 
     # Requests
 
-    def request(self, waiter: Waiter, data: bytes) -> None:
-        """Handles a MEMBER_CHANGE or MOVE_LEADER. The client gets an answer or a refusal, possibly
+    def request(self, waiter: Waiter, operation: ChangeMembers | MoveLeader) -> None:
+        """Handles ChangeMembers or MoveLeader. The client gets an answer or a refusal, possibly
         later."""
         try:
-            self._carry_out(waiter, decode_member_request(data))
-        except MalformedRequest as error:
-            self._replies.refuse([waiter], ErrorCode.INVALID, str(error))
+            self._carry_out(waiter, operation)
         except ChangeDenied as refusal:
             if refusal.is_temporary and self._is_new_leader:
                 self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, TOO_EARLY)
             else:
                 self._replies.answer([waiter], [refusal.encode()])
 
-    def _carry_out(self, waiter: Waiter, request: MemberRequest) -> None:
-        if request.operation in (MEMBERS, CHECK_REPLICAS):  # in an unusual encoding
-            self._replies.refuse([waiter], ErrorCode.INVALID, "this changes no members")
-        elif request.changes and isinstance(request.changes[0], Enrollment):
-            self._enroll(waiter, request.changes[0])
-        elif request.changes and isinstance(request.changes[0], Probe):
-            result = (int(Code.OK), self._answer_probe(request.changes[0]))
+    def _carry_out(self, waiter: Waiter, operation: ChangeMembers | MoveLeader) -> None:
+        changes = operation.changes if isinstance(operation, ChangeMembers) else ()
+        if changes and isinstance(changes[0], Enrollment):
+            self._enroll(waiter, changes[0])
+        elif changes and isinstance(changes[0], Probe):
+            result = ProbeOk(self._answer_probe(changes[0]))
             self._replies.answer([waiter], [schema.encode_results([result])])
         elif self._core.role is not RaftRole.LEADER:
-            self._note_joins(request.changes)
+            self._note_joins(changes)
             self._replies.refuse_not_leader([waiter])
-        elif request.operation == MOVE_LEADER and request.target == self._node_id:
+        elif operation == MoveLeader(self._node_id):
             self._replies.answer([waiter], [moved_reply(self._node_id)])
         elif self._is_busy:
             self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, BUSY)
-        elif request.operation == MOVE_LEADER:
-            self._move(waiter, request.target)
-        elif len(request.changes) == 1 and isinstance(request.changes[0], JoinRequest):
-            self._register(waiter, request.changes[0])
+        elif isinstance(operation, MoveLeader):
+            self._move(waiter, operation.node_id)
+        elif len(changes) == 1 and isinstance(changes[0], JoinRequest):
+            self._register(waiter, changes[0])
         else:
-            self._change(waiter, request.changes, is_forced=request.is_forced)
+            self._change(waiter, changes, is_forced=operation.is_forced)
 
     @property
     def _is_new_leader(self) -> bool:
@@ -252,7 +247,7 @@ class MembershipManager:
                 self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, IS_ORIGINAL)
                 return
             if join.peer == self._own_peer:  # this node may have drawn a new seal since it asked
-                join = join._replace(bootstrap=None)
+                join = structs.replace(join, bootstrap=None)
         self._change(waiter, [join], is_forced=False)
 
     def _enroll(self, waiter: Waiter, applicant: Enrollment) -> None:
@@ -260,7 +255,7 @@ class MembershipManager:
         membership, directory_id = self.membership, applicant.directory_id
         directories = [(member.node_id, member.directory_id) for member in membership.members]
         if any(known == directory_id for _, known in directories):
-            result = (int(Code.OK), membership.bootstrap, directories)
+            result = EnrollmentOk(membership.bootstrap, tuple(directories))
             self._replies.answer([waiter], [schema.encode_results([result])])
         elif not membership.index:
             self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, self._on_applicant(applicant))
@@ -271,7 +266,7 @@ class MembershipManager:
         elif reason := self._why_not_admit():
             self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, reason)
         else:
-            self._maybe_reserve(applicant._replace(node_id=id_for(applicant, membership)))
+            self._maybe_reserve(structs.replace(applicant, node_id=id_for(applicant, membership)))
             self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, ENROLLING)
 
     def _maybe_reserve(self, applicant: Enrollment) -> None:
@@ -346,7 +341,7 @@ class MembershipManager:
     def _maybe_start_change(self) -> None:
         for node_id in self._promotion.joining(self.membership):
             with suppress(ChangeDenied):
-                if planned := self._plan([ChangeById(ChangeKind.PROMOTE, node_id)]):
+                if planned := self._plan([Promote(node_id)]):
                     return self._propose(planned, ())
         self._maybe_transfer()
 

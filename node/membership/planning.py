@@ -25,17 +25,17 @@ from metastore.transport.protocol.member_ops import (
     REMOVED,
     WOULD_LOSE_QUORUM,
     Announcement,
-    ChangeById,
-    ChangeKind,
     Enrollment,
     JoinRequest,
     MemberChange,
     MemberUpdate,
+    Promote,
+    Remove,
     Role,
     addresses_in,
 )
-from metastore.transport.protocol.schema import Code
-from metastore.transport.protocol.versions import FIRST_VERSION
+from metastore.transport.protocol.operations import FIRST_VERSION
+from metastore.transport.protocol.results import Code, Failure
 
 
 class ChangePlan(Struct, frozen=True):
@@ -62,7 +62,7 @@ class ChangeDenied(Exception):
 
     def encode(self) -> bytes:
         """Returns the results of the request."""
-        return schema.encode_results([(int(self.code), self.message)])
+        return schema.encode_results([Failure(self.code, self.message)])
 
 
 def invalid_change(problem: str) -> ChangeDenied:
@@ -155,7 +155,7 @@ def plan(
     """Plans all `changes` as one change, or raises ChangeDenied. Returns None if they are
     already in effect.
 
-    member_ops.py decodes the `changes`. The current configuration must not be joint. `own_id` is
+    schema.py decodes the `changes`. The current configuration must not be joint. `own_id` is
     the id of this leader. `alive` contains the members that sent a message within an election
     timeout, and `gone` those that have been silent for so long that another directory may take
     their place. `is_forced` allows changes that are risky while members are down. A change after
@@ -163,7 +163,7 @@ def plan(
     draft = Draft(membership, is_caught_up, gone)
     _check_ids(changes)
     for change in changes:
-        _RULES[change.kind](draft, change)
+        _RULES[type(change)](draft, change)
     check_places(draft)
     check_voters(draft, set(alive) | {own_id}, is_forced=is_forced)
     return draft.finish(draw_seal)
@@ -317,7 +317,7 @@ def _check_bootstrap(membership: Membership, node_id: int, bootstrap: BootstrapI
         )
 
 
-def _promote(draft: Draft, change: ChangeById) -> None:
+def _promote(draft: Draft, change: Promote) -> None:
     node_id = change.node_id
     member = draft.member(node_id)
     if node_id in draft.voters:
@@ -338,7 +338,7 @@ def _promote(draft: Draft, change: ChangeById) -> None:
         draft.put[node_id] = replace(member, role=Role.VOTER.value)
 
 
-def _remove(draft: Draft, change: ChangeById) -> None:
+def _remove(draft: Draft, change: Remove) -> None:
     node_id = change.node_id
     if node_id in draft.membership.removed:
         return
@@ -360,13 +360,13 @@ def _update(draft: Draft, change: MemberUpdate) -> None:
         draft.put[change.node_id] = changed
 
 
-_RULES: dict[int, Callable[..., None]] = {
-    ChangeKind.ADD: _add,
-    ChangeKind.ENROLL: _enroll,
-    ChangeKind.JOIN: _join,
-    ChangeKind.PROMOTE: _promote,
-    ChangeKind.REMOVE: _remove,
-    ChangeKind.UPDATE: _update,
+_RULES: dict[type[MemberChange], Callable[..., None]] = {
+    Announcement: _add,
+    Enrollment: _enroll,
+    JoinRequest: _join,
+    Promote: _promote,
+    Remove: _remove,
+    MemberUpdate: _update,
 }
 
 

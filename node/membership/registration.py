@@ -19,12 +19,11 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum, auto
 from itertools import islice
-from typing import Annotated, TypeAlias
+from typing import TypeAlias
 
 import zmq
-from msgspec import Meta, Struct
+from msgspec import Struct
 
-from metastore.base.decoding import decode
 from metastore.node import logs
 from metastore.node.member_record import MemberRecord
 from metastore.node.membership.enrollment import Enrolled, list_digest, place_or_none
@@ -48,25 +47,25 @@ from metastore.transport.protocol.member_ops import (
     OTHER_BOOTSTRAP,
     RECOVERED_AT,
     REMOVED,
-    ChangeKind,
     Enrollment,
+    EnrollmentOk,
     JoinRequest,
     MemberChange,
     MemberInfo,
+    MembersOk,
     Probe,
     ProbeAnswer,
+    ProbeOk,
+    Role,
     member_change,
 )
+from metastore.transport.protocol.operations import Success
+from metastore.transport.protocol.results import Code, Failure
 from metastore.transport.request_client import HandshakeEvent, RequestClient, connect_to_node
 from metastore.transport.sockets import Context
 
 _PREFIX = "metastore: "
 TEXT_CHARACTERS_MAX = 1000  # limit for texts from other nodes, in the log and in errors
-# The results of member_ops.py
-_Error: TypeAlias = tuple[int, str]
-_Members: TypeAlias = tuple[int, int, int, int, tuple[MemberInfo, ...]]
-_NodeId: TypeAlias = Annotated[int, Meta(ge=1)]
-_Places: TypeAlias = tuple[int, BootstrapId, list[tuple[_NodeId, int]]]
 
 
 class Registered(Struct, frozen=True):
@@ -99,52 +98,58 @@ class RegistrationRequest:
     def encode(self, bootstrap: BootstrapId | None) -> bytes:
         """Returns the request. `bootstrap` identifies the store of the node, if it has one."""
         own = self.own
-        sender = (own.node_id, own.role, *own.addresses, own.directory_id)
+        sender = (own.node_id, Role(own.role), *own.addresses, own.directory_id)
         change: MemberChange
         if self._listed is None:
             shown = (own.name, own.client_urls, own.peer_urls)
-            change = JoinRequest(ChangeKind.JOIN, *sender, *shown, own.version_max, bootstrap)
+            change = JoinRequest(*sender, *shown, own.version_max, bootstrap)
         else:
-            change = Enrollment(ChangeKind.ENROLL, *sender, self.place, list_digest(self._listed))
+            change = Enrollment(*sender, self.place, list_digest(self._listed))
         return schema.encode_request([member_change([change])])
 
     def understand(self, data: bytes) -> Registered | Enrolled | Exception | str:
         """Returns the success, the error for which the node must stop, or the reason why it must
         ask again."""
         answer = decode_answer_or_none(data)
-        if isinstance(answer, tuple):
-            is_temporary = self.is_enrollment and not _is_final_for_applicant(*answer)
-            error = None if is_temporary else final_error_or_none(*answer, self.own.node_id)
-            return error or shortened(answer[1].removeprefix(_PREFIX))
+        if isinstance(answer, Failure):
+            is_temporary = self.is_enrollment and not _is_final_for_applicant(answer)
+            error = (
+                None
+                if is_temporary
+                else final_error_or_none(answer.code, answer.message, self.own.node_id)
+            )
+            return error or shortened(answer.message.removeprefix(_PREFIX))
         success = answer if self._listed is None else self._place_or_none(self._listed, data)
         return success or "its response could not be decoded"
 
     def _place_or_none(self, listed: Sequence[MemberRecord], data: bytes) -> Enrolled | None:
-        try:
-            ((_, bootstrap, directories),) = decode(tuple[_Places], data)
-        except ValueError:
+        found = _result_or_none(EnrollmentOk, data)
+        if not isinstance(found, EnrollmentOk):
             return None
-        if any(node_id > NODE_ID_MAX for node_id, _ in directories):  # too high a bound for msgspec
+        if any(node_id > NODE_ID_MAX for node_id, _ in found.directories):  # too high for msgspec
             return None
-        return place_or_none(listed, self.own.directory_id, bootstrap, dict(directories))
+        bootstrap = BootstrapId(*found.bootstrap)
+        return place_or_none(listed, self.own.directory_id, bootstrap, dict(found.directories))
 
 
-def _is_final_for_applicant(code: int, message: str) -> bool:
+def _is_final_for_applicant(failure: Failure) -> bool:
     """Other refusals depend on which members run, so they can end without a new start."""
-    return code == schema.Code.INVALID_ARGUMENT or message.startswith(REMOVED)
+    return failure.code == Code.INVALID_ARGUMENT or failure.message.startswith(REMOVED)
 
 
-def decode_answer_or_none(data: bytes) -> Registered | tuple[int, str] | None:
-    """Returns Registered or the error as (code, message). Returns None if `data` is no answer to a
-    registration."""
-    with suppress(ValueError):
-        ((code, message),) = decode(tuple[_Error], data)
-        return None if code == schema.Code.OK else (code, message)
-    with suppress(ValueError):
-        ((code, leader_id, _, index, members),) = decode(tuple[_Members], data)
-        if code == schema.Code.OK:
-            return Registered(members, leader_id, index)
-    return None
+def decode_answer_or_none(data: bytes) -> Registered | Failure | None:
+    """Returns None if `data` is no answer to a registration."""
+    found = _result_or_none(MembersOk, data)
+    if isinstance(found, MembersOk):
+        return Registered(found.members, found.leader_id, found.index)
+    return found
+
+
+def _result_or_none(kind: type[Success], data: bytes) -> Success | Failure | None:
+    try:
+        return schema.decode_only_result(kind, data)
+    except schema.MalformedResults:
+        return None
 
 
 def encode_probe(probe: Probe) -> bytes:
@@ -152,11 +157,8 @@ def encode_probe(probe: Probe) -> bytes:
 
 
 def decode_probe_answer_or_none(data: bytes) -> ProbeAnswer | None:
-    try:
-        ((_, answer),) = decode(tuple[tuple[int, ProbeAnswer]], data)
-    except ValueError:
-        return None
-    return answer
+    found = _result_or_none(ProbeOk, data)
+    return found.answer if isinstance(found, ProbeOk) else None
 
 
 def final_error_or_none(code: int, message: str, node_id: int) -> Exception | None:
@@ -174,7 +176,7 @@ def final_error_or_none(code: int, message: str, node_id: int) -> Exception | No
         return LostData(text)
     if message.startswith(OTHER_BOOTSTRAP):
         return OtherBootstrap(text)
-    return None if code == schema.Code.RESOURCE_EXHAUSTED else JoinRefused(text)
+    return None if code == Code.RESOURCE_EXHAUSTED else JoinRefused(text)
 
 
 def shortened(text: str) -> str:

@@ -26,13 +26,7 @@ from metastore.node.storage.identity import CopiedDirectory, Identity, JoinRefus
 from metastore.transport.addresses import address_for_client
 from metastore.transport.peers.peer_handshake import NO_BOOTSTRAP, BootstrapId
 from metastore.transport.protocol.envelope import HistoryId
-from metastore.transport.protocol.member_ops import (
-    ChangeKind,
-    MemberState,
-    Probe,
-    ProbeAnswer,
-    Relation,
-)
+from metastore.transport.protocol.member_ops import MemberState, Probe, ProbeAnswer, Relation
 
 PROBE_PAUSE_MS = 500  # between two rounds of probes
 LAST_MESSAGES_MS = 3_000  # for which messages of a process can still arrive after its end
@@ -148,7 +142,6 @@ class SplitGuard:
             return
         self._probed_ms, self._next_probe_ms = self._uptime_ms, None
         probe = Probe(
-            ChangeKind.PROBE,
             self._settings.node_id,
             self._identity.directory_id,
             self._identity.incarnation,

@@ -20,7 +20,7 @@ from metastore.node.raft.model import NO_NODE, ProposalDropped, RaftRole
 from metastore.node.raft.node import RaftCore
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.disk import Disk, SyncLatencies
-from metastore.transport.protocol.schema import Alarm
+from metastore.transport.protocol.operations import Alarm
 
 PERIOD_S = 60.0
 # Without a leader, each voter starts an election at least once in two election timeouts, and then

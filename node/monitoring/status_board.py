@@ -20,6 +20,7 @@ from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import Identity
 from metastore.transport.protocol import versions
 from metastore.transport.protocol.member_ops import MemberInfo
+from metastore.transport.protocol.operations import FIRST_VERSION
 from metastore.transport.status_socket import UnknownMethod
 
 FRESH_S = 0.15  # older details are replaced before they are sent
@@ -31,7 +32,7 @@ _LISTS = ("bootstrap", "alive", "silent", "progress", "secrets", "quarantined", 
 # The details until the loop runs. runtime/status.py describes the fields.
 STARTING: Mapping[str, Any] = {
     "waits_for": "the end of its start",
-    "cluster_version": versions.FIRST_VERSION,
+    "cluster_version": FIRST_VERSION,
     "configuration": {"voters": [], "voters_outgoing": [], "learners": []},
     "leaderless_s": 0.0,
     "log": dict.fromkeys(_POSITIONS, 0),

@@ -3,11 +3,12 @@
 Every piece has a kind and fields. The listing stops at the first piece that cannot be read.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+import re
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, astuple
 
 from metastore.engines.contract import LogRecord, RecoveredLog, SnapshotMeta
 from metastore.engines.records import KeyValue
@@ -22,13 +23,54 @@ from metastore.node.member_record import (
 from metastore.node.offline.contents import Contents, Progress, StoredState
 from metastore.node.offline.directory import held, identity_of, open_contents
 from metastore.node.raft.model import ChangeType, ConfigurationChange, EntryType
-from metastore.transport.protocol.auth_ops import AuthAction, Need, Permission
-from metastore.transport.protocol.schema import (
+from metastore.transport.protocol.auth_ops import (
+    AuthChange,
+    AuthRead,
+    Need,
+    Permission,
+    PermissionCheck,
+    RoleGrant,
+    RoleRevoke,
+    TokenAdd,
+    TokenHeader,
+    TokenRevoke,
+    UserHeader,
+)
+from metastore.transport.protocol.operations import (
+    Add,
     Alarm,
+    AlarmChange,
+    Claim,
+    Compact,
+    Compare,
     CompareResult,
     CompareTarget,
+    ComputeDigest,
+    DeleteRange,
+    ExtendedPut,
     Flag,
-    Op,
+    Hash,
+    LeaseCheckpoint,
+    LeaseExpire,
+    LeaseGrant,
+    LeaseKeepAlive,
+    LeaseResume,
+    LeaseRevoke,
+    LeaseStamp,
+    LeaseTimeToLive,
+    NewHistory,
+    Operation,
+    Put,
+    QuarantineChange,
+    Range,
+    SessionClose,
+    SessionHeader,
+    SessionOpen,
+    Stamp,
+    Txn,
+    Unquarantine,
+)
+from metastore.transport.protocol.schema import (
     decode_batch,
     decode_internal_or_none,
     decode_request,
@@ -254,13 +296,6 @@ def _edits(context: bytes) -> str:
     return "".join(words)
 
 
-def in_words(operation: Sequence[Any]) -> str:
-    """Describes an operation of schema.py."""
-    code, *fields = operation
-    describe = _WORDS.get(code)
-    return f"operation {code}" if describe is None else describe(*fields)
-
-
 def shown(data: bytes) -> str:
     """Returns the bytes as text if they are text, else as a bytes literal. Long values are
     truncated."""
@@ -280,113 +315,147 @@ def keys_shown(key: bytes, range_end: bytes) -> str:
     return f"{shown(key)} to {shown(range_end)}"
 
 
-def _put(key: bytes, value: bytes, lease: int, flags: int) -> str:
-    stored = "the value it has" if flags & Flag.IGNORE_VALUE else shown(value)
-    lease_text = f" under lease {lease:x}" if lease else ""
-    lease_text = " under the lease it has" if flags & Flag.IGNORE_LEASE else lease_text
-    return f"put {shown(key)} = {stored}{lease_text}"
+def in_words(operation: Operation) -> str:
+    """Describes an operation, without passwords and secrets."""
+    if isinstance(operation, AuthRead | AuthChange):
+        return _auth(operation)
+    return _of_keys(operation) or _of_leases(operation) or _other(operation)
 
 
-def _extended_put(key: bytes, value: bytes, lease: int, flags: int, ttl_s: int) -> str:
-    words = [_put(key, value, lease, 0)]
-    words += ["with the next number"] * bool(flags & Flag.SEQUENTIAL)
-    words += [f"for {ttl_s} s"] * bool(ttl_s) + ["if it is absent"] * bool(flags & Flag.IF_ABSENT)
-    return " ".join(words)
+def _of_keys(operation: Operation) -> str:
+    match operation:
+        case Put():
+            return _put(operation)
+        case ExtendedPut():
+            return _extended_put(operation)
+        case DeleteRange(key=key, range_end=range_end):
+            return f"delete {keys_shown(key, range_end)}"
+        case Range(key=key, range_end=range_end, limit=limit, revision=revision):
+            bound = f", at most {limit}" if limit else ""
+            at = f", at revision {revision}" if revision else ""
+            return f"read {keys_shown(key, range_end)}{bound}{at}"
+        case Txn():
+            return _txn(operation)
+        case Add(key=key, amount=amount):
+            return f"add {amount} to {shown(key)}"
+        case Claim(prefix=prefix, claims=claims, lease=lease):
+            where = f"{shown(prefix)} in {shown(claims)}"
+            return f"claim the first free key of {where} under lease {lease:x}"
+        case Compact(revision=revision):
+            return f"compact at revision {revision}"
+        case Hash(revision=revision):
+            return f"hash at revision {revision}"
+    return ""
 
 
-def _delete(key: bytes, range_end: bytes, flags: int) -> str:
-    return f"delete {keys_shown(key, range_end)}"
+def _of_leases(operation: Operation) -> str:
+    match operation:
+        case LeaseGrant(lease=lease, ttl_s=ttl_s):
+            return f"grant lease {f'{lease:x}' if lease else 'of any id'} for {ttl_s} s"
+        case LeaseRevoke(lease=lease):
+            return f"revoke lease {lease:x}"
+        case LeaseKeepAlive(lease=lease):
+            return f"keep lease {lease:x} alive"
+        case LeaseTimeToLive(lease=lease):
+            return f"time to live of lease {lease:x}"
+        case LeaseExpire(lease=lease, renewed_at=renewed_at):
+            return f"let lease {lease:x} expire if it was last renewed at {renewed_at}"
+        case LeaseCheckpoint(lease=lease, remaining_s=remaining_s):
+            return f"lease {lease:x} has {remaining_s} s left"
+        case LeaseStamp():
+            return f"new and renewed leases count from {_moment(operation.stamp)}"
+        case LeaseResume():
+            return f"count the time of leases until {_moment(operation.stamp)}"
+    return ""
 
 
-def _range(key: bytes, range_end: bytes, limit: int, revision: int, *_: int) -> str:
-    bound = f", at most {limit}" if limit else ""
-    at = f", at revision {revision}" if revision else ""
-    return f"read {keys_shown(key, range_end)}{bound}{at}"
+def _other(operation: Operation) -> str:
+    match operation:
+        case SessionHeader(session=session, sequence=sequence):
+            return f"as command {sequence} of session {session:x}"
+        case SessionOpen(session=session):
+            return f"open session {session:x}"
+        case SessionClose(session=session):
+            return f"close session {session:x}"
+        case UserHeader(user=user, auth_revision=revision):
+            return f"as user {user!r} of auth revision {revision}"
+        case TokenHeader(key=key):
+            return f"as the token with the public key {key}"
+        case NewHistory(wall_ms=wall_ms):
+            return f"begin a new history at {wall_ms} ms since 1970"
+        case AlarmChange(alarm=alarm, is_on=is_on):
+            return f"{'raise' if is_on else 'clear'} the alarm {Alarm(alarm).name}"
+        case QuarantineChange(node_id=node_id, directory_id=directory_id, is_on=is_on):
+            verb = "quarantine" if is_on else "unquarantine"
+            return f"{verb} node {node_id} with directory {directory_id}"
+        case Unquarantine(node_id=node_id):
+            return f"unquarantine node {node_id}"
+        case ComputeDigest():
+            return "compare the replicas as of here"
+    fields = [
+        f"{name}={shown(value) if isinstance(value, bytes) else value}"
+        for name, value in asdict(operation).items()
+    ]
+    return " ".join([_name_of(operation), *fields])
 
 
-def _txn(compares: Any, success: Any, failure: Any) -> str:
-    conditions = " and ".join(_compare(*compare) for compare in compares) or "always"
-    branches = ["; ".join(map(in_words, branch)) or "nothing" for branch in (success, failure)]
-    return f"if {conditions} then [{branches[0]}] else [{branches[1]}]"
+def _name_of(operation: Operation) -> str:
+    """Returns the name of the class in words, such as "list leases"."""
+    return " ".join(re.findall("[A-Z][a-z]*", type(operation).__name__)).lower()
 
 
-def _compare(result: int, target: int, key: bytes, range_end: bytes, operand: Any) -> str:
+def _put(put: Put) -> str:
+    stored = "the value it has" if put.flags & Flag.IGNORE_VALUE else shown(put.value)
+    lease_text = f" under lease {put.lease:x}" if put.lease else ""
+    lease_text = " under the lease it has" if put.flags & Flag.IGNORE_LEASE else lease_text
+    return f"put {shown(put.key)} = {stored}{lease_text}"
+
+
+def _extended_put(put: ExtendedPut) -> str:
+    words = _put(Put(put.key, put.value, put.lease, flags=0))
+    if put.flags & Flag.SEQUENTIAL:
+        words += " with the next number"
+    if put.ttl_s:
+        words += f" for {put.ttl_s} s"
+    if put.flags & Flag.IF_ABSENT:
+        words += " if it is absent"
+    return words
+
+
+def _txn(txn: Txn) -> str:
+    conditions = " and ".join(map(_compare, txn.compares)) or "always"
+    success = "; ".join(map(in_words, txn.success)) or "nothing"
+    failure = "; ".join(map(in_words, txn.failure)) or "nothing"
+    return f"if {conditions} then [{success}] else [{failure}]"
+
+
+def _compare(compare: Compare) -> str:
+    operand = compare.operand
     value = shown(operand) if isinstance(operand, bytes) else str(operand)
-    name = CompareTarget(target).name.lower()
-    return f"{name} of {keys_shown(key, range_end)} {_SIGNS[CompareResult(result)]} {value}"
+    keys = keys_shown(compare.key, compare.range_end)
+    return (
+        f"{CompareTarget(compare.target).name.lower()} of {keys} {_SIGNS[compare.result]} {value}"
+    )
 
 
-def _grant(lease: int, ttl_s: int) -> str:
-    return f"grant lease {f'{lease:x}' if lease else 'of any id'} for {ttl_s} s"
+def _moment(stamp: Stamp) -> str:
+    since_boot = f"{stamp.uptime_ms / 1000:.3f} s after boot {stamp.boot_id:x}"
+    return f"{stamp.wall_ms / 1000:.3f} s after 1970 ({since_boot})"
 
 
-def _moment(boot_id: int, uptime_ms: int, wall_ms: int) -> str:
-    return f"{wall_ms / 1000:.3f} s after 1970 ({uptime_ms / 1000:.3f} s after boot {boot_id:x})"
-
-
-def _alarm(alarm: int, is_on: bool) -> str:
-    name = Alarm(alarm).name if alarm in tuple(Alarm) else str(alarm)
-    return f"{'raise' if is_on else 'clear'} the alarm {name}"
-
-
-def _auth(action: int, *fields: Any) -> str:
-    """Describes an operation on users or roles without passwords and secrets."""
-    words = AuthAction(action).name.lower().replace("_", " ")
-    names = [repr(field) for field in fields if isinstance(field, str)]
-    if action in (AuthAction.ROLE_GRANT, AuthAction.ROLE_REVOKE):
-        names.append(keys_shown(*fields[-2:]))
-    if action == AuthAction.ROLE_GRANT:
-        names.append(Permission(fields[1]).name.lower())
-    if action == AuthAction.TOKEN_ADD:
-        names += (
-            f"{Permission(kind).name.lower()} {keys_shown(*keys)}" for kind, *keys in fields[2]
-        )
-    if action == AuthAction.TOKEN_REVOKE:
-        names.append(str(fields[1] or "all"))
-    if action == AuthAction.CHECK:
-        need, *span = fields
-        names = [Need(need).name.lower(), keys_shown(*span)]
-    return f"auth: {' '.join([words, *names])}"
-
-
-_WORDS: dict[int, Callable[..., str]] = {
-    Op.PUT: _put,
-    Op.DELETE_RANGE: _delete,
-    Op.RANGE: _range,
-    Op.FILTERED_RANGE: _range,
-    Op.TXN: _txn,
-    Op.COMPACT: lambda revision, physical: f"compact at revision {revision}",
-    Op.EXTENDED_PUT: _extended_put,
-    Op.ADD: lambda key, amount, flags: f"add {amount} to {shown(key)}",
-    Op.CLAIM: lambda prefix, claims, counts, lease: (
-        f"claim the first free key of {shown(prefix)} in {shown(claims)} under lease {lease:x}"
-    ),
-    Op.LEASE_GRANT: _grant,
-    Op.SHARED_LEASE_GRANT: _grant,
-    Op.LEASE_REVOKE: lambda lease: f"revoke lease {lease:x}",
-    Op.LEASE_KEEP_ALIVE: lambda lease: f"keep lease {lease:x} alive",
-    Op.LEASE_TIME_TO_LIVE: lambda lease, keys: f"time to live of lease {lease:x}",
-    Op.LEASES: lambda: "list leases",
-    Op.HASH: lambda revision: f"hash at revision {revision}",
-    Op.SESSION: lambda session, sequence, below: f"as command {sequence} of session {session:x}",
-    Op.SESSION_OPEN: lambda session: f"open session {session:x}",
-    Op.SESSION_CLOSE: lambda session: f"close session {session:x}",
-    Op.ALARMS: lambda: "list alarms",
-    Op.AS: lambda user, revision: f"as user {user!r} of auth revision {revision}",
-    Op.AS_TOKEN: lambda key: f"as the token with the public key {key}",
-    Op.AUTH: _auth,
-    Op.LEASE_EXPIRE: lambda lease, renewed_at: (
-        f"let lease {lease:x} expire if it was last renewed at {renewed_at}"
-    ),
-    Op.LEASE_CHECKPOINT: lambda lease, renewed_at, left_s: f"lease {lease:x} has {left_s} s left",
-    Op.LEASE_STAMP: lambda *stamp: f"new and renewed leases count from {_moment(*stamp)}",
-    Op.NEW_HISTORY: lambda wall_ms: f"begin a new history at {wall_ms} ms since 1970",
-    Op.LEASE_RESUME: lambda *stamp: f"count the time of leases until {_moment(*stamp)}",
-    Op.ALARM: _alarm,
-    Op.ALARM_CHANGE: _alarm,
-    Op.QUARANTINE: lambda node_id, directory_id, is_on: (
-        f"{'quarantine' if is_on else 'unquarantine'} node {node_id} with directory {directory_id}"
-    ),
-    Op.UNQUARANTINE: lambda node_id: f"unquarantine node {node_id}",
-    Op.CHECK: lambda: "compare the replicas as of here",
-}
+def _auth(operation: AuthRead | AuthChange) -> str:
+    # Hashes of passwords and secrets are bytes, so the fields of text are safe to show.
+    words = [repr(field) for field in astuple(operation) if isinstance(field, str)]
+    match operation:
+        case RoleGrant(permission=permission, key=key, range_end=range_end):
+            words += keys_shown(key, range_end), Permission(permission).name.lower()
+        case RoleRevoke(key=key, range_end=range_end):
+            words.append(keys_shown(key, range_end))
+        case TokenAdd(grants=grants):
+            for permission, key, range_end in grants:
+                words += Permission(permission).name.lower(), keys_shown(key, range_end)
+        case TokenRevoke(token_id=token_id):
+            words.append(str(token_id or "all"))
+        case PermissionCheck(need=need, key=key, range_end=range_end):
+            words += Need(need).name.lower(), keys_shown(key, range_end)
+    return " ".join(["auth:", _name_of(operation).removeprefix("auth "), *words])

@@ -12,8 +12,15 @@ from metastore.engines.store import Store
 from metastore.node.raft.model import Entry, EntryType, RaftRole
 from metastore.node.raft.node import RaftCore
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.auth_ops import USER_HEADERS
-from metastore.transport.protocol.schema import Code, Op, Operation
+from metastore.transport.protocol.auth_ops import AuthChange, CallerHeader
+from metastore.transport.protocol.operations import (
+    LeaseExpire,
+    LeaseKeepAlive,
+    LeaseResume,
+    LeaseRevoke,
+    Operation,
+)
+from metastore.transport.protocol.results import KeepAliveOk
 
 READ_BYTES_MAX = 64 << 10  # of entries between two slices, or one larger entry
 
@@ -55,26 +62,30 @@ class EarlyRenewals:
         for place, request in enumerate(batch):
             operations = schema.decode_request(request)
             self._note_ends(operations)
-            if operations[0][0] in USER_HEADERS:
-                header, *operations = operations
+            if isinstance(header := operations[0], CallerHeader):
+                operations = operations[1:]
                 if self._may_change_users or self._store.refusal_or_none(header, operations):
                     continue
             ttls_s = [self._certain_ttl_s(operation) for operation in operations]
             if all(ttls_s):
-                results = [(int(Code.OK), self._store.revision, ttl_s) for ttl_s in ttls_s]
+                results = [KeepAliveOk(self._store.revision, ttl_s) for ttl_s in ttls_s]
                 self._reply(entry, place, schema.encode_results(results))
 
     def _note_ends(self, operations: Sequence[Operation]) -> None:
-        ends = (Op.LEASE_REVOKE, Op.LEASE_EXPIRE)
-        self._ending.update(operation[1] for operation in operations if operation[0] in ends)
-        self._may_end_all |= any(operation[0] == Op.LEASE_RESUME for operation in operations)
-        self._may_change_users |= any(operation[0] == Op.AUTH for operation in operations)
+        for operation in operations:
+            match operation:
+                case LeaseRevoke(lease=lease) | LeaseExpire(lease=lease):
+                    self._ending.add(lease)
+                case LeaseResume():
+                    self._may_end_all = True
+                case AuthChange():
+                    self._may_change_users = True
 
     def _may_end(self, lease: int) -> bool:
         return self._may_end_all or lease in self._ending
 
     def _certain_ttl_s(self, operation: Operation) -> int:
         """Returns the TTL if the operation is a keep-alive that will succeed, and otherwise 0."""
-        if operation[0] != Op.LEASE_KEEP_ALIVE or self._may_end(operation[1]):
+        if not isinstance(operation, LeaseKeepAlive) or self._may_end(operation.lease):
             return 0
-        return self._store.granted_ttl_s(operation[1])
+        return self._store.granted_ttl_s(operation.lease)

@@ -5,7 +5,7 @@ leader holds its lease.
 
 While the loop reads, it sends no heartbeats. So the size of a reply and the reading time per turn
 are limited. Otherwise, fifty clients that read all data at once would make the leader lose its
-leadership, and then its successor (etcd#12342). Another thread computes a HASH.
+leadership, and then its successor (etcd#12342). Another thread computes a Hash.
 """
 
 import math
@@ -34,13 +34,14 @@ from metastore.transport.limits import (
     UNSENT_BYTES_MAX,
 )
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.auth_ops import AuthAction, Need, auth
+from metastore.transport.protocol.auth_ops import Need, PermissionCheck
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
-from metastore.transport.protocol.member_ops import MEMBERS
+from metastore.transport.protocol.member_ops import ListMembers
+from metastore.transport.protocol.operations import Hash
+from metastore.transport.protocol.results import Failure, StoreOk
 
 HASHES_MAX = 4  # computed at the same time; each one reads the whole store
-_HASH = int(schema.Op.HASH)
-_CHECK = auth(AuthAction.CHECK, int(Need.ADMIN), b"", b"")  # a hash depends on all keys
+_CHECK = PermissionCheck(Need.ADMIN, b"", b"")  # a hash depends on all keys
 
 # (requested revision, last_applied at the start of the computation). Equal questions have the same
 # reply.
@@ -74,7 +75,7 @@ class ReadBatch(Struct, frozen=True):
 
 
 class Hashed(Struct, frozen=True):
-    """A report to the loop with the reply to all HASH requests that have this question."""
+    """A report to the loop with the reply to all Hash requests that have this question."""
 
     question: Question
     reply: bytes
@@ -202,7 +203,7 @@ class ReadRequests:
         self._report = report
         self.pending = PendingReads(barrier)
         self._hashing: dict[Question, list[Waiter]] = {}
-        self._served: list[tuple[int, float]] = []  # in this turn; for RequestTimes
+        self._served: list[tuple[str, float]] = []  # in this turn; for RequestTimes
         self._reading_s = 0.0  # in this turn
 
     def add(self, request: DecodedRequest, level: int) -> None:
@@ -260,9 +261,9 @@ class ReadRequests:
 
     def _serve(self, request: DecodedRequest, tick: int) -> None:
         """`tick` is the tick at which the request arrived."""
-        if request.code == _HASH:
-            self._start_hash(request)
-        elif request.code == MEMBERS:
+        if isinstance(request.single, Hash):
+            self._start_hash(request, request.single.revision)
+        elif isinstance(request.single, ListMembers):
             members = self._members.list_reply()
             self._replies.answer([request.waiter], [members], self._store.last_applied)
         elif not self._read(request, {}):
@@ -287,15 +288,15 @@ class ReadRequests:
                 self._replies.refuse([request.waiter], ErrorCode.TOO_LARGE, TOO_LARGE)
         finally:
             self._reading_s += self._times.clock() - began_s
-        self._served.append((request.code, request.arrival_s))
+        self._served.append((request.label, request.arrival_s))
         return True
 
-    def _start_hash(self, request: DecodedRequest) -> None:
+    def _start_hash(self, request: DecodedRequest, revision: int) -> None:
         """Starts the computation, or waits for an equal one that is in progress."""
-        *header, (_, revision) = request.operations
+        *header, _ = request.operations
         if header:
             permission = self._store.read((*header, _CHECK))
-            if schema.decode_results(permission)[0][0] != schema.Code.OK:
+            if isinstance(schema.decode_only_result(StoreOk, permission), Failure):
                 self._replies.answer([request.waiter], [permission])
                 return
         question = (revision, self._store.last_applied)

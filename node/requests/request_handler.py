@@ -6,7 +6,7 @@ repeat the request.
 """
 
 from metastore.engines.store import Store
-from metastore.node.access.admission import TokenRequest, decode_operations
+from metastore.node.access.admission import TokenRequest
 from metastore.node.consistency.checker import ConsistencyChecker
 from metastore.node.logs import Logger
 from metastore.node.membership.address_book import AddressBook
@@ -14,12 +14,12 @@ from metastore.node.membership.manager import MembershipManager
 from metastore.node.membership.split_guard import SplitGuard
 from metastore.node.raft.model import NO_NODE, RaftRole
 from metastore.node.raft.node import RaftCore
-from metastore.node.replies import SEVERAL, STOPPING, DecodedRequest, Replies, RequestTimes
+from metastore.node.replies import STOPPING, DecodedRequest, Replies, RequestTimes
 from metastore.node.requests.read_requests import ReadRequests
 from metastore.node.requests.write_requests import WriteRequests
 from metastore.transport.addresses import NodeAddress
 from metastore.transport.protocol import envelope, schema
-from metastore.transport.protocol.auth_ops import USER_HEADERS
+from metastore.transport.protocol.auth_ops import CallerHeader
 from metastore.transport.protocol.envelope import (
     BackupRequest,
     ClientFrame,
@@ -30,13 +30,18 @@ from metastore.transport.protocol.envelope import (
     MemberAddresses,
     Request,
 )
-from metastore.transport.protocol.member_ops import CHECK_REPLICAS, MEMBER_OPERATIONS, MEMBERS
-from metastore.transport.protocol.schema import Op
-from metastore.transport.protocol.validation import UnknownOperation
+from metastore.transport.protocol.member_ops import (
+    ChangeMembers,
+    CheckReplicas,
+    MoveLeader,
+    NodeOperation,
+)
+from metastore.transport.protocol.operations import Header, ListAlarms, is_read_only
+from metastore.transport.protocol.schema import UnknownOperation
 
 NO_DATA = "this node has not received the data of its cluster yet"
 QUESTION_TIMEOUTS = 2  # election timeouts for which a HELLO can wait for a new leader
-_HEADERS = USER_HEADERS | {int(Op.SESSION)}  # name the user or the session of a request
+_FOR_MANAGER = (ChangeMembers, MoveLeader)
 
 
 class RequestHandler:
@@ -128,7 +133,9 @@ class RequestHandler:
         waiter, data = (identity, frame.request_id), frame.request
         try:
             operations = (
-                frame.operations if type(frame) is TokenRequest else decode_operations(data)
+                frame.operations
+                if type(frame) is TokenRequest
+                else schema.decode_client_request(data)
             )
         except schema.MalformedRequest as error:
             if isinstance(error, UnknownOperation) and self._core.role is not RaftRole.LEADER:
@@ -136,20 +143,20 @@ class RequestHandler:
             else:
                 self._replies.refuse([waiter], ErrorCode.INVALID, str(error))
             return
-        is_single = len(operations) == 1 or operations[-2][0] in _HEADERS
-        code = operations[-1][0] if is_single else SEVERAL
-        request = DecodedRequest(waiter, data, operations, code, self._times.arrival_s)
-        is_member_change = code in MEMBER_OPERATIONS and code != MEMBERS
+        is_single = len(operations) == 1 or isinstance(operations[-2], Header)
+        single = operations[-1] if is_single else None
+        request = DecodedRequest(waiter, data, operations, single, self._times.arrival_s)
+        is_member_change = isinstance(single, NodeOperation) and not single.is_read
         if not self._address_book.has_data and not is_member_change:
             self._replies.refuse_not_leader([waiter])  # a read would find no keys
-        elif code == MEMBERS or schema.is_read_only(operations):
+        elif is_read_only(operations):
             self._reads.add(request, frame.read_level)
         elif self.is_stopping:
             self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, STOPPING)
-        elif code == CHECK_REPLICAS:
+        elif isinstance(single, CheckReplicas):
             self._checker.request(waiter)
-        elif is_member_change:
-            self._members.request(waiter, data)
+        elif isinstance(single, _FOR_MANAGER):
+            self._members.request(waiter, single)
         else:
             self._writes.add(request)
 
@@ -229,7 +236,7 @@ def uses_keys(frame: ClientFrame | TokenRequest) -> bool:
 
 def _passes(request: bytes) -> bool:
     try:
-        codes = {operation[0] for operation in decode_operations(request)}
+        operations = schema.decode_client_request(request)
     except schema.MalformedRequest:
         return False
-    return codes <= {*MEMBER_OPERATIONS, *USER_HEADERS, Op.ALARMS}
+    return all(isinstance(one, NodeOperation | CallerHeader | ListAlarms) for one in operations)

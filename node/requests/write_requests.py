@@ -18,6 +18,13 @@ from metastore.node.services.quota import Quota
 from metastore.node.storage.disk import Disk
 from metastore.transport.protocol import schema, versions
 from metastore.transport.protocol.envelope import ErrorCode
+from metastore.transport.protocol.operations import (
+    AtomicOperation,
+    Flag,
+    Operation,
+    Put,
+    with_nested,
+)
 
 # While this many appends are not durable, new writes wait. The waiting writes are then proposed
 # together.
@@ -37,7 +44,7 @@ class Proposal(NamedTuple):
 
     term: int
     waiters: list[Waiter]
-    arrivals: Sequence[tuple[int, float]]  # for RequestTimes
+    arrivals: Sequence[tuple[str, float]]  # for RequestTimes
 
 
 class WriteRequests:
@@ -111,7 +118,7 @@ class WriteRequests:
     def _is_new_leader(self) -> bool:
         return self._store.applied.term != self._core.term
 
-    def _why_too_new(self, operations: Sequence[schema.Operation]) -> str:
+    def _why_too_new(self, operations: Sequence[Operation]) -> str:
         """Returns the error text if a member could not apply the operations, otherwise ""."""
         needed = versions.version_needed(operations)
         if needed <= self._members.cluster_version:
@@ -160,7 +167,7 @@ class WriteRequests:
             self.failed_count += len(waiters)
             self._replies.refuse(waiters, ErrorCode.UNAVAILABLE, NO_PROPOSALS)
         else:
-            arrivals = [(request.code, request.arrival_s) for request in group]
+            arrivals = [(request.label, request.arrival_s) for request in group]
             self.pending[self._core.last_index] = Proposal(self._core.term, waiters, arrivals)
 
     def on_applied(self, index: int, term: int, results: Sequence[bytes]) -> None:
@@ -212,20 +219,15 @@ class WriteRequests:
             self._replies.refuse_not_leader(waiters)
 
 
-def _may_use_reserve(operations: Sequence[schema.Operation]) -> bool:
-    return any(
-        operation[0] in schema.ATOMIC_OPERATIONS
-        or (operation[0] == schema.Op.TXN and any(map(_may_use_reserve, operation[2:])))
-        for operation in operations
-    )
+def _may_use_reserve(operations: Sequence[Operation]) -> bool:
+    return any(isinstance(operation, AtomicOperation) for operation in with_nested(operations))
 
 
-def _copies_values(operations: Sequence[schema.Operation]) -> bool:
+def _copies_values(operations: Sequence[Operation]) -> bool:
     """Returns whether a put keeps its value. Such a small write can add much to the history."""
     return any(
-        (operation[0] == schema.Op.PUT and operation[4] & schema.Flag.IGNORE_VALUE)
-        or (operation[0] == schema.Op.TXN and any(map(_copies_values, operation[2:])))
-        for operation in operations
+        isinstance(operation, Put) and operation.flags & Flag.IGNORE_VALUE
+        for operation in with_nested(operations)
     )
 
 

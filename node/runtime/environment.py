@@ -22,7 +22,7 @@ from metastore.transport.client_socket import ClientMessage, Delivery
 from metastore.transport.peers.contract import PeerCarrier
 from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol.member_ops import Probe
-from metastore.transport.protocol.schema import Stamp
+from metastore.transport.protocol.operations import Stamp
 
 Prepare: TypeAlias = Callable[[int, dict[str, Any], Path], None]
 UserOfToken: TypeAlias = Callable[[str], str | None]  # by public key; None for an unknown token

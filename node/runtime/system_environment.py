@@ -40,7 +40,7 @@ from metastore.transport.encryption.curve_keys import (
 )
 from metastore.transport.encryption.secret import Secret
 from metastore.transport.peers.peer_transport import PeerTransport
-from metastore.transport.protocol.schema import Stamp
+from metastore.transport.protocol.operations import Stamp
 from metastore.transport.snapshots.snapshot_receiver import SnapshotReceiver
 from metastore.transport.snapshots.snapshot_sender import SnapshotSender
 from metastore.transport.status_socket import StatusServer

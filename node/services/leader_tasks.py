@@ -13,7 +13,14 @@ from metastore.node.raft.node import RaftCore
 from metastore.node.services.lease_clock import LeaseClock
 from metastore.node.services.quota import Quota
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.schema import Alarm, Op, Operation, Stamp
+from metastore.transport.protocol.operations import (
+    Alarm,
+    LeaseCheckpoint,
+    LeaseExpire,
+    NewHistory,
+    Operation,
+    Stamp,
+)
 
 EXPIRATIONS_MAX = 512  # leases in one entry
 CHECKPOINTS_MAX = 512
@@ -48,7 +55,7 @@ class LeaderProposals:
             self._under_way = None
         return True
 
-    def propose(self, operations: Sequence[schema.Operation]) -> bool:
+    def propose(self, operations: Sequence[Operation]) -> bool:
         """Returns False if the core accepts no proposals now. The next tick can try again."""
         term = self._core.term
         try:
@@ -107,7 +114,7 @@ class LeaderTasks:
 
     def _maybe_propose(self) -> None:
         if self._store.current_history.is_pending:
-            self._proposals.propose([(int(Op.NEW_HISTORY), self._stamp().wall_ms)])
+            self._proposals.propose([NewHistory(self._stamp().wall_ms)])
             return
         compaction = self._quota.compaction(is_deleting=self.is_behind)
         operations = [*self._lease_operations(), *self._quota.alarm(), *compaction]
@@ -123,9 +130,9 @@ class LeaderTasks:
         renewed_at = self._store.lease_renewed_at
         operations: list[Operation] = []
         for lease in self._leases.expired(EXPIRATIONS_MAX):
-            operations.append((int(Op.LEASE_EXPIRE), lease, renewed_at(lease)))
+            operations.append(LeaseExpire(lease, renewed_at(lease)))
         for lease, remaining_s in self._leases.checkpoints(CHECKPOINTS_MAX):
-            operations.append((int(Op.LEASE_CHECKPOINT), lease, renewed_at(lease), remaining_s))
+            operations.append(LeaseCheckpoint(lease, renewed_at(lease), remaining_s))
         return operations
 
     # On every node

@@ -22,15 +22,24 @@ from metastore.engines.store import Store
 from metastore.node.raft.model import ProposalDropped, RaftRole
 from metastore.node.raft.node import RaftCore
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.schema import Op, Operation, Stamp
+from metastore.transport.protocol.auth_ops import UserHeader
+from metastore.transport.protocol.operations import (
+    ClockReading,
+    ExtendedPut,
+    LeaseGrant,
+    LeaseKeepAlive,
+    LeaseResume,
+    LeaseStamp,
+    Operation,
+    Stamp,
+    with_nested,
+)
 
 CHECKPOINT_INTERVAL_S = 10.0
 CHECKPOINT_TTL_MIN_S = 10  # a lease with less remaining time is not worth a log entry
 CHECKPOINT_SHARE = 0.9  # only if less than this share of the replicated time remains
 LEASES_EXAMINED_MAX = 5_000  # in one call of `checkpoints`
 _QUEUE_SLACK = 1_024
-_LEASE_STARTS = frozenset(map(int, (Op.LEASE_GRANT, Op.SHARED_LEASE_GRANT, Op.LEASE_KEEP_ALIVE)))
-_AS, _EXTENDED_PUT, _TXN = int(Op.AS), int(Op.EXTENDED_PUT), int(Op.TXN)
 
 
 class _LeaseTimes(Struct):
@@ -188,9 +197,9 @@ class LeaseClock:
 class Downtime:
     """Counts the time in which a sole voter was stopped against the leases (decision 0009).
 
-    After each entry that grants or renews a lease, the node proposes a LEASE_STAMP with the
+    After each entry that grants or renews a lease, the node proposes a LeaseStamp with the
     readings of its clocks. Both entries reach the disk with the same sync. At its start, the node
-    proposes a LEASE_RESUME. The store compares the readings, and ends or shortens the leases."""
+    proposes a LeaseResume. The store compares the readings, and ends or shortens the leases."""
 
     def __init__(self, core: RaftCore, store: Store, stamp: Callable[[], Stamp]) -> None:
         self._core = core
@@ -213,42 +222,41 @@ class Downtime:
 
     def on_applied(self, *, has_leases: bool) -> None:
         """Must be called after each apply. Writes wait until a new leader has applied an entry of
-        its term, so they all follow the LEASE_RESUME in the log."""
+        its term, so they all follow the LeaseResume in the log."""
         core = self._core
         if self._counted_at is not None or not core.leader_id:
             return
         if self._store.applied.term == core.term:
-            is_proposed = has_leases and self._is_alone and self._propose(Op.LEASE_RESUME)
+            is_proposed = has_leases and self._is_alone and self._propose(LeaseResume)
             self._counted_at = core.last_index if is_proposed else 0
 
     def on_write(self, operations: Sequence[Operation]) -> None:
         """Must be called for each write that will be proposed."""
-        # The header AS marks a request of the etcd API, whose leases are not counted.
-        if not self._must_stamp and self._is_alone and operations[0][0] != _AS:
+        # A UserHeader marks a request of the etcd API, whose leases are not counted.
+        if not self._must_stamp and self._is_alone and not isinstance(operations[0], UserHeader):
             self._must_stamp = _starts_lease(operations)
 
     def on_proposed(self) -> None:
         """Must be called directly after the waiting writes were proposed."""
         if self._must_stamp:
             self._must_stamp = False
-            self._propose(Op.LEASE_STAMP)
+            self._propose(LeaseStamp)
 
-    def _propose(self, code: Op) -> bool:
+    def _propose(self, kind: type[ClockReading]) -> bool:
         """Returns whether the entry was appended. Without it, leases only last longer."""
         core = self._core
         if core.role is RaftRole.LEADER:
             with suppress(ProposalDropped):
-                core.propose(schema.encode_internal(core.term, [(int(code), *self._stamp())]))
+                core.propose(schema.encode_internal(core.term, [kind(*self._stamp())]))
                 return True
         return False
 
 
 def _starts_lease(operations: Sequence[Operation]) -> bool:
     """Returns whether one of the operations can grant or renew a lease."""
-    for operation in operations:
-        code = operation[0]
-        if code in _LEASE_STARTS or (code == _EXTENDED_PUT and operation[5]):
+    for operation in with_nested(operations):
+        if isinstance(operation, (LeaseGrant, LeaseKeepAlive)):
             return True
-        if code == _TXN and any(map(_starts_lease, operation[2:])):
+        if isinstance(operation, ExtendedPut) and operation.ttl_s:
             return True
     return False

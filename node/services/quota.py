@@ -10,7 +10,7 @@ import math
 from collections import deque
 
 from metastore.engines.store import Store
-from metastore.transport.protocol.schema import Alarm, Op, Operation
+from metastore.transport.protocol.operations import Alarm, Compact, LeaderAlarm, Operation
 
 QUOTA_CLEAR_SHARE = 0.9  # of the quota; the gap prevents the alarm from changing too often
 # A full store needs some history, too. Otherwise, each write would cause a compaction, and no watch
@@ -86,9 +86,9 @@ class Quota:
         self._full_bytes = min(self._full_bytes, live) if is_on else math.inf
         self.has_reserve = live <= self._full_bytes + RESERVE_BYTES
         if not is_on and quota and size > quota:
-            return [(int(Op.ALARM), int(Alarm.NOSPACE), True)]
+            return [LeaderAlarm(Alarm.NOSPACE, True)]
         if is_on and (not quota or size < quota * QUOTA_CLEAR_SHARE):
-            return [(int(Op.ALARM), int(Alarm.NOSPACE), False)]
+            return [LeaderAlarm(Alarm.NOSPACE, False)]
         return []
 
     def compaction(self, *, is_deleting: bool) -> list[Operation]:
@@ -103,7 +103,7 @@ class Quota:
             revision = max(revision, self._expired.revision)
         if keep and store.revision - compacted > 2 * keep:
             revision = max(revision, store.revision - keep)
-        return [(int(Op.COMPACT), revision, False)] if revision > compacted else []
+        return [Compact(revision, False)] if revision > compacted else []
 
     def is_overflowing(self, *, is_deleting: bool) -> bool:
         """Returns whether the history has outgrown its room, and a compaction will shrink it."""

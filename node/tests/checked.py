@@ -7,6 +7,7 @@ from typing import Any
 
 from msgspec import structs
 
+from metastore.base.decoding import unpack
 from metastore.engines.contract import SnapshotMeta
 from metastore.engines.snapshots.digests import DIGEST_FORMAT, Digest
 from metastore.node.codec import CaughtUp, DigestReport, decode_notice, encode_notice
@@ -15,7 +16,7 @@ from metastore.node.raft.model import RaftRole
 from metastore.node.requests.request_handler import Quarantine
 from metastore.node.settings.schema import Settings
 from metastore.node.tests.driven_node import Runtime
-from metastore.transport.protocol import envelope, schema
+from metastore.transport.protocol import envelope
 
 OWN_DIRECTORY = 101
 
@@ -114,7 +115,7 @@ class Checked:
         """Returns (node, verdict) of each row in the reply to a client."""
         (answer,) = self.node.answers()
         assert isinstance(answer, envelope.Results)
-        ((code, *_, rows),) = schema.decode_results(answer.results)
+        ((code, *_, rows),) = unpack(answer.results)
         assert code == 0
         return [(row[0], row[1]) for row in rows]
 

@@ -18,7 +18,14 @@ from metastore.node.storage.identity import open_data_directory
 from metastore.node.storage.recovery import recover
 from metastore.node.tests.bootstrap import initial_members
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.schema import Operation
+from metastore.transport.protocol.operations import (
+    CompareResult,
+    CompareTarget,
+    LeaseGrant,
+    Operation,
+    SessionHeader,
+    SessionOpen,
+)
 
 ENGINES = ("memory", "rocksdb")
 CLUSTER_ID = 5
@@ -28,17 +35,17 @@ LEASE = 0x4D
 SESSION = 0x51
 REVISION = 8  # after all of the entries
 TXN = schema.txn(
-    [schema.compare(schema.CompareTarget.VALUE, schema.CompareResult.EQUAL, b"b", b"1")],
+    [schema.compare(CompareTarget.VALUE, CompareResult.EQUAL, b"b", b"1")],
     [schema.put(b"c", b"yes"), schema.put(b"d", b"yes")],
     [schema.put(b"c", b"no")],
 )
 REQUESTS: Sequence[Sequence[Operation]] = (
     [schema.put(b"a", b"0")],
     [schema.put(b"b", b"1")],
-    [(int(schema.Op.LEASE_GRANT), LEASE, 100)],
+    [LeaseGrant(LEASE, 100)],
     [schema.put(b"leased", b"l", lease=LEASE)],
-    [(int(schema.Op.SESSION_OPEN), SESSION)],
-    [(int(schema.Op.SESSION), SESSION, 1, 0), schema.put(b"a", b"2")],
+    [SessionOpen(SESSION)],
+    [SessionHeader(SESSION, 1, 0), schema.put(b"a", b"2")],
     [TXN],
     [schema.put(b"gone", b"x")],
     [schema.delete_range(b"gone")],

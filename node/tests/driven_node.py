@@ -37,7 +37,7 @@ from metastore.node.storage.identity import Identity
 from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import NodeFrame, ReadLevel
-from metastore.transport.protocol.schema import Stamp
+from metastore.transport.protocol.operations import Stamp
 
 CLIENT = b"client"
 ELECTION_TICKS = 10

@@ -5,6 +5,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
+from metastore.base.decoding import unpack
 from metastore.node import logs
 from metastore.node.opening import open_engine
 from metastore.node.raft.model import RaftRole
@@ -16,6 +17,7 @@ from metastore.node.storage.identity import DataDirectory, Identity
 from metastore.node.tests.bootstrap import listed_in
 from metastore.transport.client_socket import ClientMessage, Delivery
 from metastore.transport.protocol import envelope, schema
+from metastore.transport.protocol.operations import Operation, Stamp
 
 CLIENT, DIRECTORY = b"client", 101
 TURNS_MAX = 20_000
@@ -31,8 +33,8 @@ class Environment(SystemEnvironment):
         self.boot_id, self.wall_s = 1, 1.8e9
         self.replies: list[envelope.NodeFrame] = []
 
-    def stamp(self) -> schema.Stamp:
-        return schema.Stamp(self.boot_id, int(self.now_s * 1000), int(self.wall_s * 1000))
+    def stamp(self) -> Stamp:
+        return Stamp(self.boot_id, int(self.now_s * 1000), int(self.wall_s * 1000))
 
     def wait(self, seconds: float) -> None:
         self.now_s += seconds
@@ -53,7 +55,7 @@ class Bench:
     """A sole node that leads. The test runs its turns."""
 
     def __init__(
-        self, folder: Path, *more: str, is_started: bool = True, clocks: schema.Stamp | None = None
+        self, folder: Path, *more: str, is_started: bool = True, clocks: Stamp | None = None
     ) -> None:
         """`more` are further flags of the node. `clocks` is the time of the start."""
         flags = [
@@ -97,16 +99,16 @@ class Bench:
     def send(self, frame: Any) -> None:
         self.loop._serve_clients([ClientMessage(CLIENT, frame, "")])
 
-    def do(self, *operations: schema.Operation) -> Any:
+    def do(self, *operations: Operation) -> Any:
         """Sends a request and returns its results."""
         self.environment.replies.clear()
         self.send(envelope.Request(1, 0, schema.encode_request(operations)))
         replies = self.environment.replies
         self.run_until(lambda: any(isinstance(one, envelope.Results) for one in replies))
         (found,) = [one for one in replies if isinstance(one, envelope.Results)]
-        return schema.decode_results(found.results)
+        return unpack(found.results)
 
-    def propose(self, operation: schema.Operation) -> None:
+    def propose(self, operation: Operation) -> None:
         core = self.node.core
         core.propose(schema.encode_internal(core.term, [operation]))
         self.settle()

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from metastore.base.decoding import unpack
 from metastore.engines.contract import LogRecord
 from metastore.engines.memory.store import MemoryStore
 from metastore.node.services.watch_service import WatchService
@@ -25,13 +26,8 @@ from metastore.transport.protocol.envelope import (
     decode_event_list,
     decode_node_frame,
 )
-from metastore.transport.protocol.schema import (
-    Op,
-    Operation,
-    decode_results,
-    encode_batch,
-    encode_request,
-)
+from metastore.transport.protocol.operations import Compact, Operation
+from metastore.transport.protocol.schema import encode_batch, encode_request
 
 PROGRESS_TICKS = 3
 PLENTY = 1_000
@@ -76,7 +72,7 @@ class Bench:
             self.watching.publish()
 
     def compact(self, revision: int = 0) -> None:
-        self.commit((Op.COMPACT, revision or self.store.revision, True))
+        self.commit(Compact(revision or self.store.revision, True))
 
     def watch(
         self,
@@ -124,7 +120,7 @@ class Bench:
 def commit(store: MemoryStore, operation: Operation) -> None:
     data = encode_batch([encode_request([operation])])
     (applied,) = store.apply([LogRecord(1, store.last_applied + 1, 0, data)])
-    (result,) = decode_results(applied.replies[0])
+    (result,) = unpack(applied.replies[0])
     assert result[0] == 0, result
 
 

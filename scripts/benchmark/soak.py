@@ -21,6 +21,8 @@ from metastore import MetastoreError
 from metastore.testing import LocalCluster
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ErrorCode
+from metastore.transport.protocol.operations import Operation
+from metastore.transport.protocol.results import StoreOk
 
 AGAIN_S = 0.02  # delay before a refused request is repeated
 REPORT_S = 10.0
@@ -61,7 +63,7 @@ class Caller:
         self._kind = kind
         self._workload = workload
         self._times = times
-        self._sent: dict[int, tuple[float, bytes]] = {}
+        self._sent: dict[int, tuple[float, bytes, Sequence[Operation]]] = {}
         self._number = 0
         self.socket: zmq.Socket[bytes] | None = None
 
@@ -79,9 +81,10 @@ class Caller:
 
     def send(self) -> None:
         self._number += 1
-        request = schema.encode_request(self._kind.make(self._workload))
+        operations = self._kind.make(self._workload)
+        request = schema.encode_request(operations)
         frame = envelope.Request(self._number, envelope.ReadLevel.LINEARIZABLE, request).encode()
-        self._sent[self._number] = (time.monotonic(), frame)
+        self._sent[self._number] = (time.monotonic(), frame, operations)
         self.repeat(self._number)
 
     def repeat(self, number: int) -> None:
@@ -104,12 +107,12 @@ class Caller:
                 refused.append(frame.request_id)
                 has_leader_changed |= frame.code != ErrorCode.UNAVAILABLE
                 continue
-            sent_at, _ = self._sent.pop(frame.request_id)
+            sent_at, _, operations = self._sent.pop(frame.request_id)
             self._times.add(time.monotonic() - sent_at)
             if isinstance(frame, envelope.Results):
-                result = schema.decode_results(frame.results)[-1]
-                if result[0] == 0:
-                    self._workload.revision = max(self._workload.revision, result[1])
+                result = schema.decode_results(operations, frame.results)[-1]
+                if isinstance(result, StoreOk):
+                    self._workload.revision = max(self._workload.revision, result.revision)
             answered += 1
         return answered, refused, has_leader_changed
 

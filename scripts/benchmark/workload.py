@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 from metastore.client import ops
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.schema import Operation
+from metastore.transport.protocol.operations import Operation
 
 VALUE = b"v" * 128
 KEYS = 10_000  # number of keys that are overwritten repeatedly

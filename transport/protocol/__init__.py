@@ -1,8 +1,8 @@
 """The protocol of clients: operations, results and frames. Engines, nodes and clients share it.
 
-schema                        the operations of a request, and their results
+operations, results           the operations on keys, leases and sessions, and their results
 auth_ops, member_ops          the operations on users and roles, and on members
-validation                    checks the fields of operations, and finds requests that only read
+schema                        encodes and decodes requests and results, and refuses malformed ones
 versions                      the cluster version that each operation needs
 envelope                      the frames that carry requests, results, watches and backups
 raft_status                   the record that the status socket sends

@@ -1,92 +1,21 @@
 """Operations on users, roles, permissions and tokens. Engine, node, client and API share them.
 
-These operations belong to the table in schema.py. Their second element is the action:
-
-    [AUTH, ENABLE, token_secret]               turns auth on; a secret from an earlier ENABLE stays
-                                               in use for signing tokens until a DISABLE
-    [AUTH, DISABLE]  [AUTH, STATUS]  [AUTH, USER_LIST]  [AUTH, ROLE_LIST]
-    [AUTH, USER_ADD, user, password_hash]      b"": the user cannot log in with a password
-    [AUTH, USER_CHANGE_PASSWORD, user, password_hash]
-    [AUTH, USER_DELETE, user]  [AUTH, USER_GET, user]
-    [AUTH, USER_GRANT, user, role]  [AUTH, USER_REVOKE, user, role]
-    [AUTH, ROLE_ADD, role]  [AUTH, ROLE_DELETE, role]  [AUTH, ROLE_GET, role]
-    [AUTH, ROLE_GRANT, role, permission, key, range_end]
-    [AUTH, ROLE_REVOKE, role, key, range_end]
-    [AUTH, CREDENTIALS, user]                  for the gateway, which checks passwords and tokens;
-                                               refused after the header of a user
-    [AUTH, CHECK, need, key, range_end]        succeeds if the user of the header may do this;
-                                               `need` is a Need
-    [AUTH, TOKEN_ADD, user, key, [[permission, key, range_end], ...]]
-                                               `key` is the public key of the token, in Z85. The
-                                               permissions become those of the user and its role of
-                                               the same name, which are created if necessary.
-                                               Without permissions, the user must exist.
-    [AUTH, TOKEN_REVOKE, user, token_id]       token_id 0: all tokens of the user
-    [AUTH, TOKEN_LIST]  [AUTH, TOKEN_GET, key]
-
-One of two headers can name the user of a request:
-
-    [AS, user, auth_revision]                  a user of the etcd API; "": the caller gave no name
-    [AS_TOKEN, key]                            the user of the token with this public key
-
-`auth_revision` is the revision of users and roles at which the gateway looked up the user. The
-store refuses the request if users or roles have changed since, even while auth is off. The gateway
-must then look up the user again. While auth is on, the store also refuses the whole request if the
-user may not perform every operation in it. A token is checked always.
-
-A request without such a header is the administrator's. A node puts AS_TOKEN in front of each
-request of a token, so a SESSION header after it must name a session of that user. The gateway puts
-the header of its caller after its own SESSION header.
-
-Results:
-
-    STATUS       [OK, revision, is_enabled, auth_revision]
-    USER_GET     [OK, revision, [role, ...]]
-    USER_LIST    [OK, revision, [user, ...]]                              sorted by name
-    ROLE_LIST    [OK, revision, [role, ...]]                              sorted by name
-    ROLE_GET     [OK, revision, [[permission, key, range_end], ...]]      sorted by key
-    CREDENTIALS  [OK, revision, is_enabled, auth_revision, password_hash, password_revision,
-                  token_secret]      password_revision 0: no such user; hash b"": no password
-    TOKEN_...    [OK, revision, [token, ...]]                             sorted by user and id
-                 token = [user, token_id, key, [role, ...], [[permission, key, range_end], ...]]
-    others       [OK, revision]
+A request without a CallerHeader is the administrator's. A node puts a TokenHeader in front of each
+request of a token, so a SessionHeader after it must name a session of that user. The gateway puts
+the header of its caller after its own SessionHeader.
 """
 
-from collections.abc import Sequence
 from enum import IntEnum
-from typing import Any
+from typing import Annotated, ClassVar, NamedTuple, TypeAlias
 
-AS, AUTH, AS_TOKEN = 17, 18, 25
-USER_HEADERS = frozenset((AS, AS_TOKEN))
+from msgspec import Meta
 
-
-class AuthAction(IntEnum):
-    ENABLE = 1
-    DISABLE = 2
-    STATUS = 3
-    USER_ADD = 4
-    USER_DELETE = 5
-    USER_CHANGE_PASSWORD = 6
-    USER_GRANT = 7
-    USER_REVOKE = 8
-    USER_GET = 9
-    USER_LIST = 10
-    ROLE_ADD = 11
-    ROLE_DELETE = 12
-    ROLE_GRANT = 13
-    ROLE_REVOKE = 14
-    ROLE_GET = 15
-    ROLE_LIST = 16
-    CREDENTIALS = 17
-    CHECK = 18
-    TOKEN_ADD = 19
-    TOKEN_REVOKE = 20
-    TOKEN_LIST = 21
-    TOKEN_GET = 22
+from metastore.transport.protocol.operations import Header, Int64, Operation, Rights
+from metastore.transport.protocol.results import StoreOk
 
 
 class Need(IntEnum):
-    """The permission that a CHECK asks about."""
+    """The permission that a PermissionCheck asks about."""
 
     READ = 1  # for the range
     WRITE = 2  # for the range
@@ -104,6 +33,8 @@ class Permission(IntEnum):
 ROOT = "root"  # the user that must exist while auth is on, and the role that allows everything
 SECRET_BYTES = 32
 KEY_CHARACTERS = 40  # of the public key of a token, in Z85
+NAME_CHARACTERS_MAX = 1024  # of a user or a role
+PASSWORD_HASH_BYTES_MAX = 1024
 
 USER_EMPTY = "etcdserver: user name is empty"
 ROLE_EMPTY = "etcdserver: role name is empty"
@@ -123,15 +54,266 @@ AUTH_NOT_ENABLED = "etcdserver: authentication is not enabled"
 UNKNOWN_TOKEN = "this token was revoked, or belongs to another cluster; ask for a new one"
 
 
-def as_user(user: str, auth_revision: int) -> Sequence[Any]:
-    """Returns the AS header. Only a SESSION header may come before it."""
-    return (AS, user, auth_revision)
+Name: TypeAlias = Annotated[str, Meta(max_length=NAME_CHARACTERS_MAX)]
+PublicKey: TypeAlias = Annotated[
+    str, Meta(min_length=KEY_CHARACTERS, max_length=KEY_CHARACTERS, pattern=r"^[\x00-\x7f]*$")
+]
+PasswordHash: TypeAlias = Annotated[bytes, Meta(max_length=PASSWORD_HASH_BYTES_MAX)]
+Grant: TypeAlias = tuple[Permission, bytes, bytes]
+"""(permission, key, range_end)"""
 
 
-def as_token(key: str) -> Sequence[Any]:
-    """Returns the AS_TOKEN header for the public key of a token."""
-    return (AS_TOKEN, key)
+# Headers
 
 
-def auth(action: AuthAction, *arguments: str | bytes | int | tuple[Any, ...]) -> Sequence[Any]:
-    return (AUTH, int(action), *arguments)
+class _NamesCaller(Header, frozen=True):
+    """Names the user of a request. The store refuses the whole request unless the user may perform
+    every operation in it."""
+
+    is_read = True
+    is_harmless = True
+
+
+class UserHeader(_NamesCaller, frozen=True, tag=17):
+    """A user of the etcd API, whose permissions are checked only while auth is on.
+
+    `auth_revision` is the revision of users and roles at which the gateway looked up the user. The
+    store refuses the request if users or roles have changed since, even while auth is off. The
+    gateway must then look up the user again."""
+
+    user: Name  # "" if the caller gave no name
+    auth_revision: Int64
+
+
+class TokenHeader(_NamesCaller, frozen=True, tag=25):
+    """The user of the token with this public key. A token is always checked."""
+
+    key: PublicKey
+
+
+CallerHeader: TypeAlias = UserHeader | TokenHeader
+
+
+# Results
+
+
+class AuthStatusOk(StoreOk, frozen=True):
+    is_enabled: bool
+    auth_revision: int
+
+
+class CredentialsOk(StoreOk, frozen=True):
+    is_enabled: bool
+    auth_revision: int
+    password_hash: bytes  # b"" if the user has no password
+    password_revision: int  # 0 if the user does not exist
+    token_secret: bytes
+
+
+class NamesOk(StoreOk, frozen=True):
+    names: tuple[str, ...]  # of users or of roles, sorted
+
+
+class GrantsOk(StoreOk, frozen=True):
+    grants: tuple[tuple[int, bytes, bytes], ...]  # sorted by key
+
+
+class TokenRecord(NamedTuple):
+    user: str
+    id: int
+    key: str
+    roles: tuple[str, ...]
+    grants: tuple[tuple[int, bytes, bytes], ...]
+
+
+class TokensOk(StoreOk, frozen=True):
+    tokens: tuple[TokenRecord, ...]  # sorted by user and id
+
+
+# Auth as a whole
+
+
+class AuthChange(Operation, frozen=True):
+    """The base of the operations that change users, roles or tokens."""
+
+    result_type: ClassVar[type[StoreOk]] = StoreOk
+
+
+class AuthRead(Operation, frozen=True):
+    """The base of the operations that read users, roles or tokens."""
+
+    is_read = True
+    has_read_cost = True
+
+
+class AuthEnable(AuthChange, frozen=True, tag=65):
+    """Turns auth on. The secret of an earlier AuthEnable stays in use until an AuthDisable."""
+
+    token_secret: Annotated[bytes, Meta(min_length=SECRET_BYTES, max_length=SECRET_BYTES)]
+
+
+class AuthDisable(AuthChange, frozen=True, tag=66):
+    pass
+
+
+class AuthStatus(AuthRead, frozen=True, tag=67):
+    result_type = AuthStatusOk
+
+
+class CredentialsGet(AuthRead, frozen=True, tag=81):
+    """For the gateway, which checks passwords and tokens. It is refused after a CallerHeader."""
+
+    user: Name
+
+    result_type = CredentialsOk
+
+
+class PermissionCheck(AuthRead, frozen=True, tag=82):
+    """Succeeds if the user of the header has this permission."""
+
+    need: Need
+    key: bytes
+    range_end: bytes
+
+    def missing_permission(self, rights: Rights) -> str:
+        if self.need == Need.READ:
+            return rights.read(self.key, self.range_end)
+        if self.need == Need.WRITE:
+            return rights.write(self.key, self.range_end)
+        return rights.administer()
+
+
+# Users
+
+
+class UserAdd(AuthChange, frozen=True, tag=68):
+    user: Name
+    password_hash: PasswordHash  # with b"", the user cannot log in with a password
+
+
+class UserDelete(AuthChange, frozen=True, tag=69):
+    user: Name
+
+
+class UserChangePassword(AuthChange, frozen=True, tag=70):
+    user: Name
+    password_hash: PasswordHash
+
+
+class UserGrant(AuthChange, frozen=True, tag=71):
+    user: Name
+    role: Name
+
+
+class UserRevoke(AuthChange, frozen=True, tag=72):
+    user: Name
+    role: Name
+
+
+class UserGet(AuthRead, frozen=True, tag=73):
+    """Reads the roles of a user."""
+
+    user: Name
+
+    result_type = NamesOk
+
+    def missing_permission(self, rights: Rights) -> str:
+        return rights.see_user(self.user)
+
+
+class ListUsers(AuthRead, frozen=True, tag=74):
+    result_type = NamesOk
+
+
+# Roles
+
+
+class RoleAdd(AuthChange, frozen=True, tag=75):
+    role: Name
+
+
+class RoleDelete(AuthChange, frozen=True, tag=76):
+    role: Name
+
+
+class RoleGrant(AuthChange, frozen=True, tag=77):
+    role: Name
+    permission: Permission
+    key: bytes
+    range_end: bytes
+
+
+class RoleRevoke(AuthChange, frozen=True, tag=78):
+    role: Name
+    key: bytes
+    range_end: bytes
+
+
+class RoleGet(AuthRead, frozen=True, tag=79):
+    role: Name
+
+    result_type = GrantsOk
+
+    def missing_permission(self, rights: Rights) -> str:
+        return rights.see_role(self.role)
+
+
+class ListRoles(AuthRead, frozen=True, tag=80):
+    result_type = NamesOk
+
+
+# Tokens
+
+
+class TokenAdd(AuthChange, frozen=True, tag=83):
+    """Adds a token. `grants` become the permissions of the user and of its role of the same name,
+    which are created if necessary. Without grants, the user must exist."""
+
+    user: Name
+    key: PublicKey
+    grants: tuple[Grant, ...]
+
+    result_type = TokensOk
+
+
+class TokenRevoke(AuthChange, frozen=True, tag=84):
+    user: Name
+    token_id: Int64  # 0 means all tokens of the user
+
+    result_type = TokensOk
+
+
+class ListTokens(AuthRead, frozen=True, tag=85):
+    result_type = TokensOk
+
+
+class TokenGet(AuthRead, frozen=True, tag=86):
+    key: Name
+
+    result_type = TokensOk
+
+
+AuthOperation: TypeAlias = (
+    AuthEnable
+    | AuthDisable
+    | AuthStatus
+    | CredentialsGet
+    | PermissionCheck
+    | UserAdd
+    | UserDelete
+    | UserChangePassword
+    | UserGrant
+    | UserRevoke
+    | UserGet
+    | ListUsers
+    | RoleAdd
+    | RoleDelete
+    | RoleGrant
+    | RoleRevoke
+    | RoleGet
+    | ListRoles
+    | TokenAdd
+    | TokenRevoke
+    | ListTokens
+    | TokenGet
+)

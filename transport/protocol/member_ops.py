@@ -1,43 +1,22 @@
 """Operations on the members of the cluster, and their results. Node and client share this module.
 
 Such an operation must be the only one in its request (schema.py). The node carries out the
-operation itself and does not pass it to a store. Only the leader can make changes. Decoding is
-strict: if any bytes break the protocol, it raises MalformedRequest and no other exception.
-
-    [MEMBERS]                                      the member list; a read, at any read level
-    [MEMBER_CHANGE, [change, ...], is_forced]      makes several changes as one joint change
-    [MOVE_LEADER, node_id]                         0: the leader chooses the next leader
-    [CHECK_REPLICAS]                               compares the data of all replicas
-
-    MEMBERS, MEMBER_CHANGE  [OK, leader_id, cluster_id, index, [member, ...]]
-    MEMBER_CHANGE, ENROLL   [OK, [origin, seal], [[node_id, directory_id], ...]]
-    MEMBER_CHANGE, PROBE    [OK, ProbeAnswer]
-    MOVE_LEADER             [OK, leader_id]
-    CHECK_REPLICAS          [OK, leader_id, index, [[node_id, verdict, digest], ...]]
-    error                   [code, message]        as in schema.py
-
-A change is one of the records of `MemberChange`, and a member is a `MemberInfo`.
-
-`name` is only for display. `client_urls` contains the URLs of the node's etcd gateway, separated by
-commas, or "" if the node has no gateway. `peer_urls` is the address `peer` in the words of an etcd
-client or flag, or "". For a member list, `index` is the log index of the change that produced it.
-For CHECK_REPLICAS, `index` is the log index at which the data were compared.
+operation itself and does not pass it to a store. Only the leader can make changes.
 
 Every change is idempotent. If a change is already in effect, its result is the same as if the
 leader had just made the change.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable
 from enum import IntEnum, StrEnum
-from typing import Annotated, Any, NamedTuple, TypeAlias
+from typing import Annotated, NamedTuple, TypeAlias
 
-from msgspec import Meta
+from msgspec import Meta, Struct
 
-from metastore.base.decoding import Unsigned, checked, unpack
-from metastore.transport.protocol.validation import MalformedRequest
+from metastore.base.decoding import Unsigned
+from metastore.transport.protocol.operations import Operation, Rights
+from metastore.transport.protocol.results import Ok
 
-MEMBERS, MEMBER_CHANGE, MOVE_LEADER, CHECK_REPLICAS = 48, 49, 50, 51
-MEMBER_OPERATIONS = frozenset((MEMBERS, MEMBER_CHANGE, MOVE_LEADER, CHECK_REPLICAS))
 CHANGES_MAX = 16  # in one request
 TEXT_CHARACTERS_MAX = 300  # of an address, a name, or a list of URLs
 PRIORITY_MAX = 1000
@@ -67,18 +46,12 @@ class MemberState(StrEnum):
     LEAVING = "leaving"  # votes only in the old half of a joint configuration
 
 
-class ChangeKind(IntEnum):
-    ADD = 1
-    JOIN = 2
-    PROMOTE = 3
-    REMOVE = 4
-    UPDATE = 5
-    ENROLL = 6
-    PROBE = 7
-
-
 class MemberInfo(NamedTuple):
-    """A member, as results describe it."""
+    """A member, as results describe it.
+
+    `name` is only for display. `client_urls` contains the URLs of the node's etcd gateway,
+    separated by commas, or "" if the node has no gateway. `peer_urls` is the address `peer` in the
+    words of an etcd client or flag, or ""."""
 
     node_id: int
     role: str
@@ -89,20 +62,24 @@ class MemberInfo(NamedTuple):
     snapshot: str
     directory_id: int  # 0 before the node's first registration
     priority: int
-    name: str = ""
-    client_urls: str = ""
-    peer_urls: str = ""
+    name: str
+    client_urls: str
+    peer_urls: str
 
 
 _Text: TypeAlias = Annotated[str, Meta(max_length=TEXT_CHARACTERS_MAX)]
 
 
-class Announcement(NamedTuple):
-    """ADD: announces a node that will join later."""
+class _Change(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """A change of one member, encoded as an array of its code (`tag`) and its fields."""
 
-    kind: int
     node_id: Unsigned
-    role: str
+
+
+class Announcement(_Change, frozen=True, tag=1):
+    """Announces a node that will join later."""
+
+    role: Role
     peer: _Text
     client: _Text
     status: _Text
@@ -111,12 +88,10 @@ class Announcement(NamedTuple):
     peer_urls: _Text
 
 
-class JoinRequest(NamedTuple):
-    """JOIN: registers a node. The node itself sends this at each start."""
+class JoinRequest(_Change, frozen=True, tag=2):
+    """Registers a node. The node itself sends this at each start."""
 
-    kind: int
-    node_id: Unsigned
-    role: str
+    role: Role
     peer: _Text
     client: _Text
     status: _Text
@@ -129,12 +104,10 @@ class JoinRequest(NamedTuple):
     bootstrap: tuple[Unsigned, Unsigned] | None  # of the store to which the node belongs
 
 
-class Enrollment(NamedTuple):
-    """ENROLL: a node without data asks for its place. `node_id` is 0 if any id is right."""
+class Enrollment(_Change, frozen=True, tag=6):
+    """A node without data asks for its place. `node_id` is 0 if any id is right."""
 
-    kind: int
-    node_id: Unsigned
-    role: str
+    role: Role
     peer: _Text
     client: _Text
     status: _Text
@@ -144,11 +117,9 @@ class Enrollment(NamedTuple):
     list_digest: Unsigned  # identifies the setting `members`; 0 if the node must only join
 
 
-class Probe(NamedTuple):
-    """PROBE: a node asks what another one is to it. Every node answers, and nothing changes."""
+class Probe(_Change, frozen=True, tag=7):
+    """A node asks what another one is to it. Every node answers, and nothing changes."""
 
-    kind: int
-    node_id: Unsigned
     directory_id: Unsigned
     incarnation: Unsigned
     bootstrap: tuple[Unsigned, Unsigned]
@@ -174,11 +145,9 @@ class ProbeAnswer(NamedTuple):
     heard_ms: Unsigned | None  # since a peer with the sender's id last sent; None if long ago
 
 
-class MemberUpdate(NamedTuple):
-    """UPDATE: changes a member. "" and None keep the present value."""
+class MemberUpdate(_Change, frozen=True, tag=5):
+    """Changes a member. "" and None keep the present value."""
 
-    kind: int
-    node_id: Unsigned
     peer: _Text
     client: _Text
     status: _Text
@@ -187,85 +156,95 @@ class MemberUpdate(NamedTuple):
     peer_urls: _Text
 
 
-class ChangeById(NamedTuple):
-    """PROMOTE makes a learner a voter. After REMOVE, the id cannot be used again."""
-
-    kind: int
-    node_id: Unsigned
+class Promote(_Change, frozen=True, tag=3):
+    """Makes a learner a voter."""
 
 
-Change: TypeAlias = tuple[Any, ...]  # not checked yet
+class Remove(_Change, frozen=True, tag=4):
+    """Removes a member. Its id cannot be used again."""
+
+
 AddressChange: TypeAlias = Announcement | JoinRequest | Enrollment | MemberUpdate
-MemberChange: TypeAlias = AddressChange | ChangeById | Probe
-_CHANGES: dict[int, type[MemberChange]] = {
-    ChangeKind.ADD: Announcement,
-    ChangeKind.JOIN: JoinRequest,
-    ChangeKind.PROMOTE: ChangeById,
-    ChangeKind.REMOVE: ChangeById,
-    ChangeKind.UPDATE: MemberUpdate,
-    ChangeKind.ENROLL: Enrollment,
-    ChangeKind.PROBE: Probe,
-}
+MemberChange: TypeAlias = AddressChange | Promote | Remove | Probe
 
 
 def addresses_in(change: AddressChange) -> tuple[str, str, str, str]:
     return (change.peer, change.client, change.status, change.snapshot)
 
 
-class MemberRequest(NamedTuple):
-    """A decoded request. Fields that the operation does not have are empty."""
-
-    operation: int
-    changes: tuple[MemberChange, ...] = ()
-    is_forced: bool = False
-    target: int = 0
+# Results
 
 
-def members() -> tuple[int]:
-    return (MEMBERS,)
+class MembersOk(Ok, frozen=True):
+    leader_id: int
+    cluster_id: int
+    index: int  # of the log entry that produced the list
+    members: tuple[MemberInfo, ...]
 
 
-def member_change(changes: Sequence[Change], *, is_forced: bool = False) -> tuple[Any, ...]:
-    return (MEMBER_CHANGE, tuple(map(tuple, changes)), is_forced)
+class EnrollmentOk(Ok, frozen=True):
+    bootstrap: tuple[Unsigned, Unsigned]
+    directories: tuple[tuple[Annotated[int, Meta(ge=1)], int], ...]  # (node id, directory id)
 
 
-def move_leader(node_id: int = 0) -> tuple[int, int]:
-    return (MOVE_LEADER, node_id)
+class ProbeOk(Ok, frozen=True):
+    answer: ProbeAnswer
 
 
-def check_replicas() -> tuple[int]:
-    return (CHECK_REPLICAS,)
+class MoveOk(Ok, frozen=True):
+    leader_id: int
 
 
-def decode_member_request(data: bytes) -> MemberRequest:
-    """Decodes a request whose first operation is one of MEMBER_OPERATIONS.
-
-    Raises MalformedRequest if the request is malformed or contains other operations."""
-    operations = unpack(data, MalformedRequest)
-    if type(operations) is not tuple or len(operations) != 1 or type(operations[0]) is not tuple:
-        raise MalformedRequest("an operation on the members is a request of its own")
-    operation = operations[0]
-    types = tuple(map(type, operation))
-    if types == (int,) and operation[0] in (MEMBERS, CHECK_REPLICAS):
-        return MemberRequest(operation[0])
-    if types == (int, int) and operation[0] == MOVE_LEADER and operation[1] >= 0:
-        return MemberRequest(MOVE_LEADER, target=operation[1])
-    if types != (int, tuple, bool) or operation[0] != MEMBER_CHANGE:
-        raise MalformedRequest("no operation on the members has these fields")
-    _, arrays, is_forced = operation
-    if not 1 <= len(arrays) <= CHANGES_MAX:
-        raise MalformedRequest(f"{len(arrays)} changes; a request can have 1 to {CHANGES_MAX}")
-    changes = tuple(map(_decode_change, arrays))
-    if len(changes) > 1 and any(isinstance(change, Enrollment | Probe) for change in changes):
-        raise MalformedRequest("an enrollment or a probe is a request of its own")
-    return MemberRequest(MEMBER_CHANGE, changes, is_forced)
+class ReplicasOk(Ok, frozen=True):
+    leader_id: int
+    index: int  # of the log entry at which the data were compared
+    replicas: tuple[tuple[int, str, bytes], ...]  # (node id, verdict, digest)
 
 
-def _decode_change(array: object) -> MemberChange:
-    kind = array[0] if type(array) is tuple and array else None
-    if type(kind) is not int or kind not in _CHANGES:
-        raise MalformedRequest("a change is an array that starts with its kind")
-    change: MemberChange = checked(_CHANGES[kind], array, MalformedRequest)
-    if not isinstance(change, MemberUpdate | ChangeById | Probe) and change.role not in tuple(Role):
-        raise MalformedRequest(f"unknown role {change.role[:TEXT_CHARACTERS_MAX]!r}")
-    return change
+# Operations
+
+
+class NodeOperation(Operation, frozen=True):
+    """The base of the operations that a node carries out without its store."""
+
+
+class ListMembers(NodeOperation, frozen=True, tag=48):
+    result_type = MembersOk
+    is_read = True
+
+    def missing_permission(self, rights: Rights) -> str:
+        return ""
+
+
+class ChangeMembers(NodeOperation, frozen=True, tag=49):
+    """Makes several changes as one joint change. An Enrollment has the result EnrollmentOk, and a
+    Probe has the result ProbeOk."""
+
+    changes: Annotated[tuple[MemberChange, ...], Meta(min_length=1, max_length=CHANGES_MAX)]
+    is_forced: bool
+
+    result_type = MembersOk
+
+    def __post_init__(self) -> None:
+        is_alone = len(self.changes) == 1
+        if not is_alone and any(isinstance(one, Enrollment | Probe) for one in self.changes):
+            raise ValueError("an enrollment or a probe is a request of its own")
+
+
+class MoveLeader(NodeOperation, frozen=True, tag=50):
+    node_id: Unsigned  # if it is 0, the leader chooses the next leader
+
+    result_type = MoveOk
+
+
+class CheckReplicas(NodeOperation, frozen=True, tag=51):
+    """Compares the data of all replicas."""
+
+    result_type = ReplicasOk
+
+
+MemberOperation: TypeAlias = ListMembers | ChangeMembers | MoveLeader | CheckReplicas
+
+
+def member_change(changes: Iterable[MemberChange], *, is_forced: bool = False) -> ChangeMembers:
+    return ChangeMembers(tuple(changes), is_forced)

@@ -1,196 +1,55 @@
-"""The encoding of client requests and their results, shared by engines, node and client.
+"""Encodes and decodes requests and their results. Engines, node and client share this module.
 
 A *request* is a sequence of operations. The client encodes the request once as msgpack
 (`encode_request`). Leader, log and peers carry these bytes unchanged until the engine applies the
 request. A reply is the sequence of results in the same order (`encode_results`).
 
-The operations of a request are applied in order, each at its own revision. A TXN applies several
-operations at one revision. An operation is an array that begins with its code. validation.py checks
-the other elements:
-
-    [PUT, key, value, lease, flags]                            flags: Flag values, or'ed
-    [DELETE_RANGE, key, range_end, flags]
-    [RANGE, key, range_end, limit, revision, flags]
-    [FILTERED_RANGE, key, range_end, limit, revision, flags, sort_order, sort_target,
-        min_mod_revision, max_mod_revision, min_create_revision, max_create_revision]
-    [TXN, [compare, ...], [operation, ...], [operation, ...]]  the last two: success, failure
-        compare = [result, target, key, range_end, operand]    operand: bytes for VALUE, else int
-    [EXTENDED_PUT, key, value, lease, flags, ttl_s]            ttl_s: the key gets its own lease
-    [ADD, key, amount, flags]                                  the value is a number in digits
-    [CLAIM, prefix, claims, counts, lease]                     three prefixes, see `claim`
-    [COMPACT, revision, physical]
-    [LEASE_GRANT, lease, ttl_s]                                lease 0: the engine chooses an id
-    [SHARED_LEASE_GRANT, lease, ttl_s]                         for recipes; works in a full store
-    [LEASE_REVOKE, lease]  [LEASE_KEEP_ALIVE, lease]  [LEASE_TIME_TO_LIVE, lease, keys]  [LEASES]
-    [HASH, revision]  [ALARMS]
-    [ALARM_CHANGE, alarm, is_on]                  a cleared alarm returns if its cause remains
-    [UNQUARANTINE, node_id]                       the node's replica may serve clients again
-    [SESSION, session, sequence, answered_below]               optional header
-    [SESSION_OPEN, session]  [SESSION_CLOSE, session]
-    [AS, ...]  [AS_TOKEN, key]  [AUTH, action, ...]            users, roles, tokens: auth_ops.py
-
-A result is an array that begins with its status (OK or an error code):
-
-    PUT                 [OK, revision, prev | None]
-    DELETE_RANGE        [OK, revision, deleted, [prev, ...]]
-    RANGE               [OK, revision, [kv, ...], more, count]
-    TXN                 [OK, revision, succeeded, [result, ...]]
-    EXTENDED_PUT        [OK, revision, prev | None, key | None]            None: nothing was stored
-    ADD                 [OK, revision, number]
-    CLAIM               [OK, revision, kv | None, count]                   None: no key is free
-    LEASE_GRANT         [OK, revision, lease, ttl_s]           also of SHARED_LEASE_GRANT
-    LEASE_KEEP_ALIVE    [OK, revision, ttl_s]                  ttl_s 0: no such lease
-    LEASE_TIME_TO_LIVE  [OK, revision, ttl_s, granted_ttl_s, [key, ...]]   ttl_s -1: no such lease
-    LEASES              [OK, revision, [lease, ...]]
-    HASH                [OK, revision, hash, compact_revision, hash_revision]
-    ALARMS              [OK, revision, [alarm, ...], [[node_id, directory_id], ...]]   quarantined
-    LEASE_REVOKE, COMPACT, ALARM_CHANGE, UNQUARANTINE, SESSION_OPEN and _CLOSE  [OK, revision]
-    error               [code, message]
-
-A header (SESSION, AS, AS_TOKEN) has no result. A kv is [key, value, create_revision, mod_revision,
-version, lease]. Keys and values are bytes. `range_end` has the same meaning as in etcd. If
-`range_end` is b"", the range is the single key. If `range_end` is b"\\0", the range contains all
-keys from `key` on. Otherwise the range ends before `range_end`.
+The operations of a request are applied in order, each at its own revision. msgpack reads and writes
+the bytes, and msgspec converts between arrays and the classes of operations.py and results.py.
 """
 
-from collections.abc import Callable, Sequence
-from enum import IntEnum, IntFlag
-from typing import Any, NamedTuple, TypeAlias
+import re
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, TypeAlias, cast, get_args
 
 import msgpack
+import msgspec
 
+from metastore.base.decoding import unpack
 from metastore.transport.limits import REQUEST_BYTES_MAX as REQUEST_BYTES_MAX
-from metastore.transport.protocol import validation
-from metastore.transport.protocol.validation import OPERATIONS_MAX as OPERATIONS_MAX
-from metastore.transport.protocol.validation import MalformedRequest as MalformedRequest
-from metastore.transport.protocol.validation import is_read_only as is_read_only
+from metastore.transport.protocol.auth_ops import (
+    AuthOperation,
+    CallerHeader,
+    CredentialsGet,
+    TokenHeader,
+    UserHeader,
+)
+from metastore.transport.protocol.member_ops import MemberOperation
+from metastore.transport.protocol.operations import (
+    Compare,
+    CompareResult,
+    CompareTarget,
+    DataOperation,
+    DeleteRange,
+    FilteredRange,
+    Flag,
+    Header,
+    InternalOperation,
+    Operation,
+    Put,
+    Range,
+    SessionHeader,
+    SortOrder,
+    SortTarget,
+    Success,
+    Txn,
+    TxnStep,
+)
+from metastore.transport.protocol.results import Failure, Result, StoreOk, TxnOk
 
-Operation: TypeAlias = Sequence[Any]
-Result: TypeAlias = Sequence[Any]
-
-
-class Op(IntEnum):
-    PUT = validation.PUT
-    DELETE_RANGE = validation.DELETE_RANGE
-    RANGE = validation.RANGE
-    FILTERED_RANGE = validation.FILTERED_RANGE
-    TXN = validation.TXN
-    COMPACT = validation.COMPACT
-    LEASE_GRANT = validation.LEASE_GRANT
-    LEASE_REVOKE = validation.LEASE_REVOKE
-    LEASE_KEEP_ALIVE = validation.LEASE_KEEP_ALIVE
-    LEASE_TIME_TO_LIVE = validation.LEASE_TIME_TO_LIVE
-    LEASES = validation.LEASES
-    HASH = validation.HASH
-    SESSION = validation.SESSION
-    SESSION_OPEN = validation.SESSION_OPEN
-    SESSION_CLOSE = validation.SESSION_CLOSE
-    ALARMS = validation.ALARMS
-    ALARM_CHANGE = validation.ALARM_CHANGE
-    UNQUARANTINE = validation.UNQUARANTINE
-    EXTENDED_PUT = validation.EXTENDED_PUT
-    ADD = validation.ADD
-    CLAIM = validation.CLAIM
-    SHARED_LEASE_GRANT = validation.SHARED_LEASE_GRANT
-    AS = validation.AS  # auth_ops.py describes AS, AS_TOKEN and AUTH
-    AS_TOKEN = validation.AS_TOKEN
-    AUTH = validation.AUTH
-    # Proposed only by the leader itself, see encode_internal:
-    # [LEASE_EXPIRE, lease, renewed_at as seen by the leader].
-    LEASE_EXPIRE = validation.LEASE_EXPIRE
-    # [LEASE_CHECKPOINT, lease, renewed_at, remaining_s].
-    LEASE_CHECKPOINT = validation.LEASE_CHECKPOINT
-    # [LEASE_STAMP, boot_id, uptime_ms, wall_ms]: all earlier grants and renewals were before this.
-    LEASE_STAMP = validation.LEASE_STAMP
-    # [LEASE_RESUME, boot_id, uptime_ms, wall_ms]: counts the time since the stamp of each lease.
-    LEASE_RESUME = validation.LEASE_RESUME
-    # [NEW_HISTORY, wall_ms]: the first operation after a restore; see engines/history.py.
-    NEW_HISTORY = validation.NEW_HISTORY
-    ALARM = validation.ALARM  # [ALARM, alarm, is_on]
-    # [QUARANTINE, node_id, directory_id, is_on]: for a replica whose data differ.
-    QUARANTINE = validation.QUARANTINE
-    CHECK = validation.CHECK  # [CHECK]: each replica computes the digest of its state at this entry
-
-
-class Stamp(NamedTuple):
-    """The readings of the clocks of a machine, as in LEASE_STAMP and LEASE_RESUME.
-
-    `uptime_ms` is steady, but two values are comparable only if their `boot_id` is the same.
-    `wall_ms` counts from 1970, and jumps when somebody sets the clock."""
-
-    boot_id: int
-    uptime_ms: int
-    wall_ms: int
-
-
-# The operations that etcd does not have, and that read and write in one step.
-ATOMIC_OPERATIONS = frozenset((validation.EXTENDED_PUT, validation.ADD, validation.CLAIM))
-
-
-class Flag(IntFlag):
-    """Flags of the operations on keys. An operation ignores flags that do not apply to it."""
-
-    PREV_KV = 1
-    IGNORE_VALUE = 2
-    IGNORE_LEASE = 4
-    KEYS_ONLY = 8
-    COUNT_ONLY = 16
-    NO_COUNT = 32  # `count` is the number of returned items; avoids reading the whole range
-    IF_ABSENT = 64  # EXTENDED_PUT stores nothing if the key exists
-    SEQUENTIAL = 128  # EXTENDED_PUT appends a number to the key, greater than all earlier ones
-    RESERVE = 256  # EXTENDED_PUT and ADD work in a full store, so that consumers can empty it
-
-
-class SortOrder(IntEnum):
-    NONE = 0
-    ASCEND = 1
-    DESCEND = 2
-
-
-class SortTarget(IntEnum):
-    KEY = 0
-    VERSION = 1
-    CREATE = 2
-    MOD = 3
-    VALUE = 4
-
-
-class CompareResult(IntEnum):
-    EQUAL = 0
-    GREATER = 1
-    LESS = 2
-    NOT_EQUAL = 3
-
-
-class CompareTarget(IntEnum):
-    VERSION = 0
-    CREATE = 1
-    MOD = 2
-    VALUE = 3
-    LEASE = 4
-
-
-class Alarm(IntEnum):
-    """A state in which the cluster refuses writes: the store is full, or its replicas differ."""
-
-    NOSPACE = 1
-    CORRUPT = 2
-
-
-class Code(IntEnum):
-    """The status of a result. The non-zero values are gRPC status codes, used as in etcd."""
-
-    OK = 0
-    INVALID_ARGUMENT = 3
-    NOT_FOUND = 5
-    PERMISSION_DENIED = 7
-    RESOURCE_EXHAUSTED = 8
-    FAILED_PRECONDITION = 9
-    OUT_OF_RANGE = 11
-    UNIMPLEMENTED = 12
-    DATA_LOSS = 15
-
-
+OPERATIONS_MAX = 4096  # per request, without the header that a node adds for a token
+NESTING_MAX = 16  # levels of transactions inside transactions
+PROBLEM_CHARACTERS_MAX = 200  # of the reason in an error, which can quote a value
 # The limit of a transaction, for its comparisons and for the operations of each branch. The limit
 # of a nested transaction is lower by the length of the longest list around it.
 TXN_OPERATIONS_MAX = 128
@@ -214,11 +73,27 @@ SESSION_NOT_FOUND = "metastore: session not found"
 SESSION_ANSWERED = "metastore: this command of the session was answered before"
 REPLY_TOO_LARGE = "metastore: applied before; the reply was too large to be stored"
 
+StoreOperation: TypeAlias = DataOperation | AuthOperation | CallerHeader
 
 # One packer is shared, because a new packer allocates a quarter of a megabyte even for a few bytes.
 # All threads can use it: packing plain values never switches threads, and a failed call leaves no
 # data in the packer.
 _pack: Callable[[object], bytes] = msgpack.Packer().pack
+
+
+class MalformedRequest(ValueError):
+    """The bytes are not a valid request. The message describes what is wrong."""
+
+
+class UnknownOperation(MalformedRequest):
+    """The request contains an operation that only a later release can know."""
+
+
+class MalformedResults(ValueError):
+    """The bytes are not the results of the request."""
+
+
+# Operations on keys, with keyword arguments in place of flags
 
 
 def put(
@@ -229,36 +104,17 @@ def put(
     prev_kv: bool = False,
     ignore_value: bool = False,
     ignore_lease: bool = False,
-) -> Operation:
-    """Returns a PUT operation. `lease` is a lease id; 0 means no lease."""
-    return (validation.PUT, key, value, lease, prev_kv | ignore_value << 1 | ignore_lease << 2)
+) -> Put:
+    flags = Flag.PREV_KV if prev_kv else 0
+    if ignore_value:
+        flags |= Flag.IGNORE_VALUE
+    if ignore_lease:
+        flags |= Flag.IGNORE_LEASE
+    return Put(key, value, lease, flags)
 
 
-def claim(prefix: bytes, claims: bytes, counts: bytes = b"", lease: int = 0) -> Operation:
-    """Returns a CLAIM operation. It finds the first key `prefix + name` for which there is no key
-    `claims + name`, and creates the latter with the lease. Unless `counts` is empty, it also adds 1
-    to `counts + name`."""
-    return (validation.CLAIM, prefix, claims, counts, lease)
-
-
-def prefix_end(prefix: bytes) -> bytes:
-    """Returns the `range_end` of all keys that start with `prefix`."""
-    kept = prefix.rstrip(b"\xff")
-    # A prefix of only 0xff bytes has no successor, so its range has no end.
-    return kept[:-1] + bytes([kept[-1] + 1]) if kept else b"\0"
-
-
-def ranges_of(operation: Operation) -> list[tuple[bytes, bytes]]:
-    """Returns (key, range_end) of all keys that one of ATOMIC_OPERATIONS can read or write."""
-    if operation[0] == validation.CLAIM:
-        return [(prefix, prefix_end(prefix)) for prefix in operation[1:4] if prefix]
-    is_prefix = operation[0] == validation.EXTENDED_PUT and operation[4] & Flag.SEQUENTIAL
-    return [(operation[1], prefix_end(operation[1]) if is_prefix else b"")]
-
-
-def delete_range(key: bytes, range_end: bytes = b"", *, prev_kv: bool = False) -> Operation:
-    """Returns a DELETE_RANGE operation."""
-    return (validation.DELETE_RANGE, key, range_end, int(prev_kv))
+def delete_range(key: bytes, range_end: bytes = b"", *, prev_kv: bool = False) -> DeleteRange:
+    return DeleteRange(key, range_end, Flag.PREV_KV if prev_kv else 0)
 
 
 def range_(
@@ -270,74 +126,301 @@ def range_(
     keys_only: bool = False,
     count_only: bool = False,
     no_count: bool = False,
-) -> Operation:
-    """Returns a RANGE operation. `limit` 0 means no limit; `revision` 0 means the newest one."""
-    flags = keys_only << 3 | count_only << 4 | no_count << 5
-    return (validation.RANGE, key, range_end, limit, revision, flags)
+) -> Range:
+    flags = Flag.KEYS_ONLY if keys_only else 0
+    if count_only:
+        flags |= Flag.COUNT_ONLY
+    if no_count:
+        flags |= Flag.NO_COUNT
+    return Range(key, range_end, limit, revision, flags)
 
 
 def filtered_range(
-    plain: Operation,
+    plain: Range,
     *,
-    sort_order: int = SortOrder.NONE,
-    sort_target: int = SortTarget.KEY,
+    sort_order: SortOrder = SortOrder.NONE,
+    sort_target: SortTarget = SortTarget.KEY,
     min_mod_revision: int = 0,
     max_mod_revision: int = 0,
     min_create_revision: int = 0,
     max_create_revision: int = 0,
-) -> Operation:
-    """Returns a FILTERED_RANGE operation: `plain` (made by `range_`) with an order and filters.
-    A bound of 0 means no bound."""
-    bounds = (min_mod_revision, max_mod_revision, min_create_revision, max_create_revision)
-    return (validation.FILTERED_RANGE, *plain[1:], int(sort_order), int(sort_target), *bounds)
+) -> FilteredRange:
+    """Returns `plain` with an order and bounds. A bound of 0 means no bound."""
+    return FilteredRange(
+        **msgspec.structs.asdict(plain),
+        sort_order=sort_order,
+        sort_target=sort_target,
+        min_mod_revision=min_mod_revision,
+        max_mod_revision=max_mod_revision,
+        min_create_revision=min_create_revision,
+        max_create_revision=max_create_revision,
+    )
 
 
 def compare(
-    target: int, result: int, key: bytes, operand: bytes | int, range_end: bytes = b""
-) -> Sequence[Any]:
-    """Returns one comparison of a TXN. `target` is a CompareTarget, `result` a CompareResult."""
-    return (int(result), int(target), key, range_end, operand)
+    target: CompareTarget,
+    result: CompareResult,
+    key: bytes,
+    operand: bytes | int,
+    range_end: bytes = b"",
+) -> Compare:
+    return Compare(result, target, key, range_end, operand)
 
 
 def txn(
-    compares: Sequence[Sequence[Any]],
-    success: Sequence[Operation] = (),
-    failure: Sequence[Operation] = (),
-) -> Operation:
-    """Returns a TXN operation. `success` is applied if all `compares` hold, else `failure`."""
-    return (validation.TXN, tuple(compares), tuple(success), tuple(failure))
+    compares: Iterable[Compare],
+    success: Iterable[Operation] = (),
+    failure: Iterable[Operation] = (),
+) -> Txn:
+    """Returns a transaction. A node refuses it unless each operation is a TxnStep."""
+    return Txn(
+        tuple(compares),
+        cast("tuple[TxnStep, ...]", tuple(success)),
+        cast("tuple[TxnStep, ...]", tuple(failure)),
+    )
+
+
+# Requests
+
+# The unions are wrapped in classes, because msgspec compiles the type of a class only once.
+
+
+class _StoreRequest(msgspec.Struct, array_like=True):
+    operations: tuple[StoreOperation, ...]
+
+
+class _MemberRequest(msgspec.Struct, array_like=True):
+    operations: tuple[MemberOperation, ...]
+
+
+class _InternalRequest(msgspec.Struct, array_like=True):
+    operations: tuple[InternalOperation, ...]
+
+
+def code_of(kind: type[Operation]) -> int:
+    """Returns the number with which the array of such an operation begins."""
+    return cast(int, kind.__struct_config__.tag)
+
+
+def _by_code(union: object) -> dict[int, type[Operation]]:
+    return {code_of(kind): kind for kind in get_args(union)}
+
+
+_MEMBER_OPERATIONS = _by_code(MemberOperation)
+_TXN_STEPS = _by_code(TxnStep)
+_KINDS: Mapping[type, Mapping[int, type[Operation]]] = {
+    _StoreRequest: _by_code(StoreOperation),
+    _MemberRequest: _MEMBER_OPERATIONS,
+    _InternalRequest: _by_code(InternalOperation),
+}
+_HEADER_PAIRS = (
+    (SessionHeader, UserHeader),
+    (SessionHeader, TokenHeader),
+    (TokenHeader, SessionHeader),
+)
+_TOO_DEEP = f"transactions nested more than {NESTING_MAX} deep"
 
 
 def encode_request(operations: Sequence[Operation]) -> bytes:
-    return _pack(operations)
+    return _encode(operations)
 
 
 def decode_request(data: bytes) -> Sequence[Operation]:
-    """Returns the checked operations of a request. Raises MalformedRequest if `data` is not a valid
-    request, and no other exception."""
-    operations = _unpack_array(data)
-    if not operations:
+    """Returns the checked operations of a request for the store. Raises MalformedRequest if `data`
+    is not a valid request, and no other exception."""
+    return _store_operations(_unpack_array(data))
+
+
+def decode_client_request(data: bytes) -> Sequence[Operation]:
+    """Does the same as `decode_request`, but also accepts one MemberOperation."""
+    arrays = _unpack_array(data)
+    if len(arrays) == 1 and _code_or_none(arrays[0]) in _MEMBER_OPERATIONS:
+        return _convert(arrays, _MemberRequest)
+    return _store_operations(arrays)
+
+
+def _store_operations(arrays: tuple[Any, ...]) -> Sequence[Operation]:
+    if not arrays:
         raise MalformedRequest("a request without operations")
-    validation.check_operations(operations)
+    if len(arrays) > OPERATIONS_MAX + 1:  # before any work is spent on them
+        raise _too_many(len(arrays))
+    operations = _convert(arrays, _StoreRequest)
+    check_request(operations)
     return operations
 
 
-def _unpack_array(data: bytes) -> tuple[Any, ...]:
+def check_request(operations: Sequence[Operation]) -> None:
+    """Checks the rules that concern more than the fields of one operation. Raises
+    MalformedRequest."""
+    count = len(operations)
+    if count > OPERATIONS_MAX and count > OPERATIONS_MAX + isinstance(operations[0], TokenHeader):
+        raise _too_many(count)
+    has_caller = False
+    for position, operation in enumerate(operations):
+        if type(operation) is Txn:
+            _check_depth(operation, NESTING_MAX)
+        elif isinstance(operation, Header):
+            if position or count == 1:
+                _check_header(operations, position)
+            has_caller = has_caller or isinstance(operation, CallerHeader)
+        elif has_caller and type(operation) is CredentialsGet:
+            # The gateway needs credentials to check logins, but must never return them to a user.
+            raise MalformedRequest("credentials cannot be read in a user's name")
+
+
+def _too_many(count: int) -> MalformedRequest:
+    return MalformedRequest(f"{count} operations, at most {OPERATIONS_MAX}")
+
+
+def _check_depth(transaction: Txn, levels_left: int) -> None:
+    if not levels_left:
+        raise MalformedRequest(_TOO_DEEP)
+    for step in transaction.steps:
+        if type(step) is Txn:
+            _check_depth(step, levels_left - 1)
+
+
+def _check_header(operations: Sequence[Operation], position: int) -> None:
+    """Checks a header that is not the first operation, or that is the only one."""
+    is_pair = position == 1 and (type(operations[0]), type(operations[1])) in _HEADER_PAIRS
+    if is_pair and len(operations) > 2:
+        return
+    if isinstance(operations[position], SessionHeader):
+        raise MalformedRequest("a session's header comes first, with operations after it")
+    raise MalformedRequest("a user's header comes right before operations, once")
+
+
+def _convert(
+    arrays: tuple[Any, ...], request: type[_StoreRequest | _MemberRequest | _InternalRequest]
+) -> Sequence[Operation]:
     try:
-        found = msgpack.unpackb(data, use_list=False, strict_map_key=True)
-    except Exception as error:
-        raise MalformedRequest(f"not msgpack: {error}") from None
+        # Without `builtin_types`, msgspec would accept base64 text in place of bytes.
+        return msgspec.convert((arrays,), request, builtin_types=(bytes,)).operations
+    except msgspec.ValidationError as error:
+        raise _explain(error, arrays, _KINDS[request]) from None
+    except RecursionError:
+        raise MalformedRequest(_TOO_DEEP) from None
+
+
+def _explain(
+    error: msgspec.ValidationError, arrays: tuple[Any, ...], kinds: Mapping[int, type[Operation]]
+) -> MalformedRequest:
+    """Returns an error that names the operation and its field. The message of msgspec only ends
+    with positions, such as " - at `$[0][2][1]`"."""
+    problem, _, place = str(error).rpartition(" - at ")
+    _, position, *path = map(int, re.findall(r"\d+", place))
+    array, is_step = arrays[position], False
+    while len(path) >= 2 and array[0] == code_of(Txn) and _field_at(Txn, path[0]) != "compares":
+        array, path, is_step = array[path[0]][path[1]], path[2:], True
+    code = _code_or_none(array)
+    if code is None:
+        return MalformedRequest("an operation is an array that starts with its code")
+    if code not in kinds:
+        return UnknownOperation(f"unknown operation {code}")
+    kind = kinds[code]
+    if is_step and code not in _TXN_STEPS:
+        return MalformedRequest(f"{kind.__name__} cannot be part of a transaction")
+    if len(array) - 1 != len(kind.__struct_fields__):
+        return MalformedRequest(f"{kind.__name__} takes {len(kind.__struct_fields__)} fields")
+    subject = f"{_field_at(kind, path[0])} of {kind.__name__}" if path else kind.__name__
+    problem = problem.replace("`", "")
+    return MalformedRequest(f"{subject}: {problem[0].lower()}{problem[1:PROBLEM_CHARACTERS_MAX]}")
+
+
+def _field_at(kind: type[Operation], position: int) -> str:
+    return kind.__struct_fields__[position - 1]  # the code comes before the fields
+
+
+def _code_or_none(array: object) -> int | None:
+    return array[0] if type(array) is tuple and array and type(array[0]) is int else None
+
+
+def _unpack_array(data: bytes) -> tuple[Any, ...]:
+    found = unpack(data, MalformedRequest)
     if type(found) is not tuple:
         raise MalformedRequest("not an array")
     return found
 
 
+def _encode(records: msgspec.Struct | Sequence[msgspec.Struct]) -> bytes:
+    return _pack(msgspec.to_builtins(records, builtin_types=_BINARY, enc_hook=_as_base_type))
+
+
+_BINARY = (bytes, bytearray, memoryview)  # otherwise, msgspec would convert them to base64
+
+
+def _as_base_type(value: object) -> bytes | str:
+    """Converts an instance of a subclass, which msgspec does not encode."""
+    if isinstance(value, bytes):
+        return bytes(memoryview(value))
+    if isinstance(value, str):
+        return str.__str__(value)
+    raise TypeError(f"a {type(value).__name__} cannot be encoded")
+
+
+# Results
+
+
+class _TxnArrays(StoreOk, frozen=True):
+    """A TxnOk whose results are not decoded yet, because their classes depend on the branch."""
+
+    succeeded: bool
+    results: tuple[Any, ...]
+
+
 def encode_results(results: Sequence[Result]) -> bytes:
-    return _pack(results)
+    return _encode(results)
 
 
-def decode_results(data: bytes) -> Sequence[Result]:
-    return msgpack.unpackb(data, use_list=False)  # type: ignore[no-any-return]
+def encode_result(result: Result) -> bytes:
+    return _encode(result)
+
+
+def decode_results(operations: Sequence[Operation], data: bytes) -> list[Result]:
+    """Returns the results of a request with these operations. A request that was refused as a whole
+    has a single Failure. Raises MalformedResults, and no other exception."""
+    kinds = [operation for operation in operations if not isinstance(operation, Header)]
+    try:
+        arrays = _unpack_array(data)
+        if not 0 < len(arrays) <= len(kinds):
+            raise ValueError(f"{len(arrays)} results for {len(kinds)} operations")
+        return list(map(_result_of, kinds, arrays))
+    except ValueError as error:
+        raise MalformedResults(str(error)) from None
+
+
+def decode_only_result(kind: type[Success], data: bytes) -> Success | Failure:
+    """Returns the result of a request with one operation that is no transaction. Raises
+    MalformedResults, and no other exception."""
+    try:
+        (array,) = _unpack_array(data)
+        return _convert_result(array, kind)
+    except ValueError as error:
+        raise MalformedResults(str(error)) from None
+
+
+def _result_of(operation: Operation, array: Any) -> Result:
+    if type(operation) is not Txn:
+        return _convert_result(array, operation.result_type)
+    found = _convert_result(array, _TxnArrays)
+    if isinstance(found, Failure):
+        return found
+    steps = operation.success if found.succeeded else operation.failure
+    results = []
+    for step, nested in zip(steps, found.results, strict=True):
+        if not isinstance(result := _result_of(step, nested), StoreOk):
+            raise ValueError("a transaction succeeds or fails as a whole")
+        results.append(result)
+    return TxnOk(found.revision, found.succeeded, results)
+
+
+def _convert_result(array: Any, kind: type[Success]) -> Success | Failure:
+    if type(array) is tuple and array and array[0]:  # the status OK is 0
+        return msgspec.convert(array, Failure)
+    return msgspec.convert(array, kind, builtin_types=(bytes,))
+
+
+# Entries of the log
 
 
 def encode_batch(requests: Sequence[bytes]) -> bytes:
@@ -357,7 +440,7 @@ def encode_internal(term: int, operations: Sequence[Operation]) -> bytes:
     Replicas ignore the operations if the entry has another term than `term`. Clients cannot create
     such an entry, because their requests are always bytes inside an array.
     """
-    return _pack((None, term, _pack(operations)))
+    return _pack((None, term, _encode(operations)))
 
 
 def decode_internal_or_none(batch: Sequence[Any]) -> tuple[int, Sequence[Operation]] | None:
@@ -371,7 +454,4 @@ def decode_internal_or_none(batch: Sequence[Any]) -> tuple[int, Sequence[Operati
     _, term, data = batch
     if type(term) is not int or type(data) is not bytes:
         raise MalformedRequest("an internal entry is [nil, term, operations]")
-    operations = _unpack_array(data)
-    for operation in operations:
-        validation.check_operation(operation, shapes=validation.INTERNAL_SHAPES)
-    return term, operations
+    return term, _convert(_unpack_array(data), _InternalRequest)

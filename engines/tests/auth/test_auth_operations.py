@@ -19,99 +19,118 @@ from metastore.engines.tests.auth_machine import (
 )
 from metastore.engines.tests.state_machine import Machine
 from metastore.transport.protocol import auth_ops
-from metastore.transport.protocol.auth_ops import AuthAction, auth
-from metastore.transport.protocol.schema import Code, Operation
+from metastore.transport.protocol.auth_ops import (
+    AuthDisable,
+    AuthEnable,
+    AuthStatus,
+    CredentialsGet,
+    ListRoles,
+    ListUsers,
+    RoleAdd,
+    RoleDelete,
+    RoleGet,
+    RoleGrant,
+    RoleRevoke,
+    UserAdd,
+    UserChangePassword,
+    UserDelete,
+    UserGet,
+    UserGrant,
+    UserRevoke,
+)
+from metastore.transport.protocol.operations import Operation
+from metastore.transport.protocol.results import Code
 
 BAD = int(Code.INVALID_ARGUMENT)
 FAILED = int(Code.FAILED_PRECONDITION)
 OK = (0, 1)
 
 _STEPS: list[tuple[tuple[Any, ...], Any, int]] = [
-    ((AuthAction.ENABLE, SECRET), (FAILED, auth_ops.ROOT_NOT_FOUND), 1),
-    ((AuthAction.USER_ADD, "", b"x"), (BAD, auth_ops.USER_EMPTY), 1),
-    ((AuthAction.USER_ADD, "root", b"r"), OK, 2),
-    ((AuthAction.USER_ADD, "root", b"r"), (FAILED, auth_ops.USER_EXISTS), 2),
-    ((AuthAction.ENABLE, SECRET), (FAILED, auth_ops.ROOT_ROLE_NOT_FOUND), 2),
-    ((AuthAction.ROLE_GET, "root"), (FAILED, auth_ops.ROLE_NOT_FOUND), 2),
-    ((AuthAction.USER_GRANT, "root", "root"), OK, 3),
-    ((AuthAction.USER_GRANT, "root", "root"), OK, 3),
-    ((AuthAction.ROLE_LIST,), (0, 1, ()), 3),
-    ((AuthAction.ROLE_ADD, ""), (BAD, auth_ops.ROLE_EMPTY), 3),
-    ((AuthAction.ROLE_ADD, "root"), OK, 4),
-    ((AuthAction.ROLE_DELETE, "root"), OK, 5),
-    ((AuthAction.USER_GET, "root"), (0, 1, ()), 5),
-    ((AuthAction.USER_GRANT, "root", "root"), OK, 6),
-    ((AuthAction.ROLE_ADD, "r"), OK, 7),
-    ((AuthAction.ROLE_ADD, "r"), (FAILED, auth_ops.ROLE_EXISTS), 7),
-    ((AuthAction.ROLE_GRANT, "zz", 0, b"a", b""), (FAILED, auth_ops.ROLE_NOT_FOUND), 7),
-    ((AuthAction.ROLE_GRANT, "r", 0, b"", b""), OK, 8),
-    ((AuthAction.ROLE_REVOKE, "r", b"", b""), OK, 9),
-    ((AuthAction.ROLE_GRANT, "r", 0, b"y", b"x"), OK, 10),
-    ((AuthAction.ROLE_GRANT, "r", 0, b"y", b""), OK, 11),
-    ((AuthAction.ROLE_GRANT, "r", 2, b"a", b"c"), OK, 12),
+    (AuthEnable(SECRET), (FAILED, auth_ops.ROOT_NOT_FOUND), 1),
+    (UserAdd("", b"x"), (BAD, auth_ops.USER_EMPTY), 1),
+    (UserAdd("root", b"r"), OK, 2),
+    (UserAdd("root", b"r"), (FAILED, auth_ops.USER_EXISTS), 2),
+    (AuthEnable(SECRET), (FAILED, auth_ops.ROOT_ROLE_NOT_FOUND), 2),
+    (RoleGet("root"), (FAILED, auth_ops.ROLE_NOT_FOUND), 2),
+    (UserGrant("root", "root"), OK, 3),
+    (UserGrant("root", "root"), OK, 3),
+    (ListRoles(), (0, 1, ()), 3),
+    (RoleAdd(""), (BAD, auth_ops.ROLE_EMPTY), 3),
+    (RoleAdd("root"), OK, 4),
+    (RoleDelete("root"), OK, 5),
+    (UserGet("root"), (0, 1, ()), 5),
+    (UserGrant("root", "root"), OK, 6),
+    (RoleAdd("r"), OK, 7),
+    (RoleAdd("r"), (FAILED, auth_ops.ROLE_EXISTS), 7),
+    (RoleGrant("zz", 0, b"a", b""), (FAILED, auth_ops.ROLE_NOT_FOUND), 7),
+    (RoleGrant("r", 0, b"", b""), OK, 8),
+    (RoleRevoke("r", b"", b""), OK, 9),
+    (RoleGrant("r", 0, b"y", b"x"), OK, 10),
+    (RoleGrant("r", 0, b"y", b""), OK, 11),
+    (RoleGrant("r", 2, b"a", b"c"), OK, 12),
     (
-        (AuthAction.ROLE_GET, "r"),
+        RoleGet("r"),
         (0, 1, ((2, b"a", b"c"), (0, b"y", b""), (0, b"y", b"x"))),
         12,
     ),
-    ((AuthAction.ROLE_GRANT, "r", 1, b"y", b"x"), OK, 13),
-    ((AuthAction.ROLE_GRANT, "r", 1, b"y", b"x"), OK, 14),
+    (RoleGrant("r", 1, b"y", b"x"), OK, 13),
+    (RoleGrant("r", 1, b"y", b"x"), OK, 14),
     (
-        (AuthAction.ROLE_GET, "r"),
+        RoleGet("r"),
         (0, 1, ((2, b"a", b"c"), (0, b"y", b""), (1, b"y", b"x"))),
         14,
     ),
-    ((AuthAction.ROLE_REVOKE, "r", b"y", b"q"), (FAILED, auth_ops.PERMISSION_NOT_GRANTED), 14),
-    ((AuthAction.ROLE_REVOKE, "zz", b"y", b""), (FAILED, auth_ops.ROLE_NOT_FOUND), 14),
-    ((AuthAction.USER_ADD, "u", b"u"), OK, 15),
-    ((AuthAction.USER_ADD, "np", b""), OK, 16),
-    ((AuthAction.USER_GRANT, "u", "zz"), (FAILED, auth_ops.ROLE_NOT_FOUND), 16),
-    ((AuthAction.USER_GRANT, "zz", "r"), (FAILED, auth_ops.USER_NOT_FOUND), 16),
-    ((AuthAction.USER_GRANT, "u", "r"), OK, 17),
-    ((AuthAction.USER_GRANT, "u", "root"), OK, 18),
-    ((AuthAction.USER_GET, "u"), (0, 1, ("r", "root")), 18),
-    ((AuthAction.USER_REVOKE, "np", "r"), (FAILED, auth_ops.ROLE_NOT_GRANTED), 18),
-    ((AuthAction.USER_REVOKE, "np", "zz"), (FAILED, auth_ops.ROLE_NOT_GRANTED), 18),
-    ((AuthAction.USER_REVOKE, "zz", "zz"), (FAILED, auth_ops.USER_NOT_FOUND), 18),
-    ((AuthAction.USER_REVOKE, "u", "root"), OK, 19),
-    ((AuthAction.USER_GET, "u"), (0, 1, ("r",)), 19),
-    ((AuthAction.USER_CHANGE_PASSWORD, "zz", b""), (FAILED, auth_ops.USER_NOT_FOUND), 19),
-    ((AuthAction.USER_CHANGE_PASSWORD, "", b""), (FAILED, auth_ops.USER_NOT_FOUND), 19),
-    ((AuthAction.USER_CHANGE_PASSWORD, "u", b"n"), OK, 20),
-    ((AuthAction.USER_DELETE, "zz"), (FAILED, auth_ops.USER_NOT_FOUND), 20),
-    ((AuthAction.ROLE_DELETE, "zz"), (FAILED, auth_ops.ROLE_NOT_FOUND), 20),
-    ((AuthAction.ROLE_GET, ""), (FAILED, auth_ops.ROLE_NOT_FOUND), 20),
-    ((AuthAction.USER_GET, ""), (FAILED, auth_ops.USER_NOT_FOUND), 20),
-    ((AuthAction.DISABLE,), OK, 20),
-    ((AuthAction.STATUS,), (0, 1, False, 20), 20),
-    ((AuthAction.ENABLE, SECRET), OK, 20),
-    ((AuthAction.ENABLE, SECRET), OK, 20),
-    ((AuthAction.STATUS,), (0, 1, True, 20), 20),
-    ((AuthAction.USER_DELETE, "root"), (BAD, auth_ops.INVALID_MANAGEMENT), 20),
-    ((AuthAction.USER_REVOKE, "root", "root"), (BAD, auth_ops.INVALID_MANAGEMENT), 20),
-    ((AuthAction.ROLE_DELETE, "root"), (BAD, auth_ops.INVALID_MANAGEMENT), 20),
-    ((AuthAction.USER_GET, "root"), (0, 1, ("root",)), 20),
-    ((AuthAction.USER_LIST,), (0, 1, ("np", "root", "u")), 20),
-    ((AuthAction.ROLE_LIST,), (0, 1, ("r",)), 20),
-    ((AuthAction.ROLE_DELETE, "r"), OK, 21),
-    ((AuthAction.USER_GET, "u"), (0, 1, ()), 21),
-    ((AuthAction.USER_DELETE, "u"), OK, 22),
-    ((AuthAction.DISABLE,), OK, 23),
-    ((AuthAction.USER_REVOKE, "root", "root"), OK, 24),
-    ((AuthAction.USER_DELETE, "root"), OK, 25),
+    (RoleRevoke("r", b"y", b"q"), (FAILED, auth_ops.PERMISSION_NOT_GRANTED), 14),
+    (RoleRevoke("zz", b"y", b""), (FAILED, auth_ops.ROLE_NOT_FOUND), 14),
+    (UserAdd("u", b"u"), OK, 15),
+    (UserAdd("np", b""), OK, 16),
+    (UserGrant("u", "zz"), (FAILED, auth_ops.ROLE_NOT_FOUND), 16),
+    (UserGrant("zz", "r"), (FAILED, auth_ops.USER_NOT_FOUND), 16),
+    (UserGrant("u", "r"), OK, 17),
+    (UserGrant("u", "root"), OK, 18),
+    (UserGet("u"), (0, 1, ("r", "root")), 18),
+    (UserRevoke("np", "r"), (FAILED, auth_ops.ROLE_NOT_GRANTED), 18),
+    (UserRevoke("np", "zz"), (FAILED, auth_ops.ROLE_NOT_GRANTED), 18),
+    (UserRevoke("zz", "zz"), (FAILED, auth_ops.USER_NOT_FOUND), 18),
+    (UserRevoke("u", "root"), OK, 19),
+    (UserGet("u"), (0, 1, ("r",)), 19),
+    (UserChangePassword("zz", b""), (FAILED, auth_ops.USER_NOT_FOUND), 19),
+    (UserChangePassword("", b""), (FAILED, auth_ops.USER_NOT_FOUND), 19),
+    (UserChangePassword("u", b"n"), OK, 20),
+    (UserDelete("zz"), (FAILED, auth_ops.USER_NOT_FOUND), 20),
+    (RoleDelete("zz"), (FAILED, auth_ops.ROLE_NOT_FOUND), 20),
+    (RoleGet(""), (FAILED, auth_ops.ROLE_NOT_FOUND), 20),
+    (UserGet(""), (FAILED, auth_ops.USER_NOT_FOUND), 20),
+    (AuthDisable(), OK, 20),
+    (AuthStatus(), (0, 1, False, 20), 20),
+    (AuthEnable(SECRET), OK, 20),
+    (AuthEnable(SECRET), OK, 20),
+    (AuthStatus(), (0, 1, True, 20), 20),
+    (UserDelete("root"), (BAD, auth_ops.INVALID_MANAGEMENT), 20),
+    (UserRevoke("root", "root"), (BAD, auth_ops.INVALID_MANAGEMENT), 20),
+    (RoleDelete("root"), (BAD, auth_ops.INVALID_MANAGEMENT), 20),
+    (UserGet("root"), (0, 1, ("root",)), 20),
+    (ListUsers(), (0, 1, ("np", "root", "u")), 20),
+    (ListRoles(), (0, 1, ("r",)), 20),
+    (RoleDelete("r"), OK, 21),
+    (UserGet("u"), (0, 1, ()), 21),
+    (UserDelete("u"), OK, 22),
+    (AuthDisable(), OK, 23),
+    (UserRevoke("root", "root"), OK, 24),
+    (UserDelete("root"), OK, 25),
 ]
 
 
 def test_every_auth_operation_has_the_result_and_the_auth_revision_of_etcd() -> None:
     machine = Machine()
     for number, (action, expected, revision) in enumerate(_STEPS):
-        assert machine.one(*auth(*action)) == expected, (number, action)
+        assert machine.one(action) == expected, (number, action)
         assert revision_of(machine) == revision, (number, action)
         machine.reload()
 
 
 def credentials(machine: Machine, user: str) -> Any:
-    return machine.read(*auth(AuthAction.CREDENTIALS, user))
+    return machine.read(CredentialsGet(user))
 
 
 def test_credentials_contain_the_password_hash_and_the_token_secret() -> None:
@@ -127,44 +146,44 @@ def test_credentials_contain_the_password_hash_and_the_token_secret() -> None:
 def test_only_a_password_change_increases_the_password_revision() -> None:
     machine = guarded()
     for operation, password_revision in (
-        (auth(AuthAction.ROLE_ADD, "r"), 2),
-        (auth(AuthAction.USER_GRANT, "root", "r"), 2),
-        (auth(AuthAction.USER_REVOKE, "root", "r"), 2),
-        (auth(AuthAction.USER_CHANGE_PASSWORD, "root", b"hash"), 7),
-        (auth(AuthAction.USER_ADD, "u", b""), 7),
+        (RoleAdd("r"), 2),
+        (UserGrant("root", "r"), 2),
+        (UserRevoke("root", "r"), 2),
+        (UserChangePassword("root", b"hash"), 7),
+        (UserAdd("u", b""), 7),
     ):
-        assert done(machine.one(*operation))
+        assert done(machine.one(operation))
         assert credentials(machine, "root")[5] == password_revision
-    assert machine.read(*auth(AuthAction.USER_GET, "root"))[2] == ("root",)
+    assert machine.read(UserGet("root"))[2] == ("root",)
 
 
 def test_a_recreated_user_has_a_newer_password_revision() -> None:
     machine = guarded()
-    machine.run(auth(AuthAction.USER_ADD, "u", b"p"))
+    machine.run(UserAdd("u", b"p"))
     before = credentials(machine, "u")[5]
-    machine.run(auth(AuthAction.USER_DELETE, "u"), auth(AuthAction.USER_ADD, "u", b"p"))
+    machine.run(UserDelete("u"), UserAdd("u", b"p"))
     assert credentials(machine, "u")[5] > before
 
 
 def test_the_token_secret_changes_only_after_auth_was_disabled() -> None:
     machine = guarded()
     another = b"x" * 32
-    machine.run(auth(AuthAction.ENABLE, another))
+    machine.run(AuthEnable(another))
     assert credentials(machine, "root")[6] == SECRET
     machine.run(DISABLE)
     assert credentials(machine, "root")[6] == b""
-    machine.run(auth(AuthAction.ENABLE, another))
+    machine.run(AuthEnable(another))
     assert credentials(machine, "root")[6] == another
 
 
 @pytest.mark.parametrize(
     "operation",
     [
-        auth(AuthAction.USER_ADD, "u" * 99, b""),
-        auth(AuthAction.ROLE_ADD, "r" * 99),
-        auth(AuthAction.ROLE_GRANT, "role", 2, b"k" * 99, b""),
-        auth(AuthAction.USER_CHANGE_PASSWORD, "user", b"p" * 99),
-        auth(AuthAction.USER_GRANT, "user", "role"),
+        UserAdd("u" * 99, b""),
+        RoleAdd("r" * 99),
+        RoleGrant("role", 2, b"k" * 99, b""),
+        UserChangePassword("user", b"p" * 99),
+        UserGrant("user", "role"),
     ],
     ids=["a user", "a role", "a permission", "a password", "a role of a user"],
 )
@@ -172,13 +191,13 @@ def test_an_auth_operation_over_the_size_limit_is_refused_and_changes_nothing(
     operation: Operation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     machine = Machine()
-    machine.run(auth(AuthAction.USER_ADD, "user", b""), auth(AuthAction.ROLE_ADD, "role"))
+    machine.run(UserAdd("user", b""), RoleAdd("role"))
     before = list(machine.state.meta_rows())
     monkeypatch.setattr(tables, "AUTH_BYTES_MAX", 36)
-    assert machine.one(*operation) == (Code.RESOURCE_EXHAUSTED, NO_ROOM)
+    assert machine.one(operation) == (Code.RESOURCE_EXHAUSTED, NO_ROOM)
     assert list(machine.state.meta_rows()) == before
-    assert done(machine.one(*auth(AuthAction.USER_DELETE, "user")))
-    assert done(machine.one(*auth(AuthAction.ROLE_ADD, "r")))
+    assert done(machine.one(UserDelete("user")))
+    assert done(machine.one(RoleAdd("r")))
 
 
 def test_revoked_permissions_and_deleted_roles_free_their_space(
@@ -188,10 +207,10 @@ def test_revoked_permissions_and_deleted_roles_free_their_space(
     machine = Machine()
     for _ in range(20):
         machine.reload()
-        assert done(machine.one(*auth(AuthAction.ROLE_ADD, "r")))
-        assert done(machine.one(*auth(AuthAction.ROLE_GRANT, "r", 0, b"k" * 20, b"")))
-        assert done(machine.one(*auth(AuthAction.ROLE_REVOKE, "r", b"k" * 20, b"")))
-        assert done(machine.one(*auth(AuthAction.ROLE_DELETE, "r")))
+        assert done(machine.one(RoleAdd("r")))
+        assert done(machine.one(RoleGrant("r", 0, b"k" * 20, b"")))
+        assert done(machine.one(RoleRevoke("r", b"k" * 20, b"")))
+        assert done(machine.one(RoleDelete("r")))
 
 
 def test_permissions_can_be_revoked_and_roles_deleted_above_the_size_limit(
@@ -199,32 +218,32 @@ def test_permissions_can_be_revoked_and_roles_deleted_above_the_size_limit(
 ) -> None:
     machine = guarded()
     machine.run(
-        auth(AuthAction.ROLE_ADD, "r"),
-        auth(AuthAction.ROLE_GRANT, "r", 0, b"k", b""),
-        auth(AuthAction.USER_ADD, "u", b""),
-        auth(AuthAction.USER_GRANT, "u", "r"),
+        RoleAdd("r"),
+        RoleGrant("r", 0, b"k", b""),
+        UserAdd("u", b""),
+        UserGrant("u", "r"),
     )
     monkeypatch.setattr(tables, "AUTH_BYTES_MAX", 0)
-    assert done(machine.one(*auth(AuthAction.ROLE_REVOKE, "r", b"k", b"")))
-    assert machine.read(*auth(AuthAction.ROLE_GET, "r"))[2] == ()
-    assert done(machine.one(*auth(AuthAction.ROLE_DELETE, "r")))
-    assert machine.read(*auth(AuthAction.USER_GET, "u"))[2] == ()
+    assert done(machine.one(RoleRevoke("r", b"k", b"")))
+    assert machine.read(RoleGet("r"))[2] == ()
+    assert done(machine.one(RoleDelete("r")))
+    assert machine.read(UserGet("u"))[2] == ()
 
 
 def test_the_roles_of_a_user_are_sorted() -> None:
     machine = guarded()
     for role in ("z", "a", "m"):
-        assert done(*machine.run(auth(AuthAction.ROLE_ADD, role)))
-        assert done(*machine.run(auth(AuthAction.USER_GRANT, "root", role)))
-    assert machine.read(*auth(AuthAction.USER_GET, "root"))[2] == ("a", "m", "root", "z")
+        assert done(*machine.run(RoleAdd(role)))
+        assert done(*machine.run(UserGrant("root", role)))
+    assert machine.read(UserGet("root"))[2] == ("a", "m", "root", "z")
 
 
 def test_the_size_of_a_single_role_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tables, "ROLE_BYTES_MAX", 30)
     machine = Machine()
-    machine.run(auth(AuthAction.ROLE_ADD, "r"))
-    assert done(machine.one(*auth(AuthAction.ROLE_GRANT, "r", 0, b"k" * 15, b"")))
-    refused = machine.one(*auth(AuthAction.ROLE_GRANT, "r", 0, b"l" * 15, b""))
+    machine.run(RoleAdd("r"))
+    assert done(machine.one(RoleGrant("r", 0, b"k" * 15, b"")))
+    refused = machine.one(RoleGrant("r", 0, b"l" * 15, b""))
     assert refused == (Code.RESOURCE_EXHAUSTED, NO_ROOM)
 
 

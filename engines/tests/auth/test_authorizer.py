@@ -7,10 +7,12 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgspec import structs
 
+from metastore.base.decoding import unpack
 from metastore.engines import validation
 from metastore.engines.auth import authorizer
-from metastore.engines.auth.authorizer import DENIED, NO_NAME, OLD_REVISION, KeySet
+from metastore.engines.auth.authorizer import KeySet
 from metastore.engines.leases import Leases
 from metastore.engines.sessions import SessionTable
 from metastore.engines.state import HASH_ELSEWHERE
@@ -30,17 +32,57 @@ from metastore.engines.tests.auth_machine import (
 )
 from metastore.engines.tests.state_machine import SEEN, Machine
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.auth_ops import AuthAction, Need, Permission, as_user, auth
-from metastore.transport.protocol.schema import (
-    Code,
-    Op,
-    Operation,
-    compare,
-    delete_range,
-    put,
-    range_,
-    txn,
+from metastore.transport.protocol.auth_ops import (
+    AuthStatus,
+    ListRoles,
+    ListUsers,
+    Need,
+    Permission,
+    PermissionCheck,
+    RoleAdd,
+    RoleDelete,
+    RoleGet,
+    RoleGrant,
+    RoleRevoke,
+    UserAdd,
+    UserChangePassword,
+    UserDelete,
+    UserGet,
+    UserGrant,
+    UserHeader,
+    UserRevoke,
 )
+from metastore.transport.protocol.operations import (
+    Add,
+    AlarmChange,
+    Claim,
+    Compact,
+    DeleteRange,
+    ExtendedPut,
+    Flag,
+    Hash,
+    LeaseExpire,
+    LeaseGrant,
+    LeaseKeepAlive,
+    LeaseRevoke,
+    LeaseTimeToLive,
+    ListAlarms,
+    ListLeases,
+    Operation,
+    Put,
+    SessionClose,
+    SessionHeader,
+    SessionOpen,
+    SharedLeaseGrant,
+    Txn,
+    Unquarantine,
+)
+from metastore.transport.protocol.results import Code
+from metastore.transport.protocol.schema import compare, delete_range, put, range_, txn
+
+# As in a reply
+DENIED, NO_NAME = structs.astuple(authorizer.DENIED), structs.astuple(authorizer.NO_NAME)
+OLD_REVISION = structs.astuple(authorizer.OLD_REVISION)
 
 
 @pytest.fixture
@@ -59,44 +101,44 @@ ALLOWED: dict[str, Operation] = {
     "write under a lease whose keys may be written": put(b"p", b"2", lease=OWN),
     "delete": delete_range(b"w"),
     "delete with a look": delete_range(b"p", b"q", prev_kv=True),
-    "put with a TTL": (Op.EXTENDED_PUT, b"w", b"", 0, 0, 5),
-    "add": (Op.ADD, b"p-number", 1, 0),
-    "claim": schema.claim(b"p1", b"p2", b"p3", OWN),
+    "put with a TTL": ExtendedPut(b"w", b"", 0, 0, 5),
+    "add": Add(b"p-number", 1, 0),
+    "claim": Claim(b"p1", b"p2", b"p3", OWN),
     "empty transaction": txn([]),
     "transaction": txn(
         [compare(0, 0, b"a", 0), compare(0, 0, b"p", 0, b"q")],
         [put(b"w", b"2"), range_(b"a"), txn([], [delete_range(b"p", prev_kv=True)])],
         [put(b"p", b"2", prev_kv=True, lease=OWN)],
     ),
-    "revoke a lease whose keys may be written": (Op.LEASE_REVOKE, OWN),
-    "time to live": (Op.LEASE_TIME_TO_LIVE, FOREIGN, False),
-    "keys of no lease": (Op.LEASE_TIME_TO_LIVE, 99, True),
-    "leases": (Op.LEASES,),
-    "compact": (Op.COMPACT, 2, False),
-    "oneself": auth(AuthAction.USER_GET, "u"),
-    "an own role": auth(AuthAction.ROLE_GET, "u"),
-    "check: read": auth(AuthAction.CHECK, int(Need.READ), b"a", b"e"),
-    "check: write": auth(AuthAction.CHECK, int(Need.WRITE), b"w", b""),
+    "revoke a lease whose keys may be written": LeaseRevoke(OWN),
+    "time to live": LeaseTimeToLive(FOREIGN, False),
+    "keys of no lease": LeaseTimeToLive(99, True),
+    "leases": ListLeases(),
+    "compact": Compact(2, False),
+    "oneself": UserGet("u"),
+    "an own role": RoleGet("u"),
+    "check: read": PermissionCheck(int(Need.READ), b"a", b"e"),
+    "check: write": PermissionCheck(int(Need.WRITE), b"w", b""),
 }
 FOR_ANYBODY: dict[str, Operation] = {
-    "grant a lease": (Op.LEASE_GRANT, 0, 60),
-    "grant a shared lease": (Op.SHARED_LEASE_GRANT, 0, 60),
-    "keep a lease": (Op.LEASE_KEEP_ALIVE, FOREIGN),
-    "alarms": (Op.ALARMS,),
-    "open a session": (Op.SESSION_OPEN, 9),
-    "close a session": (Op.SESSION_CLOSE, 9),
+    "grant a lease": LeaseGrant(0, 60),
+    "grant a shared lease": SharedLeaseGrant(0, 60),
+    "keep a lease": LeaseKeepAlive(FOREIGN),
+    "alarms": ListAlarms(),
+    "open a session": SessionOpen(9),
+    "close a session": SessionClose(9),
 }
 DENIED_TO_U: dict[str, Operation] = {
-    "put with a TTL what may be read": (Op.EXTENDED_PUT, b"a", b"", 0, 0, 5),
-    "put if absent what may not be read": (Op.EXTENDED_PUT, b"w", b"", 0, schema.Flag.IF_ABSENT, 0),
-    "put next beyond a single key": (Op.EXTENDED_PUT, b"w", b"", 0, schema.Flag.SEQUENTIAL, 0),
-    "extended put under a foreign lease": (Op.EXTENDED_PUT, b"p", b"", FOREIGN, 0, 0),
-    "add to what may not be read": (Op.ADD, b"w", 1, 0),
-    "add to what may not be written": (Op.ADD, b"a", 1, 0),
-    "claim other keys": schema.claim(b"z", b"p2"),
-    "claim into other keys": schema.claim(b"p1", b"z"),
-    "count claims in other keys": schema.claim(b"p1", b"p2", b"z"),
-    "claim under a foreign lease": schema.claim(b"p1", b"p2", lease=FOREIGN),
+    "put with a TTL what may be read": ExtendedPut(b"a", b"", 0, 0, 5),
+    "put if absent what may not be read": ExtendedPut(b"w", b"", 0, Flag.IF_ABSENT, 0),
+    "put next beyond a single key": ExtendedPut(b"w", b"", 0, Flag.SEQUENTIAL, 0),
+    "extended put under a foreign lease": ExtendedPut(b"p", b"", FOREIGN, 0, 0),
+    "add to what may not be read": Add(b"w", 1, 0),
+    "add to what may not be written": Add(b"a", 1, 0),
+    "claim other keys": Claim(b"z", b"p2", b"", 0),
+    "claim into other keys": Claim(b"p1", b"z", b"", 0),
+    "count claims in other keys": Claim(b"p1", b"p2", b"z", 0),
+    "claim under a foreign lease": Claim(b"p1", b"p2", b"", FOREIGN),
     "read another key": range_(b"z"),
     "read what may be written": range_(b"w"),
     "read beyond": range_(b"a", b"e\0"),
@@ -120,31 +162,31 @@ DENIED_TO_U: dict[str, Operation] = {
     "transaction with a look": txn([], [put(b"w", b"2", prev_kv=True)]),
     "transaction with a delete with a look": txn([], [delete_range(b"w", prev_kv=True)]),
     "transaction with a foreign lease": txn([], [put(b"p", b"2", lease=FOREIGN)]),
-    "revoke a lease with a foreign key": (Op.LEASE_REVOKE, FOREIGN),
-    "keys of a lease, one of them unreadable": (Op.LEASE_TIME_TO_LIVE, OWN, True),
-    "hash": (Op.HASH, 0),
-    "change an alarm": (Op.ALARM_CHANGE, 1, True),
-    "lift a quarantine": (Op.UNQUARANTINE, 3),
-    "status": auth(AuthAction.STATUS),
+    "revoke a lease with a foreign key": LeaseRevoke(FOREIGN),
+    "keys of a lease, one of them unreadable": LeaseTimeToLive(OWN, True),
+    "hash": Hash(0),
+    "change an alarm": AlarmChange(1, True),
+    "lift a quarantine": Unquarantine(3),
+    "status": AuthStatus(),
     "enable": ENABLE,
     "disable": DISABLE,
-    "add a user": auth(AuthAction.USER_ADD, "x", b""),
-    "delete a user": auth(AuthAction.USER_DELETE, "u"),
-    "change the own password": auth(AuthAction.USER_CHANGE_PASSWORD, "u", b""),
-    "take the role root": auth(AuthAction.USER_GRANT, "u", "root"),
-    "give a role back": auth(AuthAction.USER_REVOKE, "u", "u"),
-    "look at another user": auth(AuthAction.USER_GET, "root"),
-    "look at no user": auth(AuthAction.USER_GET, "x"),
-    "list users": auth(AuthAction.USER_LIST),
-    "add a role": auth(AuthAction.ROLE_ADD, "x"),
-    "delete a role": auth(AuthAction.ROLE_DELETE, "u"),
-    "grant a permission": auth(AuthAction.ROLE_GRANT, "u", 2, b"", b"\0"),
-    "revoke a permission": auth(AuthAction.ROLE_REVOKE, "u", b"w", b""),
-    "look at another role": auth(AuthAction.ROLE_GET, "root"),
-    "list roles": auth(AuthAction.ROLE_LIST),
-    "check: read": auth(AuthAction.CHECK, int(Need.READ), b"w", b""),
-    "check: write": auth(AuthAction.CHECK, int(Need.WRITE), b"a", b""),
-    "check: admin": auth(AuthAction.CHECK, int(Need.ADMIN), b"a", b""),
+    "add a user": UserAdd("x", b""),
+    "delete a user": UserDelete("u"),
+    "change the own password": UserChangePassword("u", b""),
+    "take the role root": UserGrant("u", "root"),
+    "give a role back": UserRevoke("u", "u"),
+    "look at another user": UserGet("root"),
+    "look at no user": UserGet("x"),
+    "list users": ListUsers(),
+    "add a role": RoleAdd("x"),
+    "delete a role": RoleDelete("u"),
+    "grant a permission": RoleGrant("u", 2, b"", b"\0"),
+    "revoke a permission": RoleRevoke("u", b"w", b""),
+    "look at another role": RoleGet("root"),
+    "list roles": ListRoles(),
+    "check: read": PermissionCheck(int(Need.READ), b"w", b""),
+    "check: write": PermissionCheck(int(Need.WRITE), b"a", b""),
+    "check: admin": PermissionCheck(int(Need.ADMIN), b"a", b""),
 }
 
 
@@ -196,21 +238,21 @@ def test_granting_and_renewing_leases_and_using_sessions_need_no_user_name(
 
 @pytest.mark.parametrize("user", ["", "u", "gone"])
 def test_revoking_a_lease_without_keys_needs_no_permission(machine: Machine, user: str) -> None:
-    one_named(machine, "root", (Op.LEASE_GRANT, 9, 60))
-    assert done(one_named(machine, user, (Op.LEASE_REVOKE, 9)))
+    one_named(machine, "root", LeaseGrant(9, 60))
+    assert done(one_named(machine, user, LeaseRevoke(9)))
 
 
 def test_a_user_with_read_permission_for_all_keys_of_a_lease_can_list_the_keys(
     machine: Machine,
 ) -> None:
-    machine.run((Op.LEASE_GRANT, 9, 60), put(b"p9", b"", lease=9))
-    assert one_named(machine, "u", (Op.LEASE_TIME_TO_LIVE, 9, True))[4] == (b"p9",)
+    machine.run(LeaseGrant(9, 60), put(b"p9", b"", lease=9))
+    assert one_named(machine, "u", LeaseTimeToLive(9, True))[4] == (b"p9",)
 
 
 def test_a_put_on_a_lease_does_not_check_every_key_of_the_lease(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    one_named(machine, "root", (Op.LEASE_GRANT, 9, 60))
+    one_named(machine, "root", LeaseGrant(9, 60))
     machine.run(*(put(b"p%03d" % n, b"", lease=9) for n in range(1_000)))
     checked: list[bytes] = []
     covers = KeySet.covers
@@ -222,21 +264,21 @@ def test_a_put_on_a_lease_does_not_check_every_key_of_the_lease(
     monkeypatch.setattr(KeySet, "covers", counting)
     puts = [put(b"p%03d" % n, b"2", lease=9) for n in range(100)]
     assert done(one_named(machine, "u", txn([], puts)))
-    assert done(one_named(machine, "u", (Op.LEASE_TIME_TO_LIVE, 9, True)))
+    assert done(one_named(machine, "u", LeaseTimeToLive(9, True)))
     assert len(checked) <= 2 * len(puts) + 1
 
 
 def test_every_request_is_allowed_while_auth_is_disabled(machine: Machine) -> None:
     machine.run(DISABLE)
     for user in ("", "u", "gone"):
-        for operation in (put(b"z", b"2"), auth(AuthAction.USER_LIST)):
-            assert done(*machine.run(as_user(user, revision_of(machine)), operation))
+        for operation in (put(b"z", b"2"), ListUsers()):
+            assert done(*machine.run(UserHeader(user, revision_of(machine)), operation))
 
 
 def test_a_request_with_an_old_auth_revision_is_refused_while_auth_is_disabled(
     machine: Machine,
 ) -> None:
-    before = as_user("u", revision_of(machine))
+    before = UserHeader("u", revision_of(machine))
     machine.run(DISABLE)
     assert machine.run(before, put(b"p", b"2")) == (OLD_REVISION,)
 
@@ -255,7 +297,7 @@ def test_a_request_with_an_old_auth_revision_is_refused_for_every_user(machine: 
     revision = revision_of(machine)
     add_user(machine, "later")
     for user in ("root", "u", ""):
-        results = machine.run(as_user(user, revision), put(b"p", b"2"), (Op.LEASE_GRANT, 0, 60))
+        results = machine.run(UserHeader(user, revision), put(b"p", b"2"), LeaseGrant(0, 60))
         assert results == (OLD_REVISION, OLD_REVISION)
     assert done(*named(machine, "u", put(b"p", b"2")))
 
@@ -263,7 +305,7 @@ def test_a_request_with_an_old_auth_revision_is_refused_for_every_user(machine: 
 def test_a_request_with_a_newer_auth_revision_is_checked_with_the_current_permissions(
     machine: Machine,
 ) -> None:
-    newer = as_user("u", revision_of(machine) + 9)
+    newer = UserHeader("u", revision_of(machine) + 9)
     (allowed,) = machine.run(newer, put(b"p", b"2"))
     assert done(allowed)
     assert machine.run(newer, put(b"z", b"2")) == (DENIED,)
@@ -272,13 +314,13 @@ def test_a_request_with_a_newer_auth_revision_is_checked_with_the_current_permis
 def test_the_permissions_of_all_roles_count_together(machine: Machine) -> None:
     add_user(machine, "other", (READ, b"e", b"g"))
     assert one_named(machine, "u", range_(b"b", b"f")) == DENIED
-    machine.run(auth(AuthAction.USER_GRANT, "u", "other"))
+    machine.run(UserGrant("u", "other"))
     assert done(one_named(machine, "u", range_(b"b", b"f")))
 
 
 def test_any_user_with_the_role_root_has_all_permissions(machine: Machine) -> None:
-    machine.run(auth(AuthAction.USER_GRANT, "u", "root"))
-    assert done(*named(machine, "u", put(b"z", b"2"), auth(AuthAction.USER_LIST)))
+    machine.run(UserGrant("u", "root"))
+    assert done(*named(machine, "u", put(b"z", b"2"), ListUsers()))
 
 
 def test_the_cache_of_user_permissions_is_limited(
@@ -297,13 +339,13 @@ def test_the_cache_of_user_permissions_is_limited(
 @pytest.mark.parametrize(
     ("operation", "expected"),
     [
-        (range_(b""), validation.NO_KEY),
-        (delete_range(b""), validation.NO_KEY),
-        (put(b"", b""), validation.NO_KEY),
-        (put(b"z", b"v", ignore_value=True), validation.NEEDLESS_VALUE),
-        (put(b"z", b"v", ignore_lease=True, lease=1), validation.NEEDLESS_LEASE),
-        (txn([], [put(b"z", b"1"), put(b"z", b"2")]), validation.KEY_TWICE),
-        (txn([], [range_(b"z")] * 129), validation.TOO_MANY),
+        (range_(b""), structs.astuple(validation.NO_KEY)),
+        (delete_range(b""), structs.astuple(validation.NO_KEY)),
+        (put(b"", b""), structs.astuple(validation.NO_KEY)),
+        (put(b"z", b"v", ignore_value=True), structs.astuple(validation.NEEDLESS_VALUE)),
+        (put(b"z", b"v", ignore_lease=True, lease=1), structs.astuple(validation.NEEDLESS_LEASE)),
+        (txn([], [put(b"z", b"1"), put(b"z", b"2")]), structs.astuple(validation.KEY_TWICE)),
+        (txn([], [range_(b"z")] * 129), structs.astuple(validation.TOO_MANY)),
     ],
 )
 @pytest.mark.parametrize("user", ["", "u"])
@@ -317,50 +359,50 @@ def test_a_malformed_operation_gets_its_specific_error_even_without_permission(
 
 
 def test_a_repeated_session_command_stays_denied_after_auth_is_disabled(machine: Machine) -> None:
-    command = ((Op.SESSION, 1, 1, 0), as_user("u", revision_of(machine)), put(b"z", b"2"))
+    command = (SessionHeader(1, 1, 0), UserHeader("u", revision_of(machine)), put(b"z", b"2"))
     assert machine.run(*command) == (DENIED,)
     machine.run(DISABLE)
     assert machine.run(*command) == (DENIED,)
 
 
 def test_a_repeated_session_command_of_a_user_is_carried_out_once(machine: Machine) -> None:
-    command = ((Op.SESSION, 1, 1, 0), as_user("u", revision_of(machine)), put(b"p", b"2"))
+    command = (SessionHeader(1, 1, 0), UserHeader("u", revision_of(machine)), put(b"p", b"2"))
     first = machine.run(*command)
     assert done(*first)
-    machine.run(auth(AuthAction.ROLE_DELETE, "u"))
+    machine.run(RoleDelete("u"))
     assert machine.run(*command) == first
 
 
 def read(machine: Machine, *operations: Operation) -> Any:
-    return schema.decode_results(machine.state.read(schema.encode_request(operations)))
+    return unpack(machine.state.read(schema.encode_request(operations)))
 
 
 def test_reads_that_bypass_the_log_need_the_same_permissions(machine: Machine) -> None:
     revision = revision_of(machine)
-    assert done(*read(machine, as_user("u", revision), range_(b"a"), range_(b"p", b"q")))
-    assert read(machine, as_user("u", revision), range_(b"a"), range_(b"z")) == (DENIED, DENIED)
-    assert read(machine, as_user("", revision), range_(b"a")) == (NO_NAME,)
-    assert read(machine, as_user("root", revision - 1), range_(b"a")) == (OLD_REVISION,)
+    assert done(*read(machine, UserHeader("u", revision), range_(b"a"), range_(b"p", b"q")))
+    assert read(machine, UserHeader("u", revision), range_(b"a"), range_(b"z")) == (DENIED, DENIED)
+    assert read(machine, UserHeader("", revision), range_(b"a")) == (NO_NAME,)
+    assert read(machine, UserHeader("root", revision - 1), range_(b"a")) == (OLD_REVISION,)
 
 
 def test_a_hash_in_a_read_request_is_unimplemented_for_root_and_denied_to_others(
     machine: Machine,
 ) -> None:
-    header = as_user("root", revision_of(machine))
-    assert read(machine, header, (Op.HASH, 0)) == ((Code.UNIMPLEMENTED, HASH_ELSEWHERE),)
-    assert read(machine, as_user("u", header[2]), (Op.HASH, 0)) == (DENIED,)
+    header = UserHeader("root", revision_of(machine))
+    assert read(machine, header, Hash(0)) == ((Code.UNIMPLEMENTED, HASH_ELSEWHERE),)
+    assert read(machine, UserHeader("u", header.auth_revision), Hash(0)) == (DENIED,)
 
 
 def test_internal_entries_of_the_leader_need_no_permission(machine: Machine) -> None:
-    machine.lead((Op.LEASE_EXPIRE, FOREIGN, SEEN))
+    machine.lead(LeaseExpire(FOREIGN, SEEN))
     assert not machine.state.leases.exists(FOREIGN)
 
 
-def test_an_unknown_operation_needs_the_role_root() -> None:
+def test_an_operation_that_declares_no_permission_needs_the_role_root() -> None:
     tables = guarded().state.auth
     judge = authorizer.Authorizer(tables, Leases(), SessionTable())
-    for user, expected in (("root", None), ("u", DENIED), ("", NO_NAME)):
-        assert judge.refusal_or_none(as_user(user, tables.revision), [(99,)]) == expected
+    for user, expected in (("root", None), ("u", authorizer.DENIED), ("", authorizer.NO_NAME)):
+        assert judge.refusal_or_none(UserHeader(user, tables.revision), [Operation()]) == expected
 
 
 ENDS = (b"", b"\x00", b"a", b"a\x00", b"a\x00\x00", b"aa", b"ab", b"b", b"\xff", b"\xff\xff")
@@ -412,21 +454,19 @@ def is_allowed(granted: Sequence[tuple[Permission, bytes, bytes]], operation: Op
     """Returns whether the model permits the operation. The model uses sets of keys."""
     reads = [grant[1:] for grant in granted if grant[0] != Permission.WRITE]
     writes = [grant[1:] for grant in granted if grant[0] != Permission.READ]
-    code, key = operation[0], operation[1]
-    if code == PUT:
-        return covers(writes, (key, b"")) and (not operation[4] or covers(reads, (key, b"")))
-    if code == RANGE:
-        return covers(reads, (key, operation[2]))
-    if code == DELETE:
-        span = (key, operation[2])
-        return covers(writes, span) and (not operation[3] or covers(reads, span))
-    compares, *branches = operation[1:]
-    return all(covers(reads, (one[2], one[3])) for one in compares) and all(
-        is_allowed(granted, nested) for branch in branches for nested in branch
+    match operation:
+        case Put(key=key, flags=flags):
+            return covers(writes, (key, b"")) and (not flags or covers(reads, (key, b"")))
+        case Range(key=key, range_end=end):
+            return covers(reads, (key, end))
+        case DeleteRange(key=key, range_end=end, flags=flags):
+            return covers(writes, (key, end)) and (not flags or covers(reads, (key, end)))
+    assert isinstance(operation, Txn)
+    return all(covers(reads, (one.key, one.range_end)) for one in operation.compares) and all(
+        is_allowed(granted, nested) for nested in (*operation.success, *operation.failure)
     )
 
 
-PUT, DELETE, RANGE = put(b"", b"")[0], delete_range(b"")[0], range_(b"")[0]
 KEYS = st.sampled_from(ENDS[1:])
 simple = st.one_of(
     st.builds(lambda key, prev: put(key, b"", prev_kv=prev), KEYS, st.booleans()),

@@ -1,9 +1,10 @@
 """Tests tokens, and the owners of leases and sessions."""
 
 import pytest
+from msgspec import structs
 
-from metastore.engines.auth import tables
-from metastore.engines.auth.authorizer import DENIED, NO_TOKEN
+from metastore.base.decoding import unpack
+from metastore.engines.auth import authorizer, tables
 from metastore.engines.tests.auth_machine import (
     BOTH,
     READ,
@@ -17,31 +18,61 @@ from metastore.engines.tests.auth_machine import (
 )
 from metastore.engines.tests.state_machine import Machine
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.auth_ops import AuthAction, as_token, as_user, auth
-from metastore.transport.protocol.schema import Code, Op, Operation, put, range_, txn
+from metastore.transport.protocol.auth_ops import (
+    CredentialsGet,
+    ListTokens,
+    RoleGet,
+    RoleGrant,
+    RoleRevoke,
+    TokenAdd,
+    TokenHeader,
+    TokenRevoke,
+    UserAdd,
+    UserDelete,
+    UserGet,
+    UserGrant,
+    UserHeader,
+)
+from metastore.transport.protocol.operations import (
+    Claim,
+    ExtendedPut,
+    LeaseGrant,
+    LeaseKeepAlive,
+    LeaseRevoke,
+    Operation,
+    SessionClose,
+    SessionHeader,
+    SessionOpen,
+    SharedLeaseGrant,
+)
+from metastore.transport.protocol.results import Code
+from metastore.transport.protocol.schema import put, range_, txn
+
+# As in a reply
+DENIED, NO_TOKEN = structs.astuple(authorizer.DENIED), structs.astuple(authorizer.NO_TOKEN)
 
 JOBS, CONFIG = (BOTH, b"jobs/", b"jobs0"), (READ, b"config/", b"config0")
 
 
 def listed(machine: Machine) -> list[tuple[str, int]]:
-    return [row[:2] for row in machine.read(*auth(AuthAction.TOKEN_LIST))[2]]
+    return [row[:2] for row in machine.read(ListTokens())[2]]
 
 
 def test_a_token_with_permissions_creates_an_ordinary_user_and_role() -> None:
     machine = Machine()
-    added = machine.one(*token_add("web", JOBS, CONFIG))
+    added = machine.one(token_add("web", JOBS, CONFIG))
     assert added == (0, 1, (("web", 2, key_of("web"), ("web",), (CONFIG, JOBS)),))
-    assert machine.read(*auth(AuthAction.USER_GET, "web"))[2] == ("web",)
-    assert machine.read(*auth(AuthAction.ROLE_GET, "web"))[2] == (CONFIG, JOBS)
-    machine.run(auth(AuthAction.ROLE_REVOKE, "web", *JOBS[1:]))
-    assert machine.read(*auth(AuthAction.TOKEN_LIST))[2][0][4] == (CONFIG,)
+    assert machine.read(UserGet("web"))[2] == ("web",)
+    assert machine.read(RoleGet("web"))[2] == (CONFIG, JOBS)
+    machine.run(RoleRevoke("web", *JOBS[1:]))
+    assert machine.read(ListTokens())[2][0][4] == (CONFIG,)
 
 
 def test_a_further_token_keeps_the_permissions_of_its_user_unless_it_names_new_ones() -> None:
     machine = Machine()
     add_user(machine, "web", JOBS)
-    assert machine.one(*token_add("web"))[2][0][4] == (JOBS,)
-    assert machine.one(*token_add("web", CONFIG, key="second"))[2][0][4] == (CONFIG,)
+    assert machine.one(token_add("web"))[2][0][4] == (JOBS,)
+    assert machine.one(token_add("web", CONFIG, key="second"))[2][0][4] == (CONFIG,)
     assert machine.state.auth.users["web"].password_hash == b"hash"
 
 
@@ -49,17 +80,17 @@ def test_one_token_of_a_user_or_all_of_them_can_be_revoked() -> None:
     machine = Machine()
     machine.run(*(token_add("web", JOBS, key=key) for key in "cba"), token_add("api", JOBS))
     assert listed(machine) == [("api", 5), ("web", 2), ("web", 3), ("web", 4)]
-    assert machine.one(*auth(AuthAction.TOKEN_REVOKE, "web", 5))[0] == Code.NOT_FOUND
-    assert len(machine.one(*auth(AuthAction.TOKEN_REVOKE, "web", 3))[2]) == 1
-    assert len(machine.one(*auth(AuthAction.TOKEN_REVOKE, "web", 0))[2]) == 2
+    assert machine.one(TokenRevoke("web", 5))[0] == Code.NOT_FOUND
+    assert len(machine.one(TokenRevoke("web", 3))[2]) == 1
+    assert len(machine.one(TokenRevoke("web", 0))[2]) == 2
     assert listed(machine) == [("api", 5)]
 
 
 def test_a_new_user_does_not_inherit_the_tokens_of_a_deleted_one() -> None:
     machine = Machine()
     machine.run(token_add("web", JOBS), token_add("api", JOBS))
-    assert done(*machine.run(auth(AuthAction.USER_DELETE, "web")))
-    machine.run(auth(AuthAction.USER_ADD, "web", b""))
+    assert done(*machine.run(UserDelete("web")))
+    machine.run(UserAdd("web", b""))
     assert listed(machine) == [("api", 3)]
 
 
@@ -71,36 +102,36 @@ REFUSED: dict[str, Operation] = {
     "the user 'operator' has other roles": token_add("operator", JOBS),
     "other users have the role 'web'": token_add("web", CONFIG, key="second"),
     "exceed the size limit": token_add("new", JOBS),
-    "40 characters": auth(AuthAction.TOKEN_ADD, "web", "short", ()),
-    "invalid enum value 3": token_add("new", (3, b"a", b"b")),
+    "key of TokenAdd": TokenAdd("web", "short", ()),
+    "grants of TokenAdd": token_add("new", (3, b"a", b"b")),
 }
 
 
 @pytest.mark.parametrize("text", REFUSED)
 def test_a_refused_token_changes_nothing(text: str, monkeypatch: pytest.MonkeyPatch) -> None:
     machine = Machine()
-    machine.run(token_add("web", JOBS), auth(AuthAction.USER_ADD, "operator", b""))
-    machine.run(auth(AuthAction.USER_GRANT, "operator", "web"))
+    machine.run(token_add("web", JOBS), UserAdd("operator", b""))
+    machine.run(UserGrant("operator", "web"))
     # There is budget for the role and the user, but not for the token as well.
     monkeypatch.setattr(tables, "AUTH_BYTES_MAX", machine.state.auth._size_bytes + 70)
     before = list(machine.state.meta_rows())
-    assert text in machine.one(*REFUSED[text])[1]
+    assert text in machine.one(REFUSED[text])[1]
     assert list(machine.state.meta_rows()) == before
 
 
 LEASE, SESSION = 7, 9
-FIRST = (Op.SESSION, SESSION, 1, 0)
+FIRST = SessionHeader(SESSION, 1, 0)
 USES: dict[str, Operation] = {
-    "renew": (Op.LEASE_KEEP_ALIVE, LEASE),
-    "revoke": (Op.LEASE_REVOKE, LEASE),
+    "renew": LeaseKeepAlive(LEASE),
+    "revoke": LeaseRevoke(LEASE),
     "put": put(b"k1", b"", lease=LEASE),
     "put in a transaction": txn([], [], [put(b"k1", b"", lease=LEASE)]),
-    "extended put": (Op.EXTENDED_PUT, b"k1", b"", LEASE, 0, 0),
-    "claim": schema.claim(b"k1", b"k2", lease=LEASE),
-    "open the session": (Op.SESSION_OPEN, SESSION),
-    "close the session": (Op.SESSION_CLOSE, SESSION),
+    "extended put": ExtendedPut(b"k1", b"", LEASE, 0, 0),
+    "claim": Claim(b"k1", b"k2", b"", LEASE),
+    "open the session": SessionOpen(SESSION),
+    "close the session": SessionClose(SESSION),
 }
-CREATE = ((Op.SHARED_LEASE_GRANT, LEASE, 60), (Op.SESSION_OPEN, SESSION))
+CREATE = (SharedLeaseGrant(LEASE, 60), SessionOpen(SESSION))
 
 
 def with_tenants(machine: Machine) -> Machine:
@@ -118,18 +149,18 @@ def test_a_token_is_checked_while_auth_is_off_and_the_error_names_what_is_missin
     assert done(*with_token(machine, "a", put(b"k", b"v")))
     refusal = (Code.PERMISSION_DENIED, "the user 'a' may not write 'z'")
     assert with_token(machine, "a", put(b"k", b"w"), put(b"z", b"w")) == (refusal, refusal)
-    assert machine.read(*range_(b"k", b"\0"))[2][0][:2] == (b"k", b"v")
-    request = schema.encode_request([as_token(key_of("a")), range_(b"z/", b"z0")])
-    ((_, text),) = schema.decode_results(machine.state.read(request))
+    assert machine.read(range_(b"k", b"\0"))[2][0][:2] == (b"k", b"v")
+    request = schema.encode_request([TokenHeader(key_of("a")), range_(b"z/", b"z0")])
+    ((_, text),) = unpack(machine.state.read(request))
     assert text == "the user 'a' may not read the keys with the prefix 'z/'"
 
 
 def test_a_change_of_permissions_and_a_revocation_apply_to_the_next_request() -> None:
     machine = with_tenants(Machine())
     assert done(*with_token(machine, "a", put(b"k", b"")))
-    machine.run(auth(AuthAction.ROLE_GRANT, "a", int(READ), b"k", b"l"))
+    machine.run(RoleGrant("a", int(READ), b"k", b"l"))
     assert is_denied(with_token(machine, "a", put(b"k", b"")))
-    machine.run(auth(AuthAction.TOKEN_REVOKE, "a", 0))
+    machine.run(TokenRevoke("a", 0))
     assert with_token(machine, "a", range_(b"k")) == (NO_TOKEN,)
 
 
@@ -158,7 +189,7 @@ def test_no_user_may_use_a_lease_or_a_session_of_the_administrator(use: str) -> 
 
 def test_the_users_of_the_etcd_api_share_their_leases_but_not_with_tokens() -> None:
     machine = with_tenants(guarded())
-    named(machine, "a", (Op.LEASE_GRANT, LEASE, 60))
+    named(machine, "a", LeaseGrant(LEASE, 60))
     machine.reload()
     assert done(*named(machine, "b", USES["put"], USES["renew"]))
     assert is_denied(with_token(machine, "b", USES["renew"]))
@@ -166,40 +197,42 @@ def test_the_users_of_the_etcd_api_share_their_leases_but_not_with_tokens() -> N
 
 def test_the_lease_of_a_key_with_a_ttl_belongs_to_the_user_that_has_put_it() -> None:
     machine = with_tenants(Machine())
-    with_token(machine, "a", (Op.EXTENDED_PUT, b"k", b"", 0, 0, 60))
-    renewal = (Op.LEASE_KEEP_ALIVE, machine.read(*range_(b"k"))[2][0][5])
+    with_token(machine, "a", ExtendedPut(b"k", b"", 0, 0, 60))
+    renewal = LeaseKeepAlive(machine.read(range_(b"k"))[2][0][5])
     assert is_denied(with_token(machine, "b", renewal))
     assert with_token(machine, "a", renewal)[0][2] == 60
 
 
 def test_only_the_owner_of_a_session_gets_its_stored_replies() -> None:
     machine = with_tenants(Machine())
-    with_token(machine, "a", (Op.SESSION_OPEN, SESSION))
+    with_token(machine, "a", SessionOpen(SESSION))
     first = with_token(machine, "a", FIRST, put(b"k", b""))
     assert is_denied(with_token(machine, "b", FIRST, put(b"k", b"")))
-    assert is_denied(with_token(machine, "b", (Op.SESSION, SESSION, 5, 5), put(b"k", b"")))
+    assert is_denied(with_token(machine, "b", SessionHeader(SESSION, 5, 5), put(b"k", b"")))
     assert with_token(machine, "a", FIRST, put(b"k", b"")) == first
-    machine.run(auth(AuthAction.TOKEN_REVOKE, "a", 0))
+    machine.run(TokenRevoke("a", 0))
     assert with_token(machine, "a", FIRST, put(b"k", b"")) == (NO_TOKEN,)
 
 
 def test_the_gateway_acts_for_a_token_within_its_own_session() -> None:
     machine = with_tenants(Machine())
-    machine.run((Op.SESSION_OPEN, SESSION))
-    assert done(*machine.run(FIRST, as_token(key_of("a")), (Op.LEASE_GRANT, LEASE, 60)))
+    machine.run(SessionOpen(SESSION))
+    assert done(*machine.run(FIRST, TokenHeader(key_of("a")), LeaseGrant(LEASE, 60)))
     assert done(*with_token(machine, "a", USES["renew"]))
-    assert is_denied(machine.run((Op.SESSION, SESSION, 2, 0), as_token(key_of("b")), USES["renew"]))
+    assert is_denied(
+        machine.run(SessionHeader(SESSION, 2, 0), TokenHeader(key_of("b")), USES["renew"])
+    )
 
 
 @pytest.mark.parametrize("session", [(), (FIRST,)])
 @pytest.mark.parametrize(
-    "smuggled", [as_user("root", 99), as_token(key_of("b")), auth(AuthAction.CREDENTIALS, "root")]
+    "smuggled", [UserHeader("root", 99), TokenHeader(key_of("b")), CredentialsGet("root")]
 )
 def test_not_even_a_token_of_root_can_name_another_user_or_read_credentials(
     session: tuple[Operation, ...], smuggled: Operation
 ) -> None:
     machine = with_tenants(guarded())
-    assert done(*machine.run(token_add("root"), (Op.SESSION_OPEN, SESSION)))
+    assert done(*machine.run(token_add("root"), SessionOpen(SESSION)))
     ((code, _),) = with_token(machine, "root", *session, smuggled, range_(b"k"))
     assert code == Code.INVALID_ARGUMENT
 

@@ -41,16 +41,41 @@ from metastore.engines.tests.engines_under_test import (
     run_internal,
     save,
 )
-from metastore.transport.protocol.auth_ops import AuthAction, auth
+from metastore.transport.protocol.auth_ops import (
+    AuthDisable,
+    AuthStatus,
+    ListRoles,
+    ListUsers,
+    RoleAdd,
+    RoleDelete,
+    RoleGrant,
+    TokenRevoke,
+    UserAdd,
+    UserDelete,
+    UserGrant,
+)
+from metastore.transport.protocol.operations import (
+    Alarm,
+    AlarmChange,
+    Compact,
+    CompareResult,
+    CompareTarget,
+    LeaderAlarm,
+    LeaseCheckpoint,
+    LeaseExpire,
+    LeaseGrant,
+    LeaseKeepAlive,
+    LeaseRevoke,
+    LeaseTimeToLive,
+    Operation,
+    Range,
+    SessionHeader,
+    SessionOpen,
+)
+from metastore.transport.protocol.results import Code
 from metastore.transport.protocol.schema import (
     COMPACTED,
     FUTURE_REVISION,
-    Alarm,
-    Code,
-    CompareResult,
-    CompareTarget,
-    Op,
-    Operation,
     compare,
     delete_range,
     encode_batch,
@@ -176,7 +201,7 @@ EVENTS = [
 
 
 def compact(revision: int) -> Operation:
-    return (Op.COMPACT, revision, False)
+    return Compact(revision, False)
 
 
 def finish_compaction(store: Any, changes_max: int = 2) -> None:
@@ -319,15 +344,15 @@ def test_a_hash_result_contains_the_compacted_and_the_hashed_revision(reported: 
 
 # Alarms
 
-GRANT = (Op.LEASE_GRANT, 7, 60)
+GRANT = LeaseGrant(7, 60)
 
 
 def time_to_live(lease: int) -> Operation:
-    return (Op.LEASE_TIME_TO_LIVE, lease, True)
+    return LeaseTimeToLive(lease, True)
 
 
 def once(session: int, sequence: int, answered_below: int = 0) -> Operation:
-    return (Op.SESSION, session, sequence, answered_below)
+    return SessionHeader(session, sequence, answered_below)
 
 
 # Leases
@@ -336,10 +361,10 @@ def once(session: int, sequence: int, answered_below: int = 0) -> Operation:
 def test_a_renewal_saves_a_lease_that_is_about_to_expire(store: Any) -> None:
     run_each(store, GRANT, put(b"k", b"", lease=7))
     seen = store.lease_renewed_at(7)
-    run(store, (Op.LEASE_KEEP_ALIVE, 7))
-    run_internal(store, (Op.LEASE_EXPIRE, 7, seen))
+    run(store, LeaseKeepAlive(7))
+    run_internal(store, LeaseExpire(7, seen))
     assert store.key_count == 1
-    run_internal(store, (Op.LEASE_EXPIRE, 7, store.lease_renewed_at(7)))
+    run_internal(store, LeaseExpire(7, store.lease_renewed_at(7)))
     assert store.key_count == 0
     assert store.lease_renewed_at(7) == 0, "of no lease"
 
@@ -355,11 +380,11 @@ def lively(open_store: OPEN) -> Any:
     """Returns a store with leases, keys, a session, an alarm and a configuration."""
     store = open_store("lively")
     store.skip(1, 1, b"members")
-    run_each(store, GRANT, (Op.LEASE_GRANT, 8, 90), put(b"k", b"", lease=7))
-    run_each(store, (Op.LEASE_KEEP_ALIVE, 7), (Op.SESSION_OPEN, 5))
+    run_each(store, GRANT, LeaseGrant(8, 90), put(b"k", b"", lease=7))
+    run_each(store, LeaseKeepAlive(7), SessionOpen(5))
     run(store, once(5, 1), put(b"once", b""))
     seen = store.lease_renewed_at(8)
-    run_internal(store, (Op.LEASE_CHECKPOINT, 8, seen, 50), (Op.ALARM, int(Alarm.CORRUPT), True))
+    run_internal(store, LeaseCheckpoint(8, seen, 50), LeaderAlarm(int(Alarm.CORRUPT), True))
     return store
 
 
@@ -369,10 +394,10 @@ def check_lively(store: Any, revision: int = 3) -> None:
     assert store.lease_renewed_at(7) == 5
     assert read(store, time_to_live(7))[4] == (b"k",)
     assert list(store.alarms) == [Alarm.CORRUPT]
-    run(store, (Op.ALARM_CHANGE, int(Alarm.CORRUPT), False))
+    run(store, AlarmChange(int(Alarm.CORRUPT), False))
     assert run(store, once(5, 1), put(b"once", b"")) == ((Code.OK, revision, None),)
     assert store.revision == revision
-    run(store, (Op.LEASE_REVOKE, 7))
+    run(store, LeaseRevoke(7))
     assert [key for key, _ in store.scan()] == [b"once"]
 
 
@@ -398,16 +423,16 @@ def test_an_installed_snapshot_reports_new_and_removed_leases_as_changes(
     target = open_store("target")
     target.set_lease_clock(lambda lease: lease * 2)
     target.collect_events(True)
-    run_each(target, (Op.LEASE_GRANT, 7, 10), (Op.LEASE_GRANT, 9, 10), put(b"old", b"", lease=9))
+    run_each(target, LeaseGrant(7, 10), LeaseGrant(9, 10), put(b"old", b"", lease=9))
     install(lively, target, tmp_path / "received")
     changes = {change.lease: change.ttl_s for change in target.take_lease_changes()}
     assert changes == {7: 60, 8: 50, 9: 0}
     assert read(target, time_to_live(7))[2] == 14, "the clock is still asked"
     assert not target.take_events()[0], "an install is no event"
-    run(target, (Op.ALARM_CHANGE, int(Alarm.CORRUPT), False))
+    run(target, AlarmChange(int(Alarm.CORRUPT), False))
     run(target, put(b"new", b""))
     assert [new[0] for new, _ in target.take_events()[0]] == [b"new"]
-    assert read(target, (Op.RANGE, *ALL, 0, 0, 0))[4] == 3
+    assert read(target, Range(*ALL, 0, 0, 0))[4] == 3
 
 
 REVISION = 7
@@ -420,10 +445,10 @@ def peopled(open_store: OPEN) -> Any:
     run(store, put(b"k", b"v"), *ROOT_IS_THERE)
     run(
         store,
-        auth(AuthAction.USER_ADD, "u", b"of u"),
-        auth(AuthAction.ROLE_ADD, "r"),
-        auth(AuthAction.ROLE_GRANT, "r", 1, b"k", b""),
-        auth(AuthAction.USER_GRANT, "u", "r"),
+        UserAdd("u", b"of u"),
+        RoleAdd("r"),
+        RoleGrant("r", 1, b"k", b""),
+        UserGrant("u", "r"),
         ENABLE,
     )
     return store
@@ -433,13 +458,13 @@ def test_deleted_users_and_roles_stay_deleted_after_a_restart(
     open_store: OPEN, peopled: Any
 ) -> None:
     save(peopled)
-    run(peopled, auth(AuthAction.DISABLE), auth(AuthAction.USER_DELETE, "u"))
-    run(peopled, auth(AuthAction.ROLE_DELETE, "r"))
+    run(peopled, AuthDisable(), UserDelete("u"))
+    run(peopled, RoleDelete("r"))
     save(peopled)
     store = open_store("peopled")
-    assert read(store, auth(AuthAction.STATUS))[2:] == (False, REVISION + 3)
-    assert read(store, auth(AuthAction.USER_LIST))[2] == ("root",)
-    assert read(store, auth(AuthAction.ROLE_LIST))[2] == ()
+    assert read(store, AuthStatus())[2:] == (False, REVISION + 3)
+    assert read(store, ListUsers())[2] == ("root",)
+    assert read(store, ListRoles())[2] == ()
 
 
 def test_tokens_and_their_revocation_outlast_a_restart_and_travel_in_a_snapshot(
@@ -449,7 +474,7 @@ def test_tokens_and_their_revocation_outlast_a_restart_and_travel_in_a_snapshot(
     run(target, token_add("other", (BOTH, b"a", b"b")))
     run(store, token_add("kept", (BOTH, b"a", b"b")), token_add("gone", (BOTH, b"a", b"b")))
     save(store)
-    run(store, auth(AuthAction.TOKEN_REVOKE, "gone", 0))
+    run(store, TokenRevoke("gone", 0))
     install(store, target, tmp_path / "received")
     for found in (target, open_store("source")):
         users = [found.user_of_token(key_of(name)) for name in ("kept", "gone", "other")]
@@ -458,7 +483,7 @@ def test_tokens_and_their_revocation_outlast_a_restart_and_travel_in_a_snapshot(
 
 def test_adding_a_user_does_not_change_the_hash(peopled: Any) -> None:
     before = hash_of(peopled)
-    run(peopled, auth(AuthAction.USER_ADD, "x", b""))
+    run(peopled, UserAdd("x", b""))
     assert hash_of(peopled) == before
 
 

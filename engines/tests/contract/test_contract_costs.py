@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from metastore.base.decoding import unpack
 from metastore.engines.reading import ranges, response_budget, write_costs
 from metastore.engines.reading.response_budget import (
     FRAMING_BYTES,
@@ -18,11 +19,15 @@ from metastore.engines.reading.response_budget import (
 )
 from metastore.engines.records import OldPage
 from metastore.engines.tests.engines_under_test import ALL, read, run, run_each
-from metastore.transport.protocol.auth_ops import AuthAction, auth
-from metastore.transport.protocol.schema import (
-    Op,
+from metastore.transport.protocol.auth_ops import ListUsers, UserAdd
+from metastore.transport.protocol.operations import (
+    LeaseGrant,
+    LeaseRevoke,
+    LeaseTimeToLive,
+    ListLeases,
     Operation,
-    decode_results,
+)
+from metastore.transport.protocol.schema import (
     delete_range,
     encode_request,
     put,
@@ -30,7 +35,7 @@ from metastore.transport.protocol.schema import (
     txn,
 )
 
-GRANT = (int(Op.LEASE_GRANT), 7, 60)
+GRANT = LeaseGrant(7, 60)
 
 
 def filled(store: Any) -> Any:
@@ -42,7 +47,7 @@ def filled(store: Any) -> Any:
 def test_a_delete_costs_only_the_keys_that_it_returns(store: Any, monkeypatch: Any) -> None:
     monkeypatch.setattr(write_costs, "READ_KEYS_MAX", 2)
     filled(store)
-    assert store.cost_of([delete_range(*ALL), (int(Op.LEASE_REVOKE), 7)]) == 0
+    assert store.cost_of([delete_range(*ALL), LeaseRevoke(7)]) == 0
     assert store.cost_of([delete_range(b"a", b"b", prev_kv=True)]) == 0.5
     assert store.cost_of([delete_range(*ALL, prev_kv=True)]) == math.inf
 
@@ -59,14 +64,14 @@ def test_a_transaction_costs_what_its_more_expensive_branch_does(
 
 @pytest.mark.parametrize(
     "listing",
-    [(int(Op.LEASES),), (int(Op.LEASE_TIME_TO_LIVE), 7, True), auth(AuthAction.USER_LIST)],
+    [ListLeases(), LeaseTimeToLive(7, True), ListUsers()],
     ids=["leases", "keys of a lease", "users"],
 )
 def test_lists_of_leases_or_users_in_a_write_request_have_a_read_cost(
     store: Any, monkeypatch: Any, listing: Operation
 ) -> None:
     filled(store)
-    run_each(store, auth(AuthAction.USER_ADD, "u", b""))
+    run_each(store, UserAdd("u", b""))
     one = store.cost_of([put(b"a", b""), listing]) * write_costs.READ_BYTES_MAX
     assert one > FRAMING_BYTES
     monkeypatch.setattr(write_costs, "READ_BYTES_MAX", 10 * one)
@@ -82,7 +87,7 @@ def read_in_slices(
     request, kept = encode_request([operation]), Kept()
     for calls in range(1, 1_000):
         with suppress(ReadUnfinished):
-            (result,) = decode_results(store.read(request, ResponseBudget(1 << 20, 1_000, kept)))
+            (result,) = unpack(store.read(request, ResponseBudget(1 << 20, 1_000, kept)))
             return result, calls
         meanwhile(calls)
     raise AssertionError("the count does not end")
@@ -193,7 +198,7 @@ def test_a_range_that_is_read_in_pages_at_an_old_revision_is_read_once(
     for first in range(0, 200, 10):
         page = range_(b"%03d" % first, b"z", limit=10, revision=revision)
         budget = ResponseBudget(1 << 20, 1_000, {})
-        (result,) = decode_results(store.read(encode_request([page]), budget))
+        (result,) = unpack(store.read(encode_request([page]), budget))
         assert (len(result[2]), result[4]) == (10, 200 - first)
         revision = revision or store.revision
         run_each(store, *[put(b"new", b"")] * 6, *[delete_range(b"%03d" % first)] * 6)

@@ -4,19 +4,26 @@ from typing import Any
 
 import pytest
 
+from metastore.base.decoding import unpack
 from metastore.engines import mvcc
 from metastore.engines.contract import SKIPPED, LogRecord
 from metastore.engines.reading import write_costs
 from metastore.engines.records import at_once
 from metastore.engines.tests.engines_under_test import ALL, TERM, apply_data, run
-from metastore.transport.protocol.schema import (
-    Code,
+from metastore.transport.protocol.operations import (
+    Claim,
+    ExtendedPut,
     Flag,
-    Op,
+    LeaseGrant,
+    LeaseKeepAlive,
+    LeaseTimeToLive,
     Operation,
-    claim,
+    SessionHeader,
+    SessionOpen,
+)
+from metastore.transport.protocol.results import Code
+from metastore.transport.protocol.schema import (
     compare,
-    decode_results,
     delete_range,
     encode_batch,
     encode_request,
@@ -34,7 +41,7 @@ MARK = put(b"mark", b"")
 def _room_for_two_of_three_values(store: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(write_costs, "READ_BYTES_MAX", 2_500)
     monkeypatch.setattr(mvcc, "REPLACED_BYTES_MAX", 1_500)
-    run(store, (Op.LEASE_GRANT, 7, 60), (Op.SESSION_OPEN, 9), put(b"a", b""))
+    run(store, LeaseGrant(7, 60), SessionOpen(9), put(b"a", b""))
     run(store, *(put(key, LARGE) for key in KEYS), put(b"z" + LARGE, b"", lease=7))
 
 
@@ -48,17 +55,17 @@ TOO_MUCH = {
     "new value": [put(b"new", LARGE), *[range_(b"new")] * 3],
     "previous values": [put(key, b"", prev_kv=True) for key in KEYS],
     "kept values": [put(key, b"", ignore_value=True) for key in KEYS],
-    "extended puts": [(Op.EXTENDED_PUT, key, b"", 0, int(Flag.PREV_KV), 0) for key in KEYS],
+    "extended puts": [ExtendedPut(key, b"", 0, Flag.PREV_KV, 0) for key in KEYS],
     "deletes": [delete_range(key, prev_kv=True) for key in KEYS],
     "values behind a deleted key": [delete_range(b"a"), *[range_(*ALL, limit=1)] * 3],
-    "claims": [claim(b"k", b"c/")] * 3,
+    "claims": [Claim(b"k", b"c/", b"", 0)] * 3,
     "comparisons": [txn([compare(0, 0, b"z", 1, b"\0")])] * 3,
 }
 
 
 @pytest.mark.parametrize(
     "operations",
-    [*TOO_MUCH.values(), [(Op.LEASE_TIME_TO_LIVE, 7, True)] * 3],
+    [*TOO_MUCH.values(), [LeaseTimeToLive(7, True)] * 3],
     ids=[*TOO_MUCH, "keys of a lease"],
 )
 def test_only_the_operation_that_reads_too_much_is_refused(
@@ -84,12 +91,12 @@ def test_keys_that_a_transaction_has_deleted_cost_its_ranges_nothing(store: Any)
 
 
 def test_an_entry_that_has_read_much_skips_further_requests_that_read(store: Any) -> None:
-    numbered = [(Op.SESSION, 9, 1, 0), put(b"k2", b"", prev_kv=True)]
+    numbered = [SessionHeader(9, 1, 0), put(b"k2", b"", prev_kv=True)]
     costly = [[MARK, range_(b"k1")]] * 5
-    replies = apply_data(store, batch(*costly, numbered, [(Op.LEASE_KEEP_ALIVE, 7)]))
+    replies = apply_data(store, batch(*costly, numbered, [LeaseKeepAlive(7)]))
     assert [place for place, reply in enumerate(replies) if reply == SKIPPED] == [5]
     first, *repeated = apply_data(store, batch(*[numbered] * 6))
-    assert decode_results(first)[0][2][1] == LARGE
+    assert unpack(first)[0][2][1] == LARGE
     assert repeated == [*[first] * 4, SKIPPED]
 
 

@@ -19,9 +19,16 @@ from metastore.engines.tests.engines_under_test import (
     save,
 )
 from metastore.engines.tests.state_machine import random_entries
-from metastore.transport.protocol.schema import (
-    Op,
+from metastore.transport.protocol.operations import (
+    Compact,
+    LeaseExpire,
+    LeaseGrant,
+    LeaseRevoke,
     Operation,
+    SessionHeader,
+    SessionOpen,
+)
+from metastore.transport.protocol.schema import (
     delete_range,
     encode_batch,
     encode_internal,
@@ -44,12 +51,12 @@ GROUPS = {
     "range": [batch([delete_range(b"k", b"l", prev_kv=True)])],
     "transaction": [batch([txn((), [put(b"a", b"2"), txn((), [DELETE]), range_(*ALL)])])],
     "single keys": [batch(*([delete_range(key)] for key in KEYS))],
-    "revocation": [batch([(Op.LEASE_REVOKE, 7)])],
-    "expiry": [encode_internal(TERM, [(Op.LEASE_EXPIRE, 7, 1)])],
+    "revocation": [batch([LeaseRevoke(7)])],
+    "expiry": [encode_internal(TERM, [LeaseExpire(7, 1)])],
     "after other changes of the same keys": [
-        batch([(Op.LEASE_GRANT, 8, 60), put(b"k0", b"2", lease=8), put(b"k", b"new", lease=8)]),
+        batch([LeaseGrant(8, 60), put(b"k0", b"2", lease=8), put(b"k", b"new", lease=8)]),
         batch([delete_range(b"k1"), put(b"k1", b"again"), put(b"gone", b"back", lease=7)]),
-        batch([(Op.COMPACT, 14, True)], [(Op.SESSION_OPEN, 1)], [(Op.SESSION, 1, 1, 0), DELETE]),
+        batch([Compact(14, True)], [SessionOpen(1)], [SessionHeader(1, 1, 0), DELETE]),
     ],
 }
 
@@ -57,7 +64,7 @@ GROUPS = {
 def filled(store: Any) -> Any:
     leased = [put(key, b"1", lease=7) for key in KEYS]
     others = [put(b"a", b"1"), put(b"gone", b"1"), delete_range(b"gone")]
-    run(store, (Op.LEASE_GRANT, 7, 60), *leased, *others)
+    run(store, LeaseGrant(7, 60), *leased, *others)
     save(store)
     return store
 

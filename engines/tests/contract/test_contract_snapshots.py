@@ -30,10 +30,10 @@ from metastore.engines.tests.engines_under_test import (
     save,
 )
 from metastore.engines.tests.state_machine import random_entries
+from metastore.transport.protocol.operations import Compact, ComputeDigest
+from metastore.transport.protocol.results import Code
 from metastore.transport.protocol.schema import (
     COMPACTED,
-    Code,
-    Op,
     delete_range,
     encode_batch,
     encode_internal,
@@ -99,7 +99,7 @@ def test_a_snapshot_excludes_entries_applied_while_the_snapshot_is_written(
     meta = store.save_snapshot(done.put)
     run(store, *(put(b"k%04d" % place, b"new") for place in range(3000)))
     run(store, delete_range(*ALL))
-    run(store, (Op.COMPACT, store.revision, True))
+    run(store, Compact(store.revision, True))
     while store.compact_step(100):
         pass
     assert done.get(timeout=30) is None
@@ -154,7 +154,7 @@ def test_an_installed_snapshot_replaces_the_state_and_is_kept_after_a_restart(
     run_each(source, put(b"a", b"1"), put(b"b", b"1"), put(b"a", b"2"), delete_range(b"b"))
     # The writes are not in key order, and one key is deleted.
     run(source, txn([], [put(b"z", b""), put(b"c", b""), delete_range(b"a"), put(b"k", b"")]))
-    run(source, (Op.COMPACT, 3, False))
+    run(source, Compact(3, False))
     expected = state_of(source)
     meta = install(source, target, tmp_path / "received")
     for is_reopened in (False, True):
@@ -285,7 +285,7 @@ def test_a_slow_snapshot_pauses_longer_until_it_must_hurry(tmp_path: Path) -> No
     assert pauses[:4] == [SLOW_PAUSE_S, SLOW_PAUSE_S, PAUSE_S, PAUSE_S]
 
 
-CHECK = encode_internal(TERM, [(Op.CHECK,)])
+CHECK = encode_internal(TERM, [ComputeDigest()])
 
 
 def fill(store: Any, seed: int, count: int = 120) -> None:
@@ -328,9 +328,9 @@ def test_entries_applied_during_the_computation_do_not_change_a_digest(open_stor
     for each in (store, other):
         run_each(each, *(put(b"%04d" % place, b"v") for place in range(1000)))
     store.report_digests(reported.put)
-    run_internal(store, (Op.CHECK,))
+    run_internal(store, ComputeDigest())
     run_each(store, *(put(b"%04d" % place, b"w") for place in range(0, 1000, 7)))
-    run(store, (Op.COMPACT, store.revision, True))
+    run(store, Compact(store.revision, True))
     while store.compact_step(100):
         pass
     assert reported.get(timeout=30) == digest_of(other)
@@ -340,7 +340,7 @@ def test_the_digest_is_the_same_after_a_restart_and_a_compaction(open_store: OPE
     one, other = open_store("one"), open_store("other")
     for store in (one, other):
         fill(store, 11)
-        run(store, (Op.COMPACT, store.revision - 5, False))
+        run(store, Compact(store.revision - 5, False))
     while one.compact_step(1):
         pass
     save(one)
@@ -362,14 +362,14 @@ def test_a_store_that_installed_a_snapshot_has_the_digest_of_the_source(
 def test_a_check_entry_of_a_deposed_leader_creates_no_digest(store: Any) -> None:
     reported: queue.Queue[Any] = queue.Queue()
     store.report_digests(reported.put)
-    apply_data(store, encode_internal(TERM - 1, [(Op.CHECK,)]), TERM)
-    run_internal(store, (Op.CHECK,))
+    apply_data(store, encode_internal(TERM - 1, [ComputeDigest()]), TERM)
+    run_internal(store, ComputeDigest())
     assert reported.get(timeout=30).applied.index == 2
     assert reported.empty()
 
 
 def test_a_check_entry_without_a_digest_callback_is_ignored(store: Any) -> None:
-    run_internal(store, (Op.CHECK,))
+    run_internal(store, ComputeDigest())
     run(store, put(b"k", b"v"))
     assert digest_of(store).applied.index == 3
 
@@ -392,6 +392,6 @@ def test_closing_a_store_stops_a_digest(open_store: OPEN) -> None:
     store = open_store("one")
     run_each(store, *(put(b"%05d" % place, b"") for place in range(3000)))
     store.report_digests(reported.put)
-    run_internal(store, (Op.CHECK,))
+    run_internal(store, ComputeDigest())
     open_store("one")  # closes the first store
     assert reported.empty()

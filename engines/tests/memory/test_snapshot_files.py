@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 
 import pytest
 
+from metastore.base.decoding import unpack
 from metastore.engines import leases, sessions
 from metastore.engines.contract import LogRecord, SnapshotMeta, StorageDamaged, StorageFailed
 from metastore.engines.files import Files
@@ -36,7 +37,14 @@ from metastore.engines.tests.engines_under_test import (
     run_each,
 )
 from metastore.engines.tests.record_changes import put as put_record
-from metastore.transport.protocol.schema import Op, decode_results, encode_internal, put
+from metastore.transport.protocol.operations import (
+    Compact,
+    ComputeDigest,
+    DeleteRange,
+    LeaseGrant,
+    SessionOpen,
+)
+from metastore.transport.protocol.schema import encode_internal, put
 
 DIRECTORY = Path("/state")
 RECEIVED = Path("/received/snapshot")
@@ -232,7 +240,7 @@ def test_the_newest_snapshots_are_kept_and_no_more(disk: Any) -> None:
 
 def test_the_size_of_a_restored_store_excludes_compacted_versions(disk: Any) -> None:
     store = opened(disk.files)
-    run_each(store, put(b"k", b"1" * 100), put(b"k", b"2"), (Op.COMPACT, 3, False))
+    run_each(store, put(b"k", b"1" * 100), put(b"k", b"2"), Compact(3, False))
     done: Answers = queue.Queue()
     store.save_snapshot(done.put)
     assert done.get(timeout=30) is None
@@ -298,14 +306,14 @@ def test_snapshots_and_digests_encode_leases_and_sessions_in_a_background_thread
 ) -> None:
     work = WorkForLater()
     store = MemoryStore(tmp_path, node_id=1, work=work)
-    run_each(store, *((int(Op.LEASE_GRANT), lease, 60) for lease in range(1, 101)))
-    run_each(store, *((int(Op.SESSION_OPEN), session) for session in range(100)))
+    run_each(store, *(LeaseGrant(lease, 60) for lease in range(1, 101)))
+    run_each(store, *(SessionOpen(session) for session in range(100)))
     listed: list[object] = []
     for module in (leases, sessions):
         monkeypatch.setattr(module, "_encode", lambda kept: listed.append(kept) or b"row")
     store.save_snapshot(lambda _: None)
     store.report_digests(lambda _: None)
-    store.apply([LogRecord(1, store.last_applied + 1, 0, encode_internal(1, [(int(Op.CHECK),)]))])
+    store.apply([LogRecord(1, store.last_applied + 1, 0, encode_internal(1, [ComputeDigest()]))])
     assert (len(work.kept), listed) == (2, [])
     for function in work.kept:
         function()
@@ -331,8 +339,8 @@ def test_compaction_removes_no_versions_while_a_snapshot_is_written(
 
     store, files, done = saving("create", fill)  # not a byte is written yet
     expected, size = hash_of(store, 4), store.size_bytes
-    run(store, (Op.DELETE_RANGE, b"\x00", b"\x00", 0))
-    run(store, (Op.COMPACT, store.revision, True))
+    run(store, DeleteRange(b"\x00", b"\x00", 0))
+    run(store, Compact(store.revision, True))
     assert store.compact_step(100)
     assert store.size_bytes > size
     files.go_on.set()
@@ -351,7 +359,7 @@ def test_compaction_removes_no_versions_while_a_hash_is_computed(tmp_path: Path)
         store.hash_at(2, lambda _: None)
     first, second = work.kept
     expected, size = first(), store.size_bytes
-    run(store, (Op.COMPACT, store.revision, True))
+    run(store, Compact(store.revision, True))
     assert store.compact_step(100)
     assert store.size_bytes == size
     assert second() == expected
@@ -389,7 +397,7 @@ def test_a_closed_store_answers_a_hash_with_an_error(disk: Any) -> None:
     store.close()
     replies: Answers = queue.Queue()
     store.hash_at(0, replies.put)
-    ((_, message),) = decode_results(replies.get(timeout=30))
+    ((_, message),) = unpack(replies.get(timeout=30))
     assert "closed" in message
 
 

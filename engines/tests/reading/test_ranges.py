@@ -4,13 +4,11 @@ import pytest
 
 from metastore.engines.mvcc import KeySpace
 from metastore.engines.tests.key_spaces import empty_keys, out_of_range
+from metastore.transport.protocol.operations import Compact, Operation, SortOrder, SortTarget
+from metastore.transport.protocol.results import RangeOk
 from metastore.transport.protocol.schema import (
     COMPACTED,
     FUTURE_REVISION,
-    Code,
-    Operation,
-    SortOrder,
-    SortTarget,
     filtered_range,
     put,
     range_,
@@ -33,9 +31,10 @@ def keys() -> KeySpace:
 
 def read(keys: KeySpace, operation: Operation) -> tuple[list[bytes], bool, int]:
     """Returns the found keys, whether there are more, and the count."""
-    status, revision, found, has_more, count = keys.range(operation)
-    assert (status, revision) == (Code.OK, keys.revision)
-    return [record[0] for record in found], has_more, count
+    result = keys.range(operation)
+    assert isinstance(result, RangeOk)
+    assert result.revision == keys.revision
+    return [record[0] for record in result.rows], result.more, result.count
 
 
 def test_the_end_of_a_range_is_exclusive_and_a_zero_byte_means_no_end(keys: KeySpace) -> None:
@@ -67,7 +66,7 @@ def test_count_only_returns_the_count_without_keys(keys: KeySpace) -> None:
 
 
 def test_keys_only_returns_records_without_their_values(keys: KeySpace) -> None:
-    assert keys.range(range_(b"a", keys_only=True))[2] == [(b"a", b"", 2, 6, 3, 0)]
+    assert keys.range(range_(b"a", keys_only=True)).rows == [(b"a", b"", 2, 6, 3, 0)]
     assert keys.records.get(b"a") == (b"a", b"3", 2, 6, 3, 0)
 
 
@@ -82,13 +81,13 @@ def test_a_future_revision_is_refused_even_for_an_empty_range(keys: KeySpace) ->
 
 
 def test_the_compacted_revision_is_the_oldest_that_can_be_read(keys: KeySpace) -> None:
-    keys.compact((6, 4, False))
+    keys.compact(Compact(4, False))
     assert keys.range(range_(b"a", revision=3)) == out_of_range(COMPACTED)
     assert read(keys, range_(*EVERYTHING, revision=4)) == ([b"a", b"b", b"c"], False, 3)
 
 
 def test_a_negative_revision_reads_the_current_revision(keys: KeySpace) -> None:
-    keys.compact((6, 4, False))
+    keys.compact(Compact(4, False))
     assert read(keys, range_(b"a", revision=-3)) == ([b"a"], False, 1)
 
 

@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from metastore.base.decoding import unpack
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.reading import ranges
@@ -12,15 +13,18 @@ from metastore.engines.reading.ranges import SLICE_KEYS, EncodedRecords
 from metastore.engines.reading.response_budget import FRAMING_BYTES, BudgetExceeded, ResponseBudget
 from metastore.engines.rocksdb.store import RocksStore
 from metastore.engines.tests.engines_under_test import ALL, run, run_each
-from metastore.transport.protocol.schema import (
+from metastore.transport.protocol.operations import (
     CompareResult,
     CompareTarget,
-    Op,
+    LeaseGrant,
+    LeaseTimeToLive,
+    ListLeases,
     Operation,
     SortOrder,
     SortTarget,
+)
+from metastore.transport.protocol.schema import (
     compare,
-    decode_results,
     delete_range,
     encode_request,
     encode_results,
@@ -44,7 +48,7 @@ def full(store: Any) -> Any:
 
 
 def read(store: Any, budget: ResponseBudget | None, *operations: Operation) -> Any:
-    return decode_results(store.read(encode_request(operations), budget))
+    return unpack(store.read(encode_request(operations), budget))
 
 
 @pytest.mark.parametrize("revision", [0, KEYS + 1])
@@ -88,8 +92,8 @@ def test_keys_compared_by_a_transaction_count_towards_the_budget(full: Any, targ
 
 
 def test_lists_of_leases_and_of_lease_keys_count_towards_the_budget(full: Any) -> None:
-    run(full, (int(Op.LEASE_GRANT), 7, 60), put(b"leased", b"", lease=7))
-    for listing in ((int(Op.LEASES),), (int(Op.LEASE_TIME_TO_LIVE), 7, True)):
+    run(full, LeaseGrant(7, 60), put(b"leased", b"", lease=7))
+    for listing in (ListLeases(), LeaseTimeToLive(7, True)):
         assert read(full, ResponseBudget(10 * FRAMING_BYTES, 0), listing)
         with pytest.raises(BudgetExceeded):
             read(full, ResponseBudget(10 * FRAMING_BYTES, 0), *[listing] * 10)

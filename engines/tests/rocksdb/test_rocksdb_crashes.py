@@ -26,10 +26,8 @@ from metastore.engines.tests.rocks_crashes import (
     open_cut_store,
 )
 from metastore.engines.tests.rocksdb_files import newest_wal
+from metastore.transport.protocol.operations import CompareResult, CompareTarget, LeaseGrant
 from metastore.transport.protocol.schema import (
-    CompareResult,
-    CompareTarget,
-    Op,
     compare,
     delete_range,
     encode_batch,
@@ -288,7 +286,7 @@ def test_a_delete_is_undone_after_a_crash_at_any_step_of_the_delete_and_of_the_u
     request = encode_request([put(b"k0", b"newer"), delete_range(*ALL)])
 
     def fill(store: Any) -> None:
-        run(store, (Op.LEASE_GRANT, 7, 60), *(put(key, b"v", lease=7) for key in keys))
+        run(store, LeaseGrant(7, 60), *(put(key, b"v", lease=7) for key in keys))
 
     def delete_and_undo(store: Any) -> None:
         slices = store.apply_in_slices([LogRecord(2, 2, 0, encode_batch([request]))], 1)

@@ -22,6 +22,7 @@ from metastore.engines.tests.engines_under_test import ALL, read, run
 from metastore.engines.tests.record_changes import delete, put
 from metastore.engines.tests.rocks_records import PlainRecords, WrittenRecords, rocks_records
 from metastore.transport.protocol import schema
+from metastore.transport.protocol.operations import Compact
 
 DELETED = 5_000
 # The deleted rows that one search can visit: up to the limit, and as many again to continue.
@@ -226,7 +227,7 @@ def test_no_scan_visits_all_rows_of_a_large_delete_or_of_its_compaction(
         assert not read(store, schema.range_(*ALL))[2]
         assert skipped() < DELETED / 2
         run(store, schema.put(b"a", b""), schema.put(b"a", b""))
-        run(store, (schema.Op.COMPACT, store.revision - 1, False))
+        run(store, Compact(store.revision - 1, False))
         while store.compact_step(500):
             pass
         skipped()

@@ -23,11 +23,12 @@ from metastore.engines.tests.engines_under_test import (
     save,
 )
 from metastore.engines.tests.rocks_crashes import Power, open_cut_store
-from metastore.transport.protocol.schema import Op, delete_range, put
+from metastore.transport.protocol.operations import Compact, LeaseGrant, LeaseRevoke
+from metastore.transport.protocol.schema import delete_range, put
 
 
 def fill(store: Any) -> None:
-    run(store, (int(Op.LEASE_GRANT), 5, 60))
+    run(store, LeaseGrant(5, 60))
     run(store, *(put(b"k%d" % place, b"1", lease=5) for place in range(9)))
     run_each(store, *(put(b"k%d" % place, b"2") for place in range(5)), delete_range(b"k2", b"k4"))
 
@@ -50,11 +51,11 @@ def test_a_snapshot_excludes_entries_applied_between_its_request_and_its_checkpo
     fill(store)
 
     def meanwhile() -> None:
-        run(store, (int(Op.LEASE_REVOKE), 5), (int(Op.LEASE_GRANT), 6, 60))
+        run(store, LeaseRevoke(5), LeaseGrant(6, 60))
         run(store, *(put(b"k%d" % place, b"3") for place in range(20)))
-        run(store, (int(Op.COMPACT), store.revision, False))
+        run(store, Compact(store.revision, False))
         assert store.compact_step(100) is True
-        run(store, (int(Op.COMPACT), store.revision, True), delete_range(*ALL))
+        run(store, Compact(store.revision, True), delete_range(*ALL))
 
     binding.before_checkpoint = meanwhile
     assert content(store.export_snapshot(save(store))) == expected
@@ -67,7 +68,7 @@ def test_a_compaction_delayed_by_a_snapshot_continues_afterwards(tmp_path: Path)
     size_bytes = store.size_bytes
 
     def meanwhile() -> None:
-        run(store, (int(Op.COMPACT), store.revision, True))
+        run(store, Compact(store.revision, True))
 
     binding.before_checkpoint = meanwhile
     save(store)
@@ -178,7 +179,7 @@ def test_a_database_with_a_missing_column_family_is_refused_as_damaged(tmp_path:
 
 
 def overwrite_one_key(store: RocksStore) -> None:
-    run(store, (int(Op.LEASE_GRANT), 5, 60))
+    run(store, LeaseGrant(5, 60))
     run_each(store, *(put(b"k", b"%d" % place, lease=5) for place in range(6)), put(b"l", b""))
 
 
@@ -189,7 +190,7 @@ def versions_bytes(store: RocksStore) -> int:
 def test_an_installed_snapshot_contains_no_compacted_versions(tmp_path: Path) -> None:
     source = RocksStore(tmp_path / "source", node_id=1)
     overwrite_one_key(source)
-    run(source, (int(Op.COMPACT), source.revision, False))
+    run(source, Compact(source.revision, False))
     store = RocksStore(tmp_path / "data", node_id=7)
     install(source, store, tmp_path / "received")
     assert store.size_bytes == versions_bytes(store) < source.size_bytes

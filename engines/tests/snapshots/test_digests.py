@@ -23,8 +23,8 @@ from metastore.engines.snapshots.digests import (
 from metastore.engines.state import State
 from metastore.engines.tests.state_machine import Machine, random_entries
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.auth_ops import AuthAction, auth
-from metastore.transport.protocol.schema import Op
+from metastore.transport.protocol.auth_ops import RoleAdd, UserAdd
+from metastore.transport.protocol.operations import LeaseGrant, SessionHeader, SessionOpen
 
 FOREVER = lambda: False  # noqa: E731  (never stops)
 APPLIED = SnapshotMeta(9, 3, b"members")
@@ -68,10 +68,10 @@ def test_the_same_log_gives_the_same_digest_at_every_index(seed: int) -> None:
 
 def of_everything() -> Machine:
     machine = Machine()
-    machine.run((Op.LEASE_GRANT, 7, 60), (Op.LEASE_GRANT, 8, 60), (Op.SESSION_OPEN, 5))
+    machine.run(LeaseGrant(7, 60), LeaseGrant(8, 60), SessionOpen(5))
     machine.run(schema.put(b"k", b"v", lease=7), schema.put(b"l", b"v"))
-    machine.run((Op.SESSION, 5, 1, 0), schema.put(b"k", b"w", lease=7))
-    machine.run(auth(AuthAction.USER_ADD, "root", b"h"), auth(AuthAction.ROLE_ADD, "r"))
+    machine.run(SessionHeader(5, 1, 0), schema.put(b"k", b"w", lease=7))
+    machine.run(UserAdd("root", b"h"), RoleAdd("r"))
     machine.run(schema.delete_range(b"l"))
     return machine
 

@@ -13,7 +13,7 @@ from metastore.node.replies import Replies
 from metastore.node.tests.scripted_barrier import ScriptedBarrier
 from metastore.transport.client_socket import ClientMessage
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.auth_ops import AuthAction, auth
+from metastore.transport.protocol.auth_ops import TokenAdd
 from metastore.transport.protocol.envelope import (
     ClientFrame,
     Error,
@@ -21,6 +21,7 @@ from metastore.transport.protocol.envelope import (
     Request,
     decode_node_frame,
 )
+from metastore.transport.protocol.operations import Operation
 
 NODE, WEB, JOB, STRANGER = (letter * 40 for letter in "abcd")
 A, B, C = b"A", b"B", b"C"
@@ -39,8 +40,8 @@ BUSY = (
 )
 
 
-def token_add(user: str, key: str, permission: int) -> schema.Operation:
-    return auth(AuthAction.TOKEN_ADD, user, key, ((permission, b"app/", b"app0"),))
+def token_add(user: str, key: str, permission: int) -> Operation:
+    return TokenAdd(user, key, ((permission, b"app/", b"app0"),))
 
 
 class Admitter:
@@ -69,7 +70,7 @@ class Admitter:
             logger=logs.get_logger(),
         )
 
-    def apply(self, *operations: schema.Operation) -> None:
+    def apply(self, *operations: Operation) -> None:
         data = schema.encode_batch([schema.encode_request(operations)])
         self.store.apply([LogRecord(1, self.store.last_applied + 1, 0, data)])
 

@@ -26,7 +26,7 @@ from metastore.node.tests.access.admitting import (
 )
 from metastore.node.tests.captured_logs import capture_logs
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.auth_ops import UNKNOWN_TOKEN, AuthAction, as_token, auth
+from metastore.transport.protocol.auth_ops import UNKNOWN_TOKEN, RoleGrant, TokenHeader
 from metastore.transport.protocol.envelope import (
     BackupRequest,
     Cancel,
@@ -51,7 +51,7 @@ def codes(admitter: Admitter) -> list[str]:
 def test_only_the_request_of_a_token_gets_a_header(admitter: Admitter, keyed: Admitter) -> None:
     assert admitter.admit(A, PUT, "") is PUT
     assert keyed.admit(A, PUT, NODE) is PUT
-    request = schema.encode_request([as_token(JOB), schema.put(b"app/k", b"")])
+    request = schema.encode_request([TokenHeader(JOB), schema.put(b"app/k", b"")])
     assert keyed.admit(B, PUT, JOB) == (
         PUT.request_id,
         PUT.read_level,
@@ -85,7 +85,7 @@ def test_a_new_token_waits_until_the_node_has_applied_its_read_index(keyed: Admi
 
 def test_later_frames_of_a_connection_do_not_overtake_a_held_one(keyed: Admitter) -> None:
     assert keyed.admit(A, PUT, WEB) is None
-    keyed.apply(auth(AuthAction.ROLE_GRANT, "web", 2, b"app/", b"app0"))
+    keyed.apply(RoleGrant("web", 2, b"app/", b"app0"))
     assert keyed.admit(A, GET, WEB) is None
     assert keyed.admit(B, GET, WEB) is not None
     keyed.barrier.answer(keyed.store.last_applied)

@@ -5,6 +5,7 @@ from collections.abc import Callable
 import pytest
 from msgspec.structs import replace
 
+from metastore.base.decoding import unpack
 from metastore.engines.snapshots.digests import UNREADABLE
 from metastore.node.codec import CaughtUp, DigestReport
 from metastore.node.consistency.checker import REQUESTED_PAUSE_MS, TIMEOUT_MS, WAITING_MAX
@@ -17,8 +18,15 @@ from metastore.node.tests.checked import OWN_DIRECTORY, Checked, digest
 from metastore.node.tests.driven_node import CLIENT, Runtime, ask, put
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ErrorCode
-from metastore.transport.protocol.member_ops import check_replicas, members
-from metastore.transport.protocol.schema import Alarm, Op
+from metastore.transport.protocol.member_ops import CheckReplicas, ListMembers
+from metastore.transport.protocol.operations import (
+    Alarm,
+    ComputeDigest,
+    ListAlarms,
+    Operation,
+    QuarantineChange,
+    Unquarantine,
+)
 
 
 @pytest.fixture
@@ -156,7 +164,7 @@ def test_the_cluster_refuses_writes_if_no_majority_of_the_replicas_agrees(one: C
     one.settle()
     (answer,) = one.node.answers()
     assert isinstance(answer, envelope.Results)
-    assert schema.decode_results(answer.results) == ((15, schema.CORRUPT_CLUSTER),)
+    assert unpack(answer.results) == ((15, schema.CORRUPT_CLUSTER),)
 
 
 def test_the_corrupt_alarm_waits_for_the_report_of_the_third_replica_until_a_timeout(
@@ -195,7 +203,7 @@ def test_a_lifted_quarantine_is_not_set_again_before_the_next_replica_check(one:
     one.hears(2, report)
     one.hears(3, divergent(report))
     one.tick(2)
-    ask(one.node, 7, schema.encode_request([(int(Op.UNQUARANTINE), 3)]))
+    ask(one.node, 7, schema.encode_request([Unquarantine(3)]))
     one.settle()
     one.tick(20)
     assert one.quarantined == ()
@@ -293,7 +301,7 @@ def test_a_check_request_is_refused_if_too_many_clients_wait(one: Checked) -> No
 
 
 def quarantine(one: Checked, is_on: bool = True) -> None:
-    operation = (int(Op.QUARANTINE), 1, OWN_DIRECTORY, is_on)
+    operation = QuarantineChange(1, OWN_DIRECTORY, is_on)
     one.node.core.propose(schema.encode_internal(one.node.core.term, [operation]))
     one.settle()
 
@@ -318,9 +326,9 @@ def test_a_quarantined_replica_makes_no_backup(one: Checked) -> None:
     assert one.quarantine.refuses(CLIENT, envelope.BackupRequest(7))
 
 
-@pytest.mark.parametrize("operation", [(int(Op.ALARMS),), members(), check_replicas()])
+@pytest.mark.parametrize("operation", [ListAlarms(), ListMembers(), CheckReplicas()])
 def test_a_quarantined_replica_still_accepts_requests_about_members_and_alarms(
-    one: Checked, operation: schema.Operation
+    one: Checked, operation: Operation
 ) -> None:
     quarantine(one)
     request = schema.encode_request([operation])
@@ -343,7 +351,7 @@ def test_a_replica_starts_no_elections_while_it_is_quarantined(
 
 
 def test_a_quarantine_for_another_data_directory_does_not_affect_this_replica(one: Checked) -> None:
-    operation = (int(Op.QUARANTINE), 1, OWN_DIRECTORY + 1, True)
+    operation = QuarantineChange(1, OWN_DIRECTORY + 1, True)
     one.node.core.propose(schema.encode_internal(one.node.core.term, [operation]))
     one.settle()
     assert not one.quarantine.is_quarantined
@@ -384,7 +392,7 @@ def follow(one: Checked, data: bytes, commits: int = 0) -> int:
     return index
 
 
-CHECK = schema.encode_internal(5, [(int(Op.CHECK),)])
+CHECK = schema.encode_internal(5, [ComputeDigest()])
 
 
 def test_a_follower_sends_its_digest_to_the_leader(follower: Checked) -> None:

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from metastore.base.decoding import unpack
 from metastore.node.member_record import MemberRecord, Membership
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.raft.messages import Message
@@ -23,8 +24,14 @@ from metastore.node.tests.raft.raft_network import PROTECTIONS, Network
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ErrorCode
-from metastore.transport.protocol.member_ops import Change, MemberInfo, member_change, move_leader
-from metastore.transport.protocol.schema import Code
+from metastore.transport.protocol.member_ops import (
+    MemberChange,
+    MemberInfo,
+    MoveLeader,
+    member_change,
+)
+from metastore.transport.protocol.operations import Operation
+from metastore.transport.protocol.results import Code
 
 CLUSTER_ID = 77
 TURNS_MAX = 20 * ELECTION_TIMEOUT_TICKS  # until a request has its reply, including repetitions
@@ -50,7 +57,7 @@ class Recorder(Replies):
 
     def answer(self, waiters: Sequence[Waiter], results: Sequence[bytes]) -> None:
         for waiter, result in zip(waiters, results, strict=True):
-            ((code, *fields),) = schema.decode_results(result)
+            ((code, *fields),) = unpack(result)
             self._note(waiter, Outcome(code, tuple(fields)))
 
     def refuse(self, waiters: Sequence[Waiter], code: ErrorCode, message: str) -> None:
@@ -148,15 +155,17 @@ class MemberCluster(Network):
 
     # Requests
 
-    def send_request(self, node_id: int, operation: Sequence[Any]) -> Waiter:
+    def send_request(self, node_id: int, operation: Operation) -> Waiter:
         """Sends a request to a node without delivering messages. Returns the waiter for the
         reply."""
         self.waiting += 1
         waiter = (b"client", self.waiting)
-        self.manager(node_id).request(waiter, schema.encode_request([operation]))
+        self.manager(node_id).request(
+            waiter, *schema.decode_client_request(schema.encode_request([operation]))
+        )
         return waiter
 
-    def begin(self, node_id: int, *changes: Change, is_forced: bool = False) -> Waiter:
+    def begin(self, node_id: int, *changes: MemberChange, is_forced: bool = False) -> Waiter:
         waiter = self.send_request(node_id, member_change(changes, is_forced=is_forced))
         self.settle()
         return waiter
@@ -168,7 +177,7 @@ class MemberCluster(Network):
         """Returns the code of an outcome that must exist."""
         return self.at(node_id).outcomes[waiter].code
 
-    def ask(self, operation: Sequence[Any]) -> Outcome:
+    def ask(self, operation: Operation) -> Outcome:
         """Sends a request to the leader like a client, and repeats it as long as the reply asks for
         that. Returns the outcome.
         """
@@ -189,13 +198,13 @@ class MemberCluster(Network):
             self.run()
         raise AssertionError("no answer")
 
-    def do(self, *changes: Change, is_forced: bool = False) -> Outcome:
+    def do(self, *changes: MemberChange, is_forced: bool = False) -> Outcome:
         """Makes a change that must succeed."""
         found = self.ask(member_change(changes, is_forced=is_forced))
         assert found.code == Code.OK, found
         return found
 
-    def refusal(self, *changes: Change, is_forced: bool = False) -> str:
+    def refusal(self, *changes: MemberChange, is_forced: bool = False) -> str:
         """Tries a change that must be refused permanently. Returns the message of the refusal."""
         found = self.ask(member_change(changes, is_forced=is_forced))
         assert found.code != Code.OK, found
@@ -204,4 +213,4 @@ class MemberCluster(Network):
         return message
 
     def move(self, node_id: int = 0) -> Outcome:
-        return self.ask(move_leader(node_id))
+        return self.ask(MoveLeader(node_id))

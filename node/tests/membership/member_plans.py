@@ -8,8 +8,9 @@ from metastore.node.membership.planning import ChangeDenied, ChangePlan, plan
 from metastore.node.raft.model import Change as RaftChange
 from metastore.node.raft.model import ChangeType, Transition
 from metastore.node.tests.membership.member_records import record, three, with_learner
-from metastore.transport.protocol.member_ops import Change, decode_member_request, member_change
-from metastore.transport.protocol.schema import Code, encode_request
+from metastore.transport.protocol.member_ops import MemberChange, member_change
+from metastore.transport.protocol.results import Code
+from metastore.transport.protocol.schema import decode_client_request, encode_request
 
 REMOVED_5 = three().changed(three().configuration, removed=[5], index=2)
 LEARNER_4 = with_learner(three(), record(4, "learner"))
@@ -17,13 +18,13 @@ LEARNER_4 = with_learner(three(), record(4, "learner"))
 
 def planned(
     membership: Membership,
-    *changes: Change,
+    *changes: MemberChange,
     caught_up: Collection[int] = range(7),
     alive: Collection[int] = range(7),
     **options: Any,
 ) -> ChangePlan | ChangeDenied | None:
     """Returns what leader 1 plans for these changes, or its refusal."""
-    request = decode_member_request(encode_request([member_change(changes)]))
+    request = decode_client_request(encode_request([member_change(changes)]))[0]
     options |= {"own_id": 1, "alive": alive, "is_caught_up": caught_up.__contains__}
     try:
         return plan(membership, request.changes, draw_seal=lambda: 5, **options)
@@ -31,7 +32,9 @@ def planned(
         return refusal
 
 
-def made(membership: Membership, *changes: Change) -> tuple[list[RaftChange], list[MemberRecord]]:
+def made(
+    membership: Membership, *changes: MemberChange
+) -> tuple[list[RaftChange], list[MemberRecord]]:
     """Returns the Raft changes and the new records of a plan without a joint change."""
     found = planned(membership, *changes)
     assert isinstance(found, ChangePlan), found
@@ -41,7 +44,9 @@ def made(membership: Membership, *changes: Change) -> tuple[list[RaftChange], li
     return list(found.change.changes), list(put)
 
 
-def refusal(membership: Membership, *changes: Change, code: Code = Code.FAILED_PRECONDITION) -> str:
+def refusal(
+    membership: Membership, *changes: MemberChange, code: Code = Code.FAILED_PRECONDITION
+) -> str:
     found = planned(membership, *changes, caught_up=())
     assert isinstance(found, ChangeDenied), found
     assert found.code is code

@@ -9,10 +9,10 @@ from metastore.node.raft.model import ConfigurationState
 from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol.member_ops import (
     Announcement,
-    ChangeById,
-    ChangeKind,
     JoinRequest,
     MemberUpdate,
+    Promote,
+    Remove,
 )
 
 Addresses = tuple[str, str, str, str]
@@ -58,7 +58,7 @@ def awaiting(membership: Membership, member: MemberRecord) -> Membership:
 
 
 def add(node_id: int, role: str = "voter", priority: int = 0, peer_urls: str = "") -> Announcement:
-    return Announcement(ChangeKind.ADD, node_id, role, *places(node_id), priority, peer_urls)
+    return Announcement(node_id, role, *places(node_id), priority, peer_urls)
 
 
 def join(
@@ -74,15 +74,15 @@ def join(
 ) -> JoinRequest:
     number = directory(node_id) if directory_id is None else directory_id
     reported = (number, name, client_urls, peer_urls, 1, bootstrap)
-    return JoinRequest(ChangeKind.JOIN, node_id, role, *places(node_id, host), *reported)
+    return JoinRequest(node_id, role, *places(node_id, host), *reported)
 
 
-def promote(node_id: int) -> ChangeById:
-    return ChangeById(ChangeKind.PROMOTE, node_id)
+def promote(node_id: int) -> Promote:
+    return Promote(node_id)
 
 
-def remove(node_id: int) -> ChangeById:
-    return ChangeById(ChangeKind.REMOVE, node_id)
+def remove(node_id: int) -> Remove:
+    return Remove(node_id)
 
 
 def update(
@@ -91,4 +91,4 @@ def update(
     priority: int | None = None,
     peer_urls: str = "",
 ) -> MemberUpdate:
-    return MemberUpdate(ChangeKind.UPDATE, node_id, *addresses, priority, peer_urls)
+    return MemberUpdate(node_id, *addresses, priority, peer_urls)

@@ -14,13 +14,16 @@ from metastore.transport.encryption.curve_keys import CurveServer
 from metastore.transport.handshakes import ZapHandler
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import Hello, Request
-from metastore.transport.protocol.member_ops import MemberInfo, decode_member_request
+from metastore.transport.protocol.member_ops import MemberInfo
+from metastore.transport.protocol.schema import decode_client_request
 from metastore.transport.socket_thread import SocketThread
 from metastore.transport.sockets import open_router
 
 CLUSTER = 7
 OWN = MemberRecord(4, "learner", "tcp://d:1", "tcp://d:2", "tcp://d:3", "tcp://d:4", 99)
-INFO = MemberInfo(4, "learner", "member", "tcp://d:1", "tcp://d:2", "tcp://d:3", "tcp://d:4", 99, 0)
+INFO = MemberInfo(
+    4, "learner", "member", "tcp://d:1", "tcp://d:2", "tcp://d:3", "tcp://d:4", 99, 0, "", "", ""
+)
 REPORT_S = 20.0  # a test fails if an expected report does not arrive in this time
 
 Answer = Callable[[int], bytes]
@@ -98,7 +101,7 @@ class ScriptedNode:
             self.hellos += 1
             return self.greeting(frame.request_id)
         assert isinstance(frame, Request)
-        self.joins.append(decode_member_request(frame.request))
+        self.joins.append(decode_client_request(frame.request)[0])
         self.before_answer()
         answer = self.answers.pop(0) if len(self.answers) > 1 else self.answers[0]
         return answer(frame.request_id)

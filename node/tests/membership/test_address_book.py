@@ -81,8 +81,8 @@ def test_a_node_without_a_record_uses_the_members_that_the_leader_reported() -> 
     address_book = AddressBook(4, Membership(), [], dial={})
     assert address_book.peer_addresses() == {}
     reported = first_membership([record(1), record(2)], index=1).infos()
-    own = MemberInfo(4, "voter", "joining", *record(4).addresses, 9, 0)
-    awaited = MemberInfo(5, "voter", "awaited", *record(5).addresses, 0, 0)
+    own = MemberInfo(4, "voter", "joining", *record(4).addresses, 9, 0, "", "", "")
+    awaited = MemberInfo(5, "voter", "awaited", *record(5).addresses, 0, 0, "", "", "")
     address_book.leader_members, address_book.leader_members_index = [*reported, own, awaited], 1
     assert set(address_book.peer_addresses()) == {1, 2}
     address_book.membership = THREE

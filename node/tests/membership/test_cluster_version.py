@@ -1,6 +1,7 @@
 """The cluster version is the lowest version that the members have registered."""
 
 import pytest
+from msgspec import structs
 
 from metastore.node.member_record import Membership
 from metastore.node.membership.registration import RegistrationRequest
@@ -13,8 +14,8 @@ from metastore.node.tests.membership.member_records import (
     three,
     with_learner,
 )
-from metastore.transport.protocol.member_ops import decode_member_request
-from metastore.transport.protocol.schema import Code
+from metastore.transport.protocol.results import Code
+from metastore.transport.protocol.schema import decode_client_request
 
 UPGRADED = bootstrapped(*(record(node_id, version_max=2) for node_id in (1, 2, 3)))
 
@@ -43,7 +44,7 @@ def test_the_versions_survive_a_snapshot() -> None:
 def test_the_registration_of_an_upgraded_member_raises_its_version(has_log: bool) -> None:
     upgraded = record(3, version_max=2)
     request = RegistrationRequest(upgraded).encode(three().bootstrap if has_log else None)
-    _, put = made(three(), *decode_member_request(request).changes)
+    _, put = made(three(), *decode_client_request(request)[0].changes)
     assert put == [upgraded]
 
 
@@ -61,5 +62,5 @@ def test_a_new_node_of_an_earlier_release_is_refused() -> None:
 
 def test_version_zero_is_refused() -> None:
     assert "no cluster version" in refusal(
-        three(), join(3)._replace(version_max=0), code=Code.INVALID_ARGUMENT
+        three(), structs.replace(join(3), version_max=0), code=Code.INVALID_ARGUMENT
     )

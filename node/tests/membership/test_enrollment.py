@@ -1,6 +1,7 @@
 """Which place a node without data gets: in a new cluster, or in one that runs."""
 
 import pytest
+from msgspec import structs
 
 from metastore.node.member_record import decode_edits
 from metastore.node.membership.enrollment import (
@@ -27,10 +28,7 @@ from metastore.node.tests.membership.member_records import (
     three,
 )
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS
-from metastore.transport.protocol.member_ops import (
-    ChangeKind,
-    Enrollment,
-)
+from metastore.transport.protocol.member_ops import Enrollment
 
 LISTED = [record(node_id, directory_id=0) for node_id in (1, 2, 3)]
 INITIAL_MEMBERS = tuple(map(record, (1, 2, 3)))
@@ -43,7 +41,7 @@ def applicant(
 ) -> Enrollment:
     """Returns the request of a node at the addresses of node `at`."""
     digest = list_digest(LISTED) if place else 0
-    return Enrollment(ChangeKind.ENROLL, demands, "voter", *places(at), directory_id, place, digest)
+    return Enrollment(demands, "voter", *places(at), directory_id, place, digest)
 
 
 class Waiting:
@@ -58,7 +56,7 @@ class Waiting:
 
     def hears(self, place: int, **changes: int) -> str:
         sender = applicant(place, place, directory_id=directory(place))
-        return self._initial_members.on_applicant(sender._replace(**changes))
+        return self._initial_members.on_applicant(structs.replace(sender, **changes))
 
 
 def test_the_first_member_bootstraps_when_all_others_have_applied() -> None:

@@ -1,6 +1,7 @@
 """The membership manager in clusters in memory: members join, leave and are replaced."""
 
 import pytest
+from msgspec import structs
 
 from metastore.engines.contract import EntryUnreadable
 from metastore.node.member_record import RecordDamaged, encode_edits
@@ -31,7 +32,7 @@ from metastore.node.tests.membership.member_records import (
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS
 from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.member_ops import MemberChange, MemberState, member_change
-from metastore.transport.protocol.schema import Code
+from metastore.transport.protocol.results import Code
 
 
 def voters(cluster: MemberCluster) -> tuple[int, ...]:
@@ -241,19 +242,11 @@ def test_a_follower_refuses_membership_changes() -> None:
     assert found == (ErrorCode.NOT_LEADER, ("this node does not lead; node 1 leads",))
 
 
-def test_a_request_that_cannot_be_decoded_is_invalid() -> None:
-    cluster = MemberCluster(1)
-    manager = cluster.manager(1)
-    for number, data in enumerate((b"\xc1", b"\x91\x92\x31\x01", b"\x91\x91\x30")):
-        manager.request((b"x", number), data)
-        assert cluster.at(1).outcomes[(b"x", number)].code == ErrorCode.INVALID
-
-
 def test_a_join_from_another_bootstrap_is_logged_once_without_the_advice_for_the_sender() -> None:
     cluster = MemberCluster(3)
     with capture_logs() as logged:
         for _ in range(2):
-            refused = cluster.ask(member_change([join(2)._replace(bootstrap=(5, 6))]))
+            refused = cluster.ask(member_change([structs.replace(join(2), bootstrap=(5, 6))]))
             assert "start node 2 with an empty data_dir" in refused.fields[0]
     (line,) = logged
     assert (line["event"], line["sender"]) == ("another bootstrap of this cluster exists", 2)

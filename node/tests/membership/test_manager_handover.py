@@ -7,8 +7,8 @@ from metastore.node.tests.membership.member_cluster import MemberCluster
 from metastore.node.tests.membership.member_records import add, record, remove, update
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS
 from metastore.transport.protocol.envelope import ErrorCode
-from metastore.transport.protocol.member_ops import member_change, move_leader
-from metastore.transport.protocol.schema import Code
+from metastore.transport.protocol.member_ops import MoveLeader, member_change
+from metastore.transport.protocol.results import Code
 
 
 def test_the_leadership_moves_to_the_requested_node() -> None:
@@ -70,7 +70,7 @@ def test_a_transfer_without_a_possible_successor_is_refused() -> None:
 def test_a_failed_transfer_is_reported_after_an_election_timeout() -> None:
     cluster = MemberCluster(3)
     cluster.ignore(TimeoutNow)
-    waiter = cluster.send_request(1, move_leader(2))
+    waiter = cluster.send_request(1, MoveLeader(2))
     cluster.run(ELECTION_TIMEOUT_TICKS - 1)
     assert cluster.outcome(1, waiter) is None
     cluster.run()
@@ -103,18 +103,18 @@ def test_a_leader_that_is_removed_with_others_hands_over_to_a_member_that_stays(
 def test_membership_requests_are_refused_during_a_leadership_transfer() -> None:
     cluster = MemberCluster(3)
     cluster.ignore(TimeoutNow)
-    cluster.send_request(1, move_leader(2))
-    for waiter in (cluster.begin(1, add(4)), cluster.send_request(1, move_leader(3))):
+    cluster.send_request(1, MoveLeader(2))
+    for waiter in (cluster.begin(1, add(4)), cluster.send_request(1, MoveLeader(3))):
         assert cluster.code(1, waiter) == ErrorCode.UNAVAILABLE
 
 
 def test_a_failed_transfer_is_answered_even_if_another_one_is_requested_at_once() -> None:
     cluster = MemberCluster(3)
     cluster.ignore(TimeoutNow)
-    waiter = cluster.send_request(1, move_leader(2))
+    waiter = cluster.send_request(1, MoveLeader(2))
     cluster.tick(1, ELECTION_TIMEOUT_TICKS)
     assert cluster.leader.core.transfer_target == 0
-    assert cluster.code(1, cluster.send_request(1, move_leader(3))) == ErrorCode.UNAVAILABLE
+    assert cluster.code(1, cluster.send_request(1, MoveLeader(3))) == ErrorCode.UNAVAILABLE
     cluster.run()
     assert cluster.outcome(1, waiter) is not None
 
@@ -123,13 +123,13 @@ def test_the_leadership_does_not_move_while_a_change_is_under_way() -> None:
     # The end of a joint configuration is not proposed during a transfer.
     cluster = MemberCluster(5)
     cluster.send_request(1, member_change([remove(4), remove(5)]))
-    assert cluster.code(1, cluster.send_request(1, move_leader(2))) == ErrorCode.UNAVAILABLE
+    assert cluster.code(1, cluster.send_request(1, MoveLeader(2))) == ErrorCode.UNAVAILABLE
 
 
 def test_a_transfer_that_a_third_node_wins_is_answered_with_that_node() -> None:
     cluster = MemberCluster(3)
     cluster.ignore(TimeoutNow)
-    waiter = cluster.send_request(1, move_leader(2))
+    waiter = cluster.send_request(1, MoveLeader(2))
     cluster.settle()
     cluster.heal()
     cluster.send(TimeoutNow(sender=1, to=3, term=cluster.leader.core.term))
@@ -140,7 +140,7 @@ def test_a_transfer_that_a_third_node_wins_is_answered_with_that_node() -> None:
 def lost_without_successor(cluster: MemberCluster, wanted: int) -> tuple[bytes, int]:
     """The leader steps down but never receives a message from a successor."""
     cluster.filter = lambda m: not (isinstance(m, AppendEntries) and m.to == 1)
-    waiter = cluster.send_request(1, move_leader(wanted))
+    waiter = cluster.send_request(1, MoveLeader(wanted))
     cluster.settle()
     cluster.isolate(1)
     cluster.run()
@@ -174,7 +174,7 @@ def test_a_deposed_leader_answers_waiting_changes_with_not_leader() -> None:
 
 def test_a_waiting_transfer_request_survives_the_loss_of_the_leadership() -> None:
     cluster = MemberCluster(3)
-    waiter = cluster.send_request(1, move_leader(2))
+    waiter = cluster.send_request(1, MoveLeader(2))
     cluster.manager(1).give_up("the leader changed")
     assert cluster.outcome(1, waiter) is None
     cluster.run()
@@ -183,7 +183,7 @@ def test_a_waiting_transfer_request_survives_the_loss_of_the_leadership() -> Non
 
 def test_a_stopping_node_answers_all_waiting_requests() -> None:
     cluster = MemberCluster(3)
-    moving = cluster.send_request(1, move_leader(2))
+    moving = cluster.send_request(1, MoveLeader(2))
     cluster.manager(1).give_up("the node is stopping", is_final=True)
     assert cluster.outcome(1, moving) == (ErrorCode.UNAVAILABLE, ("the node is stopping",))
     other = MemberCluster(3)

@@ -4,6 +4,7 @@ The rules for voters are in test_planning_voters.py.
 """
 
 import pytest
+from msgspec import structs
 
 from metastore.node.member_record import MemberRecord, Membership, decode_edits
 from metastore.node.membership.planning import ChangeDenied, ChangePlan
@@ -31,8 +32,13 @@ from metastore.node.tests.membership.member_records import (
     three,
     update,
 )
-from metastore.transport.protocol.member_ops import PRIORITY_MAX, Change
-from metastore.transport.protocol.schema import Code
+from metastore.transport.protocol.member_ops import (
+    PRIORITY_MAX,
+    Announcement,
+    JoinRequest,
+    MemberChange,
+)
+from metastore.transport.protocol.results import Code
 
 # Add
 
@@ -122,7 +128,7 @@ def test_a_registered_member_may_move_to_the_addresses_of_another_member() -> No
     # Two members may have swapped their addresses. If this were refused, each of them would wait
     # until the record of the other one changes.
     member = record(3)
-    change = (2, 3, "voter", *places(2), member.directory_id, "", "", "", 1, None)
+    change = JoinRequest(3, "voter", *places(2), member.directory_id, "", "", "", 1, None)
     _, put = made(three(), change)
     assert [one.addresses for one in put] == [places(2)]
 
@@ -178,7 +184,9 @@ def test_a_node_that_has_not_joined_is_not_promoted() -> None:
 # Remove, update, replace
 
 
-def removals(membership: Membership, *changes: Change) -> tuple[list[RaftChange], tuple[int, ...]]:
+def removals(
+    membership: Membership, *changes: MemberChange
+) -> tuple[list[RaftChange], tuple[int, ...]]:
     found = planned(membership, *changes)
     assert isinstance(found, ChangePlan), found
     put, removed, _ = decode_edits(found.change.context)
@@ -216,7 +224,7 @@ def test_an_update_changes_only_the_given_fields() -> None:
 
 
 @pytest.mark.parametrize("change", [update(3), update(3, places(3)), update(3, priority=0)])
-def test_an_update_to_the_current_values_changes_nothing(change: Change) -> None:
+def test_an_update_to_the_current_values_changes_nothing(change: MemberChange) -> None:
     assert planned(three(), change) is None
 
 
@@ -227,13 +235,13 @@ def test_a_priority_can_be_reset_to_zero() -> None:
 
 
 @pytest.mark.parametrize("change", [promote(9), remove(9), update(9)], ids=str)
-def test_a_change_of_an_unknown_member_is_refused(change: Change) -> None:
+def test_a_change_of_an_unknown_member_is_refused(change: MemberChange) -> None:
     message = refusal(three(), change, code=Code.NOT_FOUND)
     assert message == "metastore: there is no such member: 9; see `member list`"
 
 
 @pytest.mark.parametrize("change", [promote(5), update(5)], ids=str)
-def test_a_change_of_a_removed_member_is_refused(change: Change) -> None:
+def test_a_change_of_a_removed_member_is_refused(change: MemberChange) -> None:
     message = refusal(REMOVED_5, change, code=Code.NOT_FOUND)
     assert message == ("metastore: there is no such member: 5; it was removed and cannot come back")
 
@@ -243,7 +251,7 @@ def test_peer_urls_stay_as_they_were_given_until_the_member_moves() -> None:
     _, (added,) = made(three(), add(4, peer_urls=given))
     awaited = awaiting(three(), added)
 
-    def urls_after(change: Change) -> str:
+    def urls_after(change: MemberChange) -> str:
         _, (member,) = made(awaited, change)
         return member.peer_urls
 
@@ -258,7 +266,9 @@ def test_peer_urls_stay_as_they_were_given_until_the_member_moves() -> None:
 @pytest.mark.parametrize("node_id", [0, NODE_ID_MAX + 1])
 @pytest.mark.parametrize("make", [add, join, remove])
 def test_a_change_with_an_invalid_node_id_is_refused(make: type, node_id: int) -> None:
-    message = refusal(three(), make(4)._replace(node_id=node_id), code=Code.INVALID_ARGUMENT)
+    message = refusal(
+        three(), structs.replace(make(4), node_id=node_id), code=Code.INVALID_ARGUMENT
+    )
     assert message == f"metastore: {node_id} is not a node id; choose one from 1 to {NODE_ID_MAX}"
 
 
@@ -268,7 +278,7 @@ def test_a_request_with_two_changes_of_one_node_is_refused() -> None:
 
 
 @pytest.mark.parametrize("change", [add(4, priority=PRIORITY_MAX + 1), update(3, priority=1001)])
-def test_a_priority_has_a_limit(change: Change) -> None:
+def test_a_priority_has_a_limit(change: MemberChange) -> None:
     message = refusal(three(), change, code=Code.INVALID_ARGUMENT)
     assert message == "metastore: 1001 is not a priority; choose one from 0 to 1000"
 
@@ -279,35 +289,35 @@ BAD = "tcp://*:1"
 @pytest.mark.parametrize(
     "change",
     [
-        (1, 4, "voter", *places(4)[:3], BAD, 0, ""),
-        (2, 4, "voter", BAD, *places(4)[1:], 5, "", "", "", 1, None),
-        (2, 3, "voter", BAD, *places(3)[1:], directory(3), "", "", "", 1, None),
+        Announcement(4, "voter", *places(4)[:3], BAD, 0, ""),
+        JoinRequest(4, "voter", BAD, *places(4)[1:], 5, "", "", "", 1, None),
+        JoinRequest(3, "voter", BAD, *places(3)[1:], directory(3), "", "", "", 1, None),
         update(3, ("", "", BAD, "")),
-        (1, 4, "voter", *places(4)[:3], "tcp://0.0.0.0:7044", 0, ""),
-        (1, 4, "voter", *places(4)[:3], "", 0, ""),
-        (2, 4, "voter", *places(4)[:3], "nowhere", 5, "", "", "", 1, None),
+        Announcement(4, "voter", *places(4)[:3], "tcp://0.0.0.0:7044", 0, ""),
+        Announcement(4, "voter", *places(4)[:3], "", 0, ""),
+        JoinRequest(4, "voter", *places(4)[:3], "nowhere", 5, "", "", "", 1, None),
     ],
     ids=str,
 )
-def test_an_address_must_be_one_that_others_can_reach(change: Change) -> None:
+def test_an_address_must_be_one_that_others_can_reach(change: MemberChange) -> None:
     message = refusal(three(), change, code=Code.INVALID_ARGUMENT)
-    assert message.startswith(f"metastore: node {change[1]}: address ")
+    assert message.startswith(f"metastore: node {change.node_id}: address ")
     assert message.endswith("; use an address that the other nodes can reach")
 
 
 @pytest.mark.parametrize(
     "change",
     [
-        (1, 4, "voter", *places(4)[:3], places(2)[0], 0, ""),
-        (2, 4, "voter", places(2)[0], *places(4)[1:], 5, "", "", "", 1, None),
+        Announcement(4, "voter", *places(4)[:3], places(2)[0], 0, ""),
+        JoinRequest(4, "voter", places(2)[0], *places(4)[1:], 5, "", "", "", 1, None),
         update(3, ("", places(2)[0], "", "")),
     ],
     ids=str,
 )
-def test_an_address_of_another_member_is_refused(change: Change) -> None:
+def test_an_address_of_another_member_is_refused(change: MemberChange) -> None:
     assert refusal(three(), change) == (
-        f"metastore: tcp://here:20 is an address of node 2; give node {change[1]} another one, or "
-        "update or remove node 2 first"
+        f"metastore: tcp://here:20 is an address of node 2; give node {change.node_id} another "
+        "one, or update or remove node 2 first"
     )
 
 
@@ -316,7 +326,7 @@ def test_an_unregistered_initial_member_cannot_register_with_the_address_of_anot
 ):
     membership = bootstrapped(record(1), record(2), record(3, directory_id=0))
     assert "is an address of node 2" in refusal(
-        membership, (2, 3, "voter", *places(2), 5, "", "", "", 1, None)
+        membership, JoinRequest(3, "voter", *places(2), 5, "", "", "", 1, None)
     )
 
 
@@ -329,8 +339,8 @@ def test_an_address_is_free_if_its_member_is_removed_in_the_same_request() -> No
     assert isinstance(planned(three(), remove(3), update(2, places(3))), ChangePlan)
 
 
-@pytest.mark.parametrize("change", [(1, 4, "voter", *places(4)[:3], places(4)[0], 0, "")])
-def test_one_address_for_two_sockets_is_refused(change: Change) -> None:
+@pytest.mark.parametrize("change", [Announcement(4, "voter", *places(4)[:3], places(4)[0], 0, "")])
+def test_one_address_for_two_sockets_is_refused(change: MemberChange) -> None:
     message = refusal(three(), change, code=Code.INVALID_ARGUMENT)
     assert message == (
         "metastore: node 4 has one address for two sockets; give each socket its own"

@@ -16,15 +16,17 @@ from metastore.node.tests.membership.member_records import (
     remove,
     with_learner,
 )
-from metastore.transport.protocol.member_ops import Change
-from metastore.transport.protocol.schema import Code
+from metastore.transport.protocol.member_ops import MemberChange
+from metastore.transport.protocol.results import Code
 
 
 def of(*roles: str) -> Membership:
     return bootstrapped(*(record(node_id, role) for node_id, role in enumerate(roles, 1)))
 
 
-def refusal(membership: Membership, *changes: Change, alive: Collection[int] = (2, 3, 4)) -> str:
+def refusal(
+    membership: Membership, *changes: MemberChange, alive: Collection[int] = (2, 3, 4)
+) -> str:
     found = planned(membership, *changes, alive=alive)
     assert isinstance(found, ChangeDenied), found
     assert found.code is Code.FAILED_PRECONDITION
@@ -46,7 +48,7 @@ def test_a_quorum_refusal_states_how_many_voters_answer() -> None:
 
 
 @pytest.mark.parametrize("change", [remove(2)], ids=str)
-def test_the_quorum_check_counts_the_voters_after_the_change(change: Change) -> None:
+def test_the_quorum_check_counts_the_voters_after_the_change(change: MemberChange) -> None:
     three = of("voter", "voter", "voter")
     assert "would lose the quorum" in refusal(three, change, alive=(2,))
     assert isinstance(planned(three, change, alive=(3,)), ChangePlan), "2 is down and not needed"
@@ -68,7 +70,9 @@ def test_a_quorum_refusal_is_marked_as_temporary() -> None:
 
 
 @pytest.mark.parametrize("change", [add(4), join(4), remove(5)], ids=str)
-def test_nonvoting_members_can_be_added_and_removed_while_voters_are_down(change: Change) -> None:
+def test_nonvoting_members_can_be_added_and_removed_while_voters_are_down(
+    change: MemberChange,
+) -> None:
     membership = with_learner(of("voter", "voter", "voter"), record(5, "learner"))
     assert isinstance(planned(membership, change, alive=()), ChangePlan)
 
@@ -87,7 +91,9 @@ def test_a_joint_change_needs_a_quorum_of_the_old_and_of_the_new_voters() -> Non
 
 
 @pytest.mark.parametrize("change", [remove(1)], ids=str)
-def test_removing_or_replacing_the_only_voter_is_refused_even_if_forced(change: Change) -> None:
+def test_removing_or_replacing_the_only_voter_is_refused_even_if_forced(
+    change: MemberChange,
+) -> None:
     membership = with_learner(of("voter"), record(2, "learner"))
     found = planned(membership, change, alive=(2,), is_forced=True)
     assert isinstance(found, ChangeDenied)

@@ -32,9 +32,10 @@ from metastore.transport import request_client
 from metastore.transport.addresses import address_for_client as shown
 from metastore.transport.encryption.curve_keys import CurveClient, new_keys
 from metastore.transport.peers.peer_handshake import BootstrapId
-from metastore.transport.protocol import envelope, schema
+from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import ErrorCode
-from metastore.transport.protocol.member_ops import LOST_DATA, OTHER_BOOTSTRAP, REMOVED, ChangeKind
+from metastore.transport.protocol.member_ops import LOST_DATA, OTHER_BOOTSTRAP, REMOVED, JoinRequest
+from metastore.transport.protocol.results import Code
 
 
 def test_the_leader_receives_id_and_addresses_of_the_node_and_returns_the_members(
@@ -43,7 +44,7 @@ def test_the_leader_receives_id_and_addresses_of_the_node_and_returns_the_member
     leader = node(1)
     assert asking([leader.address]).answer() == Registered((INFO,), 1, 3)
     ((join,),) = [request.changes for request in leader.joins]
-    assert join == (ChangeKind.JOIN, 4, "learner", *OWN.addresses, 99, "", "", "", 1, None)
+    assert join == JoinRequest(4, "learner", *OWN.addresses, 99, "", "", "", 1, None)
 
 
 def test_the_leader_is_found_through_the_member_list_of_a_follower(node: Any, asking: Any) -> None:
@@ -249,7 +250,7 @@ def error_of(report: object) -> Exception:
         failed(ErrorCode.OUTCOME_UNKNOWN),
         failed(ErrorCode.NOT_LEADER),
         failed("permission_denied", "its key is not known"),
-        refused(schema.Code.RESOURCE_EXHAUSTED, "metastore: too many members"),
+        refused(Code.RESOURCE_EXHAUSTED, "metastore: too many members"),
         lambda id: envelope.Results(id, 0, 0, b"\xc1").encode(),
         refused(0, "a refusal without a code"),
     ],

@@ -13,7 +13,8 @@ from metastore.node.membership.registration import (
     final_error_or_none,
 )
 from metastore.node.storage.identity import JoinRefused
-from metastore.transport.protocol.member_ops import decode_member_request
+from metastore.transport.protocol.member_ops import JoinRequest
+from metastore.transport.protocol.schema import decode_client_request
 
 PLACES = ("tcp://d:1", "tcp://d:2", "tcp://d:3", "tcp://d:4")
 REPORTED = ("four", "http://d:2379,https://d:2380", "https://d:1")
@@ -22,8 +23,8 @@ INFO = (4, "learner", "member", *PLACES, 99, 0, *REPORTED)
 
 
 def test_an_encoded_join_request_decodes_to_the_same_fields() -> None:
-    (change,) = decode_member_request(RegistrationRequest(OWN).encode(None)).changes
-    assert change[1:] == (4, "learner", *PLACES, 99, *REPORTED, 1, None)
+    (change,) = decode_client_request(RegistrationRequest(OWN).encode(None))[0].changes
+    assert change == JoinRequest(4, "learner", *PLACES, 99, *REPORTED, 1, None)
 
 
 @pytest.mark.parametrize(

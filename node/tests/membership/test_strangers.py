@@ -25,24 +25,24 @@ from metastore.node.tests.membership.member_records import (
 )
 from metastore.transport.protocol import member_ops, schema
 from metastore.transport.protocol.envelope import ReadLevel, Request
-from metastore.transport.protocol.member_ops import Change, ChangeKind
+from metastore.transport.protocol.member_ops import Enrollment, MemberChange
 
 OTHER = 666  # the directory of the stranger
 ADDED = awaiting(three(), record(4, directory_id=0))
 
 
-def enroll(node_id: int, addresses: tuple[str, ...], directory_id: int = OTHER) -> Change:
-    return (ChangeKind.ENROLL, node_id, "voter", *addresses, directory_id, 0, 0)
+def enroll(node_id: int, addresses: tuple[str, ...], directory_id: int = OTHER) -> MemberChange:
+    return Enrollment(node_id, "voter", *addresses, directory_id, 0, 0)
 
 
-def outcome(membership: Membership, *changes: Change) -> Change | str:
+def outcome(membership: Membership, *changes: MemberChange) -> MemberChange | str:
     """Returns the change that the node carries out, or the refusal."""
     request = schema.encode_request([member_ops.member_change(changes)])
     admitted = admitted_or_refusal(Request(1, ReadLevel.LINEARIZABLE, request), membership)
     if isinstance(admitted, str):
         return admitted
     assert isinstance(admitted, Request)
-    (change,) = member_ops.decode_member_request(admitted.request).changes
+    (change,) = schema.decode_client_request(admitted.request)[0].changes
     return change
 
 
@@ -56,7 +56,7 @@ def outcome(membership: Membership, *changes: Change) -> Change | str:
         enroll(0, places(2), directory(2)),
     ],
 )
-def test_a_member_and_an_added_node_register(change: Change) -> None:
+def test_a_member_and_an_added_node_register(change: MemberChange) -> None:
     assert outcome(ADDED, change) == change
 
 
@@ -77,14 +77,14 @@ def test_a_member_and_an_added_node_register(change: Change) -> None:
         enroll(5, places(5), directory_id=0),
     ],
 )
-def test_a_stranger_neither_joins_nor_takes_the_place_of_a_member(change: Change) -> None:
+def test_a_stranger_neither_joins_nor_takes_the_place_of_a_member(change: MemberChange) -> None:
     assert outcome(ADDED, change) == NOT_ADDED
 
 
 @pytest.mark.parametrize(
     "changes", [[add(5)], [promote(4)], [remove(2)], [update(2)], [join(2), remove(3)]]
 )
-def test_a_stranger_makes_no_other_change(changes: list[Change]) -> None:
+def test_a_stranger_makes_no_other_change(changes: list[MemberChange]) -> None:
     assert outcome(ADDED, *changes) == ONLY_THE_GATEWAY
 
 

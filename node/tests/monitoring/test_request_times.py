@@ -8,8 +8,13 @@ from metastore.node.raft.messages import AppendEntries, Heartbeat, HeartbeatRepl
 from metastore.node.tests.driven_node import CLIENT, Runtime, ask, get, put
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ReadLevel
-
-OPEN, SESSION = int(schema.Op.SESSION_OPEN), int(schema.Op.SESSION)
+from metastore.transport.protocol.operations import (
+    Compact,
+    LeaseGrant,
+    Operation,
+    SessionHeader,
+    SessionOpen,
+)
 
 
 def measured(node: Runtime) -> dict[str, tuple[int, float]]:
@@ -44,13 +49,13 @@ def test_writes_are_measured_from_their_arrival_to_their_reply(alone: Runtime) -
     [
         ("put", [schema.put(b"k", b"v")]),
         ("delete", [schema.delete_range(b"k")]),
-        ("lease", [(int(schema.Op.LEASE_GRANT), 9, 60)]),
+        ("lease", [LeaseGrant(9, 60)]),
         ("batch", [schema.put(b"k", b"v"), schema.put(b"l", b"v")]),
-        ("other", [(int(schema.Op.COMPACT), 1, False)]),
+        ("other", [Compact(1, False)]),
     ],
 )
 def test_the_kind_of_a_write_is_that_of_its_only_operation(
-    alone: Runtime, kind: str, operations: list[schema.Operation]
+    alone: Runtime, kind: str, operations: list[Operation]
 ) -> None:
     arrive(alone, 1.0, schema.encode_request(operations))
     alone.settle()
@@ -58,10 +63,10 @@ def test_the_kind_of_a_write_is_that_of_its_only_operation(
 
 
 def test_the_session_of_a_write_is_not_counted_as_an_operation(alone: Runtime) -> None:
-    opened = schema.encode_request([(OPEN, 7)])
+    opened = schema.encode_request([SessionOpen(7)])
     arrive(alone, 1.0, opened)
     alone.settle()
-    numbered = schema.encode_request([(SESSION, 7, 1, 0), schema.put(b"k", b"v")])
+    numbered = schema.encode_request([SessionHeader(7, 1, 0), schema.put(b"k", b"v")])
     arrive(alone, 2.0, numbered)
     alone.settle()
     assert measured(alone) == {"other": (1, 0.0), "put": (1, 0.0)}

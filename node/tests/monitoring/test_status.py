@@ -71,7 +71,7 @@ def test_the_full_status_contains_the_identity_and_the_uptime_of_the_node(
     clock = Clock()
     board = StatusBoard(settings, started(3), clock)
     clock.now_s += 12.5
-    board.show_members([MemberInfo(1, "voter", "member", *"pcts", 99, 0)])
+    board.show_members([MemberInfo(1, "voter", "member", *"pcts", 99, 0, "", "", "")])
     answer = board.answer("status")
     assert answer["engine"] == "memory"
     assert answer["durability"] == "always"

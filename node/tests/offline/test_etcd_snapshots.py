@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from metastore.base.decoding import unpack
 from metastore.base.external_sort import ExternalSorter
 from metastore.engines.auth.tables import User
 from metastore.engines.contract import LogRecord, SnapshotMeta, StorageDamaged
@@ -40,6 +41,8 @@ from metastore.node.tests.data_directories import (
 )
 from metastore.node.tests.etcd_snapshots import KEYS, LEASES, make
 from metastore.transport.protocol import schema
+from metastore.transport.protocol.operations import LeaseTimeToLive, Operation
+from metastore.transport.protocol.results import Code
 
 ENGINES = pytest.mark.parametrize("engine", ["memory", "rocksdb"])
 
@@ -177,8 +180,8 @@ def opened(path: Path, engine: str = "memory") -> Iterator[Store]:
     directory.close()
 
 
-def ask(store: Store, *operations: schema.Operation) -> Sequence[Any]:
-    return schema.decode_results(store.read(schema.encode_request(operations)))
+def ask(store: Store, *operations: Operation) -> Sequence[Any]:
+    return unpack(store.read(schema.encode_request(operations)))
 
 
 @ENGINES
@@ -201,9 +204,7 @@ def test_restored_keys_keep_their_revisions_versions_history_and_leases(
         assert [item[:2] for item in before] == [(b"a", b"1"), (b"b", b"1")]
         changes = [(event[0], event[3], event[4]) for event, _ in store.history(1, 7)]
         assert changes[3:6] == [(b"t", 5, 1), (b"s", 5, 1), (b"b", 6, 0)]
-        ((_, _, left_s, granted_s, keys),) = ask(
-            store, (int(schema.Op.LEASE_TIME_TO_LIVE), LEASE, True)
-        )
+        ((_, _, left_s, granted_s, keys),) = ask(store, LeaseTimeToLive(LEASE, True))
         assert (left_s, granted_s, keys) == (100, 100, (b"b",))
     sound = {finding.verdict for finding in verify_directory(tmp_path / "new", quiet)}
     assert sound == {Integrity.SOUND}
@@ -220,7 +221,7 @@ def test_a_restored_node_continues_above_the_revision_and_log_index_of_etcd(
         assert store.current_history.keeps_revision
         data = schema.encode_batch([schema.encode_request([schema.put(b"n", b"")])])
         (applied,) = store.apply([LogRecord(TERM + 2, store.last_applied + 1, 0, data)])
-        assert schema.decode_results(applied.replies[0])[0][1] == 8
+        assert unpack(applied.replies[0])[0][1] == 8
 
 
 def test_the_history_is_compacted_if_the_restore_raises_the_revision(tmp_path: Path) -> None:
@@ -235,7 +236,7 @@ def test_a_finished_or_scheduled_compaction_of_etcd_is_kept(tmp_path: Path, kind
     assert make(snapshot, tmp_path / "new").compacted_revision == 6
     with opened(tmp_path / "new") as store:
         ((code, text),) = ask(store, schema.range_(b"a", revision=5))
-        assert (code, text) == (schema.Code.OUT_OF_RANGE, schema.COMPACTED)
+        assert (code, text) == (Code.OUT_OF_RANGE, schema.COMPACTED)
         ((_, _, items, _, _),) = ask(store, schema.range_(b"\0", b"\0", revision=6))
         assert [item[0] for item in items] == [b"a", b"s", b"t"]
 

@@ -9,7 +9,6 @@ from metastore.engines.contract import LogRecord
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.node.member_record import MemberRecord, encode_edits
 from metastore.node.offline.inspection import (
-    _WORDS,
     BYTES_SHOWN_MAX,
     Selection,
     in_words,
@@ -28,8 +27,30 @@ from metastore.node.tests.data_directories import (
     quiet,
 )
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.auth_ops import AuthAction, as_user, auth
+from metastore.transport.protocol.auth_ops import (
+    AuthEnable,
+    PermissionCheck,
+    RoleGrant,
+    RoleRevoke,
+    UserAdd,
+    UserGrant,
+    UserHeader,
+)
 from metastore.transport.protocol.member_ops import Role
+from metastore.transport.protocol.operations import (
+    AlarmChange,
+    Compact,
+    ComputeDigest,
+    LeaderAlarm,
+    LeaseExpire,
+    LeaseGrant,
+    LeaseRevoke,
+    Operation,
+    QuarantineChange,
+    SessionClose,
+    SessionHeader,
+    Unquarantine,
+)
 
 engines = pytest.mark.parametrize("engine", ENGINES)
 
@@ -136,6 +157,13 @@ def test_inspect_shows_keys_only_if_requested(tmp_path: Path) -> None:
 # --- words
 
 
+class AppendText(Operation, frozen=True):
+    """An operation without words of its own."""
+
+    key: bytes
+    count: int
+
+
 @pytest.mark.parametrize(
     ("operation", "words"),
     [
@@ -153,37 +181,33 @@ def test_inspect_shows_keys_only_if_requested(tmp_path: Path) -> None:
             "if value of 'a' = '1' then [put 'b' = '2'] else [nothing]",
         ),
         (schema.txn([], [schema.put(b"b", b"2")]), "if always then [put 'b' = '2'] else [nothing]"),
-        ((int(schema.Op.COMPACT), 7, False), "compact at revision 7"),
-        ((int(schema.Op.LEASE_GRANT), 0, 10), "grant lease of any id for 10 s"),
-        ((int(schema.Op.LEASE_REVOKE), 16), "revoke lease 10"),
-        ((int(schema.Op.SESSION), 17, 3, 1), "as command 3 of session 11"),
-        ((int(schema.Op.ALARM), 1, True), "raise the alarm NOSPACE"),
-        ((int(schema.Op.ALARM), 9, False), "clear the alarm 9"),
-        ((int(schema.Op.ALARM_CHANGE), 1, False), "clear the alarm NOSPACE"),
-        ((int(schema.Op.QUARANTINE), 3, 33, True), "quarantine node 3 with directory 33"),
-        ((int(schema.Op.QUARANTINE), 3, 33, False), "unquarantine node 3 with directory 33"),
-        ((int(schema.Op.UNQUARANTINE), 3), "unquarantine node 3"),
-        ((int(schema.Op.CHECK),), "compare the replicas as of here"),
-        (as_user("u", 3), "as user 'u' of auth revision 3"),
-        (auth(AuthAction.USER_ADD, "u", b"hash"), "auth: user add 'u'"),
-        (auth(AuthAction.ENABLE, b"s" * 32), "auth: enable"),
-        (auth(AuthAction.USER_GRANT, "u", "r"), "auth: user grant 'u' 'r'"),
+        (Compact(7, False), "compact at revision 7"),
+        (LeaseGrant(0, 10), "grant lease of any id for 10 s"),
+        (LeaseRevoke(16), "revoke lease 10"),
+        (SessionHeader(17, 3, 1), "as command 3 of session 11"),
+        (LeaderAlarm(1, True), "raise the alarm NOSPACE"),
+        (LeaderAlarm(2, False), "clear the alarm CORRUPT"),
+        (AlarmChange(1, False), "clear the alarm NOSPACE"),
+        (QuarantineChange(3, 33, True), "quarantine node 3 with directory 33"),
+        (QuarantineChange(3, 33, False), "unquarantine node 3 with directory 33"),
+        (Unquarantine(3), "unquarantine node 3"),
+        (ComputeDigest(), "compare the replicas as of here"),
+        (UserHeader("u", 3), "as user 'u' of auth revision 3"),
+        (UserAdd("u", b"hash"), "auth: user add 'u'"),
+        (AuthEnable(b"s" * 32), "auth: enable"),
+        (UserGrant("u", "r"), "auth: user grant 'u' 'r'"),
         (
-            auth(AuthAction.ROLE_GRANT, "r", 2, b"a", b"b"),
+            RoleGrant("r", 2, b"a", b"b"),
             "auth: role grant 'r' 'a' to 'b' readwrite",
         ),
-        (auth(AuthAction.ROLE_REVOKE, "r", b"a", b""), "auth: role revoke 'r' 'a'"),
-        (auth(AuthAction.CHECK, 2, b"a", b"\0"), "auth: check write all keys from 'a'"),
-        ((int(schema.Op.SESSION_CLOSE), 17), "close session 11"),
-        ((99,), "operation 99"),
+        (RoleRevoke("r", b"a", b""), "auth: role revoke 'r' 'a'"),
+        (PermissionCheck(2, b"a", b"\0"), "auth: permission check write all keys from 'a'"),
+        (SessionClose(17), "close session 11"),
+        (AppendText(b"k", 3), "append text key='k' count=3"),
     ],
 )
-def test_an_operation_is_described_in_words(operation: schema.Operation, words: str) -> None:
+def test_an_operation_is_described_in_words(operation: Operation, words: str) -> None:
     assert in_words(operation) == words
-
-
-def test_every_type_of_operation_has_a_description() -> None:
-    assert set(_WORDS) == set(schema.Op)
 
 
 def test_a_long_value_is_truncated_and_shown_with_its_length() -> None:
@@ -199,7 +223,7 @@ def test_a_long_value_is_truncated_and_shown_with_its_length() -> None:
         (LogRecord(1, 2, 0, b"\xc1"), ["bytes that are no batch"]),
         (LogRecord(1, 2, 0, schema.encode_batch([b"\xc1"])), ["a request that is refused"]),
         (
-            LogRecord(3, 2, 0, schema.encode_internal(3, [(int(schema.Op.LEASE_EXPIRE), 4, 1)])),
+            LogRecord(3, 2, 0, schema.encode_internal(3, [LeaseExpire(4, 1)])),
             ["the leader of term 3: let lease 4 expire if it was last renewed at 1"],
         ),
         (

@@ -62,7 +62,8 @@ from metastore.node.tests.recovering import (
 )
 from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol.member_ops import Role
-from metastore.transport.protocol.schema import Op, encode_internal
+from metastore.transport.protocol.operations import QuarantineChange
+from metastore.transport.protocol.schema import encode_internal
 
 engines = pytest.mark.parametrize("engine", ENGINES)
 
@@ -213,7 +214,7 @@ def test_the_recovery_plan_names_a_quarantined_node_and_recover_removes_the_quar
 ) -> None:
     path = make(tmp_path / "data", engine)
     replica = (NODE_ID, read_identity(path / "identity").directory_id)
-    quarantines = [(int(Op.QUARANTINE), *quarantined, True) for quarantined in (replica, (2, 7))]
+    quarantines = [QuarantineChange(*quarantined, True) for quarantined in (replica, (2, 7))]
     entry = LogRecord(TERM + 1, LAST_INDEX + 3, 0, encode_internal(TERM + 1, quarantines))
     append(path, [entry], commit=LAST_INDEX + 3)
     plan, _ = run(path)

@@ -7,7 +7,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec import structs
 
+from metastore.base.decoding import unpack
 from metastore.engines.auth.authorizer import DENIED
 from metastore.engines.auth.tables import TOKEN_ROW, AuthTables, StoredToken, User
 from metastore.engines.contract import LogRecord, RecoveredLog, StorageDamaged
@@ -43,7 +45,14 @@ from metastore.node.tests.data_directories import (
     quiet,
 )
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.auth_ops import AuthAction, as_token, as_user, auth
+from metastore.transport.protocol.auth_ops import CredentialsGet, ListUsers, TokenHeader, UserHeader
+from metastore.transport.protocol.operations import (
+    LeaseRevoke,
+    LeaseTimeToLive,
+    Operation,
+    SessionHeader,
+)
+from metastore.transport.protocol.results import Code, Failure
 
 NEW_CLUSTER = 99
 MEMBERS = (1, 2, 3)
@@ -76,14 +85,14 @@ def started(path: Path, engine: str, node_id: int = 1) -> Iterator[tuple[Store, 
     directory.close()
 
 
-def ask(store: Store, *operations: schema.Operation) -> Sequence[Any]:
-    return schema.decode_results(store.read(schema.encode_request(operations)))
+def ask(store: Store, *operations: Operation) -> Sequence[Any]:
+    return unpack(store.read(schema.encode_request(operations)))
 
 
-def run(store: Store, *operations: schema.Operation) -> Any:
+def run(store: Store, *operations: Operation) -> Any:
     data = schema.encode_batch([schema.encode_request(operations)])
     (applied,) = store.apply([LogRecord(TERM + 2, store.last_applied + 1, 0, data)])
-    return schema.decode_results(applied.replies[0])[0]
+    return unpack(applied.replies[0])[0]
 
 
 @engines
@@ -110,7 +119,7 @@ def test_restore_raises_the_revision_and_compacts_all_earlier_revisions(
         assert store.revision == store.compacted_revision == REVISION + 50
         for revision in (2, REVISION, REVISION + 49):
             ((code, text),) = ask(store, schema.range_(b"a", revision=revision))
-            assert (code, text) == (schema.Code.OUT_OF_RANGE, schema.COMPACTED)
+            assert (code, text) == (Code.OUT_OF_RANGE, schema.COMPACTED)
         assert run(store, schema.put(b"n", b"new"))[1] == REVISION + 51
         events = list(store.history(REVISION + 50, REVISION + 51))
         assert [record[:2] for record, _ in events] == [(b"n", b"new")]
@@ -141,9 +150,9 @@ def test_restored_leases_have_their_full_time_to_live_and_their_keys(
     with started(tmp_path / "new", engine) as (store, _):
         (change,) = store.take_lease_changes()
         assert (change.lease, change.ttl_s) == (LEASE, 100)
-        ((_, _, _, granted_s, keys),) = ask(store, (schema.Op.LEASE_TIME_TO_LIVE, LEASE, True))
+        ((_, _, _, granted_s, keys),) = ask(store, LeaseTimeToLive(LEASE, True))
         assert (granted_s, keys) == (100, (b"leased",))
-        run(store, (schema.Op.LEASE_REVOKE, LEASE))
+        run(store, LeaseRevoke(LEASE))
         assert store.key_count == len(CONTENTS) - 1
 
 
@@ -160,7 +169,7 @@ def with_facts(backup: Path, path: Path, change: Callable[[bytes, bytes], bytes]
 def test_sessions_are_not_restored(backup: Path, tmp_path: Path, engine: str) -> None:
     make(backup, tmp_path / "new", engine)
     with started(tmp_path / "new", engine) as (store, _):
-        reply = run(store, (schema.Op.SESSION, SESSION, 1, 0), schema.put(b"a", b"again"))
+        reply = run(store, SessionHeader(SESSION, 1, 0), schema.put(b"a", b"again"))
         assert reply[1] == schema.SESSION_NOT_FOUND
 
 
@@ -318,13 +327,13 @@ def test_users_and_roles_come_from_the_backup(tmp_path: Path) -> None:
     directory = open_data_directory(tmp_path / "new", NEW_CLUSTER, 1, "memory")
     with opened_engine(tmp_path / "new", directory.identity) as (store, _):
         for operations, expected in (
-            ([auth(AuthAction.USER_LIST)], ("root", "u")),
-            ([auth(AuthAction.CREDENTIALS, "u")], True),
+            ([ListUsers()], ("root", "u")),
+            ([CredentialsGet("u")], True),
         ):
-            (result,) = schema.decode_results(store.read(schema.encode_request(operations)))
+            (result,) = unpack(store.read(schema.encode_request(operations)))
             assert result[2] == expected
-        denied = schema.encode_request([as_user("u", 1), schema.range_(b"a")])
-        assert schema.decode_results(store.read(denied)) == (DENIED,)
-        refusal = store.refusal_or_none(as_token(KEY), [schema.range_(b"a")])
-        assert refusal == (DENIED[0], "the user 'u' may not read 'a'")
+        denied = schema.encode_request([UserHeader("u", 1), schema.range_(b"a")])
+        assert unpack(store.read(denied)) == (structs.astuple(DENIED),)
+        refusal = store.refusal_or_none(TokenHeader(KEY), [schema.range_(b"a")])
+        assert refusal == Failure(DENIED.code, "the user 'u' may not read 'a'")
     directory.close()

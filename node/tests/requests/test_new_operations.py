@@ -5,20 +5,20 @@ import pytest
 from metastore.node.tests.driven_node import Runtime, ask, errors, put, results
 from metastore.transport.protocol import schema, versions
 from metastore.transport.protocol.envelope import ErrorCode
-from metastore.transport.protocol.schema import Op, Operation
+from metastore.transport.protocol.operations import DeleteRange, Operation, Txn
 
 DELETE = schema.delete_range(b"k1")
 
 
 def transaction(*, otherwise: Operation) -> Operation:
-    return (int(Op.TXN), (), (), (otherwise,))
+    return Txn((), (), (otherwise,))
 
 
 @pytest.fixture(autouse=True)
 def next_release(monkeypatch: pytest.MonkeyPatch) -> None:
     """Treats the delete as the new operation of a release that no member has registered yet."""
     monkeypatch.setattr(versions, "CLUSTER_VERSION_MAX", 2)
-    monkeypatch.setitem(versions.INTRODUCED_IN, Op.DELETE_RANGE, 2)
+    monkeypatch.setattr(DeleteRange, "cluster_version", 2)
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,9 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from msgspec import structs
 
+from metastore.base.decoding import unpack
 from metastore.engines.auth.authorizer import DENIED, NO_NAME
 from metastore.engines.reading.response_budget import FRAMING_BYTES, ReadUnfinished
 from metastore.node.raft.messages import (
@@ -21,10 +23,26 @@ from metastore.node.requests.read_requests import (
 from metastore.node.tests.driven_node import Runtime, ask, errors, get, put, results
 from metastore.transport.limits import UNSENT_BYTES_MAX
 from metastore.transport.protocol import envelope, schema
-from metastore.transport.protocol.auth_ops import SECRET_BYTES, AuthAction, as_user, auth
+from metastore.transport.protocol.auth_ops import (
+    SECRET_BYTES,
+    AuthEnable,
+    AuthStatus,
+    ListUsers,
+    PermissionCheck,
+    UserAdd,
+    UserGrant,
+    UserHeader,
+)
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
-from metastore.transport.protocol.member_ops import members
-from metastore.transport.protocol.schema import Op, Operation
+from metastore.transport.protocol.operations import (
+    Hash,
+    LeaseTimeToLive,
+    ListAlarms,
+    ListLeases,
+    Operation,
+    SessionHeader,
+)
+from metastore.transport.protocol.results import Code
 
 MakeRuntime = Callable[..., Runtime]
 THREE = (1, 2, 3)
@@ -79,9 +97,9 @@ def test_a_confirmed_read_is_refused_after_a_timeout_if_its_index_is_not_applied
     assert len(leader.reads.pending) == 0
 
 
-@pytest.mark.parametrize("operation", [(int(schema.Op.HASH), b"x"), (*members(), 1), b"", ()])
+@pytest.mark.parametrize("operation", [Hash(b"x"), (48, 1), b"", ()])
 def test_a_follower_refuses_a_malformed_request_as_invalid(
-    make_runtime: MakeRuntime, operation: schema.Operation
+    make_runtime: MakeRuntime, operation: Operation
 ) -> None:
     node = make_runtime(THREE)
     ask(node, 1, schema.encode_request([operation]), ReadLevel.LOCAL)
@@ -92,7 +110,7 @@ def test_a_follower_refuses_a_malformed_request_as_invalid(
 
 
 def hash_request(revision: int = 0) -> bytes:
-    return schema.encode_request([(int(schema.Op.HASH), revision)])
+    return schema.encode_request([Hash(revision)])
 
 
 def test_a_hash_request_waits_for_its_read_index(leader: Runtime) -> None:
@@ -159,11 +177,11 @@ def test_reads_are_refused_while_too_many_bytes_wait(
 
 REVISION = 3
 ENABLE = (
-    auth(AuthAction.USER_ADD, "root", b""),
-    auth(AuthAction.USER_GRANT, "root", "root"),
-    auth(AuthAction.ENABLE, b"s" * SECRET_BYTES),
+    UserAdd("root", b""),
+    UserGrant("root", "root"),
+    AuthEnable(b"s" * SECRET_BYTES),
 )
-HASH = (int(Op.HASH), 0)
+HASH = Hash(0)
 
 
 def request(*operations: Operation) -> bytes:
@@ -174,7 +192,7 @@ def answered(node: Runtime) -> Any:
     """Returns the results in the only reply."""
     [answer] = node.answers()
     assert isinstance(answer, envelope.Results)
-    return schema.decode_results(answer.results)
+    return unpack(answer.results)
 
 
 @pytest.fixture
@@ -190,18 +208,18 @@ READS = (
     schema.range_(b"k"),
     schema.filtered_range(schema.range_(b"k")),
     schema.txn([], [schema.range_(b"k")]),
-    (int(Op.LEASE_TIME_TO_LIVE), 7, True),
-    (int(Op.LEASES),),
-    (int(Op.ALARMS),),
+    LeaseTimeToLive(7, True),
+    ListLeases(),
+    ListAlarms(),
     HASH,
-    auth(AuthAction.STATUS),
-    auth(AuthAction.USER_LIST),
-    auth(AuthAction.CHECK, 1, b"k", b""),
+    AuthStatus(),
+    ListUsers(),
+    PermissionCheck(1, b"k", b""),
 )
 
 
-@pytest.mark.parametrize("operation", READS, ids=lambda operation: str(operation[0]))
-@pytest.mark.parametrize("header", [(), (as_user("u", 1),)])
+@pytest.mark.parametrize("operation", READS, ids=lambda operation: type(operation).__name__)
+@pytest.mark.parametrize("header", [(), (UserHeader("u", 1),)])
 def test_every_kind_of_read_is_answered_without_a_log_entry(
     make_runtime: MakeRuntime, header: Any, operation: Operation
 ) -> None:
@@ -210,7 +228,7 @@ def test_every_kind_of_read_is_answered_without_a_log_entry(
     if operation == HASH:
         node.reads.on_hashed(node.inbox.get(timeout=10))
     [result] = answered(node)
-    assert result[0] == schema.Code.OK
+    assert result[0] == Code.OK
     assert len(node.writes.pending) == 0
 
 
@@ -218,10 +236,10 @@ def test_every_kind_of_read_is_answered_without_a_log_entry(
     "operations",
     [
         [schema.txn([], [schema.range_(b"k")], [schema.put(b"k", b"v")])],
-        [as_user("u", 1), schema.range_(b"k"), schema.put(b"k", b"v")],
-        [as_user("u", 1), auth(AuthAction.USER_ADD, "x", b"")],
-        [auth(AuthAction.STATUS), auth(AuthAction.USER_ADD, "x", b"")],
-        [(int(Op.SESSION), 1, 1, 0), as_user("u", 1), schema.range_(b"k")],
+        [UserHeader("u", 1), schema.range_(b"k"), schema.put(b"k", b"v")],
+        [UserHeader("u", 1), UserAdd("x", b"")],
+        [AuthStatus(), UserAdd("x", b"")],
+        [SessionHeader(1, 1, 0), UserHeader("u", 1), schema.range_(b"k")],
     ],
     ids=["a put", "a put after a range", "a new user", "a new user nobody asks for", "a session"],
 )
@@ -239,10 +257,10 @@ def test_only_root_can_request_a_hash(guarded: Runtime, monkeypatch: pytest.Monk
     begun: list[int] = []
     monkeypatch.setattr(guarded.store, "hash_at", lambda revision, done: begun.append(revision))
     for user, refusal in (("u", DENIED), ("", NO_NAME)):
-        ask(guarded, 2, request(as_user(user, REVISION), HASH), ReadLevel.LOCAL)
-        assert answered(guarded) == (refusal,)
+        ask(guarded, 2, request(UserHeader(user, REVISION), HASH), ReadLevel.LOCAL)
+        assert answered(guarded) == (structs.astuple(refusal),)
     assert begun == []
-    ask(guarded, 3, request(as_user("root", REVISION), HASH), ReadLevel.LOCAL)
+    ask(guarded, 3, request(UserHeader("root", REVISION), HASH), ReadLevel.LOCAL)
     assert begun == [0]
     assert guarded.answers() == []
 

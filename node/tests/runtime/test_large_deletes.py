@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from metastore.base.decoding import unpack
 from metastore.node.raft.messages import AppendEntriesReply, Heartbeat, HeartbeatReply
 from metastore.node.raft.model import RaftRole
 from metastore.node.runtime.loop import NodeLoop
@@ -13,18 +14,25 @@ from metastore.node.storage.snapshots import Saved, SnapshotReceived
 from metastore.node.tests.driven_node import ELECTION_TICKS, Runtime, ask, get, put, results
 from metastore.node.tests.leader_messages import append, normal
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.auth_ops import AuthAction, as_token, auth
+from metastore.transport.protocol.auth_ops import TokenAdd, TokenHeader, TokenRevoke
 from metastore.transport.protocol.envelope import ReadLevel, WatchFlag, WatchRequest
-from metastore.transport.protocol.schema import Op
+from metastore.transport.protocol.operations import (
+    LeaseExpire,
+    LeaseGrant,
+    LeaseKeepAlive,
+    LeaseResume,
+    LeaseRevoke,
+    LeaseStamp,
+)
 
 KEYS = 3 * ELECTION_TICKS
 FILL = schema.encode_request([schema.put(b"k%d" % number, b"") for number in range(KEYS)])
 DELETE = schema.encode_request([schema.delete_range(b"k", b"l")])
-GRANT = schema.encode_request([(int(Op.LEASE_GRANT), 7, 10)])
+GRANT = schema.encode_request([LeaseGrant(7, 10)])
 
 
 def keep_alive(lease: int) -> bytes:
-    return schema.encode_request([(int(Op.LEASE_KEEP_ALIVE), lease)])
+    return schema.encode_request([LeaseKeepAlive(lease)])
 
 
 def one_key_per_turn(node: Runtime) -> Runtime:
@@ -110,23 +118,23 @@ def test_a_keep_alive_gets_one_reply_as_soon_as_it_is_committed(deleting: Runtim
     commit(node)
     reply: Any
     [reply] = node.answers()
-    assert (reply.request_id, schema.decode_results(reply.results)[0][2]) == (3, 10)
+    assert (reply.request_id, unpack(reply.results)[0][2]) == (3, 10)
     node.turn()
     assert results(node) == [1, 2, 4]
 
 
-@pytest.mark.parametrize("end", [Op.LEASE_REVOKE, Op.LEASE_EXPIRE, Op.LEASE_RESUME])
+@pytest.mark.parametrize("end", [LeaseRevoke, LeaseExpire, LeaseResume])
 def test_a_keep_alive_waits_if_an_earlier_entry_can_end_its_lease(
-    deleting: Runtime, end: Op
+    deleting: Runtime, end: type
 ) -> None:
     node = deleting
-    if end is Op.LEASE_REVOKE:
-        node.core.propose(schema.encode_batch([schema.encode_request([(end, 7)])]))
-    elif end is Op.LEASE_RESUME:
-        times = [(Op.LEASE_STAMP, 1, 0, 0), (end, 1, 60_000, 0)]
+    if end is LeaseRevoke:
+        node.core.propose(schema.encode_batch([schema.encode_request([LeaseRevoke(7)])]))
+    elif end is LeaseResume:
+        times = [LeaseStamp(1, 0, 0), LeaseResume(1, 60_000, 0)]
         node.core.propose(schema.encode_internal(node.core.term, times))
     else:
-        expiry = (end, 7, node.store.lease_renewed_at(7))
+        expiry = LeaseExpire(7, node.store.lease_renewed_at(7))
         node.core.propose(schema.encode_internal(node.core.term, [expiry]))
     commit(node)
     ask(node, 2, keep_alive(7))
@@ -134,7 +142,7 @@ def test_a_keep_alive_waits_if_an_earlier_entry_can_end_its_lease(
     assert node.answers() == []
     node.turn()
     reply: Any = node.answers()[-1]
-    assert (reply.request_id, schema.decode_results(reply.results)[0][2]) == (2, 0)
+    assert (reply.request_id, unpack(reply.results)[0][2]) == (2, 0)
 
 
 def test_only_the_keep_alive_of_a_token_that_will_be_allowed_gets_an_early_reply(
@@ -142,21 +150,21 @@ def test_only_the_keep_alive_of_a_token_that_will_be_allowed_gets_an_early_reply
 ) -> None:
     node = one_key_per_turn(leader)
     owner, other = "a" * 40, "b" * 40
-    added = [auth(AuthAction.TOKEN_ADD, key, key, ((2, b"k", b"l"),)) for key in (owner, other)]
+    added = [TokenAdd(key, key, ((2, b"k", b"l"),)) for key in (owner, other)]
     ask(node, 0, schema.encode_request(added))
-    ask(node, 0, schema.encode_request([as_token(owner), (int(Op.LEASE_GRANT), 7, 10)]))
+    ask(node, 0, schema.encode_request([TokenHeader(owner), LeaseGrant(7, 10)]))
     ask(node, 0, FILL)
     node.settle()
     node.acknowledge()
     node.answers()
     ask(node, 1, DELETE)
     commit(node)
-    renewal = (int(Op.LEASE_KEEP_ALIVE), 7)
+    renewal = LeaseKeepAlive(7)
     requests = [
-        [as_token(other), renewal],
-        [as_token(owner), renewal],
-        [auth(AuthAction.TOKEN_REVOKE, owner, 0)],
-        [as_token(owner), renewal],
+        [TokenHeader(other), renewal],
+        [TokenHeader(owner), renewal],
+        [TokenRevoke(owner, 0)],
+        [TokenHeader(owner), renewal],
     ]
     for request_id, operations in enumerate(requests, 2):
         ask(node, request_id, schema.encode_request(operations))

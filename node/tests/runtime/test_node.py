@@ -18,6 +18,12 @@ from metastore.transport.protocol.envelope import (
     Watched,
     WatchRequest,
 )
+from metastore.transport.protocol.operations import (
+    LeaseGrant,
+    LeaseTimeToLive,
+    Operation,
+    QuarantineChange,
+)
 
 
 @pytest.fixture
@@ -27,8 +33,8 @@ def bench(tmp_path: Path) -> Iterator[Bench]:
     bench.loop.end()
 
 
-def grant(lease: int, ttl_s: int) -> schema.Operation:
-    return (int(schema.Op.LEASE_GRANT), lease, ttl_s)
+def grant(lease: int, ttl_s: int) -> Operation:
+    return LeaseGrant(lease, ttl_s)
 
 
 def test_the_keys_of_an_expired_lease_are_deleted_and_a_watch_gets_the_event(bench: Bench) -> None:
@@ -47,9 +53,7 @@ def test_the_keys_of_an_expired_lease_are_deleted_and_a_watch_gets_the_event(ben
 def test_the_time_to_live_follows_the_clock_of_the_node(bench: Bench) -> None:
     bench.do(grant(7, 10))
     bench.environment.now_s += 4
-    ((_, _, *times, _),) = [
-        [*row, None] for row in bench.do((int(schema.Op.LEASE_TIME_TO_LIVE), 7, False))
-    ]
+    ((_, _, *times, _),) = [[*row, None] for row in bench.do(LeaseTimeToLive(7, False))]
     assert times[:2] == [6, 10]
 
 
@@ -84,12 +88,12 @@ def test_a_quarantined_node_cancels_its_watches_and_refuses_new_ones_until_the_q
     bench: Bench,
 ) -> None:
     bench.send(WatchRequest(1, b"k", b"", 0, 0, 10))
-    bench.propose((int(schema.Op.QUARANTINE), 1, DIRECTORY, True))
+    bench.propose(QuarantineChange(1, DIRECTORY, True))
     bench.send(WatchRequest(2, b"k", b"", 0, 0, 10))
     ended = [frame for frame in bench.environment.replies if isinstance(frame, Canceled)]
     assert [frame.request_id for frame in ended] == [1, 2]
     assert all("an empty data_dir" in frame.reason for frame in ended)
-    bench.propose((int(schema.Op.QUARANTINE), 1, DIRECTORY, False))
+    bench.propose(QuarantineChange(1, DIRECTORY, False))
     bench.send(WatchRequest(3, b"k", b"", 0, 0, 10))
     assert isinstance(bench.environment.replies[-1], Watched)
 

@@ -7,20 +7,26 @@ from pathlib import Path
 import pytest
 
 from metastore.base import system
+from metastore.base.decoding import unpack
 from metastore.client import ops
 from metastore.node.raft.model import RaftRole
 from metastore.node.runtime.system_environment import SystemEnvironment
 from metastore.node.tests.driven_node import Runtime, ask
 from metastore.node.tests.sole_node import Bench
 from metastore.transport.protocol import envelope, schema
-from metastore.transport.protocol.auth_ops import as_user
+from metastore.transport.protocol.auth_ops import UserHeader
 from metastore.transport.protocol.envelope import ReadLevel
-from metastore.transport.protocol.schema import Op, Stamp
+from metastore.transport.protocol.operations import (
+    LeaseKeepAlive,
+    LeaseStamp,
+    SharedLeaseGrant,
+    Stamp,
+)
 
 HOUR_S = 3600
 KEY = ops.put("key", "v", ttl_s=60)
-LOCK = ((int(Op.SHARED_LEASE_GRANT), 7, 10), schema.put(b"lock", b"v", lease=7))
-KEEP_ALIVE = (int(Op.LEASE_KEEP_ALIVE), 7)
+LOCK = (SharedLeaseGrant(7, 10), schema.put(b"lock", b"v", lease=7))
+KEEP_ALIVE = LeaseKeepAlive(7)
 both_engines = pytest.mark.parametrize("machine", ["memory", "rocksdb"], indirect=True)
 
 
@@ -71,7 +77,7 @@ def test_the_first_read_finds_no_overdue_key(machine: Machine, level: ReadLevel)
     bench.loop.begin()
     bench.send(envelope.Request(1, level, schema.encode_request([schema.range_(b"\0", b"\0")])))
     bench.run_until(lambda: bool(bench.environment.replies))
-    ((_, _, records, *_),) = schema.decode_results(bench.environment.replies[0].results)
+    ((_, _, records, *_),) = unpack(bench.environment.replies[0].results)
     assert [record[0] for record in records] == [b"stays"]
 
 
@@ -122,7 +128,7 @@ def test_the_time_is_synced_before_the_reply(make_runtime: Callable[..., Runtime
     _, (stamp,) = schema.decode_internal_or_none(
         schema.decode_batch(append.message.entries[1].data)
     )
-    assert stamp[0] == Op.LEASE_STAMP
+    assert type(stamp) is LeaseStamp
 
 
 def test_a_cluster_of_three_records_no_time(make_runtime: Callable[..., Runtime]) -> None:
@@ -174,7 +180,7 @@ def test_a_key_expires_although_a_reboot_has_set_the_clock_back(machine: Machine
 
 @both_engines
 def test_a_lease_of_the_etcd_api_gets_its_time_again_as_in_etcd(machine: Machine) -> None:
-    machine.bench.do(as_user("", 1), ops.lease_grant(10, 7), LOCK[1])
+    machine.bench.do(UserHeader("", 1), ops.lease_grant(10, 7), LOCK[1])
     machine.bench.do(KEY)
     machine.restart(HOUR_S)
     assert machine.keys_after(9.9) == [b"lock"]

@@ -13,7 +13,7 @@ from metastore.node.monitoring import status_board
 from metastore.node.runtime import status
 from metastore.node.tests.sole_node import Bench
 from metastore.transport.protocol.envelope import Canceled, WatchRequest
-from metastore.transport.protocol.member_ops import ChangeKind, member_change
+from metastore.transport.protocol.member_ops import Announcement, member_change
 
 
 @pytest.fixture
@@ -77,7 +77,7 @@ def test_a_lease_of_an_idle_sole_node_expires_on_time(bench: Bench) -> None:
 
 def test_a_node_with_a_second_member_does_not_sleep(bench: Bench) -> None:
     addresses = [f"tcp://127.0.0.1:{port}" for port in (1, 2, 3, 4)]
-    bench.do(member_change([(ChangeKind.ADD, 2, "learner", *addresses, 0, "")]))
+    bench.do(member_change([Announcement(2, "learner", *addresses, 0, "")]))
     assert idle(bench, 5) >= 24
 
 

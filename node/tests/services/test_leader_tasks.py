@@ -17,11 +17,16 @@ from metastore.node.services.leader_tasks import (
 )
 from metastore.node.services.quota import AGE_MIN_S, Quota
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.schema import Alarm, Op
+from metastore.transport.protocol.operations import (
+    Alarm,
+    Compact,
+    LeaderAlarm,
+    LeaseCheckpoint,
+    LeaseExpire,
+    Stamp,
+)
 
 TERM = 4
-EXPIRE, CHECKPOINT = int(Op.LEASE_EXPIRE), int(Op.LEASE_CHECKPOINT)
-ALARM, COMPACT = int(Op.ALARM), int(Op.COMPACT)
 
 
 class Core:
@@ -88,7 +93,7 @@ class Bench:
                 tick_ms=1000,
                 auto_compact_ms=age_ms,
             ),
-            stamp=lambda: schema.Stamp(1, 0, 0),
+            stamp=lambda: Stamp(1, 0, 0),
             propose_waiting=lambda: self.propose_waiting(),
         )
 
@@ -119,9 +124,9 @@ def test_no_lease_expires_in_the_middle_of_a_delete(bench: Bench) -> None:
 def test_waiting_requests_are_proposed_before_the_expiry_of_a_lease(bench: Bench) -> None:
     """Such entries wait while the disk is slow, and can contain the keep-alive of the lease."""
     bench.leases.due = [7]
-    waiting = schema.encode_internal(TERM, [(COMPACT, 1, False)])  # any operation will do
+    waiting = schema.encode_internal(TERM, [Compact(1, False)])  # any operation will do
     bench.propose_waiting = lambda: bench.core.propose(waiting)
-    assert bench.tick() == [(COMPACT, 1, False), (EXPIRE, 7, 70)]
+    assert bench.tick() == [Compact(1, False), LeaseExpire(7, 70)]
 
 
 def test_an_expiry_is_not_proposed_again_before_its_entry_is_applied(bench: Bench) -> None:
@@ -129,7 +134,7 @@ def test_an_expiry_is_not_proposed_again_before_its_entry_is_applied(bench: Benc
     assert bench.tick()
     assert bench.tick() == []
     bench.apply_all()
-    assert bench.tick() == [(EXPIRE, 7, 70)], "applied, and the lease is still there"
+    assert bench.tick() == [LeaseExpire(7, 70)], "applied, and the lease is still there"
 
 
 def test_an_expiry_that_was_pending_in_an_earlier_term_is_proposed_again(
@@ -139,7 +144,7 @@ def test_an_expiry_that_was_pending_in_an_earlier_term_is_proposed_again(
     assert bench.tick()
     bench.core.term = TERM + 2
     bench.store.applied = SnapshotMeta(10, TERM + 2)
-    assert bench.tick() == [(EXPIRE, 7, 70)]
+    assert bench.tick() == [LeaseExpire(7, 70)]
     assert bench.core.proposed[0][0] == TERM + 2
 
 
@@ -149,7 +154,7 @@ def test_a_new_leader_waits_until_an_entry_of_its_term_is_applied(bench: Bench) 
     bench.store.applied = SnapshotMeta(10, TERM - 1)
     assert bench.tick() == []
     bench.store.applied = SnapshotMeta(11, TERM)
-    assert bench.tick() == [(EXPIRE, 7, 70)]
+    assert bench.tick() == [LeaseExpire(7, 70)]
 
 
 @pytest.mark.parametrize("role", [RaftRole.FOLLOWER, RaftRole.CANDIDATE, RaftRole.PRE_CANDIDATE])
@@ -170,7 +175,7 @@ def test_a_dropped_proposal_is_made_again_at_the_next_tick(bench: Bench) -> None
     bench.core.takes_proposals = False
     assert bench.tick() == []
     bench.core.takes_proposals = True
-    assert bench.tick() == [(EXPIRE, 7, 70)]
+    assert bench.tick() == [LeaseExpire(7, 70)]
 
 
 def test_one_entry_expires_a_limited_number_of_leases(bench: Bench) -> None:
@@ -182,10 +187,10 @@ def test_all_proposals_of_one_tick_share_one_entry(bench: Bench) -> None:
     bench.leases.due, bench.leases.to_report = [7], [(8, 50)]
     bench.store.live_bytes, bench.store.revision = 1001, 500
     assert bench.tick() == [
-        (EXPIRE, 7, 70),
-        (CHECKPOINT, 8, 80, 50),
-        (ALARM, int(Alarm.NOSPACE), True),
-        (COMPACT, 400, False),
+        LeaseExpire(7, 70),
+        LeaseCheckpoint(8, 80, 50),
+        LeaderAlarm(int(Alarm.NOSPACE), True),
+        Compact(400, False),
     ]
     assert len(bench.core.proposed) == 1
 
@@ -197,7 +202,7 @@ def test_during_the_corrupt_alarm_the_leader_proposes_only_quota_alarms(bench: B
     bench.leases.due, bench.leases.to_report = [7], [(8, 50)]
     bench.store.revision, bench.store.live_bytes = 500, 1001
     bench.store.alarms = [int(Alarm.CORRUPT)]
-    assert bench.tick() == [(ALARM, int(Alarm.NOSPACE), True)]
+    assert bench.tick() == [LeaderAlarm(int(Alarm.NOSPACE), True)]
 
 
 # --- quota
@@ -207,14 +212,14 @@ def test_the_quota_alarm_is_raised_above_the_quota_and_cleared_well_below_it(ben
     bench.store.live_bytes = 1000
     assert bench.tick() == []
     bench.store.live_bytes = 1001
-    assert bench.tick() == [(ALARM, 1, True)]
+    assert bench.tick() == [LeaderAlarm(1, True)]
     bench.apply_all()
     bench.store.alarms = [1]
     assert bench.tick() == []
     bench.store.live_bytes = 900
     assert bench.tick() == []
     bench.store.live_bytes = 899
-    assert bench.tick() == [(ALARM, 1, False)]
+    assert bench.tick() == [LeaderAlarm(1, False)]
 
 
 def test_without_a_quota_the_quota_alarm_is_cleared_and_never_raised() -> None:
@@ -222,7 +227,7 @@ def test_without_a_quota_the_quota_alarm_is_cleared_and_never_raised() -> None:
     bench.store.live_bytes = bench.store.size_bytes = 1 << 60
     assert bench.tick() == []
     bench.store.alarms = [1]
-    assert bench.tick() == [(ALARM, 1, False)]
+    assert bench.tick() == [LeaderAlarm(1, False)]
 
 
 # --- compaction
@@ -232,7 +237,7 @@ def test_old_revisions_are_compacted_when_twice_the_configured_number_exists(ben
     bench.store.revision = 200
     assert bench.tick() == []
     bench.store.revision = 201
-    assert bench.tick() == [(COMPACT, 101, False)]
+    assert bench.tick() == [Compact(101, False)]
     bench.apply_all()
     bench.store.compacted_revision = 101
     assert bench.tick() == []
@@ -244,10 +249,9 @@ def test_compaction_by_age_keeps_every_younger_revision_and_few_older_ones(age_s
     for second in range(1, 3 * age_s + 5):
         bench.store.revision = second
         for operation in bench.tick():
-            assert isinstance(operation, tuple)
-            assert operation[0] == COMPACT
-            assert operation[1] <= second - age_s
-            bench.store.compacted_revision = operation[1]
+            assert type(operation) is Compact
+            assert operation.revision <= second - age_s
+            bench.store.compacted_revision = operation.revision
         bench.apply_all()
         assert second - max(0, bench.store.compacted_revision) <= age_s * 1.15 + 2
 
@@ -255,7 +259,7 @@ def test_compaction_by_age_keeps_every_younger_revision_and_few_older_ones(age_s
 def test_without_automatic_compaction_the_history_stays_and_fills_the_store() -> None:
     bench = Bench(kept_revisions=0)
     bench.store.revision, bench.store.size_bytes = 1 << 40, 1001
-    assert bench.tick() == [(ALARM, 1, True)]
+    assert bench.tick() == [LeaderAlarm(1, True)]
     assert not bench.keeping.is_overflowing()
 
 
@@ -268,7 +272,7 @@ def test_a_new_history_is_compacted_only_if_it_needs_half_of_what_the_live_data_
 ) -> None:
     store = bench.store
     store.revision, store.live_bytes, store.size_bytes = 80, live_bytes, live_bytes + history_bytes
-    assert bench.tick() == ([(COMPACT, revision, False)] if revision else [])
+    assert bench.tick() == ([Compact(revision, False)] if revision else [])
 
 
 def test_a_smaller_history_loses_only_the_revisions_above_the_minimum_age(bench: Bench) -> None:
@@ -276,14 +280,14 @@ def test_a_smaller_history_loses_only_the_revisions_above_the_minimum_age(bench:
     assert bench.tick() == []
     bench.store.revision = 80
     assert not any(bench.tick() for _ in range(AGE_MIN_S))
-    assert any(bench.tick() == [(COMPACT, 30, False)] for _ in range(AGE_MIN_S // 5))
+    assert any(bench.tick() == [Compact(30, False)] for _ in range(AGE_MIN_S // 5))
 
 
 def test_the_history_is_not_compacted_again_for_bytes_that_are_being_deleted(bench: Bench) -> None:
     bench.store.revision, bench.store.compacted_revision, bench.store.size_bytes = 80, 40, 600
     assert bench.tick() == []
     bench.keeping.compact_a_little(is_idle=True)
-    assert bench.tick() == [(COMPACT, 60, False)]
+    assert bench.tick() == [Compact(60, False)]
 
 
 def test_deletions_that_no_compaction_can_remove_block_nothing(bench: Bench) -> None:
@@ -292,7 +296,7 @@ def test_deletions_that_no_compaction_can_remove_block_nothing(bench: Bench) -> 
     bench.store.size_bytes, bench.store.alarms = 2000, [1]
     bench.keeping.on_tick(is_stopping=True)
     bench.keeping.compact_a_little(is_idle=True)
-    assert bench.tick() == [(ALARM, 1, False)]
+    assert bench.tick() == [LeaderAlarm(1, False)]
     bench.apply_all()
     bench.store.alarms = []
     assert bench.tick() == []

@@ -10,6 +10,7 @@ from metastore.node.settings.schema import Settings
 from metastore.node.tests.driven_node import Runtime, ask, errors, put, results
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ErrorCode
+from metastore.transport.protocol.operations import ExtendedPut, Flag, Operation
 
 LARGE = schema.encode_request([schema.put(b"key", bytes(4_000))])
 
@@ -48,15 +49,14 @@ def test_the_reserve_of_a_full_store_has_an_end(
     node = Runtime(replace(settings, quota_bytes=1_000), tmp_path)
     node.lead()
 
-    def is_served(*operations: schema.Operation) -> bool:
+    def is_served(*operations: Operation) -> bool:
         ask(node, 1, schema.encode_request([schema.txn([], operations)]))
         for _ in range(2):
             node.settle()
             node.services.leader_tasks.on_tick()
         return isinstance(node.answers()[0], envelope.Results)
 
-    code, flag = int(schema.Op.EXTENDED_PUT), int(schema.Flag.RESERVE)
-    puts = [(code, b"%d" % number, bytes(4_000), 0, flag, 0) for number in range(4)]
+    puts = [ExtendedPut(b"%d" % number, bytes(4_000), 0, Flag.RESERVE, 0) for number in range(4)]
     assert [is_served(one) for one in puts] == [True, True, True, False]
     assert is_served(schema.delete_range(b"0"))
     assert is_served(puts[3])

@@ -28,7 +28,8 @@ from metastore.transport.protocol.envelope import (
     WatchRequest,
     decode_event_list,
 )
-from metastore.transport.protocol.schema import Op, Operation, delete_range, put, txn
+from metastore.transport.protocol.operations import Compact, Operation, Put, Txn
+from metastore.transport.protocol.schema import delete_range, put, txn
 
 KEYS = [b"a", b"b", b"c", b"d"]
 RANGES = [(b"a", b""), (b"c", b""), (b"\0", b"\0"), (b"b", b"d"), (b"b", b"\0"), (b"e", b"f")]
@@ -48,7 +49,7 @@ class Model:
 
     def apply(self, operation: Operation) -> None:
         events: list[WatchEvent] = []
-        nested = operation[2] if operation[0] == Op.TXN else [operation]
+        nested = operation.success if type(operation) is Txn else [operation]
         for one in nested:
             self._apply(one, events)
         if events:
@@ -57,14 +58,14 @@ class Model:
 
     def _apply(self, operation: Operation, events: list[WatchEvent]) -> None:
         revision = self.revision + 1
-        if operation[0] == Op.PUT:
-            _, key, value, _, _ = operation
+        if type(operation) is Put:
+            key, value = operation.key, operation.value
             old = self.live.get(key)
             create, version = (old[2], old[4] + 1) if old else (revision, 1)
             self.live[key] = (key, value, create, revision, version, 0)
             events.append((self.live[key], old))
             return
-        _, key, range_end, _ = operation
+        key, range_end = operation.key, operation.range_end
         for found in sorted(it for it in self.live if is_in_range(it, (key, range_end))):
             events.append(((found, b"", 0, revision, 0, 0), self.live.pop(found)))
 
@@ -148,7 +149,7 @@ class World:
             case 9 if self.model.revision > self.model.compacted + 1 and rng.random() < 0.15:
                 self.model.compacted = rng.randint(self.model.compacted + 1, self.model.revision)
                 is_physical = rng.random() < 0.5
-                self.bench.commit((Op.COMPACT, self.model.compacted, is_physical))
+                self.bench.commit(Compact(self.model.compacted, is_physical))
             case 11:
                 self.bench.store.compact_step(2)
             case 10 if rng.random() < 0.15:

@@ -27,7 +27,7 @@ from metastore.client.client import Client
 from metastore.client.errors import Unavailable
 from metastore.client.leases.lease_state import KEEP_ALIVES_PER_TTL
 from metastore.client.results import KeepAlive, RevisionResult, decode_only
-from metastore.transport.protocol.schema import Operation
+from metastore.transport.protocol.operations import Operation
 
 RETRY_S = 0.5  # seconds between two renewals while the cluster is unavailable
 

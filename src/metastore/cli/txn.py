@@ -24,7 +24,7 @@ from metastore.cli.terminal.printing import (
 from metastore.client import comparisons, ops
 from metastore.client.arguments import prefix_range
 from metastore.client.comparisons import Comparison, Subject
-from metastore.transport.protocol.schema import Operation
+from metastore.transport.protocol.operations import Operation
 
 CONDITION_FORM = "'value KEY = TEXT' or '{version|create|mod|lease} KEY {=|!=|>|>=|<|<=} NUMBER'"
 OPERATION_FORM = "'put KEY VALUE [--lease ID]', 'get KEY [--prefix]' or 'del KEY [--prefix]'"

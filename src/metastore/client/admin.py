@@ -30,9 +30,9 @@ from metastore.client.results import (
     decode_only,
 )
 from metastore.client.tokens import Prefixes, TokenInfo, TokenList
-from metastore.transport.protocol import member_ops
 from metastore.transport.protocol.envelope import MemberAddresses
-from metastore.transport.protocol.schema import Operation
+from metastore.transport.protocol.member_ops import CheckReplicas, ListMembers
+from metastore.transport.protocol.operations import Operation
 
 # The minimum default time limits, in seconds. A change needs two commits and, if the leader must
 # first transfer its leadership, an election.
@@ -157,7 +157,7 @@ class Admin(BaseAdmin):
 
         `known_nodes` works without a Raft leader.
         """
-        return run(self._call(member_ops.members(), MemberList, timeout_s, level)).members
+        return run(self._call(ListMembers(), MemberList, timeout_s, level)).members
 
     def member_add(
         self,
@@ -258,7 +258,7 @@ class Admin(BaseAdmin):
             timeout_s: The time limit in seconds. Default: that of the client, but at least 60.
         """
         limit_s = self._limit(timeout_s, CHECK_S_MIN)
-        return run(self._call(member_ops.check_replicas(), ReplicaCheck, limit_s))
+        return run(self._call(CheckReplicas(), ReplicaCheck, limit_s))
 
     def token_add(
         self,
@@ -392,7 +392,7 @@ class AsyncAdmin(BaseAdmin):
 
         `metastore.Admin.members` has the details.
         """
-        return (await self._call(member_ops.members(), MemberList, timeout_s, level)).members
+        return (await self._call(ListMembers(), MemberList, timeout_s, level)).members
 
     async def member_add(
         self,
@@ -470,7 +470,7 @@ class AsyncAdmin(BaseAdmin):
         `metastore.Admin.check_replicas` has the details.
         """
         limit_s = self._limit(timeout_s, CHECK_S_MIN)
-        return await self._call(member_ops.check_replicas(), ReplicaCheck, limit_s)
+        return await self._call(CheckReplicas(), ReplicaCheck, limit_s)
 
     async def token_add(
         self,

@@ -8,12 +8,11 @@ import enum
 import inspect
 import json
 import math
-from collections.abc import Sequence
-from typing import Any, Literal, TypeAlias
+from typing import Literal, TypeAlias
 
 from metastore.client.errors import InvalidRequest
 from metastore.transport.protocol.envelope import ReadLevel
-from metastore.transport.protocol.schema import prefix_end
+from metastore.transport.protocol.operations import Operation, prefix_end
 
 INT64_MAX = (1 << 63) - 1  # the largest number that the protocol allows
 TTL_MAX_S = 9_000_000_000  # the longest time to live of a lease that the cluster accepts
@@ -129,15 +128,14 @@ def check_function(name: str, function: object) -> None:
     )
 
 
-def check_operations(name: str, operations: Sequence[Any]) -> None:
+def check_operations(name: str, operations: object) -> None:
     """Checks a list of operations made by metastore.ops."""
+    if isinstance(operations, Operation):
+        raise InvalidRequest(f"{name} must be a list of operations, not one: put it in [brackets]")
     if not isinstance(operations, list | tuple):
         raise InvalidRequest(f"{name} must be a list of operations, not {_as_text(operations)}")
-    if operations and isinstance(operations[0], int):
-        raise InvalidRequest(f"{name} must be a list of operations, not one: put it in [brackets]")
     for position, operation in enumerate(operations):
-        is_operation = isinstance(operation, list | tuple) and operation
-        if not is_operation or not isinstance(operation[0], int):
+        if not isinstance(operation, Operation):
             text = f"{name}[{position}] must be an operation made by metastore.ops"
             raise InvalidRequest(f"{text}, not {_as_text(operation)}")
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from metastore.client.arguments import INT64_MAX, to_bytes
 from metastore.client.errors import InvalidRequest
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.schema import CompareResult, CompareTarget
+from metastore.transport.protocol.operations import Compare, CompareResult, CompareTarget
 
 _SIGNS = ("==", ">", "<", "!=")  # in the order of CompareResult
 _FUNCTIONS = ("version", "create_revision", "mod_revision", "value", "lease_of")  # by CompareTarget
@@ -19,11 +19,12 @@ _FUNCTIONS = ("version", "create_revision", "mod_revision", "value", "lease_of")
 class Comparison:
     """A condition on one key or on every key of a range."""
 
-    wire: tuple[int, int, bytes, bytes, bytes | int]  # as made by schema.compare
+    wire: Compare
 
     def __repr__(self) -> str:
-        result, target, key, range_end, operand = self.wire
-        return f"{Subject(CompareTarget(target), key, range_end)!r} {_SIGNS[result]} {operand!r}"
+        wire = self.wire
+        subject = Subject(wire.target, wire.key, wire.range_end)
+        return f"{subject!r} {_SIGNS[wire.result]} {wire.operand!r}"
 
     def __bool__(self) -> bool:
         raise TypeError("a comparison is decided by the cluster: give it to txn()")
@@ -83,7 +84,7 @@ class Subject:
                 raise InvalidRequest(f"a {self._target.name.lower()} is compared with an int")
             wire_operand = number
         wire = schema.compare(self._target, result, self._key, wire_operand, self._range_end)
-        return Comparison(tuple(wire))
+        return Comparison(wire)
 
 
 def value(key: str | bytes, range_end: str | bytes = b"") -> Subject:

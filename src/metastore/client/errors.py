@@ -34,6 +34,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from metastore.transport.protocol.operations import Claim, Operation
+
 
 class MetastoreError(Exception):
     """Base class of all errors that this client raises on purpose."""
@@ -103,12 +105,14 @@ class FailedItem:
     """
 
     number: int
-    operations: Sequence[Sequence[object]] = field(repr=False)
+    operations: Sequence[Operation] = field(repr=False)
     error: MetastoreError
 
     def __str__(self) -> str:
         operation = self.operations[0]
-        subject = operation[1] if len(operation) > 1 else None
+        subject = (
+            operation.prefix if isinstance(operation, Claim) else getattr(operation, "key", None)
+        )
         key = ""
         if type(subject) is bytes:
             key = f" (key {subject.decode(errors='backslashreplace')})"

@@ -12,21 +12,27 @@ from typing import Literal, TypeAlias
 
 from metastore.client.arguments import check_number
 from metastore.client.errors import InvalidRequest
-from metastore.client.ops import Operation
 from metastore.transport.addresses import NodeAddress, parse_node_address
 from metastore.transport.errors import BadAddress
 from metastore.transport.protocol import member_ops
 from metastore.transport.protocol.member_ops import (
     CHANGES_MAX,
     PRIORITY_MAX,
-    ChangeKind,
+    Announcement,
+    ChangeMembers,
+    MemberChange,
+    MemberUpdate,
+    MoveLeader,
+    Promote,
+    Remove,
     Role,
 )
+from metastore.transport.protocol.operations import Operation
 
 NODE_ID_MAX = (1 << 64) - 1
 
 MemberRole: TypeAlias = Literal["voter", "learner"]
-Change: TypeAlias = tuple[object, ...]
+Change: TypeAlias = MemberChange
 
 
 def add(node_id: int, address: str, *, role: MemberRole = "voter", priority: int = 0) -> Change:
@@ -34,18 +40,17 @@ def add(node_id: int, address: str, *, role: MemberRole = "voter", priority: int
     joins. `role` is "voter" or "learner"."""
     if role not in tuple(Role):
         raise InvalidRequest(f"role must be one of {', '.join(Role)}, not {role!r}")
-    fields = (_id(node_id), str(role), *_address(address), _priority(priority))
-    return (int(ChangeKind.ADD), *fields, "")
+    return Announcement(_id(node_id), Role(role), *_address(address), _priority(priority), "")
 
 
 def promote(node_id: int) -> Change:
     """Returns a change that makes a learner a voter. The learner must have caught up."""
-    return (int(ChangeKind.PROMOTE), _id(node_id))
+    return Promote(_id(node_id))
 
 
 def remove(node_id: int) -> Change:
     """Returns a change that removes a member. The id can never be used again."""
-    return (int(ChangeKind.REMOVE), _id(node_id))
+    return Remove(_id(node_id))
 
 
 def update(node_id: int, *, address: str | None = None, priority: int | None = None) -> Change:
@@ -53,12 +58,12 @@ def update(node_id: int, *, address: str | None = None, priority: int | None = N
     nothing."""
     if priority is None and address is None:
         raise InvalidRequest("nothing to update; give an address or a priority")
-    addresses = ("",) * 4 if address is None else _address(address)
+    addresses = NodeAddress("", "", "", "") if address is None else _address(address)
     chosen = None if priority is None else _priority(priority)
-    return (int(ChangeKind.UPDATE), _id(node_id), *addresses, chosen, "")
+    return MemberUpdate(_id(node_id), *addresses, chosen, "")
 
 
-def change_of(changes: Sequence[Change], *, force: bool) -> Operation:
+def change_of(changes: Sequence[Change], *, force: bool) -> ChangeMembers:
     """Returns an operation that applies all changes or none. Raises InvalidRequest unless there are
     1 to 16 changes."""
     if not 1 <= len(changes) <= CHANGES_MAX:
@@ -70,7 +75,7 @@ def move_of(node_id: int) -> Operation:
     """Returns an operation that transfers the leadership to `node_id`. If `node_id` is 0, the
     leader chooses the most suitable member."""
     check_number("node_id", node_id, maximum=NODE_ID_MAX)
-    return member_ops.move_leader(node_id)
+    return MoveLeader(node_id)
 
 
 def _id(node_id: int) -> int:

@@ -6,7 +6,9 @@ once and then works with whole keys, because all namespaces of a client share it
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import Final, cast, overload
+from typing import Final, TypeVar, cast, overload
+
+from msgspec import structs
 
 from metastore.client.arguments import to_bytes, to_name
 from metastore.client.errors import InvalidRequest
@@ -21,13 +23,25 @@ from metastore.client.results import (
     TxnResult,
     TxnStepResult,
 )
-from metastore.transport.protocol.schema import Op, Operation, prefix_end
-
-_WITH_KEY = frozenset((Op.PUT, Op.EXTENDED_PUT, Op.ADD))
-_WITH_RANGE = frozenset((Op.RANGE, Op.FILTERED_RANGE, Op.DELETE_RANGE))
-_OF_LEASES = frozenset(
-    (Op.LEASE_GRANT, Op.LEASE_REVOKE, Op.LEASE_KEEP_ALIVE, Op.LEASE_TIME_TO_LIVE)
+from metastore.transport.protocol import schema
+from metastore.transport.protocol.operations import (
+    Add,
+    Claim,
+    Compare,
+    DeleteRange,
+    ExtendedPut,
+    LeaseGrant,
+    LeaseKeepAlive,
+    LeaseRevoke,
+    LeaseTimeToLive,
+    Operation,
+    Put,
+    Range,
+    Txn,
+    prefix_end,
 )
+
+_Ranged = TypeVar("_Ranged", bound=Range | DeleteRange | Compare)
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,20 +73,28 @@ class Namespace:
         return tuple(map(self._whole_operation, operations))
 
     def _whole_operation(self, operation: Operation) -> Operation:
-        kind, *fields = operation
-        if kind in _WITH_KEY:
-            fields[0] = self.whole_key(fields[0])
-        elif kind in _WITH_RANGE:
-            fields[:2] = self.whole_range(*fields[:2])
-        elif kind == Op.CLAIM:
-            prefix, claims, counts = fields[:3]
-            fields[:3] = *map(self.whole_key, (prefix, claims)), counts and self.whole_key(counts)
-        elif kind == Op.TXN:
-            compares = [(*one[:2], *self.whole_range(*one[2:4]), one[4]) for one in fields[0]]
-            fields = [compares, *map(self.whole_operations, fields[1:])]
-        elif kind not in _OF_LEASES:  # so that a new operation cannot leave the namespace
-            raise InvalidRequest("a namespace takes only operations on keys and leases; use admin")
-        return (kind, *fields)
+        match operation:
+            case Put() | ExtendedPut() | Add():
+                return structs.replace(operation, key=self.whole_key(operation.key))
+            case Range() | DeleteRange():
+                return self._with_whole_range(operation)
+            case Claim(prefix=prefix, claims=claims, counts=counts, lease=lease):
+                counts = counts and self.whole_key(counts)
+                return Claim(self.whole_key(prefix), self.whole_key(claims), counts, lease)
+            case Txn():
+                return schema.txn(
+                    map(self._with_whole_range, operation.compares),
+                    self.whole_operations(operation.success),
+                    self.whole_operations(operation.failure),
+                )
+            case LeaseGrant() | LeaseRevoke() | LeaseKeepAlive() | LeaseTimeToLive():
+                return operation
+        # Unknown operations are refused, so that a new one cannot leave the namespace.
+        raise InvalidRequest("a namespace takes only operations on keys and leases; use admin")
+
+    def _with_whole_range(self, ranged: _Ranged) -> _Ranged:
+        key, range_end = self.whole_range(ranged.key, ranged.range_end)
+        return structs.replace(ranged, key=key, range_end=range_end)
 
     # From the store to the program
 

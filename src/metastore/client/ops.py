@@ -24,7 +24,27 @@ from metastore.client.arguments import (
 from metastore.client.comparisons import Comparison
 from metastore.client.errors import InvalidRequest
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.schema import Flag, Op, SortOrder, SortTarget
+from metastore.transport.protocol.operations import (
+    Add,
+    Alarm,
+    AlarmChange,
+    Claim,
+    Compact,
+    ExtendedPut,
+    Flag,
+    Hash,
+    LeaseGrant,
+    LeaseKeepAlive,
+    LeaseRevoke,
+    LeaseTimeToLive,
+    ListAlarms,
+    ListLeases,
+    Put,
+    SortOrder,
+    SortTarget,
+    Unquarantine,
+)
+from metastore.transport.protocol.operations import Operation as Operation
 
 
 class HasLeaseId(Protocol):
@@ -32,7 +52,6 @@ class HasLeaseId(Protocol):
     def id(self) -> int: ...
 
 
-Operation: TypeAlias = Sequence[object]
 Order: TypeAlias = Literal["none", "ascend", "descend"]
 OrderBy: TypeAlias = Literal["key", "version", "create", "mod", "value"]
 LeaseLike: TypeAlias = HasLeaseId | int | None
@@ -103,23 +122,23 @@ def put_next(
     """Creates a key that consists of `prefix` and a number with 20 digits, like a sequential node
     of ZooKeeper. The result contains the key. The numbers have gaps. Each one is greater than all
     earlier ones, even if their keys were deleted. `put` describes the other arguments."""
-    return _extended(put(prefix, to_value(value, json), lease=lease), Flag.SEQUENTIAL, ttl_s)
+    plain = schema.put(to_bytes(prefix, "key"), to_value(value, json), lease=lease_id_of(lease))
+    return _extended(plain, Flag.SEQUENTIAL, ttl_s)
 
 
-def _extended(plain: schema.Operation, flags: int, ttl_s: int | None) -> Operation:
-    _, key, value, lease, plain_flags = plain
+def _extended(plain: Put, flags: int, ttl_s: int | None) -> Operation:
     if ttl_s is not None:
         check_ttl(ttl_s)
-        if lease:
+        if plain.lease:
             raise InvalidRequest("ttl_s and lease exclude each other; give one of them")
-    return (int(Op.EXTENDED_PUT), key, value, lease, plain_flags | int(flags), ttl_s or 0)
+    return ExtendedPut(plain.key, plain.value, plain.lease, plain.flags | flags, ttl_s or 0)
 
 
 def add(key: str | bytes, amount: int = 1) -> Operation:
     """Adds to the whole number that the key contains as text. A missing key counts as 0, and an
     existing one keeps its lease. The result contains the new number, which has at most 64 bits."""
     check_number("amount", amount, minimum=-INT64_MAX)
-    return (int(Op.ADD), to_bytes(key, "key"), amount, 0)
+    return Add(to_bytes(key, "key"), amount, 0)
 
 
 def claim(
@@ -132,7 +151,7 @@ def claim(
     the operation also adds 1 to the key `counts + name`. It works in a full store, too.
     """
     prefixes = to_name(prefix, "prefix"), to_name(claims, "claims"), to_bytes(counts, "counts")
-    return schema.claim(*prefixes, lease_id_of(lease))
+    return Claim(*prefixes, lease_id_of(lease))
 
 
 def get(key: str | bytes, *, revision: int = 0) -> Operation:
@@ -223,53 +242,53 @@ def txn(
 def compact(revision: int, *, physical: bool = False) -> Operation:
     """Removes the history before `revision` (see Admin.compact)."""
     check_number("revision", revision)
-    return (int(Op.COMPACT), revision, bool(physical))
+    return Compact(revision, bool(physical))
 
 
 def lease_grant(ttl_s: int, lease_id: int = 0) -> Operation:
     """Creates a lease of `ttl_s` seconds. If `lease_id` is 0, the cluster chooses the id."""
     check_ttl(ttl_s)
     check_number("lease_id", lease_id)
-    return (int(Op.LEASE_GRANT), lease_id, ttl_s)
+    return LeaseGrant(lease_id, ttl_s)
 
 
 def lease_revoke(lease: LeaseLike) -> Operation:
     """Ends a lease and deletes the keys attached to the lease."""
-    return (int(Op.LEASE_REVOKE), lease_id_of(lease))
+    return LeaseRevoke(lease_id_of(lease))
 
 
 def lease_keep_alive(lease: LeaseLike) -> Operation:
     """Renews a lease for its full time to live."""
-    return (int(Op.LEASE_KEEP_ALIVE), lease_id_of(lease))
+    return LeaseKeepAlive(lease_id_of(lease))
 
 
 def lease_time_to_live(lease: LeaseLike, *, keys: bool = False) -> Operation:
     """Reads the remaining time of a lease and, with `keys`, the keys attached to the lease."""
-    return (int(Op.LEASE_TIME_TO_LIVE), lease_id_of(lease), bool(keys))
+    return LeaseTimeToLive(lease_id_of(lease), bool(keys))
 
 
 def leases() -> Operation:
     """Reads the ids of all leases."""
-    return (int(Op.LEASES),)
+    return ListLeases()
 
 
 def hash(revision: int = 0) -> Operation:
     """Computes a hash of all data visible at `revision`; 0 means the newest revision."""
     check_number("revision", revision)
-    return (int(Op.HASH), revision)
+    return Hash(revision)
 
 
 def alarms() -> Operation:
     """Reads the active alarms and the quarantined replicas."""
-    return (int(Op.ALARMS),)
+    return ListAlarms()
 
 
 def clearing(alarms: Sequence[int], quarantined: Sequence[tuple[int, int]]) -> list[Operation]:
     """Returns the operations that clear these alarms and the quarantines of these replicas, which
     are given as (node id, directory id)."""
-    cleared = [(int(Op.ALARM_CHANGE), int(alarm), False) for alarm in alarms]
+    cleared = [AlarmChange(Alarm(alarm), False) for alarm in alarms]
     nodes = sorted({node_id for node_id, _ in quarantined})
-    return [*cleared, *((int(Op.UNQUARANTINE), node_id) for node_id in nodes)]
+    return [*cleared, *(Unquarantine(node_id) for node_id in nodes)]
 
 
 def _choose(choices: type[Choice], name: str, argument: str) -> Choice:

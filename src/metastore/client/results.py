@@ -1,14 +1,13 @@
 """The results that the client's calls return, and their decoding.
 
-transport.schema describes the arrays that nodes send as results.
+They are made from the results that nodes send (transport/protocol/results.py).
 """
 
 import json
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Any, TypeAlias, TypeVar, cast, get_origin, overload
+from typing import TypeAlias, TypeVar, cast, get_origin, overload
 
-from metastore.base.decoding import checked
 from metastore.client.errors import (
     BatchError,
     ClusterCorrupt,
@@ -20,13 +19,40 @@ from metastore.client.errors import (
     RequestRefused,
     WrongVersion,
 )
-from metastore.client.tokens import TokenList, decode_tokens
+from metastore.client.tokens import TokenList, token_list_of
 from metastore.transport.addresses import NodeAddress
-from metastore.transport.protocol import member_ops, schema
-from metastore.transport.protocol.member_ops import MemberInfo, MemberState, Role
-from metastore.transport.protocol.schema import Alarm, Code, Flag, Op, Operation
-
-_COUNT_ONLY = int(Flag.COUNT_ONLY)
+from metastore.transport.protocol import schema
+from metastore.transport.protocol.auth_ops import TokensOk
+from metastore.transport.protocol.member_ops import (
+    MemberInfo,
+    MembersOk,
+    MemberState,
+    MoveOk,
+    ReplicasOk,
+    Role,
+)
+from metastore.transport.protocol.operations import Alarm, Flag, Operation, Put, Range, Txn
+from metastore.transport.protocol.results import (
+    AddOk,
+    AlarmsOk,
+    ClaimOk,
+    Code,
+    DeleteOk,
+    ExtendedPutOk,
+    Failure,
+    GrantOk,
+    HashOk,
+    KeepAliveOk,
+    LeasesOk,
+    Ok,
+    PutOk,
+    RangeOk,
+    Result,
+    Row,
+    StoreOk,
+    TimeToLiveOk,
+    TxnOk,
+)
 
 Value = TypeVar("Value")
 Step = TypeVar("Step", bound="TxnStepResult")
@@ -369,98 +395,79 @@ BatchResult: TypeAlias = (
 )
 
 
-def _put(operation: Operation, result: Sequence[Any]) -> BatchResult:
-    key = operation[1] if len(result) == 3 else result[3]
-    return PutResult(result[1], None if result[2] is None else KeyValue(*result[2]), key)
+def _of_keys(operation: Operation, result: Result) -> TxnStepResult | None:
+    match operation, result:
+        case Put(key=key), PutOk():
+            return PutResult(result.revision, _item_or_none(result.previous), key)
+        case Range(flags=flags), RangeOk():
+            items, is_count_only = _items(result.rows), bool(flags & Flag.COUNT_ONLY)
+            return RangeResult(result.revision, items, result.more, result.count, is_count_only)
+        case Txn(), TxnOk():
+            steps = operation.success if result.succeeded else operation.failure
+            results = cast("tuple[TxnStepResult, ...]", tuple(map(_of_keys, steps, result.results)))
+            return TxnResult(result.revision, result.succeeded, results)
+        case _, ExtendedPutOk():
+            return PutResult(result.revision, _item_or_none(result.previous), result.key)
+        case _, DeleteOk():
+            return DeleteResult(result.revision, result.deleted, _items(result.previous))
+        case _, AddOk():
+            return AddResult(result.revision, result.number)
+        case _, ClaimOk():
+            return ClaimResult(result.revision, _item_or_none(result.claimed), result.count)
+    return None
 
 
-def _claim(operation: Operation, result: Sequence[Any]) -> BatchResult:
-    return ClaimResult(result[1], None if result[2] is None else KeyValue(*result[2]), result[3])
+def _item_or_none(row: Row | None) -> KeyValue | None:
+    return None if row is None else KeyValue(*row)
 
 
-def _delete(operation: Operation, result: Sequence[Any]) -> BatchResult:
-    return DeleteResult(result[1], result[2], tuple(KeyValue(*kv) for kv in result[3]))
+def _items(rows: Sequence[Row]) -> tuple[KeyValue, ...]:
+    return tuple([KeyValue(*row) for row in rows])
 
 
-def _range(operation: Operation, result: Sequence[Any]) -> BatchResult:
-    items = tuple(KeyValue(*kv) for kv in result[2])
-    return RangeResult(result[1], items, result[3], result[4], bool(operation[5] & _COUNT_ONLY))
+def _of_store(result: StoreOk) -> BatchResult:
+    revision = result.revision
+    match result:
+        case GrantOk():
+            return LeaseGrant(revision, result.lease, result.ttl_s)
+        case KeepAliveOk():
+            return KeepAlive(revision, result.ttl_s)
+        case TimeToLiveOk():
+            return TimeToLive(revision, result.ttl_s, result.granted_ttl_s, result.keys)
+        case LeasesOk():
+            return LeaseList(revision, tuple(result.leases))
+        case HashOk():
+            return HashResult(revision, result.hash, result.compact_revision, result.hash_revision)
+        case AlarmsOk():
+            return AlarmList(revision, tuple(map(Alarm, result.alarms)), result.quarantined)
+        case TokensOk():
+            return token_list_of(result)
+    return RevisionResult(revision)
 
 
-def _txn(operation: Operation, result: Sequence[Any]) -> BatchResult:
-    pairs = zip(operation[2] if result[2] else operation[3], result[3], strict=True)
-    results = tuple(decode_result(*pair) for pair in pairs)
-    return TxnResult(result[1], result[2], cast("tuple[TxnStepResult, ...]", results))
-
-
-def _done(operation: Operation, result: Sequence[Any]) -> BatchResult:
-    return RevisionResult(result[1])
-
-
-def _replicas(operation: Operation, result: Sequence[Any]) -> ReplicaCheck:
-    _, leader_id, index, rows = checked(
-        tuple[int, int, int, list[tuple[int, str, bytes]]], result, _unreadable
-    )
-    return ReplicaCheck(leader_id, index, tuple(ReplicaState(*row) for row in rows))
-
-
-def _leader_moved(operation: Operation, result: Sequence[Any]) -> LeaderMoved:
-    return LeaderMoved(checked(tuple[int, int], result, _unreadable)[1])
-
-
-def _members(operation: Operation, result: Sequence[Any]) -> MemberList:
-    """Decodes strictly, because operators act on the result."""
-    _, leader_id, cluster_id, _, infos = checked(
-        tuple[int, int, int, int, list[MemberInfo]], result, _unreadable
-    )
-    return MemberList(
-        leader_id, cluster_id, tuple(_member(one, leader_id) for one in sorted(infos))
-    )
+def _of_members(result: Ok) -> BatchResult:
+    match result:
+        case MembersOk(leader_id=leader_id):
+            members = tuple(_member(info, leader_id) for info in sorted(result.members))
+            return MemberList(leader_id, result.cluster_id, members)
+        case MoveOk():
+            return LeaderMoved(result.leader_id)
+        case ReplicasOk():
+            replicas = tuple(ReplicaState(*row) for row in result.replicas)
+            return ReplicaCheck(result.leader_id, result.index, replicas)
+    raise WrongVersion(f"the node answered with a {type(result).__name__}")
 
 
 def _member(info: MemberInfo, leader_id: int) -> Member:
-    checked(tuple[Role, MemberState], (info.role, info.state), _unreadable)
-    client_urls, peer_urls = (tuple(filter(None, text.split(","))) for text in info[-2:])
-    return Member(*info[:-2], client_urls, peer_urls, is_leader=info.node_id == leader_id)
-
-
-def _unreadable(reason: str) -> WrongVersion:
-    return WrongVersion(
-        f"the node's answer about the members cannot be read ({reason}); is it of another "
-        "version? A change that was requested may have been applied"
-    )
-
-
-_DECODERS: dict[int, Callable[[Operation, Sequence[Any]], BatchResult]] = {
-    Op.PUT: _put,
-    Op.EXTENDED_PUT: _put,
-    Op.ADD: lambda _, result: AddResult(*result[1:]),
-    Op.CLAIM: _claim,
-    Op.SHARED_LEASE_GRANT: lambda _, result: LeaseGrant(*result[1:]),
-    Op.DELETE_RANGE: _delete,
-    Op.RANGE: _range,
-    Op.FILTERED_RANGE: _range,
-    Op.TXN: _txn,
-    Op.COMPACT: _done,
-    Op.LEASE_GRANT: lambda _, result: LeaseGrant(*result[1:]),
-    Op.LEASE_REVOKE: _done,
-    Op.LEASE_KEEP_ALIVE: lambda _, result: KeepAlive(*result[1:]),
-    Op.LEASE_TIME_TO_LIVE: lambda _, result: TimeToLive(*result[1:]),
-    Op.LEASES: lambda _, result: LeaseList(*result[1:]),
-    Op.HASH: lambda _, result: HashResult(*result[1:]),
-    Op.ALARMS: lambda _, result: AlarmList(result[1], tuple(map(Alarm, result[2])), *result[3:]),
-    Op.ALARM_CHANGE: _done,
-    Op.UNQUARANTINE: _done,
-    Op.SESSION_OPEN: _done,
-    Op.SESSION_CLOSE: _done,
-    Op.AUTH: lambda operation, result: (
-        decode_tokens(operation, result) or RevisionResult(result[1])
-    ),
-    member_ops.MEMBERS: _members,
-    member_ops.MEMBER_CHANGE: _members,
-    member_ops.MOVE_LEADER: _leader_moved,
-    member_ops.CHECK_REPLICAS: _replicas,
-}
+    if info.role not in tuple(Role) or info.state not in tuple(MemberState):
+        raise WrongVersion(  # operators act on the result, so it must be understood completely
+            "the node's answer about the members cannot be read (unknown role or state); is it of "
+            "another version? A change that was requested may have been applied"
+        )
+    fields = info._asdict()
+    for name in ("client_urls", "peer_urls"):
+        fields[name] = tuple(filter(None, fields[name].split(",")))
+    return Member(**fields, is_leader=info.node_id == leader_id)
 
 
 def decode_only(results: list[BatchResult], expected: type[Value]) -> Value:
@@ -473,11 +480,14 @@ def decode_only(results: list[BatchResult], expected: type[Value]) -> Value:
     return result
 
 
-def decode_result(operation: Operation, result: Sequence[Any]) -> BatchResult:
+def decode_result(operation: Operation, result: Result) -> BatchResult:
     """Decodes the result of one operation. Returns ErrorResult if the operation was refused."""
-    if result[0] != Code.OK:
-        return ErrorResult(int(result[0]), plain_words(str(result[1])))
-    return _DECODERS[operation[0]](operation, result)
+    if isinstance(result, Failure):
+        return ErrorResult(result.code, plain_words(result.message))
+    if not isinstance(result, StoreOk):
+        return _of_members(result)
+    of_keys = _of_keys(operation, result)
+    return _of_store(result) if of_keys is None else of_keys
 
 
 def raise_if_refused(result: BatchResult) -> None:

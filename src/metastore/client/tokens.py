@@ -1,17 +1,23 @@
 """The operations on tokens, and their results. The threaded and the asyncio client share them."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Any, NamedTuple, TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from metastore.client.arguments import ALL_KEYS, prefix_range
 from metastore.client.errors import InvalidRequest
-from metastore.transport.protocol.auth_ops import ROOT, AuthAction, Permission, auth
-from metastore.transport.protocol.schema import Operation, prefix_end
+from metastore.transport.protocol.auth_ops import (
+    ROOT,
+    ListTokens,
+    Permission,
+    TokenAdd,
+    TokenRecord,
+    TokenRevoke,
+    TokensOk,
+)
+from metastore.transport.protocol.operations import Operation, prefix_end
 
 Prefixes: TypeAlias = str | bytes | Iterable[str | bytes]
-
-_ACTIONS = (AuthAction.TOKEN_ADD, AuthAction.TOKEN_REVOKE, AuthAction.TOKEN_LIST)
 
 
 class KeyRange(NamedTuple):
@@ -58,8 +64,10 @@ def add(user: str, public_key: str, read: Prefixes, write: Prefixes) -> Operatio
         raise InvalidRequest("the user and the public key of a token must be text")
     permissions = dict.fromkeys(_ranges(read), Permission.READ)
     permissions |= dict.fromkeys(_ranges(write), Permission.READWRITE)
-    grants = tuple((int(permission), *keys) for keys, permission in permissions.items())
-    return auth(AuthAction.TOKEN_ADD, user, public_key, grants)
+    grants = tuple(
+        (permission, keys.key, keys.range_end) for keys, permission in permissions.items()
+    )
+    return TokenAdd(user, public_key, grants)
 
 
 def revoke(user: str, token_id: int | None) -> Operation:
@@ -68,28 +76,22 @@ def revoke(user: str, token_id: int | None) -> Operation:
         raise InvalidRequest("the user of a token must be text")
     if token_id is not None and not (type(token_id) is int and 0 < token_id < 1 << 63):
         raise InvalidRequest(f"the id of a token is a number from 1 on, not {token_id!r}")
-    return auth(AuthAction.TOKEN_REVOKE, user, token_id or 0)
+    return TokenRevoke(user, token_id or 0)
 
 
 def list_all() -> Operation:
-    return auth(AuthAction.TOKEN_LIST)
+    return ListTokens()
 
 
-def decode_tokens(operation: Operation, result: Sequence[Any]) -> TokenList | None:
-    """Returns the result of an AUTH operation, or None if the operation is not about tokens."""
-    if operation[1] not in _ACTIONS:
-        return None
-    return TokenList(result[1], tuple(_token(*row) for row in result[2]))
+def token_list_of(result: TokensOk) -> TokenList:
+    return TokenList(result.revision, tuple(map(_token, result.tokens)))
 
 
-def _token(
-    user: str, token_id: int, key: str, roles: tuple[str, ...], grants: Sequence[Any]
-) -> TokenInfo:
-    if ROOT in roles:
-        grants = [(Permission.READWRITE, *ALL_KEYS)]
-    read = tuple(KeyRange(*keys) for kind, *keys in grants if kind != Permission.WRITE)
-    write = tuple(KeyRange(*keys) for kind, *keys in grants if kind != Permission.READ)
-    return TokenInfo(user, token_id, key, roles, read, write)
+def _token(token: TokenRecord) -> TokenInfo:
+    grants = ((Permission.READWRITE, *ALL_KEYS),) if ROOT in token.roles else token.grants
+    read = tuple(KeyRange(key, end) for kind, key, end in grants if kind != Permission.WRITE)
+    write = tuple(KeyRange(key, end) for kind, key, end in grants if kind != Permission.READ)
+    return TokenInfo(token.user, token.id, token.key, token.roles, read, write)
 
 
 def _ranges(prefixes: Prefixes) -> list[KeyRange]:

@@ -18,13 +18,25 @@ from metastore.client.results import BatchResult, KeyValue, RangeResult, decode_
 from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.failures import ResultTooLarge
 from metastore.etcd.node_client import NodeClient
-from metastore.transport.protocol.auth_ops import AuthAction, Need, Permission, auth
+from metastore.transport.protocol.auth_ops import (
+    Need,
+    Permission,
+    PermissionCheck,
+    RoleGet,
+    UserGet,
+)
 from metastore.transport.protocol.envelope import ReadLevel
-from metastore.transport.protocol.schema import Op, Operation, prefix_end
+from metastore.transport.protocol.operations import (
+    LeaseTimeToLive,
+    Operation,
+    Returning,
+    Success,
+    prefix_end,
+)
 
 LEADER_S = 2.0  # the wait for the leader, before the data of the own node are shown
 # Every user may ask for a lease with its keys, and the lease 0 never exists.
-ANY_USER: Operation = (int(Op.LEASE_TIME_TO_LIVE), 0, True)
+ANY_USER = LeaseTimeToLive(0, True)
 
 FOLDER_ROWS = 100
 FOLDER_BYTES_MAX = 1 << 20  # of the keys in one reply
@@ -54,13 +66,13 @@ class UserReads:
         newest = None
         try:
             async with asyncio.timeout(LEADER_S):
-                newest = (await self._link.ask(self._caller, ANY_USER, timeout_s=LEADER_S))[1]
+                newest = (await self._link.ask(self._caller, ANY_USER, timeout_s=LEADER_S)).revision
         except TimeoutError:
             pass
         except ApiError as error:
             if error.code != Status.UNAVAILABLE:
                 raise
-        own = (await self._link.ask(self._caller, ANY_USER, level=ReadLevel.LOCAL))[1]
+        own = (await self._link.ask(self._caller, ANY_USER, level=ReadLevel.LOCAL)).revision
         self.is_current = newest is not None
         if newest is not None and own < newest:
             self._level = ReadLevel.LINEARIZABLE
@@ -78,7 +90,7 @@ class UserReads:
 
     async def may_write(self, key: bytes) -> bool:
         try:
-            await self._ask(auth(AuthAction.CHECK, int(Need.WRITE), key, b""))
+            await self._ask(PermissionCheck(Need.WRITE, key, b""))
         except ApiError as error:
             if error.code != Status.PERMISSION_DENIED:
                 raise
@@ -91,13 +103,13 @@ class UserReads:
         if (access := self._link.access) is not None:
             with suppress(ApiError):
                 user = (await access.identity_of(self._caller, self._level)).user
-                for role in (await self._ask(auth(AuthAction.USER_GET, user)))[2]:
-                    for right, key, end in (await self._ask(auth(AuthAction.ROLE_GET, role)))[2]:
+                for role in (await self._ask(UserGet(user))).names:
+                    for right, key, end in (await self._ask(RoleGet(role))).grants:
                         if right != Permission.WRITE and end == prefix_end(key):
                             prefixes.add(key)
         return sorted(prefixes)
 
-    async def _ask(self, operation: Operation) -> Sequence[Any]:
+    async def _ask(self, operation: Returning[Success]) -> Success:
         return await self._link.ask(self._caller, operation, level=self._level)
 
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from metastore.metrics.history import SPAN_S, STEP_S, Sample, Situation
-from metastore.transport.protocol.schema import Alarm
+from metastore.transport.protocol.operations import Alarm
 
 # A new leader needs a moment to notice that a node is still silent.
 SILENCE_GAP_S = 3.0

@@ -12,7 +12,7 @@ from metastore.client.cluster.status_client import ANSWER_S
 from metastore.etcd.calls import ApiError
 from metastore.etcd.node_client import NodeClient
 from metastore.health.verdict import Verdict, judge
-from metastore.transport.protocol.schema import Op
+from metastore.transport.protocol.operations import ListAlarms
 
 READ_S = 0.5  # the limit for the measured read
 FRESH_S = 0.2  # pages that ask within this time get the same overview
@@ -100,7 +100,7 @@ class Overview:
         if the cluster does not reply in time, for example because it has no leader."""
         started = clock.now()
         try:
-            await self._link.ask_as_gateway((int(Op.ALARMS),), timeout_s=READ_S)
+            await self._link.ask_as_gateway(ListAlarms(), timeout_s=READ_S)
         except ApiError:
             return None
         return round((clock.now() - started) * 1000, 2)

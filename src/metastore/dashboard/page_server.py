@@ -25,9 +25,9 @@ from metastore.etcd.node_client import NodeClient
 from metastore.etcd.web.browsers import BrowserRules
 from metastore.etcd.web.incoming import caller_of, read_json
 from metastore.etcd.web.outgoing import NOT_FOUND, WRONG_METHOD, answer, plain, refusal
-from metastore.transport.protocol.auth_ops import AuthAction, auth
+from metastore.transport.protocol.auth_ops import ListUsers
 from metastore.transport.protocol.envelope import ReadLevel
-from metastore.transport.protocol.member_ops import MOVE_LEADER
+from metastore.transport.protocol.member_ops import MoveLeader
 
 _TYPES = {
     ".html": "text/html; charset=utf-8",
@@ -181,9 +181,9 @@ class PageServer:
         """Transfers the leadership to the node `node_id`. Only administrators may do this."""
         node_id = _number_in(body, "node_id")
         await self._check_admin(caller)
-        move = (MOVE_LEADER, node_id)
+        move = MoveLeader(node_id)
         result = await self._link.ask_as_gateway(move, timeout_s=TRANSFER_S)
-        return {"leader_id": str(result[1])}
+        return {"leader_id": str(result.leader_id)}
 
     async def _check_user(self, caller: Caller) -> None:
         """Raises ApiError if the caller must be a user, and is none.
@@ -204,7 +204,7 @@ class PageServer:
 
     async def _check_admin(self, caller: Caller) -> None:
         """Raises ApiError if the caller is no administrator. Only administrators may list users."""
-        await self._link.ask(caller, auth(AuthAction.USER_LIST))
+        await self._link.ask(caller, ListUsers())
 
 
 def _bytes_in(body: Any, name: str) -> bytes:

@@ -16,9 +16,9 @@ from typing import Any, NamedTuple, Protocol, TypeAlias
 from google.protobuf import message_factory
 
 from metastore.etcd.protocol.messages import pool
-from metastore.transport.protocol import auth_ops
+from metastore.transport.protocol.auth_ops import TokenHeader, UserHeader
 from metastore.transport.protocol.envelope import ReadLevel
-from metastore.transport.protocol.schema import Operation
+from metastore.transport.protocol.operations import Operation
 
 
 class Status(IntEnum):
@@ -140,8 +140,8 @@ class UserIdentity(NamedTuple):
     @property
     def header(self) -> Operation:
         if self.token_key:
-            return auth_ops.as_token(self.token_key)
-        return auth_ops.as_user(self.user, self.auth_revision)
+            return TokenHeader(self.token_key)
+        return UserHeader(self.user, self.auth_revision)
 
 
 NOBODY = UserIdentity("", 0)

@@ -10,7 +10,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, cast
 
 import zmq
 
@@ -29,11 +29,21 @@ from metastore.etcd.failures import TIMED_OUT, TOO_LARGE, translated
 from metastore.etcd.followed_watch import FollowedWatch
 from metastore.etcd.own_node import LocalReads, OwnNode
 from metastore.etcd.protocol.messages import rpc
-from metastore.etcd.shared_requests import Outcome, SharedRequests
-from metastore.transport.protocol import auth_ops, validation
+from metastore.etcd.shared_requests import SharedRequests
+from metastore.transport.protocol import auth_ops
+from metastore.transport.protocol.auth_ops import PermissionCheck, UserHeader
 from metastore.transport.protocol.envelope import HistoryId, MemberAddresses, ReadLevel
-from metastore.transport.protocol.member_ops import MEMBER_OPERATIONS
-from metastore.transport.protocol.schema import REQUEST_BYTES_MAX, Operation, range_
+from metastore.transport.protocol.operations import (
+    Compact,
+    DeleteRange,
+    LeaseRevoke,
+    Operation,
+    Returning,
+    Success,
+    Txn,
+)
+from metastore.transport.protocol.results import Failure, Ok, Result, StoreOk
+from metastore.transport.protocol.schema import REQUEST_BYTES_MAX, range_
 
 REQUEST_TIMEOUT_S = 7.0  # as in etcd: 5 s plus twice the election timeout
 DELETE_TIMEOUT_S = 600.0  # for a request that can delete many keys, while there is a leader
@@ -49,8 +59,8 @@ CATCH_UP_PAUSE_S = 0.02
 SHARED_MAX = 100  # users whose idle SharedRequests are kept
 POLL_INTERVAL_S = 1.0  # between two checks whether the own node is back
 _log = logging.getLogger("metastore.etcd")
-_PROBE: Operation = range_(b"\0")  # a read of one key, which normally does not exist
-_ANONYMOUS = auth_ops.as_user("", 1 << 62)  # no user was looked up, so no revision is too new
+_PROBE = range_(b"\0")  # a read of one key, which normally does not exist
+_ANONYMOUS = UserHeader("", 1 << 62)  # no user was looked up, so no revision is too new
 _OUTDATED = (auth_ops.AUTH_OLD_REVISION, auth_ops.UNKNOWN_TOKEN)
 
 
@@ -180,14 +190,15 @@ class NodeClient:
     async def ask(
         self,
         caller: Caller,
-        operation: Operation,
+        operation: Returning[Success],
         *,
         level: ReadLevel = ReadLevel.LINEARIZABLE,
         timeout_s: float | None = None,
-    ) -> Sequence[Any]:
-        """Performs one operation as the user of the caller, and returns its result. result[1] is
-        the revision. Raises ApiError."""
-        return (await self.ask_all(caller, (operation,), level=level, timeout_s=timeout_s))[-1]
+    ) -> Success:
+        """Performs one operation as the user of the caller, and returns its result. Raises
+        ApiError."""
+        results = await self.ask_all(caller, _alone(operation), level=level, timeout_s=timeout_s)
+        return _checked(results[-1], operation.result_type)
 
     async def ask_all(
         self,
@@ -196,31 +207,34 @@ class NodeClient:
         *,
         level: ReadLevel = ReadLevel.LINEARIZABLE,
         timeout_s: float | None = None,
-    ) -> Sequence[Sequence[Any]]:
+    ) -> Sequence[Result]:
         """Performs operations in one request as the user of the caller, and returns their results.
         Raises ApiError if the request or its last operation was refused."""
         if self.access is None:
             results = await self._perform(operations, level, timeout_s)
-            _checked(results[-1])
+            _checked(results[-1], Ok)
             return results
         for attempt in range(STALE_ATTEMPTS_MAX):
             identity = await self.access.identity_of(caller, level)
             results = await self._perform((identity.header, *operations), level, timeout_s)
-            if (result := results[-1])[0] == Status.OK:
+            if isinstance(last := results[-1], Ok):
                 return results
-            if result[1] not in _OUTDATED:
+            failure = last
+            if failure.message not in _OUTDATED:
                 break
             if attempt:  # the node that replied has newer users and roles than the own node
                 level = ReadLevel.LINEARIZABLE
             await self.access.refresh(level)
-        is_denied = result[0] == Status.PERMISSION_DENIED  # clients of etcd compare the text
-        raise ApiError(Status(result[0]), auth_ops.PERMISSION_DENIED if is_denied else result[1])
+        is_denied = failure.code == Status.PERMISSION_DENIED  # clients of etcd compare the text
+        raise ApiError(
+            Status(failure.code), auth_ops.PERMISSION_DENIED if is_denied else failure.message
+        )
 
     def ask_shared(
         self,
         caller: Caller,
-        operation: Operation,
-        take: Callable[[Outcome], None],
+        operation: Returning[Success],
+        take: Callable[[Success | Exception], None],
         is_dropped: Callable[[], bool],
         *,
         level: ReadLevel = ReadLevel.LINEARIZABLE,
@@ -241,10 +255,10 @@ class NodeClient:
     def _share(self, identity: UserIdentity, level: ReadLevel, writes: bool) -> SharedRequests:
         header = () if self.access is None else (identity.header,)
 
-        async def ask(operations: Sequence[Operation]) -> Sequence[Any]:
+        async def ask(operations: Sequence[Operation]) -> Sequence[Result]:
             return await self._perform((*header, *operations), level, None)
 
-        async def ask_alone(caller: Caller, operation: Operation) -> Sequence[Any]:
+        async def ask_alone(caller: Caller, operation: Operation) -> Ok:
             return await self.ask(caller, operation, level=level)
 
         if len(self._shared) >= SHARED_MAX:
@@ -254,20 +268,22 @@ class NodeClient:
 
     async def ask_as_gateway(
         self,
-        operation: Operation,
+        operation: Returning[Success],
         *,
         level: ReadLevel = ReadLevel.LINEARIZABLE,
         timeout_s: float | None = None,
-    ) -> Sequence[Any]:
+    ) -> Success:
         """Performs one operation without a user, and returns its result. Used for the gateway
         itself, or after the gateway has checked the caller. Raises ApiError."""
-        return _checked((await self._perform((operation,), level, timeout_s))[-1])
+        results = await self._perform(_alone(operation), level, timeout_s)
+        return _checked(results[-1], operation.result_type)
 
     async def ask_own_node(
-        self, operation: Operation, *, timeout_s: float | None = None
-    ) -> Sequence[Any]:
+        self, operation: Returning[Success], *, timeout_s: float | None = None
+    ) -> Success:
         """Like `ask_as_gateway`, for a read that is about the own node, even if it is behind."""
-        return _checked((await self._send((operation,), ReadLevel.LOCAL, timeout_s)).results[-1])
+        call = await self._send(_alone(operation), ReadLevel.LOCAL, timeout_s)
+        return _checked(call.results[-1], operation.result_type)
 
     async def read_own_revision(self) -> None:
         """Makes `revision` and `term` as new as those of the own node, if it replies."""
@@ -276,13 +292,14 @@ class NodeClient:
 
     async def ask_together(
         self, operations: Sequence[Operation], *, timeout_s: float | None = None
-    ) -> Sequence[Sequence[Any]]:
+    ) -> Sequence[Result]:
         """Performs operations in one request of an anonymous caller, and returns their results.
         Each result can be an error. Raises ApiError if the request failed as a whole."""
         header = () if self.access is None else (_ANONYMOUS,)
         results = await self._perform((*header, *operations), ReadLevel.LINEARIZABLE, timeout_s)
         if len(results) != len(operations):
-            raise ApiError(Status(results[0][0]), results[0][1])
+            _checked(results[0], Ok)
+            raise ApiError(Status.INTERNAL, "the node has sent too few results")
         return results
 
     async def check(
@@ -298,7 +315,7 @@ class NodeClient:
         are not operations of the store."""
         if self.access is None:
             return
-        operation = auth_ops.auth(auth_ops.AuthAction.CHECK, int(need), key, range_end)
+        operation = PermissionCheck(need, key, range_end)
         try:
             await self.ask(caller, operation, level=level)
         except ApiError as denial:
@@ -393,7 +410,7 @@ class NodeClient:
 
     async def _perform(
         self, operations: Sequence[Operation], level: ReadLevel, timeout_s: float | None
-    ) -> Sequence[Sequence[Any]]:
+    ) -> Sequence[Result]:
         if level is ReadLevel.LOCAL:
             return (await self._local_reads.read(operations, timeout_s)).results
         return (await self._send(operations, level, timeout_s)).results
@@ -425,13 +442,12 @@ class NodeClient:
         if call.term > self.term:
             self.term = call.term
         self._local_reads.on_reply(call)
-        if operations[-1][0] == validation.COMPACT and call.results[-1][0] == Status.OK:
-            self._compact_revision = max(self._compact_revision, operations[-1][1])
-        if operations[-1][0] not in MEMBER_OPERATIONS:
-            for result in reversed(call.results):  # the last one can be an error of another call
-                if result[0] == Status.OK:
-                    self._revision = max(self._revision, result[1])
-                    break
+        if isinstance(last := operations[-1], Compact) and isinstance(call.results[-1], Ok):
+            self._compact_revision = max(self._compact_revision, last.revision)
+        for result in reversed(call.results):  # the last one can be an error of another call
+            if isinstance(result, StoreOk):
+                self._revision = max(self._revision, result.revision)
+                break
         return call
 
     async def _perform_while_led(self, call: PendingRequest) -> None:
@@ -458,16 +474,20 @@ class NodeClient:
             self._bridge.send(PendingRequest((_PROBE,), ReadLevel.LOCAL, now + POLL_INTERVAL_S))
 
 
-def _checked(result: Sequence[Any]) -> Sequence[Any]:
-    if result[0] != Status.OK:
-        raise ApiError(Status(result[0]), result[1])
-    return result
+def _alone(operation: Returning[Ok]) -> Sequence[Operation]:
+    return (cast(Operation, operation),)
+
+
+def _checked(result: Result, _: type[Success]) -> Success:
+    """Returns the result as the class to which it was decoded. Raises ApiError for a Failure."""
+    if isinstance(result, Failure):
+        raise ApiError(Status(result.code), result.message)
+    return cast(Success, result)
 
 
 def _may_delete_many(operation: Operation) -> bool:
-    code = operation[0]
-    if code == validation.TXN:
-        return any(_may_delete_many(step) for branch in operation[2:] for step in branch)
-    return code == validation.LEASE_REVOKE or (
-        code == validation.DELETE_RANGE and bool(operation[2])
-    )
+    if isinstance(operation, Txn):
+        return any(map(_may_delete_many, operation.steps))
+    if isinstance(operation, DeleteRange):
+        return bool(operation.range_end)
+    return isinstance(operation, LeaseRevoke)

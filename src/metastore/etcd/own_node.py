@@ -12,7 +12,7 @@ from metastore.client.connections.discovery import Discovery
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.failures import TIMED_OUT
 from metastore.transport.protocol.envelope import HistoryId, MemberAddresses, ReadLevel
-from metastore.transport.protocol.schema import Operation
+from metastore.transport.protocol.operations import Operation
 
 LEADER_WAIT_S = 3.0  # for the leader to serve a read in place of an own node that is behind
 

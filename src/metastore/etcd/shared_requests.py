@@ -12,19 +12,17 @@ import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple, cast
 
 from metastore.base import clock
 from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.failures import TIMED_OUT
-from metastore.transport.protocol.schema import Operation, Result
+from metastore.transport.protocol.operations import Operation, Returning, Success
+from metastore.transport.protocol.results import Failure, Ok, Result
 
 TOGETHER_MAX = 128  # operations in one request
 REQUESTS_MAX = 2  # running at the same time; with more, each would only be smaller
 WAIT_S = 7.0  # for an operation to be sent; without a leader, the queue hardly moves
-
-Outcome: TypeAlias = Result | Exception
-"""The result of an operation, with the status OK, or the error that ended it."""
 
 _log = logging.getLogger("metastore.etcd")
 
@@ -32,13 +30,13 @@ _log = logging.getLogger("metastore.etcd")
 class QueuedOperation(NamedTuple):
     """An operation of one call.
 
-    take: gets the outcome.
+    take: gets the outcome, which is the successful result or the error that ended the operation.
     is_dropped: returns whether the call has ended, so that the operation must not be sent any more.
     """
 
     operation: Operation
     caller: Caller
-    take: Callable[[Outcome], None]
+    take: Callable[[Any], None]
     is_dropped: Callable[[], bool]
     give_up_at: float
 
@@ -52,7 +50,7 @@ class SharedRequests:
     def __init__(
         self,
         ask: Callable[[Sequence[Operation]], Coroutine[Any, Any, Sequence[Result]]],
-        ask_alone: Callable[[Caller, Operation], Coroutine[Any, Any, Result]],
+        ask_alone: Callable[[Caller, Operation], Coroutine[Any, Any, Ok]],
         together_max: int = TOGETHER_MAX,
     ) -> None:
         self._ask = ask
@@ -69,14 +67,15 @@ class SharedRequests:
 
     def add(
         self,
-        operation: Operation,
+        operation: Returning[Success],
         caller: Caller,
-        take: Callable[[Outcome], None],
+        take: Callable[[Success | Exception], None],
         is_dropped: Callable[[], bool],
     ) -> None:
         """Sends the operation with the next request. QueuedOperation describes the arguments."""
         give_up_at = clock.now() + WAIT_S
-        self._waiting.append(QueuedOperation(operation, caller, take, is_dropped, give_up_at))
+        queued = QueuedOperation(cast(Operation, operation), caller, take, is_dropped, give_up_at)
+        self._waiting.append(queued)
         if not self._is_due and len(self._requests) < REQUESTS_MAX:
             self._is_due = True
             asyncio.get_running_loop().call_soon(self._send)
@@ -117,9 +116,9 @@ class SharedRequests:
                     _pass(waiting, error)
                 return
         if len(results) != len(batch):
-            results = [(Status.UNKNOWN,)] * len(batch)
+            results = [Failure(Status.UNKNOWN, "refused as a whole")] * len(batch)
         for waiting, result in zip(batch, results, strict=True):
-            if result[0] == Status.OK:
+            if isinstance(result, Ok):
                 _pass(waiting, result)
             elif not waiting.is_dropped():
                 task = asyncio.get_running_loop().create_task(self._serve_alone(waiting))
@@ -128,7 +127,7 @@ class SharedRequests:
 
     async def _serve_alone(self, waiting: QueuedOperation) -> None:
         try:
-            outcome: Outcome = await self._ask_alone(waiting.caller, waiting.operation)
+            outcome: Ok | Exception = await self._ask_alone(waiting.caller, waiting.operation)
         except Exception as error:
             outcome = error
         _pass(waiting, outcome)
@@ -141,7 +140,7 @@ def _is_refusal(error: Exception) -> bool:
     return error.code not in (Status.UNAVAILABLE, Status.DATA_LOSS)
 
 
-def _pass(waiting: QueuedOperation, outcome: Outcome) -> None:
+def _pass(waiting: QueuedOperation, outcome: Ok | Exception) -> None:
     try:
         waiting.take(outcome)
     except Exception as error:  # the other operations must still get their outcomes

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from metastore.health.findings import ERROR, WARNING, Severity
 from metastore.transport.peers.peer_handshake import BootstrapId
-from metastore.transport.protocol.schema import Alarm
+from metastore.transport.protocol.operations import Alarm
 
 Status = Mapping[str, Any]
 

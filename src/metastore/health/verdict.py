@@ -8,7 +8,7 @@ from typing import NamedTuple
 from metastore.health import rules
 from metastore.health.findings import ERROR, NOTE, WARNING, Finding, Severity
 from metastore.health.statuses import Status, Statuses, is_on
-from metastore.transport.protocol.schema import Alarm
+from metastore.transport.protocol.operations import Alarm
 
 SHOWN_MAX = 3  # findings in the summary
 NO_LEADER = "RAFT NO LEADER"  # the text of etcd

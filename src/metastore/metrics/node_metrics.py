@@ -15,7 +15,7 @@ from prometheus_client.process_collector import ProcessCollector
 from metastore.health.statuses import has_leader, is_on
 from metastore.health.verdict import Health, judge_node
 from metastore.metrics.descriptions import BY_NAME
-from metastore.transport.protocol.schema import Alarm
+from metastore.transport.protocol.operations import Alarm
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 # The counters in the status whose names contain one of these words count refusals.

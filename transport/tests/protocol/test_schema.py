@@ -1,28 +1,70 @@
 """Tests the encoding and the validation of operations."""
 
+import re
+from pathlib import Path
+from typing import get_args
+
 import msgpack
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from metastore.transport.protocol import validation
-from metastore.transport.protocol.auth_ops import AuthAction, as_user, auth
-from metastore.transport.protocol.schema import (
-    OPERATIONS_MAX,
+from metastore.transport.protocol.auth_ops import (
+    AuthDisable,
+    AuthEnable,
+    AuthOperation,
+    AuthStatus,
+    CredentialsGet,
+    ListRoles,
+    ListTokens,
+    ListUsers,
+    PermissionCheck,
+    RoleAdd,
+    RoleDelete,
+    RoleGet,
+    RoleGrant,
+    RoleRevoke,
+    TokenAdd,
+    TokenGet,
+    TokenHeader,
+    TokenRevoke,
+    UserAdd,
+    UserChangePassword,
+    UserDelete,
+    UserGet,
+    UserGrant,
+    UserHeader,
+    UserRevoke,
+)
+from metastore.transport.protocol.member_ops import MemberOperation
+from metastore.transport.protocol.operations import (
     Flag,
-    MalformedRequest,
+    InternalOperation,
+    LeaseExpire,
     Operation,
+    Put,
+    SessionHeader,
+    is_read_only,
+)
+from metastore.transport.protocol.results import Failure, PutOk, RangeOk, StoreOk, TxnOk
+from metastore.transport.protocol.schema import (
+    NESTING_MAX,
+    OPERATIONS_MAX,
+    MalformedRequest,
+    MalformedResults,
+    StoreOperation,
+    code_of,
     compare,
     decode_batch,
     decode_internal_or_none,
     decode_request,
+    decode_results,
     delete_range,
     encode_batch,
     encode_internal,
     encode_request,
     encode_results,
     filtered_range,
-    is_read_only,
     put,
     range_,
     txn,
@@ -35,12 +77,12 @@ REQUEST = [
     filtered_range(range_(b"a", b"b"), sort_order=2, sort_target=4, min_mod_revision=3),
     txn([compare(3, 1, b"k", b"v")], [put(b"k", b"w")], [txn([], [range_(b"k")])]),
 ]
-HEADERS = [(13, 5, 1, 1), (17, "user", 3)]
+HEADERS = [SessionHeader(5, 1, 1), UserHeader("user", 3)]
 
 
 def range_with(key: bytes) -> list[object]:
-    """A FILTERED_RANGE without its sort order and what follows."""
-    return [4, *range_(key)[1:]]
+    """A FilteredRange without its sort order and what follows."""
+    return [4, key, b"", 0, 0, 0]
 
 
 def nested(depth: int) -> Operation:
@@ -65,13 +107,20 @@ def test_an_encoded_request_decodes_to_the_same_operations() -> None:
         ([[[1], b"k", b"v", False]], "starts with its code"),
         ([[{}, b"k", b"v", False]], "starts with its code"),
         ([[99, b"k"]], "unknown operation 99"),
-        ([[1, b"k", b"v"]], "operation 1 takes 4 fields"),
-        ([[1, b"k", b"v", 0, 0, 0]], "operation 1 takes 4 fields"),
-        ([[1, "k", b"v", 0, 0]], "operation 1: str where bytes belongs"),
-        ([[1, b"k", b"v", False, 0]], "operation 1: bool where int belongs"),
-        ([[3, b"k", b"", 0, True, 0]], "operation 3: bool where int belongs"),
-        ([put(b"k", b"v"), [1, None, b"v", 0, 0]], "NoneType where bytes belongs"),
-        ([[6, 1 << 63, False]], "does not fit 64 bits"),
+        ([[1, b"k", b"v"]], "Put takes 4 fields"),
+        ([[1, b"k", b"v", 0, 0, 0]], "Put takes 4 fields"),
+        ([[1, "k", b"v", 0, 0]], "key of Put: expected bytes, got str"),
+        ([[1, b"k", b"v", False, 0]], "lease of Put: expected int, got bool"),
+        ([[3, b"k", b"", 0, True, 0]], "revision of Range: expected int, got bool"),
+        ([put(b"k", b"v"), [1, None, b"v", 0, 0]], "key of Put: expected bytes, got null"),
+        ([[6, 1 << 63, False]], "expected int <= 9223372036854775807"),
+        ([put(b"k", b"v", lease=(1 << 64) - 1)], "lease of Put: expected int <="),
+        ([range_(b"k", limit=(1 << 64) - 1)], "limit of Range: expected int <="),
+        ([Put(b"k", b"v", 0, 512)], "flags of Put"),
+        ([Put(b"k", b"v", 0, -1)], "flags of Put"),
+        ([[1, "aw==", b"v", 0, 0]], "expected bytes, got str"),
+        ([TokenHeader("ü" * 40), put(b"k", b"v")], "key of TokenHeader"),
+        ([txn([], [], [[99, b"k"]])], "unknown operation 99"),
         ([[32, 5, 1]], "unknown operation 32"),
         ([put(b"k", b"v"), [13, 1, 1, 1]], "header comes first"),
         ([[13, 1, 1, 1]], "operations after it"),
@@ -83,27 +132,99 @@ def test_an_encoded_request_decodes_to_the_same_operations() -> None:
         ([[17, "u", 1], [13, 1, 1, 1], put(b"k", b"v")], "session's header comes first"),
         ([[99, "u", 1], put(b"k", b"v")], "unknown operation 99"),
         ([7, put(b"k", b"v")], "starts with its code"),
-        ([[17, b"u", 1], put(b"k", b"v")], "bytes where str belongs"),
-        ([[17, "u", 1 << 63], put(b"k", b"v")], "does not fit 64 bits"),
-        ([[17, "u" * 1025, 1], put(b"k", b"v")], "a name of 1025 characters"),
-        ([txn([], [[17, "u", 1]])], "operation 17 cannot be part"),
-        ([txn([], [[18, 3]])], "operation 18 cannot be part"),
-        ([[*range_with(b"k"), 3, 0, 0, 0, 0, 0]], "unknown sort order"),
-        ([[*range_with(b"k"), 0, 5, 0, 0, 0, 0]], "unknown sort order"),
-        ([txn([[0, 0, b"k", b""]])], "a comparison is"),
-        ([txn([[0, 0, b"k", b"", b"v"]])], "bytes where int belongs"),
-        ([txn([[0, 3, b"k", b"", 1]])], "int where bytes belongs"),
-        ([txn([[4, 0, b"k", b"", 1]])], "unknown comparison"),
-        ([txn([[0, 5, b"k", b"", 1]])], "unknown comparison"),
-        ([txn([], [[8, 1]])], "operation 8 cannot be part"),
-        ([txn([], [txn([], [], [[1, b"k"]])])], "operation 1 takes 4 fields"),
-        ([nested(validation.NESTING_MAX + 1)], "nested more than"),
+        ([[17, b"u", 1], put(b"k", b"v")], "expected str, got bytes"),
+        ([[17, "u", 1 << 63], put(b"k", b"v")], "expected int <= 9223372036854775807"),
+        ([[17, "u" * 1025, 1], put(b"k", b"v")], "expected str of length <= 1024"),
+        ([txn([], [[17, "u", 1]])], "UserHeader cannot be part"),
+        ([txn([], [AuthStatus()])], "AuthStatus cannot be part"),
+        ([[*range_with(b"k"), 3, 0, 0, 0, 0, 0]], "sort_order of FilteredRange"),
+        ([[*range_with(b"k"), 0, 5, 0, 0, 0, 0]], "sort_target of FilteredRange"),
+        ([txn([[0, 0, b"k", b""]])], "compares of Txn: expected array of at least length 5"),
+        ([txn([[0, 0, b"k", b"", b"v"]])], "a value is compared with bytes"),
+        ([txn([[0, 3, b"k", b"", 1]])], "a value is compared with bytes"),
+        ([txn([[4, 0, b"k", b"", 1]])], "compares of Txn: invalid enum value"),
+        ([txn([[0, 5, b"k", b"", 1]])], "compares of Txn: invalid enum value"),
+        ([txn([], [[8, 1]])], "LeaseRevoke cannot be part"),
+        ([txn([], [txn([], [], [[1, b"k"]])])], "Put takes 4 fields"),
+        ([nested(NESTING_MAX)], "nested more than"),
         ([put(b"k", b"v")] * (OPERATIONS_MAX + 1), f"at most {OPERATIONS_MAX}"),
     ],
 )
 def test_an_invalid_request_is_refused_with_the_reason(content: object, sentence: str) -> None:
     with pytest.raises(MalformedRequest, match=sentence):
-        decode_request(msgpack.packb(content))
+        decode_request(encode_request(content))  # type: ignore[arg-type]
+
+
+def test_the_limits_themselves_are_allowed() -> None:
+    most = [put(b"k", b"v")] * OPERATIONS_MAX
+    for request in ([nested(NESTING_MAX - 1)], most, [TokenHeader("k" * 40), *most]):
+        assert list(decode_request(encode_request(request))) == request
+
+
+def test_nesting_beyond_the_recursion_limit_is_refused() -> None:
+    data = b"\x91" + b"\x94\x05\x90\x90\x91" * 500 + b"\x94\x05\x90\x90\x90"
+    with pytest.raises(MalformedRequest, match="nested more than"):
+        decode_request(data)
+
+
+def test_a_subclass_of_bytes_or_str_is_encoded_like_its_base() -> None:
+    key, name = type("Key", (bytes,), {})(b"k"), type("Name", (str,), {})("u")
+    encoded = encode_request([UserHeader(name, 1), put(key, b"v")])
+    assert encoded == msgpack.packb([[17, "u", 1], [1, b"k", b"v", 0, 0]])
+
+
+def subclasses(kind: type) -> set[type]:
+    return {one for child in kind.__subclasses__() for one in (child, *subclasses(child))}
+
+
+def test_every_operation_is_in_a_union_and_has_a_code_of_its_own() -> None:
+    declared = {
+        kind
+        for kind in subclasses(Operation)
+        if code_of(kind) is not None and kind.__module__.startswith("metastore.transport.protocol")
+    }
+    unions = (StoreOperation, MemberOperation, InternalOperation)
+    assert declared == {kind for union in unions for kind in get_args(union)}
+    assert len(set(map(code_of, declared))) == len(declared)
+    # With a default, an array without this field would be accepted.
+    assert [kind for kind in declared if kind.__struct_defaults__] == []
+
+
+def test_the_page_on_the_wire_format_lists_every_operation() -> None:
+    page = (Path(__file__).resolve().parents[3] / "docs/internals/wire-format.md").read_text()
+    for union in (StoreOperation, MemberOperation, InternalOperation):
+        for kind in get_args(union):
+            line = rf"^    \[{code_of(kind)}\b.*(\n {{8}}.*)?\b{kind.__name__}\b"
+            assert re.search(line, page, re.MULTILINE), kind
+
+
+def test_results_get_the_classes_that_their_operations_declare() -> None:
+    row = (b"k", b"v", 2, 2, 1, 0)
+    request = [*HEADERS, put(b"k", b""), txn([], [put(b"k", b"")], [range_(b"k")]), put(b"", b"")]
+    results = [PutOk(3, row), TxnOk(3, False, [RangeOk(3, [row], False, 1)]), Failure(3, "no")]
+    data = encode_results(results)
+    assert data == msgpack.packb([[0, 3, row], [0, 3, False, [[0, 3, [row], False, 1]]], [3, "no"]])
+    assert decode_results(request, data) == results
+    assert decode_results(request, encode_results(results[-1:])) == results[-1:]
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        [],
+        [7],
+        [[]],
+        [[0, "no"]],
+        [[3, 4]],
+        [[0, 3, True, []]],
+        [[0, 3, True, [[3, "no"]]]],
+        [[0, 3, True, [[0, 3, ["k", b"v", 2, 2, 1, 0]]]]],
+        [[3, "no"], [3, "no"]],
+    ],
+)
+def test_results_that_do_not_fit_the_request_are_refused(content: object) -> None:
+    with pytest.raises(MalformedResults):
+        decode_results([txn([], [put(b"k", b"")])], msgpack.packb(content))
 
 
 @settings(derandomize=True, deadline=None, max_examples=300)
@@ -122,18 +243,18 @@ def test_damaged_and_random_bytes_raise_only_malformed_request(
 
 def test_a_failed_encoding_does_not_affect_the_next_one() -> None:
     with pytest.raises(TypeError):
-        encode_results([(0, object())])
-    assert encode_results([(0, 1)]) == msgpack.packb([[0, 1]])
+        encode_results([StoreOk(object())])
+    assert encode_results([StoreOk(1)]) == msgpack.packb([[0, 1]])
 
 
 def test_each_option_of_an_operation_sets_its_flag() -> None:
-    put_flags = put(b"k", b"", prev_kv=True, ignore_value=True, ignore_lease=True)[4]
+    put_flags = put(b"k", b"", prev_kv=True, ignore_value=True, ignore_lease=True).flags
     assert put_flags == Flag.PREV_KV | Flag.IGNORE_VALUE | Flag.IGNORE_LEASE
-    assert put(b"k", b"", ignore_value=True)[4] == Flag.IGNORE_VALUE
-    range_flags = range_(b"k", keys_only=True, count_only=True, no_count=True)[5]
+    assert put(b"k", b"", ignore_value=True).flags == Flag.IGNORE_VALUE
+    range_flags = range_(b"k", keys_only=True, count_only=True, no_count=True).flags
     assert range_flags == Flag.KEYS_ONLY | Flag.COUNT_ONLY | Flag.NO_COUNT
-    assert range_(b"k", count_only=True)[5] == Flag.COUNT_ONLY
-    assert delete_range(b"k", prev_kv=True)[3] == Flag.PREV_KV
+    assert range_(b"k", count_only=True).flags == Flag.COUNT_ONLY
+    assert delete_range(b"k", prev_kv=True).flags == Flag.PREV_KV
 
 
 def test_a_transaction_is_read_only_if_both_branches_are() -> None:
@@ -144,12 +265,12 @@ def test_a_transaction_is_read_only_if_both_branches_are() -> None:
 
 
 def test_a_request_on_behalf_of_a_user_is_read_only_if_its_operations_are() -> None:
-    assert is_read_only([(17, "u", 1), range_(b"k")])
-    assert not is_read_only([(17, "u", 1), put(b"k", b"v")])
+    assert is_read_only([UserHeader("u", 1), range_(b"k")])
+    assert not is_read_only([UserHeader("u", 1), put(b"k", b"v")])
 
 
 def test_bytes_from_a_client_are_never_decoded_as_an_internal_entry() -> None:
-    expire = (int(validation.LEASE_EXPIRE), 5, 1)
+    expire = LeaseExpire(5, 1)
     assert decode_internal_or_none(decode_batch(encode_internal(3, [expire]))) == (3, (expire,))
     # The request of a client is always stored as bytes inside the batch.
     assert (
@@ -162,72 +283,64 @@ def test_bytes_from_a_client_are_never_decoded_as_an_internal_entry() -> None:
 
 
 SECRET = b"s" * 32
-READING: dict[AuthAction, Operation] = {
-    AuthAction.STATUS: auth(AuthAction.STATUS),
-    AuthAction.USER_GET: auth(AuthAction.USER_GET, "u"),
-    AuthAction.USER_LIST: auth(AuthAction.USER_LIST),
-    AuthAction.ROLE_GET: auth(AuthAction.ROLE_GET, "r"),
-    AuthAction.ROLE_LIST: auth(AuthAction.ROLE_LIST),
-    AuthAction.CREDENTIALS: auth(AuthAction.CREDENTIALS, "u"),
-    AuthAction.CHECK: auth(AuthAction.CHECK, 3, b"", b""),
-    AuthAction.TOKEN_LIST: auth(AuthAction.TOKEN_LIST),
-    AuthAction.TOKEN_GET: auth(AuthAction.TOKEN_GET, "k" * 40),
-}
-CHANGING: dict[AuthAction, Operation] = {
-    AuthAction.ENABLE: auth(AuthAction.ENABLE, SECRET),
-    AuthAction.DISABLE: auth(AuthAction.DISABLE),
-    AuthAction.USER_ADD: auth(AuthAction.USER_ADD, "ü" * 1024, b"h" * 1024),
-    AuthAction.USER_DELETE: auth(AuthAction.USER_DELETE, ""),
-    AuthAction.USER_CHANGE_PASSWORD: auth(AuthAction.USER_CHANGE_PASSWORD, "u", b""),
-    AuthAction.USER_GRANT: auth(AuthAction.USER_GRANT, "u", "r"),
-    AuthAction.USER_REVOKE: auth(AuthAction.USER_REVOKE, "u", "r"),
-    AuthAction.ROLE_ADD: auth(AuthAction.ROLE_ADD, "r"),
-    AuthAction.ROLE_DELETE: auth(AuthAction.ROLE_DELETE, "r"),
-    AuthAction.ROLE_GRANT: auth(AuthAction.ROLE_GRANT, "r", 2, b"\x00", b"\x00"),
-    AuthAction.ROLE_REVOKE: auth(AuthAction.ROLE_REVOKE, "r", b"", b""),
-    AuthAction.TOKEN_ADD: auth(AuthAction.TOKEN_ADD, "u", "k" * 40, ((2, b"a", b"b"),)),
-    AuthAction.TOKEN_REVOKE: auth(AuthAction.TOKEN_REVOKE, "u", 0),
-}
+READING: list[Operation] = [
+    AuthStatus(),
+    UserGet("u"),
+    ListUsers(),
+    RoleGet("r"),
+    ListRoles(),
+    CredentialsGet("u"),
+    PermissionCheck(3, b"", b""),
+    ListTokens(),
+    TokenGet("k" * 40),
+]
+CHANGING: list[Operation] = [
+    AuthEnable(SECRET),
+    AuthDisable(),
+    UserAdd("ü" * 1024, b"h" * 1024),
+    UserDelete(""),
+    UserChangePassword("u", b""),
+    UserGrant("u", "r"),
+    UserRevoke("u", "r"),
+    RoleAdd("r"),
+    RoleDelete("r"),
+    RoleGrant("r", 2, b"\x00", b"\x00"),
+    RoleRevoke("r", b"", b""),
+    TokenAdd("u", "k" * 40, ((2, b"a", b"b"),)),
+    TokenRevoke("u", 0),
+]
 
 
 def test_every_action_decodes_to_the_same_fields_and_is_classified_as_read_or_write() -> None:
-    assert set(READING) | set(CHANGING) == set(AuthAction)
-    for operation in (*READING.values(), *CHANGING.values()):
+    assert set(map(type, READING + CHANGING)) == set(get_args(AuthOperation))
+    for operation in READING + CHANGING:
         assert decode_request(encode_request([operation])) == (operation,)
-        assert is_read_only([operation]) is (operation in READING.values())
+        assert is_read_only([operation]) is (operation in READING)
 
 
-@pytest.mark.parametrize("action", AuthAction)
-def test_an_action_with_a_field_too_many_or_too_few_is_refused(action: AuthAction) -> None:
-    operation = (READING | CHANGING)[action]
-    wrong = [(*operation, b""), operation[:-1] if len(operation) > 2 else (*operation, 1)]
-    for fields in wrong:
-        with pytest.raises(MalformedRequest, match=f"action {int(action)} on users and roles"):
-            decode_request(encode_request([fields]))
+@pytest.mark.parametrize("operation", READING + CHANGING, ids=lambda one: type(one).__name__)
+def test_an_action_with_a_field_too_many_or_too_few_is_refused(operation: Operation) -> None:
+    (array,) = msgpack.unpackb(encode_request([operation]))
+    for fields in ([*array, b""], array[:-1] if len(array) > 1 else [*array, 1]):
+        with pytest.raises(MalformedRequest, match=f"{type(operation).__name__} takes"):
+            decode_request(msgpack.packb([fields]))
 
 
 @pytest.mark.parametrize(
     ("fields", "sentence"),
     [
-        ([18], "unknown action None"),
-        ([18, 0], "unknown action 0"),
-        ([18, 99], "unknown action 99"),
-        ([18, True], "unknown action True"),
-        ([18, "3"], "unknown action '3'"),
-        ([18, [3]], "unknown action"),
-        ([18, 3.0], "unknown action 3.0"),
-        ([18, 1, b"s" * 31], "length >= 32"),
-        ([18, 1, "s" * 32], "got str"),
-        ([18, 4, "u" * 1025, b""], "a name of 1025 characters"),
-        ([18, 4, "u", b"h" * 1025], "length <= 1024"),
-        ([18, 6, "u", b"h" * 1025], "length <= 1024"),
-        ([18, 7, "u", "r" * 1025], "a name of 1025 characters"),
-        ([18, 9, b"u"], "got bytes"),
-        ([18, 13, "r", 3, b"", b""], "invalid enum value"),
-        ([18, 13, "r", -1, b"", b""], "invalid enum value"),
-        ([18, 13, "r", True, b"", b""], "got bool"),
-        ([18, 18, 0, b"", b""], "invalid enum value"),
-        ([18, 18, 4, b"", b""], "invalid enum value"),
+        ([65, b"s" * 31], "expected bytes of length"),
+        ([65, "s" * 32], "expected bytes, got str"),
+        ([68, "u" * 1025, b""], "expected str of length <= 1024"),
+        ([68, "u", b"h" * 1025], "expected bytes of length"),
+        ([70, "u", b"h" * 1025], "expected bytes of length"),
+        ([71, "u", "r" * 1025], "expected str of length <= 1024"),
+        ([73, b"u"], "expected str, got bytes"),
+        ([77, "r", 3, b"", b""], "permission of RoleGrant"),
+        ([77, "r", -1, b"", b""], "permission of RoleGrant"),
+        ([77, "r", True, b"", b""], "permission of RoleGrant"),
+        ([82, 0, b"", b""], "need of PermissionCheck"),
+        ([82, 4, b"", b""], "need of PermissionCheck"),
     ],
 )
 def test_an_invalid_action_is_refused_with_the_reason(fields: object, sentence: str) -> None:
@@ -236,9 +349,13 @@ def test_an_invalid_action_is_refused_with_the_reason(fields: object, sentence: 
 
 
 def test_a_request_for_credentials_on_behalf_of_a_user_is_refused() -> None:
-    asked = READING[AuthAction.CREDENTIALS]
-    for headers in ([as_user("u", 1)], [(13, 1, 1, 1), as_user("root", 1)]):
+    asked = CredentialsGet("u")
+    for headers in (
+        [UserHeader("u", 1)],
+        [TokenHeader("k" * 40)],
+        [SessionHeader(1, 1, 1), UserHeader("root", 1)],
+    ):
         for between in ([], [put(b"k", b"v")]):
             with pytest.raises(MalformedRequest, match="cannot be read in a user's name"):
                 decode_request(encode_request([*headers, *between, asked]))
-    assert decode_request(encode_request([(13, 1, 1, 1), asked]))
+    assert decode_request(encode_request([SessionHeader(1, 1, 1), asked]))

@@ -21,7 +21,8 @@ from metastore.cli.terminal.printing import (
 from metastore.client.errors import Compacted, RequestRefused, Unavailable
 from metastore.client.results import ReplicaCheck
 from metastore.transport.addresses import address_for_client
-from metastore.transport.protocol.schema import Alarm, Code
+from metastore.transport.protocol.operations import Alarm
+from metastore.transport.protocol.results import Code
 
 RETRY_S = 0.05  # seconds to wait for a node that has not reached the revision yet
 

@@ -25,7 +25,7 @@ from metastore.transport.addresses import address_for_client
 from metastore.transport.encryption.curve_keys import new_keys
 from metastore.transport.encryption.secret import fingerprint_of
 from metastore.transport.encryption.tokens import Token, format_url
-from metastore.transport.protocol.auth_ops import ROOT, AuthAction, auth
+from metastore.transport.protocol.auth_ops import ROOT, UserAdd, UserGrant
 
 NO_SECRET = "tokens need a cluster with a secret; give its file: metastore --secret-file FILE token"
 OUTDATED = (
@@ -102,8 +102,8 @@ def _check_newest(cluster_keys: Iterable[str], statuses: Mapping[str, Mapping[st
 
 def _make_admin(client: Client, name: str) -> None:
     """Gives the role root to a user. Creates the user, without a password, if necessary."""
-    client.batch([auth(AuthAction.USER_ADD, name, b"")], return_errors=True)  # it may exist
-    client.batch([auth(AuthAction.USER_GRANT, name, ROOT)])
+    client.batch([UserAdd(name, b"")], return_errors=True)  # it may exist
+    client.batch([UserGrant(name, ROOT)])
 
 
 @token.command("list")

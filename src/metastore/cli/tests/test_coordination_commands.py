@@ -21,7 +21,8 @@ from metastore.cli.terminal import interrupts
 from metastore.client.recipes.lock import Lock
 from metastore.client.tests.fake_cluster import use_real_state
 from metastore.client.tests.scripted_watches import send_events, watches
-from metastore.transport.protocol import envelope, schema
+from metastore.transport.protocol import envelope
+from metastore.transport.protocol.operations import LeaseKeepAlive
 
 WAIT_S = 20.0
 Run = Callable[..., Result]
@@ -145,7 +146,7 @@ def test_watch_prints_json_and_reports_a_compaction(cluster: Any) -> None:
 
 
 def test_lease_keep_alive_runs_until_sigterm(cluster: Any) -> None:
-    cluster.answers[schema.Op.LEASE_KEEP_ALIVE] = [0, 1, 60]
+    cluster.answers[LeaseKeepAlive] = [0, 1, 60]
     with running(cluster, "lease", "keep-alive", "5f") as process:
         assert line_of(process) == b"5f 60"
         process.send_signal(signal.SIGTERM)

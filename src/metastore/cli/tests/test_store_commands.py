@@ -7,6 +7,18 @@ from click.testing import Result
 
 from metastore.client.tests.fake_cluster import use_real_state
 from metastore.transport.protocol import schema
+from metastore.transport.protocol.operations import (
+    Compact,
+    Flag,
+    Hash,
+    LeaseGrant,
+    LeaseKeepAlive,
+    LeaseRevoke,
+    LeaseTimeToLive,
+    ListLeases,
+    Put,
+)
+from metastore.transport.protocol.results import Code
 
 Run = Callable[..., Result]
 
@@ -38,8 +50,8 @@ def test_put_and_del_print_previous_values_and_put_accepts_a_lease(run: Run, clu
     assert run("del", "a", "--prev").stdout == "deleted 1\na\t2\n"
     assert run("put", "a", "--ignore-value").exit_code == 0
     assert run("put", "a", "1", "--ignore-lease").exit_code == 0
-    flags = [operation[4] for operation in cluster.applied if operation[0] == schema.Op.PUT]
-    assert flags[-2:] == [schema.Flag.IGNORE_VALUE, schema.Flag.IGNORE_LEASE]
+    flags = [operation.flags for operation in cluster.applied if type(operation) is Put]
+    assert flags[-2:] == [Flag.IGNORE_VALUE, Flag.IGNORE_LEASE]
 
 
 def test_txn_prints_the_executed_branch_and_its_results(run: Run, cluster: Any) -> None:
@@ -58,11 +70,11 @@ def test_txn_prints_the_executed_branch_and_its_results(run: Run, cluster: Any) 
 def test_the_lease_commands_use_hexadecimal_ids(run: Run, cluster: Any) -> None:
     cluster.answers.update(
         {
-            schema.Op.LEASE_GRANT: lambda op: [0, 1, op[1] or 0x5F, max(op[2], 2)],
-            schema.Op.LEASE_REVOKE: [0, 1],
-            schema.Op.LEASE_KEEP_ALIVE: [0, 1, 60],
-            schema.Op.LEASES: [0, 1, [0x5F, 0xFF]],
-            schema.Op.LEASE_TIME_TO_LIVE: [0, 1, 42, 60, [b"a", b"b"]],
+            LeaseGrant: lambda op: [0, 1, op.lease or 0x5F, max(op.ttl_s, 2)],
+            LeaseRevoke: [0, 1],
+            LeaseKeepAlive: [0, 1, 60],
+            ListLeases: [0, 1, [0x5F, 0xFF]],
+            LeaseTimeToLive: [0, 1, 42, 60, [b"a", b"b"]],
         }
     )
     assert run("lease", "grant", "60").stdout == "5f\n"
@@ -77,9 +89,9 @@ def test_the_lease_commands_use_hexadecimal_ids(run: Run, cluster: Any) -> None:
 def test_the_lease_commands_exit_with_1_if_the_lease_has_ended(run: Run, cluster: Any) -> None:
     cluster.answers.update(
         {
-            schema.Op.LEASE_REVOKE: [schema.Code.NOT_FOUND, schema.LEASE_NOT_FOUND],
-            schema.Op.LEASE_KEEP_ALIVE: [0, 1, 0],
-            schema.Op.LEASE_TIME_TO_LIVE: [0, 1, -1, 0, []],
+            LeaseRevoke: [Code.NOT_FOUND, schema.LEASE_NOT_FOUND],
+            LeaseKeepAlive: [0, 1, 0],
+            LeaseTimeToLive: [0, 1, -1, 0, []],
         }
     )
     for command in ("revoke", "keep-alive", "ttl"):
@@ -95,26 +107,26 @@ def test_compact_prints_the_compacted_revision(run: Run, cluster: Any) -> None:
         asked.append(operation)
         return [0, 9]
 
-    cluster.answers[schema.Op.COMPACT] = compact
+    cluster.answers[Compact] = compact
     assert run("compact", "7", "--physical").stdout == "compacted 7\n"
-    assert asked[0][1:] == (7, True)
+    assert asked[0] == Compact(7, True)
 
 
 def answer_hashes(cluster: Any, hashes: list[Any]) -> None:
     """Sets the answers to HASH, in the order of the requests. The last answer is repeated."""
-    cluster.answers[schema.Op.HASH] = lambda _: hashes.pop(0) if len(hashes) > 1 else hashes[0]
+    cluster.answers[Hash] = lambda _: hashes.pop(0) if len(hashes) > 1 else hashes[0]
 
 
 def test_check_hash_compares_every_node_at_one_revision(make_cluster: Any, run: Run) -> None:
     cluster = make_cluster(2, leader_id=1)
     endpoints = ("--endpoints", cluster[1].address)
-    behind = [schema.Code.OUT_OF_RANGE, schema.FUTURE_REVISION]
+    behind = [Code.OUT_OF_RANGE, schema.FUTURE_REVISION]
     answer_hashes(cluster, [[0, 9, 0xAB, -1, 9], behind, [0, 9, 0xAB, -1, 9]])
     found = run(*endpoints, "check", "--hash")
     assert found.exit_code == 0
     assert "all 2 nodes agree at revision 9" in found.stdout
     assert found.stdout.count("000000ab") == 2
-    assert {operations[0] for _, operations in cluster[2].requests} == {(schema.Op.HASH, 9)}
+    assert {operations[0] for _, operations in cluster[2].requests} == {Hash(9)}
 
 
 def test_check_hash_exits_with_1_if_nodes_differ_and_with_3_if_a_node_was_not_compared(
@@ -125,10 +137,10 @@ def test_check_hash_exits_with_1_if_nodes_differ_and_with_3_if_a_node_was_not_co
     answer_hashes(cluster, [[0, 9, 1, -1, 9], [0, 9, 2, -1, 9]])
     found = run(*endpoints, "check", "--hash", "--rev", "9")
     assert (found.exit_code, "the nodes differ at revision 9" in found.stderr) == (1, True)
-    answer_hashes(cluster, [[schema.Code.OUT_OF_RANGE, schema.FUTURE_REVISION]])
+    answer_hashes(cluster, [[Code.OUT_OF_RANGE, schema.FUTURE_REVISION]])
     found = run(*endpoints, "check", "--hash", "--rev", "9")
     assert (found.exit_code, "has not reached revision 9" in found.stderr) == (3, True)
-    answer_hashes(cluster, [[schema.Code.OUT_OF_RANGE, schema.COMPACTED]])
+    answer_hashes(cluster, [[Code.OUT_OF_RANGE, schema.COMPACTED]])
     assert run(*endpoints, "check", "--hash", "--rev", "9").exit_code == 1
     answer_hashes(cluster, [[0, 9, 1, -1, 9]])
     cluster[2].stop()

@@ -35,13 +35,14 @@ from metastore.transport.protocol.envelope import (
     Fetch,
     Fetched,
 )
+from metastore.transport.protocol.operations import ListAlarms
 from metastore.transport.request_client import Reply, RequestClient
 from metastore.transport.sockets import HANDSHAKE_FAILURES, use_private_id
 
 WINDOW_PIECES = 4  # pieces that were requested and have not arrived yet
 GREETING_S = 1.0  # between two HELLO frames, which check that a busy node still runs
 RETRY_S = 0.2  # until the next request to a node that is behind or busy
-QUESTION = schema.encode_request([(int(schema.Op.ALARMS),)])  # a read that every client may do
+QUESTION = schema.encode_request([ListAlarms()])  # a read that every client may do
 
 
 class BackupFacts(NamedTuple):

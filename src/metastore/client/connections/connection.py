@@ -8,7 +8,6 @@ thread-safe: connections and requests change only while the driver's lock is hel
 import math
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any
 
 from metastore.client.connections.environment import Channel
 from metastore.client.connections.watch_state import WatchState
@@ -25,13 +24,11 @@ from metastore.client.errors import (
 from metastore.client.results import BatchResult, decode_result
 from metastore.transport.addresses import address_for_client
 from metastore.transport.encryption.curve_keys import CurveClient
-from metastore.transport.protocol import auth_ops, envelope, member_ops, schema
+from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
-from metastore.transport.protocol.member_ops import MEMBER_OPERATIONS
-
-# Writes that have no additional effect if they are applied twice, so they need no session, and the
-# headers that name a user.
-_HARMLESS = frozenset((schema.Op.LEASE_KEEP_ALIVE, schema.Op.SESSION_OPEN, *auth_ops.USER_HEADERS))
+from metastore.transport.protocol.member_ops import CheckReplicas, MoveLeader, NodeOperation
+from metastore.transport.protocol.operations import ListAlarms, Operation, SessionOpen, is_read_only
+from metastore.transport.protocol.results import Failure, Result, StoreOk
 
 CONNECT_S_MAX = 2.0  # seconds for the node to answer the first HELLO
 # Seconds without a message while replies are due. Then the client sends a HELLO.
@@ -53,13 +50,14 @@ _REFUSALS: dict[str, type[InvalidRequest | RequestRefused]] = {
 }
 
 
-def _repeats_itself(operations: Sequence[schema.Operation]) -> bool:
+def _repeats_itself(operations: Sequence[Operation]) -> bool:
     """Returns whether the leader gives the same reply if the request is repeated. Among the
     requests about members, only a transfer of the leadership without a node id is different. A
     second transfer could undo the first."""
-    kind = operations[0][0]
-    is_named_move = kind == member_ops.MOVE_LEADER and bool(operations[0][1])
-    return kind in (member_ops.MEMBER_CHANGE, member_ops.CHECK_REPLICAS) or is_named_move
+    first = operations[0]
+    if isinstance(first, MoveLeader):
+        return bool(first.node_id)
+    return isinstance(first, NodeOperation)
 
 
 class PendingRequest:
@@ -101,7 +99,7 @@ class PendingRequest:
 
     def __init__(
         self,
-        operations: Sequence[schema.Operation],
+        operations: Sequence[Operation],
         level: ReadLevel,
         deadline: float,
         *,
@@ -109,13 +107,13 @@ class PendingRequest:
     ) -> None:
         self.operations = operations
         self.plain_request = self.request = schema.encode_request(operations)
-        self.is_read = schema.is_read_only(operations) or operations[0][0] == member_ops.MEMBERS
+        self.is_read = is_read_only(operations)
         # For a harmless request, it does not matter whether the cluster applied it twice, once or
         # not at all.
-        self.is_harmless = self.is_read or all(op[0] in _HARMLESS for op in operations)
+        self.is_harmless = self.is_read or all(op.is_harmless for op in operations)
         self.is_repeatable = self.is_harmless or _repeats_itself(operations)
         # The store contains the sessions, and requests about members never reach the store.
-        self.is_of_members = operations[0][0] in member_ops.MEMBER_OPERATIONS
+        self.is_of_members = isinstance(operations[0], NodeOperation)
         self.wants_session = use_sessions and not self.is_of_members and not self.is_repeatable
         self.session: object | None = None
         self.sequence = 0
@@ -130,7 +128,7 @@ class PendingRequest:
         self.is_lost = False
         self.is_done = False
         self.on_done: Callable[[], None] | None = None  # must not block or raise
-        self.results: Sequence[Any] = ()
+        self.results: Sequence[Result] = ()
         self.term = 0  # the term of the node that replied
         self.index = 0  # of the log; see envelope.Results
         self.error: MetastoreError | None = None
@@ -139,18 +137,18 @@ class PendingRequest:
 
     @property
     def opens_session(self) -> bool:
-        return bool(self.operations[0][0] == schema.Op.SESSION_OPEN)
+        return isinstance(self.operations[0], SessionOpen)
 
     @property
     def has_failure(self) -> bool:
         """True if the request ended with an error, or the cluster refused one of its operations."""
         is_complete = len(self.results) == len(self.operations)
-        return not is_complete or any(result[0] != schema.Code.OK for result in self.results)
+        return not is_complete or any(isinstance(result, Failure) for result in self.results)
 
     @property
     def uses_keys(self) -> bool:
         """Whether the call is about more than the members and the alarms."""
-        return self.operations[-1][0] not in (*MEMBER_OPERATIONS, schema.Op.ALARMS)
+        return not isinstance(self.operations[-1], NodeOperation | ListAlarms)
 
     def may_be_sent_again(self) -> bool:
         """Returns whether the client may send the request again if it was sent without a reply."""
@@ -160,12 +158,12 @@ class PendingRequest:
         """Returns whether the cluster may have applied the request."""
         return (self.is_sent or self.is_lost) and not self.is_harmless
 
-    def revision_in(self, results: Sequence[Any]) -> int:
+    def revision_in(self, results: Sequence[Result]) -> int:
         """Returns the revision of the store in these results, or 0 if the results contain none."""
         last = results[-1]
-        return 0 if self.is_of_members or last[0] != schema.Code.OK else int(last[1])
+        return last.revision if isinstance(last, StoreOk) else 0
 
-    def finish(self, results: Sequence[Any], term: int = 0, index: int = 0) -> None:
+    def finish(self, results: Sequence[Result], term: int = 0, index: int = 0) -> None:
         self.results, self.term, self.index = results, term, index
         self._end()
 
@@ -339,7 +337,7 @@ class Connection:
 
     def is_doubtful(self, now: float) -> bool:
         """Returns whether a reply is overdue, so that the client must send a HELLO. The node may be
-        stopped, or busy with one long request (HASH). Only a working node replies to the HELLO."""
+        stopped, or busy with one long request (Hash). Only a working node replies to the HELLO."""
         return self._is_reply_overdue(now, SILENCE_S_MAX) and not self._is_greeted()
 
     def is_silent(self, now: float) -> bool:
@@ -382,9 +380,9 @@ def end_call(call: PendingRequest, error: MetastoreError, reason: str) -> None:
 
 def unknown_of(call: PendingRequest, reason: str) -> OutcomeUnknown:
     """Returns the error for a call whose outcome is not known."""
-    if call.operations[0][0] not in MEMBER_OPERATIONS:
+    if not call.is_of_members:
         return unknown_write(reason)
-    if call.operations[0][0] == member_ops.CHECK_REPLICAS:
+    if isinstance(call.operations[0], CheckReplicas):
         return OutcomeUnknown(f"{reason}; the check may still run, and it is safe to repeat it")
     return OutcomeUnknown(
         f"{reason}; the members or the leader may have changed, or may change later: check the "

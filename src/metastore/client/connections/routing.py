@@ -21,7 +21,6 @@ import struct
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
-from typing import Any
 
 from metastore.client.connections.client_keys import ClientSecurity
 from metastore.client.connections.connection import (
@@ -54,6 +53,8 @@ from metastore.transport.errors import Malformed
 from metastore.transport.limits import ANSWER_FRAME_BYTES_MAX
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
+from metastore.transport.protocol.operations import SessionClose, SessionHeader, SessionOpen
+from metastore.transport.protocol.results import Code, Failure, Result
 
 # Seconds for one attempt to open a session; the waiting calls have their own limits.
 OPEN_S_MAX = 5.0
@@ -68,8 +69,9 @@ _REFUSALS = frozenset((schema.SESSION_NOT_FOUND, schema.SESSION_ANSWERED, schema
 # If opening a session fails with one of these errors, the waiting calls end with the same error.
 _FINAL = (InvalidRequest, RequestRefused, NotRaftLeader, ReplicaCorrupt)
 
-# The header [SESSION, session, sequence, answered_below], encoded as msgpack by hand. A packer for
-# each write would need more time than the rest of the write.
+# A SessionHeader, encoded as msgpack by hand. A packer for each write would need more time than the
+# rest of the write.
+_SESSION_CODE = schema.code_of(SessionHeader)
 _HEADER = struct.Struct(">BBBQBQBQ")
 _ARRAY_4, _UINT_64, _ARRAY_16 = 0x94, 0xCF, 0xDC
 _SMALL_ARRAY, _SMALL_ARRAY_MAX = 0x90, 15
@@ -85,7 +87,7 @@ INTERRUPTED = "a signal handler of the program interrupted the client"
 def add_header(request: bytes, count: int, session: int, sequence: int, below: int) -> bytes:
     """Returns the encoded request of `count` operations with a session header in front of them."""
     header = _HEADER.pack(
-        _ARRAY_4, schema.Op.SESSION, _UINT_64, session, _UINT_64, sequence, _UINT_64, below
+        _ARRAY_4, _SESSION_CODE, _UINT_64, session, _UINT_64, sequence, _UINT_64, below
     )
     operations = request[1:] if count <= _SMALL_ARRAY_MAX else request[3:]
     if count < _SMALL_ARRAY_MAX:
@@ -177,7 +179,7 @@ class Sessions:
         if self._session is not None or is_opening:
             return None
         self._next = Session(1 + self._randbelow(SESSION_ID_MAX))
-        operation = (int(schema.Op.SESSION_OPEN), self._next.session_id)
+        operation = SessionOpen(self._next.session_id)
         self._opening = PendingRequest([operation], ReadLevel.LINEARIZABLE, now + OPEN_S_MAX)
         return self._opening
 
@@ -186,21 +188,21 @@ class Sessions:
         opening = self._opening
         if opening is None or not opening.is_done or opening.error is not None:
             return
-        status = opening.results[0] if opening.results else (int(schema.Code.UNIMPLEMENTED), "")
-        if status[0] == schema.Code.OK:
+        (result,) = opening.results
+        if not isinstance(result, Failure):
             self._session, self._next, self._opening = self._next, None, None
         else:
-            opening.error = error_of(ErrorResult(int(status[0]), f"no session: {status[1]}"))
+            opening.error = error_of(ErrorResult(result.code, f"no session: {result.message}"))
 
-    def refusal_or_none(self, call: PendingRequest, results: Sequence[Any]) -> str | None:
+    def refusal_or_none(self, call: PendingRequest, results: Sequence[Result]) -> str | None:
         """Returns the message with which the session refused the whole request. Returns None if the
         session did not refuse it."""
         if call.session is None or len(results) != 1:
             return None
-        status = results[0]
-        if status[0] != schema.Code.FAILED_PRECONDITION or status[1] not in _REFUSALS:
+        (result,) = results
+        if not isinstance(result, Failure) or result.code != Code.FAILED_PRECONDITION:
             return None
-        return str(status[1])
+        return result.message if result.message in _REFUSALS else None
 
     def renumber(self, call: PendingRequest, refusal: str) -> None:
         """Prepares a refused call for a new number. The call was certainly not applied."""
@@ -214,7 +216,7 @@ class Sessions:
         self._settle()
         if self._session is None:
             return None
-        operation = (int(schema.Op.SESSION_CLOSE), self._session.session_id)
+        operation = SessionClose(self._session.session_id)
         return PendingRequest([operation], ReadLevel.LINEARIZABLE, 0.0)
 
 
@@ -372,7 +374,7 @@ class Router:
         if call is None or call.is_done:
             return None
         with suppress(Exception):  # the newer attempt then ends the call
-            results = schema.decode_results(reply.results)
+            results = schema.decode_results(call.operations, reply.results)
             if self._sessions.refusal_or_none(call, results) is None:
                 self._forget({call})
                 return call
@@ -396,7 +398,7 @@ class Router:
 
     def _finish(self, call: PendingRequest, reply: envelope.Results) -> None:
         try:
-            results = schema.decode_results(reply.results)
+            results = schema.decode_results(call.operations, reply.results)
             refusal = self._sessions.refusal_or_none(call, results)
             if (revision := call.revision_in(results)) > self.discovery.known_revision:
                 self.discovery.known_revision = revision
@@ -404,10 +406,11 @@ class Router:
             text = "the node's answer cannot be read; is it of another version?"
             call.fail(WrongVersion(text) if call.is_read else unknown_of(call, text))
             return
-        is_denied = call.is_lost and results[0][0] == schema.Code.PERMISSION_DENIED
-        if is_denied and not call.is_harmless:
+        first = results[0]
+        is_in_doubt = call.is_lost and not call.is_harmless
+        if is_in_doubt and isinstance(first, Failure) and first.code == Code.PERMISSION_DENIED:
             # The earlier attempt may have been applied before the permission was taken away.
-            call.fail(unknown_write(str(results[0][1])))
+            call.fail(unknown_write(first.message))
         elif refusal is None:
             call.finish(results, reply.term, reply.log_index)
         elif call.is_lost or refusal == schema.REPLY_TOO_LARGE:

@@ -34,7 +34,7 @@ from metastore.client.results import (
     TimeToLive,
     decode_only,
 )
-from metastore.transport.protocol.schema import Operation
+from metastore.transport.protocol.operations import Operation
 
 BATCH_OPERATIONS = 500
 MESSAGE_BYTES = 2000  # the part of a dead message that a listing contains

@@ -21,7 +21,7 @@ from metastore.client.connections.environment import ClientEnvironment
 from metastore.client.errors import OutcomeUnknown
 from metastore.client.leases.lease_state import LeaseState
 from metastore.transport.protocol.envelope import ReadLevel
-from metastore.transport.protocol.schema import Operation
+from metastore.transport.protocol.operations import Operation
 
 LOG = logging.getLogger("metastore.client")
 

@@ -46,7 +46,8 @@ from metastore.client.results import (
     decode_only,
     raise_if_refused,
 )
-from metastore.transport.protocol.schema import Code, Flag, Op, Operation
+from metastore.transport.protocol.operations import Add, Flag, Operation, SharedLeaseGrant
+from metastore.transport.protocol.results import Code
 
 LOG = logging.getLogger("metastore.client")
 RETRY_S = 0.1  # after a failed keep-alive, until the next one
@@ -186,7 +187,7 @@ class Keeper(ForkAware):
             lease.entries[entry] = None
             self.keep(lease)
             # Every request that finds no confirmed lease asks for it, so none waits for another.
-            grant = (int(Op.SHARED_LEASE_GRANT), lease.id, lease.ttl_s)
+            grant = SharedLeaseGrant(lease.id, lease.ttl_s)
             granting = [] if lease.is_granted else [grant, ops.lease_keep_alive(lease.id)]
             results = await perform([*granting, *make()])
             if granting:
@@ -420,7 +421,7 @@ def undoing(lease: LeaseState, key: bytes) -> list[Operation]:
     """Returns the operations that delete a key. If it is a claim, they also take its count back."""
     for claims, counts in list(lease.counts.items()):
         if key.startswith(claims):
-            uncount = (int(Op.ADD), counts + key.removeprefix(claims), -1, int(Flag.RESERVE))
+            uncount = Add(counts + key.removeprefix(claims), -1, Flag.RESERVE)
             return [uncount, ops.delete(key)]
     return [ops.delete(key)]
 

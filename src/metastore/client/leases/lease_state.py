@@ -19,7 +19,7 @@ from typing import Protocol
 
 from metastore.client.comparisons import Comparison, create_revision, lease_of
 from metastore.client.errors import LeaseLost
-from metastore.transport.protocol.schema import Operation
+from metastore.transport.protocol.operations import Operation
 
 KEEP_ALIVES_PER_TTL = 3
 ENDED = "it expired or was revoked"

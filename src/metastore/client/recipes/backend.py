@@ -17,7 +17,7 @@ from metastore.client.namespace import Namespace
 from metastore.client.results import BatchResult, RangeResult, TxnResult, decode_only
 from metastore.client.watch import Event, Feed
 from metastore.transport.protocol.envelope import ReadLevel
-from metastore.transport.protocol.schema import Operation
+from metastore.transport.protocol.operations import Operation
 
 
 class EventSource(Protocol):

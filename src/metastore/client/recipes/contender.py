@@ -30,6 +30,7 @@ from metastore.client.recipes.lock_queue import Label, LockQueue, QueueView
 from metastore.client.results import DeleteResult, PutResult, RangeResult, decode_only
 from metastore.client.watch import Event
 from metastore.transport.protocol import schema
+from metastore.transport.protocol.operations import Operation
 
 TTL_S = 10  # the default of all recipes
 POLL_INTERVAL_S = 3.0  # between two checks of the client's own entry during a wait
@@ -159,7 +160,7 @@ class Contender(Holder):
         process = self._keeper.environment.process()
         label = Label(self._role, self._holders_max, *process, self._wall_ms()).encode()
 
-        def make() -> list[schema.Operation]:
+        def make() -> list[Operation]:
             lease = entry.lease
             if entry.key:
                 given_up.append(entry.key)

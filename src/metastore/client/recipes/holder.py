@@ -9,19 +9,25 @@ import os
 from collections.abc import Awaitable, Callable, Generator
 from typing import Generic, TypeVar
 
+from msgspec import structs
+
 from metastore.client import ops
 from metastore.client.errors import ClientClosed, ClientMisused, LeaseLost, Unavailable
 from metastore.client.leases.lease_state import LeaseEntry, LeaseState
 from metastore.client.process_bound import ProcessBound
 from metastore.client.recipes.backend import Backend
 from metastore.client.results import BatchResult, raise_if_refused
-from metastore.transport.protocol.schema import Flag, Op, Operation
+from metastore.transport.protocol.operations import ExtendedPut, Flag, Operation, Put
 
 
 def from_reserve(operation: Operation) -> Operation:
     """Returns the put so that a full store accepts it, too."""
-    _, key, value, lease, flags, *ttl_s = operation
-    return (int(Op.EXTENDED_PUT), key, value, lease, flags | int(Flag.RESERVE), *(ttl_s or (0,)))
+    match operation:
+        case ExtendedPut():
+            return structs.replace(operation, flags=operation.flags | Flag.RESERVE)
+        case Put(key=key, value=value, lease=lease, flags=flags):
+            return ExtendedPut(key, value, lease, flags | Flag.RESERVE, ttl_s=0)
+    raise TypeError(f"a {type(operation).__name__} is no put")
 
 
 def deletion_of(entry: LeaseEntry) -> Operation:

@@ -21,7 +21,7 @@ from metastore.client.process_bound import check_process
 from metastore.client.recipes.backend import Backend
 from metastore.client.recipes.holder import Holder
 from metastore.client.results import KeepAlive, LeaseGrant, decode_only
-from metastore.transport.protocol.schema import Code
+from metastore.transport.protocol.results import Code
 
 
 class BaseLease(Holder):

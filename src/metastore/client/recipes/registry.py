@@ -31,7 +31,7 @@ from metastore.client.recipes.contender import TTL_S
 from metastore.client.recipes.holder import Holder, Opening, deletion_of, from_reserve
 from metastore.client.recipes.mirror import AsyncMirror, Mirror
 from metastore.client.results import KeyValue, RangeResult, TxnResult, decode_only
-from metastore.transport.protocol.schema import Operation
+from metastore.transport.protocol.operations import Operation
 
 RETRY_S = 1.0  # until the next attempt to announce a worker again
 

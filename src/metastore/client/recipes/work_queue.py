@@ -51,7 +51,7 @@ from metastore.client.recipes.backend import Backend, EventSource, HasBackend
 from metastore.client.recipes.contender import TTL_S
 from metastore.client.recipes.holder import Holder, deletion_of, from_reserve
 from metastore.client.results import ClaimResult, HasValue, KeyValue, PutResult, decode_only
-from metastore.transport.protocol.schema import Operation
+from metastore.transport.protocol.operations import Operation
 
 RETRY_DELAY_S_MAX = 3600  # the delay stops growing here
 REASON_CHARACTERS_MAX = 1000

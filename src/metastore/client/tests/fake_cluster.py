@@ -8,7 +8,6 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Any
 
-import msgpack
 import zmq
 
 from metastore.client.tests.fake_node import FakeNode
@@ -17,8 +16,25 @@ from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.state import State
 from metastore.transport.encryption.curve_keys import Keys
 from metastore.transport.handshakes import ZapHandler
-from metastore.transport.protocol import member_ops, schema
-from metastore.transport.protocol.member_ops import MemberInfo
+from metastore.transport.protocol import schema
+from metastore.transport.protocol.member_ops import (
+    ChangeMembers,
+    MemberInfo,
+    MembersOk,
+    MoveLeader,
+    MoveOk,
+    NodeOperation,
+)
+from metastore.transport.protocol.operations import (
+    DeleteRange,
+    Flag,
+    LeaseRevoke,
+    Put,
+    SessionClose,
+    SessionHeader,
+    SessionOpen,
+)
+from metastore.transport.protocol.results import Code, DeleteOk, Failure, PutOk, RangeOk, StoreOk
 
 
 class FakeCluster:
@@ -40,7 +56,7 @@ class FakeCluster:
         self.data: dict[bytes, tuple[Any, ...]] = {}
         self.sessions: dict[int, dict[int, bytes]] = {}  # session -> kept replies
         self.session_changes: list[Any] = []  # SESSION_OPEN and SESSION_CLOSE, in order
-        self.answers: dict[int, Any] = {}  # operation code -> result, if not implemented here
+        self.answers: dict[type, Any] = {}  # class of operation -> result, if not implemented here
         self.applied: list[Any] = []  # every operation that changed something, in order
         self.infos: list[MemberInfo] | None = None  # if None, each node is a voter
         self.lock = threading.Lock()
@@ -85,27 +101,26 @@ class FakeCluster:
                 f"tcp://n{node_id}:4",
                 500 + node_id,
                 0,
+                "",
+                "",
+                "",
             )
             for node_id, client, status in self.shown()
         ]
 
     def decode(self, request: bytes) -> Any:
         """Decodes the operations and refuses malformed requests."""
-        operations = msgpack.unpackb(request, use_list=False)
-        if operations[0][0] not in member_ops.MEMBER_OPERATIONS:
-            return schema.decode_request(request)
-        member_ops.decode_member_request(request)
-        return operations
+        return schema.decode_client_request(request)
 
     def apply(self, request: bytes) -> bytes:
         with self.lock:
             operations = self.decode(request)
-            if operations[0][0] != schema.Op.SESSION:
+            if type(operations[0]) is not SessionHeader:
                 return schema.encode_results([self._apply(operation) for operation in operations])
-            _, session, sequence, _ = operations[0]
+            session, sequence = operations[0].session, operations[0].sequence
             kept = self.sessions.get(session)
             if kept is None:
-                refusal = (int(schema.Code.FAILED_PRECONDITION), schema.SESSION_NOT_FOUND)
+                refusal = Failure(Code.FAILED_PRECONDITION, schema.SESSION_NOT_FOUND)
                 return schema.encode_results([refusal])
             if sequence not in kept:
                 results = [self._apply(operation) for operation in operations[1:]]
@@ -113,55 +128,62 @@ class FakeCluster:
             return kept[sequence]
 
     def _apply(self, operation: Any) -> Any:
-        code = operation[0]
-        if code in self.answers:
-            answer = self.answers[code]
+        kind = type(operation)
+        if kind in self.answers:
+            answer = self.answers[kind]
             return answer(operation) if callable(answer) else answer
-        if code == schema.Op.SESSION_OPEN:
+        if kind is SessionOpen:
             self.session_changes.append(operation)
-            self.sessions.setdefault(operation[1], {})
-            return [0, self.revision]
-        if code == schema.Op.SESSION_CLOSE:
+            self.sessions.setdefault(operation.session, {})
+            return StoreOk(self.revision)
+        if kind is SessionClose:
             self.session_changes.append(operation)
-            self.sessions.pop(operation[1], None)
-            return [0, self.revision]
-        if code == schema.Op.LEASE_REVOKE:  # a client revokes its leases when it is closed
-            return [0, self.revision]
-        if code == member_ops.MOVE_LEADER:
+            self.sessions.pop(operation.session, None)
+            return StoreOk(self.revision)
+        if kind is LeaseRevoke:  # a client revokes its leases when it is closed
+            return StoreOk(self.revision)
+        if kind is MoveLeader:
             self.applied.append(operation)
-            self.leader_id = operation[1] or self.leader_id % len(self.nodes) + 1
-            return [0, self.leader_id]
-        if code in member_ops.MEMBER_OPERATIONS:
-            if code == member_ops.MEMBER_CHANGE:
+            self.leader_id = operation.node_id or self.leader_id % len(self.nodes) + 1
+            return MoveOk(self.leader_id)
+        if isinstance(operation, NodeOperation):
+            if kind is ChangeMembers:
                 self.applied.append(operation)
-            return [0, self.leader_id, self.cluster_id, 3, self.members()]
+            return MembersOk(self.leader_id, self.cluster_id, 3, tuple(self.members()))
         return self._apply_to_keys(operation)
 
     def _apply_to_keys(self, operation: Any) -> Any:
-        code, key = operation[0], operation[1]
+        kind, key = type(operation), operation.key
         if not key:
-            return [schema.Code.INVALID_ARGUMENT, schema.KEY_NOT_PROVIDED]
-        if code == schema.Op.PUT:
+            return Failure(Code.INVALID_ARGUMENT, schema.KEY_NOT_PROVIDED)
+        if kind is Put:
             self.applied.append(operation)
             self.revision += 1
             old = self.data.get(key)
             created, version = (old[2], old[4] + 1) if old else (self.revision, 1)
-            self.data[key] = (key, operation[2], created, self.revision, version, operation[3])
-            return [0, self.revision, old if operation[4] & schema.Flag.PREV_KV else None]
-        found = sorted(k for k in self.data if _is_within(k, key, operation[2]))
-        if code == schema.Op.DELETE_RANGE:
+            self.data[key] = (
+                key,
+                operation.value,
+                created,
+                self.revision,
+                version,
+                operation.lease,
+            )
+            return PutOk(self.revision, old if operation.flags & Flag.PREV_KV else None)
+        found = sorted(k for k in self.data if _is_within(k, key, operation.range_end))
+        if kind is DeleteRange:
             self.applied.append(operation)
             self.revision += bool(found)
             gone = [self.data.pop(k) for k in found]
-            return [0, self.revision, len(gone), gone if operation[3] else []]
-        limit, revision, flags = operation[3], operation[4], operation[5]
+            return DeleteOk(self.revision, len(gone), gone if operation.flags else [])
+        limit, revision, flags = operation.limit, operation.revision, operation.flags
         if 0 < revision < self.revision:
-            return [schema.Code.OUT_OF_RANGE, schema.COMPACTED]
+            return Failure(Code.OUT_OF_RANGE, schema.COMPACTED)
         taken = found[:limit] if limit else found
         records = [self.data[k] for k in taken]
-        if flags & schema.Flag.KEYS_ONLY:
+        if flags & Flag.KEYS_ONLY:
             records = [(r[0], b"", *r[2:]) for r in records]
-        return [0, self.revision, records, len(taken) < len(found), len(found)]
+        return RangeOk(self.revision, records, len(taken) < len(found), len(found))
 
     def close(self) -> None:
         for node in self.nodes:

@@ -19,8 +19,9 @@ import msgpack
 import zmq
 
 from metastore.transport.addresses import address_for_client
-from metastore.transport.protocol import envelope, schema
+from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
+from metastore.transport.protocol.operations import SessionClose, SessionHeader, SessionOpen
 
 if TYPE_CHECKING:
     from metastore.client.tests.fake_cluster import FakeCluster
@@ -199,17 +200,17 @@ class FakeNode:
                 self.script.popleft()
                 self.held.append((identity, request))
             else:
-                self.forwarded.append(operations[operations[0][0] == schema.Op.SESSION :])
+                self.forwarded.append(operations[type(operations[0]) is SessionHeader :])
                 self._serve(identity, request)
             return False
-        if operations[0][0] in (schema.Op.SESSION_OPEN, schema.Op.SESSION_CLOSE):
+        if type(operations[0]) in (SessionOpen, SessionClose):
             is_leading = self.node_id == self.cluster.leader_id
             if is_leading:
                 self._serve(identity, request)
             else:
                 self._refuse(identity, request, ErrorCode.NOT_LEADER)
             return False
-        if operations[0][0] == schema.Op.SESSION:
+        if type(operations[0]) is SessionHeader:
             self.headers.append(operations[0])
             operations = operations[1:]
         self.requests.append((request.read_level, operations))

@@ -27,7 +27,8 @@ from metastore import (
 from metastore.client.connections import connection
 from metastore.client.recipes.contender import Contender
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.schema import Code
+from metastore.transport.protocol.operations import Put
+from metastore.transport.protocol.results import Code
 
 CALLS = [
     (lambda client: client.lease(0.5), "ttl_s must be a whole number of seconds, at least 1"),
@@ -129,7 +130,7 @@ def test_programming_errors_are_not_operational_errors(cluster: Any) -> None:
 def test_refusals_due_to_the_state_of_the_store_differ_from_invalid_requests(
     cluster: Any, code: Code, message: str, error: type[Exception]
 ) -> None:
-    cluster.answers[int(schema.Op.PUT)] = [int(code), message]
+    cluster.answers[Put] = [int(code), message]
     with Client(cluster.leader.address) as client, pytest.raises(error) as caught:
         client.put("a", "1")
     assert not str(caught.value).startswith(("etcdserver", "mvcc"))

@@ -19,6 +19,8 @@ from metastore import (
 from metastore.client.tests.fake_node import ARRIVES_S
 from metastore.client.tests.scripted_watches import client_of
 from metastore.transport.protocol import schema
+from metastore.transport.protocol.operations import Put
+from metastore.transport.protocol.results import Code
 
 
 def test_get_returns_the_stored_value_with_its_revisions(cluster: Any) -> None:
@@ -47,7 +49,7 @@ def test_a_batch_can_return_the_refused_operations_in_their_place(cluster: Any) 
             return_errors=True,
         )
     assert put.revision == 2  # type: ignore[union-attr]
-    assert refused == ErrorResult(schema.Code.INVALID_ARGUMENT, "key is not provided")
+    assert refused == ErrorResult(Code.INVALID_ARGUMENT, "key is not provided")
     assert [kv.value for kv in read.items] == [b"1"]  # type: ignore[union-attr]
 
 
@@ -92,7 +94,7 @@ def test_without_a_session_a_write_without_an_answer_is_unknown_and_never_repeat
         with pytest.raises(OutcomeUnknown, match="read the keys before repeating"):
             client.put("a", "1")
         client.get("a", timeout_s=5)  # a repeated write would arrive before this read
-    writes = [ops for _, ops in cluster.leader.requests if ops[0][0] == schema.Op.PUT]
+    writes = [ops for _, ops in cluster.leader.requests if type(ops[0]) is Put]
     assert (len(writes), cluster.session_changes) == (1, [])
 
 
@@ -138,7 +140,7 @@ def test_a_write_that_timed_out_before_it_was_sent_is_never_sent(make_cluster: A
             client.put("a", "1", timeout_s=0.1)
         cluster.leader_id = 1
         client.put("b", "1")
-    assert [operation[1] for operation in cluster.applied] == [b"b"]
+    assert [operation.key for operation in cluster.applied] == [b"b"]
 
 
 def test_a_local_read_is_sent_to_the_first_endpoint_and_not_to_the_leader(

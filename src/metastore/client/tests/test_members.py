@@ -18,29 +18,36 @@ from metastore.client.tests.fake_node import ARRIVES_S
 from metastore.client.tests.scripted_watches import client_of
 from metastore.transport.protocol.member_ops import (
     CHANGES_MAX,
-    CHECK_REPLICAS,
-    MEMBER_CHANGE,
-    MEMBERS,
-    MOVE_LEADER,
-    ChangeKind,
+    Announcement,
+    ChangeMembers,
+    CheckReplicas,
+    ListMembers,
     MemberInfo,
+    MemberUpdate,
+    MoveLeader,
+    Promote,
+    Remove,
 )
-from metastore.transport.protocol.schema import Code
+from metastore.transport.protocol.results import Code
 
 SOCKETS = ("tcp://h4:1", "tcp://h4:2", "tcp://h4:3", "tcp://h4:4")
 
 
 def changes_of(cluster: Any) -> list[Any]:
     """Returns (changes, is_forced) of every membership change that the cluster applied."""
-    return [operation[1:] for operation in cluster.applied if operation[0] == MEMBER_CHANGE]
+    return [
+        (operation.changes, operation.is_forced)
+        for operation in cluster.applied
+        if type(operation) is ChangeMembers
+    ]
 
 
 def test_the_member_list_comes_from_the_leader_and_marks_the_leader(make_cluster: Any) -> None:
     cluster = make_cluster(2, leader_id=2)
     leading = MemberInfo(
-        2, "voter", "member", "p", "c", "s", "n", 77, 5, "b", "http://b:1,https://b:2"
+        2, "voter", "member", "p", "c", "s", "n", 77, 5, "b", "http://b:1,https://b:2", ""
     )
-    awaited = MemberInfo(1, "learner", "awaited", "q", "d", "t", "o", 0, 0)
+    awaited = MemberInfo(1, "learner", "awaited", "q", "d", "t", "o", 0, 0, "", "", "")
     cluster.infos = [leading, awaited]
     with client_of(cluster[1]) as client:
         assert client.admin.members() == (
@@ -62,15 +69,25 @@ def test_every_member_change_is_encoded_as_the_protocol_requires(cluster: Any) -
         client.admin.member_update(4, address="h4:1")
         client.admin.member_change([m.remove(1), m.add(4, "h4:1")])
         assert after == client.admin.members()
-    assert [
-        ([list(change) for change in some], forced) for some, forced in changes_of(cluster)
-    ] == [
-        ([[ChangeKind.ADD, 4, "learner", *SOCKETS, 3, ""]], False),
-        ([[ChangeKind.PROMOTE, 4]], False),
-        ([[ChangeKind.REMOVE, 4], [ChangeKind.REMOVE, 5]], True),
-        ([[ChangeKind.UPDATE, 4, "", "", "", "", 0, ""]], False),
-        ([[ChangeKind.UPDATE, 4, *SOCKETS, None, ""]], False),
-        ([[ChangeKind.REMOVE, 1], [ChangeKind.ADD, 4, "voter", *SOCKETS, 0, ""]], False),
+    assert changes_of(cluster) == [
+        ((Announcement(4, "learner", *SOCKETS, 3, ""),), False),
+        ((Promote(4),), False),
+        (
+            (
+                Remove(4),
+                Remove(5),
+            ),
+            True,
+        ),
+        ((MemberUpdate(4, "", "", "", "", 0, ""),), False),
+        ((MemberUpdate(4, *SOCKETS, None, ""),), False),
+        (
+            (
+                Remove(1),
+                Announcement(4, "voter", *SOCKETS, 0, ""),
+            ),
+            False,
+        ),
     ]
     assert cluster.leader.headers == []  # membership changes use no session
 
@@ -96,7 +113,10 @@ def test_a_leadership_move_with_a_lost_reply_is_repeated_only_if_it_names_a_node
             OutcomeUnknown, match="disconnected before its reply; the members or the"
         ):
             client.admin.move_leader()
-    assert [op for op in cluster.applied if op[0] == MOVE_LEADER] == [(50, 1), (50, 0)]
+    assert [op for op in cluster.applied if type(op) is MoveLeader] == [
+        MoveLeader(1),
+        MoveLeader(0),
+    ]
     assert cluster[1].headers == []
 
 
@@ -111,7 +131,7 @@ def test_a_member_change_without_a_reply_has_an_unknown_outcome(cluster: Any) ->
 
 @pytest.mark.parametrize("code", [Code.NOT_FOUND, Code.FAILED_PRECONDITION])
 def test_a_refused_member_change_raises_the_message_of_the_leader(cluster: Any, code: Code) -> None:
-    cluster.answers[MEMBER_CHANGE] = [int(code), "metastore: only 1 answers"]
+    cluster.answers[ChangeMembers] = [int(code), "metastore: only 1 answers"]
     with client_of(cluster.leader) as client:
         with pytest.raises(RequestRefused, match="only 1 answers") as caught:
             client.admin.member_remove(2)
@@ -152,14 +172,14 @@ GOOD = (1, "voter", "member", "a", "b", "c", "d", 5, 0, "", "", "")
     ],
 )
 def test_a_malformed_member_list_is_refused(cluster: Any, answer: Any) -> None:
-    cluster.answers[MEMBERS] = answer
+    cluster.answers[ListMembers] = answer
     with client_of(cluster.leader) as client, pytest.raises(WrongVersion, match="cannot be read"):
         client.admin.members()
 
 
-def test_a_malformed_reply_to_move_leader_is_refused(cluster: Any) -> None:
-    cluster.answers[MOVE_LEADER] = [0, "2"]
-    with client_of(cluster.leader) as client, pytest.raises(WrongVersion, match="cannot be read"):
+def test_a_malformed_reply_to_move_leader_leaves_the_outcome_unknown(cluster: Any) -> None:
+    cluster.answers[MoveLeader] = [0, "2"]
+    with client_of(cluster.leader) as client, pytest.raises(OutcomeUnknown, match="cannot be read"):
         client.admin.move_leader()
 
 
@@ -191,7 +211,7 @@ def test_member_changes_and_checks_have_a_longer_time_limit_than_ordinary_calls(
     client_s: float, cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     limits: list[float | None] = []
-    cluster.answers[CHECK_REPLICAS] = [0, 1, 40, []]
+    cluster.answers[CheckReplicas] = [0, 1, 40, []]
     with client_of(cluster.leader, timeout_s=client_s) as client:
         perform = client._perform
 

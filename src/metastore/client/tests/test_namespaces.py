@@ -20,6 +20,7 @@ from metastore import (
     version,
 )
 from metastore.testing import SimulatedCluster
+from metastore.transport.protocol.operations import Operation
 
 # Directly before and after the namespace "shop/", and the short keys that the tests use.
 OUTSIDE = [b"a", b"b", b"shop", b"shop/", b"shop0", b"z"]
@@ -171,7 +172,7 @@ def test_a_namespace_shows_only_its_own_keys_of_a_lease(simulated: SimulatedClus
 
 
 @pytest.mark.parametrize(
-    "operation", [ops.put("", "v"), ops.delete("", "z"), ops.compact(1), ops.leases(), (99, b"k")]
+    "operation", [ops.put("", "v"), ops.delete("", "z"), ops.compact(1), ops.leases(), Operation()]
 )
 def test_a_namespace_refuses_an_operation_that_could_leave_it(
     simulated: SimulatedCluster, operation: Any

@@ -3,6 +3,7 @@
 from types import SimpleNamespace
 from typing import Any
 
+import msgpack
 import pytest
 
 from metastore import (
@@ -31,7 +32,17 @@ from metastore.client.results import (
     decode_result,
 )
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.schema import CompareResult, CompareTarget, Flag, Op
+from metastore.transport.protocol.operations import (
+    Compare,
+    CompareResult,
+    CompareTarget,
+    FilteredRange,
+    Flag,
+    Put,
+    Range,
+    SortOrder,
+    SortTarget,
+)
 
 KV = (b"a", b"1", 2, 3, 2, 0)
 
@@ -56,7 +67,7 @@ KV = (b"a", b"1", 2, 3, 2, 0)
 def test_a_python_comparison_is_encoded_as_a_transaction_condition(
     comparison: Any, wire: Any
 ) -> None:
-    assert comparison.wire == wire
+    assert comparison.wire == Compare(*wire)
     schema.decode_request(schema.encode_request([ops.txn(comparison)]))
 
 
@@ -81,21 +92,10 @@ def test_a_comparison_with_an_operand_of_the_wrong_type_is_refused(make: Any) ->
 
 def test_a_range_uses_the_filtered_operation_only_if_filter_options_are_given() -> None:
     plain = ops.range("a", "b", limit=3, revision=4, keys_only=True, no_count=True)
-    assert plain == (Op.RANGE, b"a", b"b", 3, 4, Flag.KEYS_ONLY | Flag.NO_COUNT)
-    assert ops.range("a", sort_order="descend", sort_target="mod", max_mod_revision=7) == (
-        Op.FILTERED_RANGE,
-        b"a",
-        b"",
-        0,
-        0,
-        0,
-        schema.SortOrder.DESCEND,
-        schema.SortTarget.MOD,
-        0,
-        7,
-        0,
-        0,
-    )
+    assert plain == Range(b"a", b"b", 3, 4, Flag.KEYS_ONLY | Flag.NO_COUNT)
+    assert ops.range(
+        "a", sort_order="descend", sort_target="mod", max_mod_revision=7
+    ) == FilteredRange(b"a", b"", 0, 0, 0, SortOrder.DESCEND, SortTarget.MOD, 0, 7, 0, 0)
 
 
 def test_a_put_accepts_a_lease_or_a_lease_id_and_all_flags() -> None:
@@ -104,9 +104,14 @@ def test_a_put_accepts_a_lease_or_a_lease_id_and_all_flags() -> None:
 
     flags = Flag.PREV_KV | Flag.IGNORE_VALUE | Flag.IGNORE_LEASE
     put = ops.put("a", prev_kv=True, ignore_value=True, ignore_lease=True)
-    assert put == (Op.PUT, b"a", b"", 0, flags)
+    assert put == Put(b"a", b"", 0, flags)
     assert ops.put("a", "1", lease=WithId()) == ops.put("a", "1", lease=9)
-    assert ops.put("a", "1", lease=9)[3] == 9
+    assert ops.put("a", "1", lease=9).lease == 9
+
+
+def decoded(operation: Any, array: Any) -> Any:
+    (result,) = schema.decode_results([operation], msgpack.packb([array]))
+    return decode_result(operation, result)
 
 
 @pytest.mark.parametrize(
@@ -126,14 +131,14 @@ def test_a_put_accepts_a_lease_or_a_lease_id_and_all_flags() -> None:
         ),
         (ops.leases(), [0, 3, (5,)], LeaseList(3, (5,))),
         (ops.hash(), [0, 3, 77, -1, 3], HashResult(3, 77, -1, 3)),
-        (ops.alarms(), [0, 3, (1,)], AlarmList(3, (1,))),
+        (ops.alarms(), [0, 3, (1,), ()], AlarmList(3, (1,))),
         (ops.get("a"), [3, "no"], ErrorResult(3, "no")),
     ],
 )
 def test_every_operation_result_is_decoded_to_its_type(
     operation: Any, result: Any, expected: Any
 ) -> None:
-    assert decode_result(operation, result) == expected
+    assert decoded(operation, result) == expected
     schema.decode_request(schema.encode_request([operation]))
 
 
@@ -142,7 +147,7 @@ def test_a_transactions_results_are_those_of_the_branch_taken(succeeded: bool) -
     nested = ops.txn(version("b") == 0, [ops.put("b", "")], [])
     operation = ops.txn(version("a") == 0, [nested], [ops.get("a")])
     inner = [[0, 3, True, [[0, 3, None]]]] if succeeded else [[0, 3, [KV], False, 1]]
-    result = decode_result(operation, [0, 3, succeeded, inner])
+    result = decoded(operation, [0, 3, succeeded, inner])
     expected: Any = (TxnResult(3, True, (PutResult(3, None, b"b"),)),)
     if not succeeded:
         expected = (RangeResult(3, (KeyValue(*KV),), False, 1),)

@@ -29,7 +29,7 @@ def test_a_pipeline_keeps_order_and_gives_every_future_its_own_result(cluster: A
             futures = [pipeline.put(f"{number:03}", "v") for number in range(200)]
         assert all(future.is_done() for future in futures)
         assert [future.result().revision for future in futures] == list(range(2, 202))
-    assert [operation[1] for operation in cluster.applied] == [b"%03d" % n for n in range(200)]
+    assert [operation.key for operation in cluster.applied] == [b"%03d" % n for n in range(200)]
 
 
 def test_a_pipeline_sends_requests_in_the_background(cluster: Any) -> None:

@@ -10,6 +10,7 @@ from metastore.client.connections import routing
 from metastore.client.tests.scripted_watches import client_of
 from metastore.transport import limits
 from metastore.transport.protocol import schema
+from metastore.transport.protocol.operations import AlarmChange, Flag, ListAlarms, Range
 
 
 def test_known_nodes_and_their_statuses_are_available_without_a_leader(
@@ -44,9 +45,9 @@ def test_all_pages_of_a_scan_read_one_revision_and_request_no_count(cluster: Any
     with client_of(cluster.leader) as client:
         client.batch([schema.put(b"%04d" % number, b"v") for number in range(40)])
         assert [int(item.key) for item in client.scan(b"\0", b"\0")] == list(range(40))
-        pages = [ops[0] for _, ops in cluster.leader.requests if ops[0][0] == schema.Op.RANGE]
-    assert [page[4] for page in pages] == [0, *[41] * (len(pages) - 1)]
-    assert all(page[5] & schema.Flag.NO_COUNT for page in pages)
+        pages = [ops[0] for _, ops in cluster.leader.requests if type(ops[0]) is Range]
+    assert [page.revision for page in pages] == [0, *[41] * (len(pages) - 1)]
+    assert all(page.flags & Flag.NO_COUNT for page in pages)
 
 
 def test_a_range_with_a_too_large_reply_fails_but_a_scan_reads_smaller_pages(
@@ -67,8 +68,8 @@ def test_a_range_with_a_too_large_reply_fails_but_a_scan_reads_smaller_pages(
 
 
 def test_the_steps_of_status_and_disarm_share_one_time_limit(cluster: Any) -> None:
-    cluster.answers[schema.Op.ALARMS] = [0, 3, [1]]
-    cluster.answers[schema.Op.ALARM_CHANGE] = [0, 3]
+    cluster.answers[ListAlarms] = [0, 3, [1], []]
+    cluster.answers[AlarmChange] = [0, 3]
     with client_of(cluster.leader) as client:
         client._environment.ask_statuses = ask = Mock(wraps=client._environment.ask_statuses)
         client._perform = perform = Mock(wraps=client._perform)

@@ -117,4 +117,4 @@ def test_threads_that_share_a_pipeline_keep_to_its_window(
         add.others[0].result()
         assert first.is_done()
         pipeline.finish()
-        assert [operation[1] for operation in cluster.applied] == [b"a", b"b"]
+        assert [operation.key for operation in cluster.applied] == [b"a", b"b"]

@@ -35,8 +35,7 @@ from metastore.transport.protocol.auth_ops import (
     AUTH_NOT_ENABLED,
     SECRET_BYTES,
     USER_EMPTY,
-    AuthAction,
-    auth,
+    AuthEnable,
 )
 from metastore.transport.protocol.envelope import ReadLevel
 
@@ -204,7 +203,7 @@ class Authenticator:
     async def _make_secret(self) -> bytes:
         """Creates the token secret of a cluster that started with users and roles from an etcd."""
         secret = secrets.token_bytes(SECRET_BYTES)
-        await self._link.ask_as_gateway(auth(AuthAction.ENABLE, secret))
+        await self._link.ask_as_gateway(AuthEnable(secret))
         state = (await self.known_users.ask()).state
         if not state.token_secret:
             raise ApiError(Status.UNKNOWN, NO_SECRET)

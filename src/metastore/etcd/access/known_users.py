@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from metastore.etcd.calls import UserIdentity
 from metastore.etcd.node_client import NodeClient
 from metastore.transport.encryption.tokens import token_or_none
-from metastore.transport.protocol.auth_ops import ROOT, AuthAction, auth
+from metastore.transport.protocol.auth_ops import ROOT, CredentialsGet, TokenGet
 from metastore.transport.protocol.envelope import ReadLevel
 
 USERS_MAX = 10_000
@@ -87,17 +87,16 @@ class KnownUsers:
         self._sent_count += 1
         number = self._sent_count
         try:
-            operation = auth(AuthAction.CREDENTIALS, name)
+            operation = CredentialsGet(name)
             result = await self._link.ask_as_gateway(operation, level=level)
         finally:
             del self._under_way[question]
-        _, revision, is_enabled, auth_revision, password_hash, password_revision, secret = result
-        state = AuthState(is_enabled, auth_revision, secret)
-        found = Credentials(state, revision, password_hash, password_revision)
+        state = AuthState(result.is_enabled, result.auth_revision, result.token_secret)
+        found = Credentials(state, result.revision, result.password_hash, result.password_revision)
         # The own node may be behind earlier replies of the cluster. Newer data in the cache are
         # kept.
         known_revision = 0 if self.state is None else self.state.auth_revision
-        if level == ReadLevel.LINEARIZABLE or auth_revision >= known_revision:
+        if level == ReadLevel.LINEARIZABLE or state.auth_revision >= known_revision:
             self._store(name, found, number)
         return found
 
@@ -180,15 +179,15 @@ class ClusterTokens:
         if token is None or self._is_outdated(token.cluster_keys):
             return None
         key = token.keys.public
-        question = auth(AuthAction.TOKEN_GET, key)
-        rows = (await self._link.ask_as_gateway(question, level=level))[2]
+        question = TokenGet(key)
+        rows = (await self._link.ask_as_gateway(question, level=level)).tokens
         if not rows and level != ReadLevel.LINEARIZABLE:  # the own node may lack a new token
-            rows = (await self._link.ask_as_gateway(question))[2]
+            rows = (await self._link.ask_as_gateway(question)).tokens
         if not rows:
             return None
-        ((user, _, _, roles, grants),) = rows
-        rights = frozenset((*map(tuple, grants), *({ROOT} & set(roles))))
-        identity = UserIdentity(user, found.state.auth_revision, key)
+        (stored,) = rows
+        rights = frozenset((*stored.grants, *({ROOT} & set(stored.roles))))
+        identity = UserIdentity(stored.user, found.state.auth_revision, key)
         known = KnownToken(identity, rights, found.revision, token.cluster_keys)
         self._tokens[text] = known
         if len(self._tokens) > TOKENS_MAX:

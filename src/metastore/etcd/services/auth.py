@@ -6,8 +6,7 @@ too, and always hashes the password itself.
 """
 
 import secrets
-from collections.abc import Sequence
-from typing import Any
+from typing import Any, TypeVar
 
 from metastore.etcd.access.authenticator import Authenticator
 from metastore.etcd.calls import ApiError, Caller, Status
@@ -17,15 +16,33 @@ from metastore.transport.protocol.auth_ops import (
     PERMISSION_NOT_GIVEN,
     SECRET_BYTES,
     USER_EMPTY,
-    AuthAction,
+    AuthChange,
+    AuthDisable,
+    AuthEnable,
+    AuthStatus,
+    ListRoles,
+    ListUsers,
     Need,
     Permission,
-    auth,
+    RoleAdd,
+    RoleDelete,
+    RoleGet,
+    RoleGrant,
+    RoleRevoke,
+    UserAdd,
+    UserChangePassword,
+    UserDelete,
+    UserGet,
+    UserGrant,
+    UserRevoke,
 )
+from metastore.transport.protocol.operations import Returning
+from metastore.transport.protocol.results import StoreOk
 
 # etcd stores any number as the type, but such a permission would have no effect.
 PERMISSION_UNKNOWN = "metastore: unknown type of permission"
 _PERMISSIONS = frozenset(map(int, Permission))
+_Found = TypeVar("_Found", bound=StoreOk)
 
 
 class AuthService:
@@ -39,14 +56,15 @@ class AuthService:
 
     async def auth_enable(self, request: Any, caller: Caller) -> Any:
         secret = secrets.token_bytes(SECRET_BYTES)  # used only if the cluster has no secret
-        return await self._change(rpc.AuthEnableResponse(), caller, AuthAction.ENABLE, secret)
+        return await self._change(rpc.AuthEnableResponse(), caller, AuthEnable(secret))
 
     async def auth_disable(self, request: Any, caller: Caller) -> Any:
-        return await self._change(rpc.AuthDisableResponse(), caller, AuthAction.DISABLE)
+        return await self._change(rpc.AuthDisableResponse(), caller, AuthDisable())
 
     async def auth_status(self, request: Any, caller: Caller) -> Any:
         reply = rpc.AuthStatusResponse()
-        reply.enabled, reply.authRevision = await self._read(reply, caller, AuthAction.STATUS)
+        status = await self._ask(reply, caller, AuthStatus())
+        reply.enabled, reply.authRevision = status.is_enabled, status.auth_revision
         return reply
 
     async def authenticate(self, request: Any, caller: Caller) -> Any:
@@ -67,7 +85,7 @@ class AuthService:
         if not request.options.no_password:
             hashed = await self._authenticator.passwords.hash(request.password)
         reply = rpc.AuthUserAddResponse()
-        return await self._change(reply, caller, AuthAction.USER_ADD, request.name, hashed)
+        return await self._change(reply, caller, UserAdd(request.name, hashed))
 
     async def user_change_password(self, request: Any, caller: Caller) -> Any:
         """Changes a password. A user without a password stays without one, as in etcd."""
@@ -76,42 +94,42 @@ class AuthService:
         hashed = b""
         if user.password_hash:
             hashed = await self._authenticator.passwords.hash(request.password)
-        reply, action = rpc.AuthUserChangePasswordResponse(), AuthAction.USER_CHANGE_PASSWORD
-        return await self._change(reply, caller, action, request.name, hashed)
+        reply = rpc.AuthUserChangePasswordResponse()
+        return await self._change(reply, caller, UserChangePassword(request.name, hashed))
 
     async def user_delete(self, request: Any, caller: Caller) -> Any:
         reply = rpc.AuthUserDeleteResponse()
-        return await self._change(reply, caller, AuthAction.USER_DELETE, request.name)
+        return await self._change(reply, caller, UserDelete(request.name))
 
     async def user_grant_role(self, request: Any, caller: Caller) -> Any:
-        reply, action = rpc.AuthUserGrantRoleResponse(), AuthAction.USER_GRANT
-        return await self._change(reply, caller, action, request.user, request.role)
+        reply = rpc.AuthUserGrantRoleResponse()
+        return await self._change(reply, caller, UserGrant(request.user, request.role))
 
     async def user_revoke_role(self, request: Any, caller: Caller) -> Any:
-        reply, action = rpc.AuthUserRevokeRoleResponse(), AuthAction.USER_REVOKE
-        return await self._change(reply, caller, action, request.name, request.role)
+        reply = rpc.AuthUserRevokeRoleResponse()
+        return await self._change(reply, caller, UserRevoke(request.name, request.role))
 
     async def user_get(self, request: Any, caller: Caller) -> Any:
         reply = rpc.AuthUserGetResponse()
-        (roles,) = await self._read(reply, caller, AuthAction.USER_GET, request.name)
-        reply.roles.extend(roles)
+        found = await self._ask(reply, caller, UserGet(request.name))
+        reply.roles.extend(found.names)
         return reply
 
     async def user_list(self, request: Any, caller: Caller) -> Any:
         reply = rpc.AuthUserListResponse()
-        (users,) = await self._read(reply, caller, AuthAction.USER_LIST)
-        reply.users.extend(users)
+        found = await self._ask(reply, caller, ListUsers())
+        reply.users.extend(found.names)
         return reply
 
     # Roles
 
     async def role_add(self, request: Any, caller: Caller) -> Any:
         reply = rpc.AuthRoleAddResponse()
-        return await self._change(reply, caller, AuthAction.ROLE_ADD, request.name)
+        return await self._change(reply, caller, RoleAdd(request.name))
 
     async def role_delete(self, request: Any, caller: Caller) -> Any:
         reply = rpc.AuthRoleDeleteResponse()
-        return await self._change(reply, caller, AuthAction.ROLE_DELETE, request.role)
+        return await self._change(reply, caller, RoleDelete(request.role))
 
     async def role_grant_permission(self, request: Any, caller: Caller) -> Any:
         granted = request.perm
@@ -119,38 +137,35 @@ class AuthService:
             await self._link.check(caller, Need.ADMIN)
             text = PERMISSION_UNKNOWN if request.HasField("perm") else PERMISSION_NOT_GIVEN
             raise ApiError(Status.INVALID_ARGUMENT, text)
-        arguments = (request.name, granted.permType, granted.key, granted.range_end)
+        grant = RoleGrant(request.name, granted.permType, granted.key, granted.range_end)
         reply = rpc.AuthRoleGrantPermissionResponse()
-        return await self._change(reply, caller, AuthAction.ROLE_GRANT, *arguments)
+        return await self._change(reply, caller, grant)
 
     async def role_revoke_permission(self, request: Any, caller: Caller) -> Any:
         reply = rpc.AuthRoleRevokePermissionResponse()
-        arguments = (request.role, request.key, request.range_end)
-        return await self._change(reply, caller, AuthAction.ROLE_REVOKE, *arguments)
+        revoke = RoleRevoke(request.role, request.key, request.range_end)
+        return await self._change(reply, caller, revoke)
 
     async def role_get(self, request: Any, caller: Caller) -> Any:
         reply = rpc.AuthRoleGetResponse()
-        (permissions,) = await self._read(reply, caller, AuthAction.ROLE_GET, request.role)
-        for kind, key, range_end in permissions:
+        found = await self._ask(reply, caller, RoleGet(request.role))
+        for kind, key, range_end in found.grants:
             reply.perm.add(permType=kind, key=key, range_end=range_end)
         return reply
 
     async def role_list(self, request: Any, caller: Caller) -> Any:
         reply = rpc.AuthRoleListResponse()
-        (roles,) = await self._read(reply, caller, AuthAction.ROLE_LIST)
-        reply.roles.extend(roles)
+        found = await self._ask(reply, caller, ListRoles())
+        reply.roles.extend(found.names)
         return reply
 
-    async def _change(self, reply: Any, caller: Caller, action: AuthAction, *arguments: Any) -> Any:
+    async def _change(self, reply: Any, caller: Caller, change: AuthChange) -> Any:
         """Performs the change, and returns `reply` with its header."""
-        result = await self._link.ask(caller, auth(action, *arguments))
-        self._link.fill_header(reply.header, result[1])
+        await self._ask(reply, caller, change)
         return reply
 
-    async def _read(
-        self, reply: Any, caller: Caller, action: AuthAction, *arguments: str
-    ) -> Sequence[Any]:
-        """Fills the header of `reply`, and returns the fields of the result after the revision."""
-        _, revision, *found = await self._link.ask(caller, auth(action, *arguments))
-        self._link.fill_header(reply.header, revision)
-        return found
+    async def _ask(self, reply: Any, caller: Caller, operation: Returning[_Found]) -> _Found:
+        """Fills the header of `reply`, and returns the result."""
+        result = await self._link.ask(caller, operation)
+        self._link.fill_header(reply.header, result.revision)
+        return result

@@ -10,7 +10,7 @@ that a client gets the same error as from etcd's `strict-reconfig-check`.
 
 import random
 from collections.abc import Collection, Sequence
-from typing import Any, NamedTuple
+from typing import Any
 
 from metastore.base.etcd_options import LEARNERS_MAX
 from metastore.client import members
@@ -20,20 +20,22 @@ from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import rpc
 from metastore.transport.addresses import HttpUrl, parse_url, peer_url
 from metastore.transport.errors import BadAddress
-from metastore.transport.protocol import member_ops
 from metastore.transport.protocol.auth_ops import Need
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.member_ops import (
     NO_SUCH_MEMBER,
     TEXT_CHARACTERS_MAX,
     WOULD_LOSE_QUORUM,
-    Change,
-    ChangeKind,
+    Announcement,
+    ChangeMembers,
+    ListMembers,
+    MemberChange,
     MemberInfo,
+    MembersOk,
     MemberState,
+    MemberUpdate,
     Role,
 )
-from metastore.transport.protocol.schema import Operation
 
 PEER_URLS_EXIST = "etcdserver: Peer URLs already exists"
 MEMBER_EXISTS = "etcdserver: member ID already exist"
@@ -161,11 +163,6 @@ def _not_enough_started() -> ApiError:
     return ApiError(Status.UNKNOWN, NOT_ENOUGH_STARTED)
 
 
-class _Reply(NamedTuple):
-    leader_id: int
-    members: Sequence[MemberInfo]
-
-
 class ClusterService:
     """Implements `etcdserverpb.Cluster`."""
 
@@ -177,7 +174,7 @@ class ClusterService:
         """Lists the members. The caller needs no permission. If the request is not linearizable,
         the list is that of the gateway's own node."""
         level = ReadLevel.LINEARIZABLE if request.linearizable else ReadLevel.LOCAL
-        reply = await self._ask(member_ops.members(), level)
+        reply = await self._ask(ListMembers(), level)
         return rpc.MemberListResponse(header=self._link.header(), members=_messages(reply.members))
 
     async def member_add(self, request: Any, caller: Caller) -> Any:
@@ -195,7 +192,7 @@ class ClusterService:
         place = PeerHostPort(urls[0].host, urls[0].port)
         role = Role.LEARNER if request.isLearner else Role.VOTER
         node_id = random.SystemRandom().randint(NODE_ID_MIN, NODE_ID_MAX)
-        change = (int(ChangeKind.ADD), node_id, role.value, *place.addresses, 0, _listed(request))
+        change = Announcement(node_id, role, *place.addresses, 0, _listed(request))
         new_members = await self._change(change, peer=place.address("peer"))
         return rpc.MemberAddResponse(
             header=self._link.header(),
@@ -223,7 +220,7 @@ class ClusterService:
         place, moved = PeerHostPort(urls[0].host, urls[0].port), ("", "", "")
         if has_distances((updated.peer, updated.client, updated.status, updated.snapshot)):
             moved = place.addresses[1:]
-        change = (int(ChangeKind.UPDATE), updated.node_id, peer, *moved, None, _listed(request))
+        change = MemberUpdate(updated.node_id, peer, *moved, None, _listed(request))
         new_members = await self._change(change, peer=peer)
         return rpc.MemberUpdateResponse(header=self._link.header(), members=_messages(new_members))
 
@@ -234,21 +231,20 @@ class ClusterService:
         new_members = await self._change(members.promote(learner.node_id), is_promotion=True)
         return rpc.MemberPromoteResponse(header=self._link.header(), members=_messages(new_members))
 
-    async def _members_for_admin(self, caller: Caller) -> _Reply:
+    async def _members_for_admin(self, caller: Caller) -> MembersOk:
         await self._link.check(caller, Need.ADMIN)
-        return await self._ask(member_ops.members())
+        return await self._ask(ListMembers())
 
     async def _ask(
         self,
-        operation: Operation,
+        operation: ListMembers | ChangeMembers,
         level: ReadLevel = ReadLevel.LINEARIZABLE,
         timeout_s: float | None = None,
-    ) -> _Reply:
-        result = await self._link.ask_as_gateway(operation, level=level, timeout_s=timeout_s)
-        return _Reply(result[1], [MemberInfo(*fields) for fields in result[4]])
+    ) -> MembersOk:
+        return await self._link.ask_as_gateway(operation, level=level, timeout_s=timeout_s)
 
     async def _change(
-        self, change: Change, *, peer: str = "", is_promotion: bool = False
+        self, change: MemberChange, *, peer: str = "", is_promotion: bool = False
     ) -> Sequence[MemberInfo]:
         operation = members.change_of([change], force=False)
         try:
@@ -257,7 +253,7 @@ class ClusterService:
             raise _to_etcd_error(error, peer=peer, is_promotion=is_promotion) from None
         return reply.members
 
-    async def _alive(self, reply: _Reply) -> Sequence[int]:
+    async def _alive(self, reply: MembersOk) -> Sequence[int]:
         """Returns the nodes from which the leader has recently received messages. Only the leader
         receives messages from all nodes."""
         places = {member.node_id: member.status for member in reply.members}

@@ -32,15 +32,9 @@ from metastore.etcd.failures import ResultTooLarge, WatchCompacted, translated
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import election, lock
 from metastore.etcd.services.watch.messages import key_value
-from metastore.transport.protocol import validation
 from metastore.transport.protocol.envelope import WatchEvent, WatchFlag
-from metastore.transport.protocol.schema import (
-    COMPACTED,
-    KEY_NOT_PROVIDED,
-    Operation,
-    delete_range,
-    put,
-)
+from metastore.transport.protocol.operations import LeaseGrant, Operation
+from metastore.transport.protocol.schema import COMPACTED, KEY_NOT_PROVIDED, delete_range, put
 
 LEASE_TTL_S = 60  # of the lease for a caller that has none; this lease is not kept alive
 
@@ -209,8 +203,8 @@ class Waiters:
         earlier, the place is removed. Raises ApiError, and LeaseLost if the key or the lease is
         gone."""
         if not lease:
-            granted = await self._link.ask(caller, (validation.LEASE_GRANT, 0, LEASE_TTL_S))
-            lease = int(granted[2])
+            granted = await self._link.ask(caller, LeaseGrant(0, LEASE_TTL_S))
+            lease = granted.lease
         place = QueuePosition(LockQueue(LinkBackend(self._link, caller), name), lease)
         calls = self._calls.setdefault(place.key, _Calls())
         calls.count += 1
@@ -311,7 +305,7 @@ class LockService:
             raise ApiError(Status.UNKNOWN, KEY_NOT_PROVIDED)
         with _etcd_errors():
             result = await self._link.ask(caller, delete_range(request.key))
-        return lock.UnlockResponse(header=self._link.header(result[1]))
+        return lock.UnlockResponse(header=self._link.header(result.revision))
 
 
 class ElectionService:

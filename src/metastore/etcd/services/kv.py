@@ -26,16 +26,16 @@ from metastore.etcd.services.translation import (
     to_range,
     to_txn,
 )
-from metastore.etcd.shared_requests import Outcome
-from metastore.transport.protocol import validation
 from metastore.transport.protocol.envelope import ReadLevel
-from metastore.transport.protocol.schema import (
+from metastore.transport.protocol.operations import (
+    Compact,
+    FilteredRange,
     Flag,
-    Operation,
+    Range,
     SortOrder,
     SortTarget,
-    is_read_only,
 )
+from metastore.transport.protocol.results import PutOk, RangeOk
 
 # Keys in the first message of a stream; small, so that the reader can start early.
 STREAM_KEYS_FIRST = 100
@@ -46,9 +46,6 @@ ALONE_S = 1.0
 # The texts of etcd 3.7, without the prefix of its other errors.
 NO_SORTED_STREAM = "RangeStream does not support custom sort orders"
 NO_FILTERED_STREAM = "RangeStream does not support revision filters"
-
-_RANGE = validation.RANGE
-_COUNT_ONLY = int(Flag.COUNT_ONLY)
 
 
 class KvService:
@@ -63,17 +60,21 @@ class KvService:
         level = ReadLevel.LOCAL if request.serializable else ReadLevel.LINEARIZABLE
         ask = partial(self._link.ask, caller, level=level)
         reply = rpc.RangeResponse()
-        if operation[0] == _RANGE and operation[2] and not operation[5] & _COUNT_ONLY:
+        if (
+            type(operation) is Range
+            and operation.range_end
+            and not operation.flags & Flag.COUNT_ONLY
+        ):
             result = await ranges.collect(ask, operation, partial(fill_range, reply), reply.Clear)
         else:
             try:
                 result = await ask(operation)
             except ResultTooLarge:
-                if operation[0] == _RANGE:
+                if not isinstance(operation, FilteredRange):
                     raise
                 result = await ranges.collect_sorted(ask, operation)
             fill_range(reply, result)
-        self._link.fill_header(reply.header, result[1])
+        self._link.fill_header(reply.header, result.revision)
         return reply
 
     async def range_stream(self, request: Any, caller: Caller) -> AsyncIterator[Any]:
@@ -82,37 +83,40 @@ class KvService:
         operation = _to_stream(request)
         level = ReadLevel.LOCAL if request.serializable else ReadLevel.LINEARIZABLE
         ask = partial(self._link.ask, caller, level=level)
-        if operation[5] & _COUNT_ONLY:
+        if operation.flags & Flag.COUNT_ONLY:
             held = await ask(operation)
         else:
             parts = ranges.pages(ask, operation, STREAM_KEYS_FIRST)
             held = await anext(parts)
             async for part in parts:
                 reply = rpc.RangeStreamResponse()
-                fill_range(reply.range_response, (0, 0, held[2], False, 0))
+                fill_range(reply.range_response, RangeOk(0, held.rows, more=False, count=0))
                 yield reply
                 held = part
         last = rpc.RangeStreamResponse()
         fill_range(last.range_response, held)
-        self._link.fill_header(last.range_response.header, held[1])
+        self._link.fill_header(last.range_response.header, held.revision)
         yield last
 
     def start_range(self, request: Any, caller: Caller, call: DirectCall) -> bool:
         """Starts the read of one key."""
         operation = to_range(request)
-        is_single = operation[0] == _RANGE and not operation[2]
-        if not is_single or len(operation[1]) > SHARED_BYTES_MAX or clock.now() < self._alone_until:
+        is_single = type(operation) is Range and not operation.range_end
+        if (
+            not is_single
+            or len(operation.key) > SHARED_BYTES_MAX
+            or clock.now() < self._alone_until
+        ):
             return False
 
-        def take(outcome: Outcome) -> None:
+        def take(outcome: RangeOk | Exception) -> None:
             if isinstance(outcome, Exception):
                 call.answer(outcome)
                 return
-            found = outcome[2]
-            if found and len(found[0][1]) > SHARED_BYTES_MAX:
+            if outcome.rows and len(outcome.rows[0][ranges.VALUE]) > SHARED_BYTES_MAX:
                 self._alone_until = clock.now() + ALONE_S
             reply = rpc.RangeResponse()
-            self._link.fill_header(reply.header, outcome[1])
+            self._link.fill_header(reply.header, outcome.revision)
             fill_range(reply, outcome)
             call.answer(reply)
 
@@ -122,15 +126,15 @@ class KvService:
     def start_put(self, request: Any, caller: Caller, call: DirectCall) -> bool:
         """Starts a small put that returns no previous value."""
         operation = to_put(request)
-        if operation[4] or len(operation[1]) + len(operation[2]) > SHARED_BYTES_MAX:
+        if operation.flags or len(operation.key) + len(operation.value) > SHARED_BYTES_MAX:
             return False
 
-        def take(outcome: Outcome) -> None:
+        def take(outcome: PutOk | Exception) -> None:
             if isinstance(outcome, Exception):
                 call.answer(outcome)
                 return
             reply = rpc.PutResponse()
-            self._link.fill_header(reply.header, outcome[1])
+            self._link.fill_header(reply.header, outcome.revision)
             call.answer(reply)
 
         return self._link.ask_shared(caller, operation, take, call.has_ended, writes=True)
@@ -138,46 +142,46 @@ class KvService:
     async def put(self, request: Any, caller: Caller) -> Any:
         result = await self._link.ask(caller, to_put(request))
         reply = rpc.PutResponse()
-        self._link.fill_header(reply.header, result[1])
+        self._link.fill_header(reply.header, result.revision)
         fill_put(reply, result)
         return reply
 
     async def delete_range(self, request: Any, caller: Caller) -> Any:
         result = await self._link.ask(caller, to_delete_range(request))
         reply = rpc.DeleteRangeResponse()
-        self._link.fill_header(reply.header, result[1])
+        self._link.fill_header(reply.header, result.revision)
         fill_delete_range(reply, result)
         return reply
 
     async def txn(self, request: Any, caller: Caller) -> Any:
         operation = to_txn(request)
         level = ReadLevel.LINEARIZABLE
-        if not is_read_only((operation,)):
+        if not operation.is_read:
             check_size(request)
         elif is_serializable(request):
             level = ReadLevel.LOCAL
         result = await self._link.ask(caller, operation, level=level)
         reply = rpc.TxnResponse()
-        self._link.fill_header(reply.header, result[1])
-        fill_txn(reply, result, operation)
+        self._link.fill_header(reply.header, result.revision)
+        fill_txn(reply, result)
         return reply
 
     async def compact(self, request: Any, caller: Caller) -> Any:
-        result = await self._link.ask(
-            caller, (validation.COMPACT, request.revision, request.physical)
-        )
-        return rpc.CompactionResponse(header=self._link.header(result[1]))
+        result = await self._link.ask(caller, Compact(request.revision, request.physical))
+        return rpc.CompactionResponse(header=self._link.header(result.revision))
 
 
-def _to_stream(request: Any) -> Operation:
+def _to_stream(request: Any) -> Range:
     """Returns a plain range. Raises ApiError if the whole result must be sorted or filtered."""
     operation = to_range(request)
-    if operation[0] == _RANGE:
+    if not isinstance(operation, FilteredRange):
         return operation
-    order, target, *bounds = operation[6:]
+    order, target = operation.sort_order, operation.sort_target
     # A sort target without an order is ignored here, as in etcd.
     if order != SortOrder.NONE and (order, target) != (SortOrder.ASCEND, SortTarget.KEY):
         raise ApiError(Status.UNIMPLEMENTED, NO_SORTED_STREAM)
-    if any(bounds):
+    if operation.has_bounds:
         raise ApiError(Status.UNIMPLEMENTED, NO_FILTERED_STREAM)
-    return (_RANGE, *operation[1:6])
+    return Range(
+        operation.key, operation.range_end, operation.limit, operation.revision, operation.flags
+    )

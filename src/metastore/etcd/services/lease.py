@@ -7,20 +7,30 @@ thousand requests, so the keep-alives of all streams share requests (shared_requ
 import asyncio
 import secrets
 from collections.abc import AsyncIterator
-from typing import Any
+from typing import Any, TypeAlias
 
-from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.calls import ApiError, Caller
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import rpc
-from metastore.etcd.shared_requests import Outcome, SharedRequests
+from metastore.etcd.shared_requests import SharedRequests
 from metastore.transport.encryption.tokens import token_or_none
-from metastore.transport.protocol import validation
-from metastore.transport.protocol.schema import LEASE_EXISTS, Operation, Result
+from metastore.transport.protocol.operations import (
+    LeaseGrant,
+    LeaseKeepAlive,
+    LeaseRevoke,
+    LeaseTimeToLive,
+    ListLeases,
+    Operation,
+)
+from metastore.transport.protocol.results import GrantOk, KeepAliveOk, Ok
+from metastore.transport.protocol.schema import LEASE_EXISTS
 
 UNANSWERED_MAX = 1024  # keep-alives of one stream; the stream reads no more until some are answered
 RENEWALS_TOGETHER_MAX = 1000  # in one request
 # As large as etcd's, so JSON must store them as text.
 CHOSEN_MIN, CHOSEN_MAX = 1 << 53, (1 << 63) - 1
+
+Outcome: TypeAlias = KeepAliveOk | Exception
 
 
 class LeaseService:
@@ -37,28 +47,28 @@ class LeaseService:
         not be guessable, because every client that has it can keep the lease alive."""
         result = await self._grant(request.ID, request.TTL, caller)
         return rpc.LeaseGrantResponse(
-            header=self._link.header(result[1]), ID=result[2], TTL=result[3]
+            header=self._link.header(result.revision), ID=result.lease, TTL=result.ttl_s
         )
 
-    async def _grant(self, lease: int, ttl_s: int, caller: Caller) -> Result:
+    async def _grant(self, lease: int, ttl_s: int, caller: Caller) -> GrantOk:
         if lease:
-            return await self._link.ask(caller, (validation.LEASE_GRANT, lease, ttl_s))
+            return await self._link.ask(caller, LeaseGrant(lease, ttl_s))
         while True:
             chosen = CHOSEN_MIN + secrets.randbelow(CHOSEN_MAX - CHOSEN_MIN)
             try:
-                return await self._link.ask(caller, (validation.LEASE_GRANT, chosen, ttl_s))
+                return await self._link.ask(caller, LeaseGrant(chosen, ttl_s))
             except ApiError as error:
                 if error.message != LEASE_EXISTS:
                     raise
 
-    async def _renew_alone(self, caller: Caller, renewal: Operation) -> Result:
+    async def _renew_alone(self, caller: Caller, renewal: Operation) -> Ok:
         """Names the user only if the lease has an owner, because the login may have expired."""
         (result,) = await self._link.ask_together([renewal])
-        return result if result[0] == Status.OK else await self._link.ask(caller, renewal)
+        return result if isinstance(result, Ok) else await self._link.ask(caller, renewal)
 
     async def lease_revoke(self, request: Any, caller: Caller) -> Any:
-        result = await self._link.ask(caller, (validation.LEASE_REVOKE, request.ID))
-        return rpc.LeaseRevokeResponse(header=self._link.header(result[1]))
+        result = await self._link.ask(caller, LeaseRevoke(request.ID))
+        return rpc.LeaseRevokeResponse(header=self._link.header(result.revision))
 
     async def lease_keep_alive(
         self, requests: AsyncIterator[Any], caller: Caller
@@ -71,8 +81,8 @@ class LeaseService:
             async for lease, outcome in renewing.outcomes():
                 if isinstance(outcome, Exception):
                     raise outcome
-                reply = rpc.LeaseKeepAliveResponse(ID=lease, TTL=outcome[2])
-                self._link.fill_header(reply.header, outcome[1])
+                reply = rpc.LeaseKeepAliveResponse(ID=lease, TTL=outcome.ttl_s)
+                self._link.fill_header(reply.header, outcome.revision)
                 yield reply
         finally:
             reading.cancel()
@@ -82,18 +92,21 @@ class LeaseService:
         """Returns the remaining time of a lease. An unknown lease is not an error: its TTL is -1,
         and its granted TTL is 0."""
         lease = request.ID
-        result = await self._link.ask(caller, (validation.LEASE_TIME_TO_LIVE, lease, request.keys))
-        _, revision, ttl_s, granted_s, keys = result
+        result = await self._link.ask(caller, LeaseTimeToLive(lease, request.keys))
         return rpc.LeaseTimeToLiveResponse(
-            header=self._link.header(revision), ID=lease, TTL=ttl_s, grantedTTL=granted_s, keys=keys
+            header=self._link.header(result.revision),
+            ID=lease,
+            TTL=result.ttl_s,
+            grantedTTL=result.granted_ttl_s,
+            keys=result.keys,
         )
 
     async def lease_leases(self, request: Any, caller: Caller) -> Any:
-        result = await self._link.ask(caller, (validation.LEASES,))
+        result = await self._link.ask(caller, ListLeases())
         reply = rpc.LeaseLeasesResponse()
-        self._link.fill_header(reply.header, result[1])
+        self._link.fill_header(reply.header, result.revision)
         add = reply.leases.add
-        for lease in result[2]:
+        for lease in result.leases:
             add().ID = lease
         return reply
 
@@ -131,7 +144,7 @@ class _Renewing:
             if not future.done():
                 future.set_result(outcome)
 
-        caller, renewal = self._caller, (validation.LEASE_KEEP_ALIVE, lease)
+        caller, renewal = self._caller, LeaseKeepAlive(lease)
         if not self._has_cluster_token:
             self._renewals.add(renewal, caller, take, future.done)
         elif not self._link.ask_shared(caller, renewal, take, future.done, writes=True):

@@ -15,10 +15,17 @@ from metastore.etcd.failures import NO_LEADER
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.services.snapshot import SnapshotFiles
-from metastore.transport.protocol import member_ops
 from metastore.transport.protocol.auth_ops import PERMISSION_DENIED, USER_EMPTY, Need
 from metastore.transport.protocol.envelope import ReadLevel
-from metastore.transport.protocol.schema import Alarm, Op
+from metastore.transport.protocol.member_ops import MoveLeader
+from metastore.transport.protocol.operations import (
+    Alarm,
+    AlarmChange,
+    Hash,
+    ListAlarms,
+    Unquarantine,
+)
+from metastore.transport.protocol.results import HashOk
 
 NOT_LEADER = "etcdserver: not leader"
 BAD_TRANSFEREE = "etcdserver: bad leader transferee"
@@ -79,12 +86,12 @@ class MaintenanceService:
             cluster_alarms = [code for code in active if alarm in (rpc.AlarmType_NONE, code)]
             replicas = quarantined if alarm in (rpc.AlarmType_NONE, Alarm.CORRUPT) else []
         elif action == rpc.AlarmRequest.DEACTIVATE and (member, alarm) in _corrupt(quarantined):
-            revision = (await self._link.ask(caller, (int(Op.UNQUARANTINE), member)))[1]
+            revision = (await self._link.ask(caller, Unquarantine(member))).revision
             replicas = [member]
         elif alarm in _ALARMS and action in _SWITCHES:
             is_on = action == rpc.AlarmRequest.ACTIVATE
-            change = (int(Op.ALARM_CHANGE), alarm, is_on)
-            revision = (await self._link.ask(caller, change))[1]
+            change = AlarmChange(Alarm(alarm), is_on)
+            revision = (await self._link.ask(caller, change)).revision
             cluster_alarms = [alarm] if is_on or alarm in active else []
         member = member or self._link.leader_id or self._link.node_id
         alarms = [(member, code) for code in cluster_alarms] + _corrupt(replicas)
@@ -101,19 +108,21 @@ class MaintenanceService:
     async def hash(self, request: Any, caller: Caller) -> Any:
         """Returns the hash of the current data of this node."""
         await self._check_admin(caller)
-        _, revision, value, *_ = await self._hash(0)
-        return rpc.HashResponse(header=self._link.header(revision), hash=value & _32_BITS)
+        result = await self._hash(0)
+        return rpc.HashResponse(
+            header=self._link.header(result.revision), hash=result.hash & _32_BITS
+        )
 
     async def hash_kv(self, request: Any, caller: Caller) -> Any:
         """Returns a hash that is equal on all members with the same revision and the same
         compaction."""
         await self._check_admin(caller)
-        _, revision, value, compacted, hashed = await self._hash(request.revision)
+        result = await self._hash(request.revision)
         return rpc.HashKVResponse(
-            header=self._link.header(revision),
-            hash=value & _32_BITS,
-            compact_revision=compacted,
-            hash_revision=hashed,
+            header=self._link.header(result.revision),
+            hash=result.hash & _32_BITS,
+            compact_revision=result.compact_revision,
+            hash_revision=result.hash_revision,
         )
 
     async def snapshot(self, request: Any, caller: Caller) -> AsyncIterator[Any]:
@@ -135,8 +144,7 @@ class MaintenanceService:
         if request.targetID not in status["configuration"]["voters"]:
             raise ApiError(Status.FAILED_PRECONDITION, BAD_TRANSFEREE)
         if request.targetID != status["leader_id"]:
-            move = (member_ops.MOVE_LEADER, request.targetID)
-            await self._link.ask_as_gateway(move)
+            await self._link.ask_as_gateway(MoveLeader(request.targetID))
         return rpc.MoveLeaderResponse(header=self._link.header(status["store"]["revision"]))
 
     async def downgrade(self, request: Any, caller: Caller) -> Any:
@@ -158,12 +166,13 @@ class MaintenanceService:
 
     async def _alarms(self, caller: Caller) -> tuple[int, list[int], list[int]]:
         """Returns (revision, alarms of the cluster, quarantined members)."""
-        _, revision, alarms, replicas = await self._link.ask(caller, (int(Op.ALARMS),))
-        return revision, list(alarms), sorted({node_id for node_id, _ in replicas})
+        result = await self._link.ask(caller, ListAlarms())
+        members = sorted({node_id for node_id, _ in result.quarantined})
+        return result.revision, list(result.alarms), members
 
-    async def _hash(self, revision: int) -> tuple[int, ...]:
+    async def _hash(self, revision: int) -> HashOk:
         await self._link.current_status()  # the revision may be that of the last write
-        return tuple(await self._link.ask_own_node((int(Op.HASH), revision)))
+        return await self._link.ask_own_node(Hash(revision))
 
     async def _check_admin(self, caller: Caller) -> None:
         """Raises ApiError if the caller is not an administrator.

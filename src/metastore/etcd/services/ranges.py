@@ -8,12 +8,18 @@ in pages and sorted here.
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from operator import itemgetter
-from typing import Any
+from typing import Final
 
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.failures import ResultTooLarge
-from metastore.transport.protocol import validation
-from metastore.transport.protocol.schema import Flag, Operation, Result, SortOrder, SortTarget
+from metastore.transport.protocol.operations import (
+    FilteredRange,
+    Flag,
+    Range,
+    SortOrder,
+    SortTarget,
+)
+from metastore.transport.protocol.results import RangeOk, Row
 
 PAGE_KEYS_FIRST = 1000
 PAGE_KEYS_MAX = 4000
@@ -21,67 +27,69 @@ PAGE_BYTES = 1 << 20  # the target; the size of the next keys is estimated from 
 KV_OVERHEAD_BYTES = 32
 ATTEMPTS_MAX = 3  # if compactions pass the revision that is being read
 
-Ask = Callable[[Operation], Awaitable[Result]]
-KeyValue = Sequence[Any]
+Ask = Callable[[Range], Awaitable[RangeOk]]
 
-_KEY, _VALUE, _CREATE, _MOD, _VERSION = range(5)
+# The positions in a row
+KEY: Final = 0
+VALUE: Final = 1
+CREATE: Final = 2
+MOD: Final = 3
+VERSION: Final = 4
 _FIELD = {
-    SortTarget.KEY: _KEY,
-    SortTarget.VERSION: _VERSION,
-    SortTarget.CREATE: _CREATE,
-    SortTarget.MOD: _MOD,
-    SortTarget.VALUE: _VALUE,
+    SortTarget.KEY: KEY,
+    SortTarget.VERSION: VERSION,
+    SortTarget.CREATE: CREATE,
+    SortTarget.MOD: MOD,
+    SortTarget.VALUE: VALUE,
 }
 _UNLIMITED = 1 << 62
-_NO_COUNT, _KEYS_ONLY = int(Flag.NO_COUNT), int(Flag.KEYS_ONLY)
 
 
 async def pages(
-    ask: Ask, operation: Operation, first_keys: int = PAGE_KEYS_FIRST
-) -> AsyncGenerator[Result, None]:
-    """Yields the result of a RANGE in parts, at least one. Every part has the revision and the
+    ask: Ask, operation: Range, first_keys: int = PAGE_KEYS_FIRST
+) -> AsyncGenerator[RangeOk, None]:
+    """Yields the result of a Range in parts, at least one. Every part has the revision and the
     count of the whole range. `more` is only valid in the last part. Raises ApiError with
     OUT_OF_RANGE if the revision is compacted in the meantime."""
-    _, key, range_end, limit, revision, flags = operation
-    left = limit if limit > 0 else _UNLIMITED
+    key, revision, flags = operation.key, operation.revision, operation.flags
+    left = operation.limit if operation.limit > 0 else _UNLIMITED
     page_limit = min(left, first_keys)
     answered_revision = count = 0
     while True:
         try:
-            part = await ask((validation.RANGE, key, range_end, page_limit, revision, flags))
+            part = await ask(Range(key, operation.range_end, page_limit, revision, flags))
         except ResultTooLarge:
             if page_limit == 1:
                 raise
             page_limit = max(1, page_limit // 8)
             continue
-        _, newest, found, more, found_count = part
         if not answered_revision:
-            answered_revision, count = newest, found_count
-            flags |= _NO_COUNT  # counting would read the whole range for every page
-            revision = revision if revision > 0 else newest
-        left -= len(found)
-        yield (0, answered_revision, found, more, count)
-        if not more or not left:
+            answered_revision, count = part.revision, part.count
+            flags |= Flag.NO_COUNT  # counting would read the whole range for every page
+            revision = revision if revision > 0 else part.revision
+        left -= len(part.rows)
+        yield RangeOk(answered_revision, part.rows, part.more, count)
+        if not part.more or not left:
             return
-        key = found[-1][0] + b"\0"  # the smallest key after the last one
-        page_limit = min(left, _next_keys(found, page_limit))
+        key = part.rows[-1][KEY] + b"\0"  # the smallest key after the last one
+        page_limit = min(left, _next_keys(part.rows, page_limit))
 
 
-def _next_keys(found: Sequence[KeyValue], page_limit: int) -> int:
+def _next_keys(found: Sequence[Row], page_limit: int) -> int:
     """Returns the number of keys for the next page. The number grows slowly and shrinks at once,
     because large values may follow small ones."""
-    size_bytes = sum([len(kv[0]) + len(kv[1]) + KV_OVERHEAD_BYTES for kv in found])
+    size_bytes = sum([len(kv[KEY]) + len(kv[VALUE]) + KV_OVERHEAD_BYTES for kv in found])
     return max(1, min(PAGE_BYTES * len(found) // size_bytes, page_limit * 2, PAGE_KEYS_MAX))
 
 
 async def collect(
-    ask: Ask, operation: Operation, take: Callable[[Result], None], restart: Callable[[], None]
-) -> Result:
-    """Passes a RANGE to `take` in parts, and returns the last part.
+    ask: Ask, operation: Range, take: Callable[[RangeOk], None], restart: Callable[[], None]
+) -> RangeOk:
+    """Passes a Range to `take` in parts, and returns the last part.
 
     If the revision is compacted in the meantime, the read starts again, unless the caller requested
     this revision. `restart` must then drop all earlier parts."""
-    attempts_left = 1 if operation[4] > 0 else ATTEMPTS_MAX
+    attempts_left = 1 if operation.revision > 0 else ATTEMPTS_MAX
     while True:
         try:
             async for part in pages(ask, operation):
@@ -94,47 +102,45 @@ async def collect(
             restart()
 
 
-async def collect_sorted(ask: Ask, operation: Operation) -> Result:
-    """Reads a FILTERED_RANGE whose result does not fit into one message of the node. Returns the
+async def collect_sorted(ask: Ask, operation: FilteredRange) -> RangeOk:
+    """Reads a range whose result does not fit into one message of the node. Returns the
     same result as the node would.
 
     As in etcd, a sort target without an order sorts only the keys that a plain range would read.
     These are one more than the limit, which shows whether there are more keys."""
-    key, range_end, limit, revision, flags, order, target, *bounds = operation[1:]
-    reads_all = limit <= 0 or order != SortOrder.NONE or any(bounds)
-    strips = flags & _KEYS_ONLY and target == SortTarget.VALUE  # the values are needed for sorting
-    plain = (
-        validation.RANGE,
-        key,
-        range_end,
-        0 if reads_all else limit + 1,
-        revision,
-        flags & ~_KEYS_ONLY if strips else flags,
+    limit, flags = operation.limit, operation.flags
+    # The values are needed for sorting.
+    strips = flags & Flag.KEYS_ONLY and operation.sort_target == SortTarget.VALUE
+    plain = Range(
+        operation.key,
+        operation.range_end,
+        limit=0 if limit <= 0 or operation.reads_whole_range else limit + 1,
+        revision=operation.revision,
+        flags=flags & ~Flag.KEYS_ONLY if strips else flags,
     )
-    found: list[KeyValue] = []
-    last = await collect(ask, plain, lambda part: found.extend(part[2]), found.clear)
-    _, answered_revision, _, _, count = last
-    kvs = _arrange(found, order, target, bounds)
+    found: list[Row] = []
+    last = await collect(ask, plain, lambda part: found.extend(part.rows), found.clear)
+    kvs = _arrange(found, operation)
     more = 0 < limit < len(kvs)
     if more:
         del kvs[limit:]
     if strips:
-        kvs = [(kv[0], b"", *kv[2:]) for kv in kvs]
-    return (0, answered_revision, kvs, more, count)
+        kvs = [(kv[KEY], b"", *kv[CREATE:]) for kv in kvs]
+    return RangeOk(last.revision, kvs, more, last.count)
 
 
-def _arrange(
-    found: list[KeyValue], order: int, target: int, bounds: Sequence[int]
-) -> list[KeyValue]:
+def _arrange(found: list[Row], operation: FilteredRange) -> list[Row]:
     """Filters and sorts the keys. A bound of 0 means that there is no bound."""
-    mod_min, mod_max, create_min, create_max = bounds
+    mod_min, mod_max = operation.min_mod_revision, operation.max_mod_revision
+    create_min, create_max = operation.min_create_revision, operation.max_create_revision
     kvs = [
         kv
         for kv in found
-        if (not mod_min or kv[_MOD] >= mod_min)
-        and (not mod_max or kv[_MOD] <= mod_max)
-        and (not create_min or kv[_CREATE] >= create_min)
-        and (not create_max or kv[_CREATE] <= create_max)
+        if (not mod_min or kv[MOD] >= mod_min)
+        and (not mod_max or kv[MOD] <= mod_max)
+        and (not create_min or kv[CREATE] >= create_min)
+        and (not create_max or kv[CREATE] <= create_max)
     ]
-    kvs.sort(key=itemgetter(_FIELD[SortTarget(target)]), reverse=order == SortOrder.DESCEND)
+    is_descending = operation.sort_order == SortOrder.DESCEND
+    kvs.sort(key=itemgetter(_FIELD[operation.sort_target]), reverse=is_descending)
     return kvs

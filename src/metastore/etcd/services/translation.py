@@ -10,6 +10,19 @@ from typing import Any
 
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.failures import TOO_LARGE
+from metastore.transport.protocol.operations import (
+    Compare,
+    CompareResult,
+    CompareTarget,
+    DeleteRange,
+    Put,
+    Range,
+    SortOrder,
+    SortTarget,
+    Txn,
+    TxnStep,
+)
+from metastore.transport.protocol.results import DeleteOk, PutOk, RangeOk, Row, TxnOk
 from metastore.transport.protocol.schema import (
     INVALID_SORT_OPTION,
     KEY_NOT_FOUND,
@@ -18,15 +31,12 @@ from metastore.transport.protocol.schema import (
     TOO_MANY_OPERATIONS,
     TXN_OPERATIONS_MAX,
     VALUE_PROVIDED,
-    CompareResult,
-    CompareTarget,
-    Operation,
-    Result,
-    SortOrder,
-    SortTarget,
     compare,
+    delete_range,
+    filtered_range,
+    put,
+    range_,
 )
-from metastore.transport.protocol.validation import DELETE_RANGE, FILTERED_RANGE, PUT, RANGE, TXN
 
 # etcd limits the size that a request has in its log. There it has an envelope of 18 bytes, or up to
 # three bytes less, because one of the ids in the envelope can be shorter.
@@ -34,8 +44,6 @@ MESSAGE_BYTES_MAX = 1536 * 1024 - 18
 SMALL_BYTES = 64  # more than a put or a delete needs besides its key and value
 
 _ORDER_MAX, _TARGET_MAX = max(SortOrder), max(SortTarget)
-_VALUE = int(CompareTarget.VALUE)
-_EQUAL = int(CompareResult.EQUAL)
 _RESULT_MAX, _COMPARED_MAX = max(CompareResult), max(CompareTarget)
 _OPERANDS = ("version", "create_revision", "mod_revision", "value", "lease")  # by target
 _NO_VERSION = -1  # no key ever has this version
@@ -55,38 +63,50 @@ def check_size(request: Any) -> None:
 # Requests
 
 
-def to_put(request: Any) -> Operation:
+def to_put(request: Any) -> Put:
     key, value, lease = request.key, request.value, request.lease
-    flags = request.prev_kv | request.ignore_value << 1 | request.ignore_lease << 2
+    ignore_value, ignore_lease = request.ignore_value, request.ignore_lease
     if not key:
         raise _refusal(KEY_NOT_PROVIDED)
-    if flags > 1:
-        if flags & 2 and value:
-            raise _refusal(VALUE_PROVIDED)
-        if flags & 4 and lease:
-            raise _refusal(LEASE_PROVIDED)
+    if ignore_value and value:
+        raise _refusal(VALUE_PROVIDED)
+    if ignore_lease and lease:
+        raise _refusal(LEASE_PROVIDED)
     # Computing the exact size costs as much as encoding the request. So this is done only if it
     # matters.
     if len(key) + len(value) > MESSAGE_BYTES_MAX - SMALL_BYTES:
         check_size(request)
-    return (PUT, key, value, lease, flags)
+    return put(
+        key,
+        value,
+        lease=lease,
+        prev_kv=request.prev_kv,
+        ignore_value=ignore_value,
+        ignore_lease=ignore_lease,
+    )
 
 
-def to_delete_range(request: Any) -> Operation:
+def to_delete_range(request: Any) -> DeleteRange:
     key, range_end = request.key, request.range_end
     if not key:
         raise _refusal(KEY_NOT_PROVIDED)
     if len(key) + len(range_end) > MESSAGE_BYTES_MAX - SMALL_BYTES:
         check_size(request)
-    return (DELETE_RANGE, key, range_end, int(request.prev_kv))
+    return delete_range(key, range_end, prev_kv=request.prev_kv)
 
 
-def to_range(request: Any) -> Operation:
+def to_range(request: Any) -> Range:
     key = request.key
     if not key:
         raise _refusal(KEY_NOT_PROVIDED)
-    flags = request.keys_only << 3 | request.count_only << 4
-    plain = (RANGE, key, request.range_end, request.limit, request.revision, flags)
+    plain = range_(
+        key,
+        request.range_end,
+        limit=request.limit,
+        revision=request.revision,
+        keys_only=request.keys_only,
+        count_only=request.count_only,
+    )
     if not (
         request.sort_order
         or request.sort_target
@@ -99,24 +119,25 @@ def to_range(request: Any) -> Operation:
     order, target = request.sort_order, request.sort_target
     if not 0 <= order <= _ORDER_MAX or not 0 <= target <= _TARGET_MAX:
         raise _refusal(INVALID_SORT_OPTION)
-    bounds = (
-        request.min_mod_revision,
-        request.max_mod_revision,
-        request.min_create_revision,
-        request.max_create_revision,
+    return filtered_range(
+        plain,
+        sort_order=order,
+        sort_target=target,
+        min_mod_revision=request.min_mod_revision,
+        max_mod_revision=request.max_mod_revision,
+        min_create_revision=request.min_create_revision,
+        max_create_revision=request.max_create_revision,
     )
-    return (FILTERED_RANGE, *plain[1:], order, target, *bounds)
 
 
-def to_txn(request: Any, operations_max: int = TXN_OPERATIONS_MAX) -> Operation:
+def to_txn(request: Any, operations_max: int = TXN_OPERATIONS_MAX) -> Txn:
     """Converts a transaction. As in etcd, the length of its longest list is subtracted from the
     limit for nested transactions."""
     compares, success, failure = request.compare, request.success, request.failure
     left = operations_max - max(len(compares), len(success), len(failure))
     if left < 0:
         raise _refusal(TOO_MANY_OPERATIONS)
-    return (
-        TXN,
+    return Txn(
         tuple(map(_to_compare, compares)),
         tuple([_to_part(part, left) for part in success]),
         tuple([_to_part(part, left) for part in failure]),
@@ -130,7 +151,7 @@ def is_serializable(request: Any) -> bool:
     return bool(parts) and all(part.request_range.serializable for part in parts)
 
 
-def _to_part(part: Any, operations_max: int) -> Operation:
+def _to_part(part: Any, operations_max: int) -> TxnStep:
     kind = part.WhichOneof("request")
     if kind == "request_put":
         return to_put(part.request_put)
@@ -143,7 +164,7 @@ def _to_part(part: Any, operations_max: int) -> Operation:
     raise _refusal(KEY_NOT_FOUND)  # etcd's text for an empty operation
 
 
-def _to_compare(comparison: Any) -> Operation:
+def _to_compare(comparison: Any) -> Compare:
     key = comparison.key
     if not key:
         raise _refusal(KEY_NOT_PROVIDED)
@@ -151,19 +172,19 @@ def _to_compare(comparison: Any) -> Operation:
     if not 0 <= result <= _RESULT_MAX or not 0 <= target <= _COMPARED_MAX:
         return _undefined_comparison(result, target, key, range_end)
     # If the union contains a field that does not fit the target, this is 0 or b"", as in etcd.
-    return (result, target, key, range_end, getattr(comparison, _OPERANDS[target]))
+    return Compare(result, target, key, range_end, getattr(comparison, _OPERANDS[target]))
 
 
-def _undefined_comparison(result: int, target: int, key: bytes, range_end: bytes) -> Operation:
+def _undefined_comparison(result: int, target: int, key: bytes, range_end: bytes) -> Compare:
     """Converts a comparison whose result or target is an undefined number. In etcd, an unknown
     comparison is always true, and an unknown target is equal to any value."""
     version = CompareTarget.VERSION
     if 0 <= target <= _COMPARED_MAX:
-        if target == _VALUE:  # the value of a missing key is never compared
+        if target == CompareTarget.VALUE:  # the value of a missing key is never compared
             return compare(version, CompareResult.GREATER, key, 0, range_end)
         holds = True
     else:
-        holds = result == _EQUAL or not 0 <= result <= _RESULT_MAX
+        holds = result == CompareResult.EQUAL or not 0 <= result <= _RESULT_MAX
     always = CompareResult.NOT_EQUAL if holds else CompareResult.EQUAL
     return compare(version, always, key, _NO_VERSION, range_end)
 
@@ -171,54 +192,53 @@ def _undefined_comparison(result: int, target: int, key: bytes, range_end: bytes
 # Results
 
 
-def fill_kv(m: Any, kv: Result) -> None:
+def fill_kv(m: Any, kv: Row) -> None:
     """Fills `m`, which is a mvccpb.KeyValue."""
     m.key, m.value, m.create_revision, m.mod_revision, m.version, m.lease = kv
 
 
-def fill_put(reply: Any, result: Result) -> None:
-    if result[2] is not None:
-        fill_kv(reply.prev_kv, result[2])
+def fill_put(reply: Any, result: PutOk) -> None:
+    if result.previous is not None:
+        fill_kv(reply.prev_kv, result.previous)
 
 
-def fill_delete_range(reply: Any, result: Result) -> None:
-    reply.deleted = result[2]
-    _add_kvs(reply.prev_kvs, result[3])
+def fill_delete_range(reply: Any, result: DeleteOk) -> None:
+    reply.deleted = result.deleted
+    _add_kvs(reply.prev_kvs, result.previous)
 
 
-def fill_range(reply: Any, result: Result) -> None:
+def fill_range(reply: Any, result: RangeOk) -> None:
     """Adds the keys to those that the response already has."""
-    _add_kvs(reply.kvs, result[2])
-    reply.more, reply.count = result[3], result[4]
+    _add_kvs(reply.kvs, result.rows)
+    reply.more, reply.count = result.more, result.count
 
 
-def fill_txn(reply: Any, result: Result, operation: Operation) -> None:
+def fill_txn(reply: Any, result: TxnOk) -> None:
     """Fills the response of a transaction. The headers of nested responses contain only a revision.
     The headers of nested transactions are empty."""
-    _, _, succeeded, results = result
-    reply.succeeded = succeeded
+    reply.succeeded = result.succeeded
     responses = reply.responses
-    for part, answer in zip(operation[2] if succeeded else operation[3], results, strict=True):
+    for step in result.results:
         response = responses.add()
-        kind = part[0]
-        if kind == PUT:
-            nested = response.response_put
-            fill_put(nested, answer)
-        elif kind == DELETE_RANGE:
-            nested = response.response_delete_range
-            fill_delete_range(nested, answer)
-        elif kind == TXN:
-            nested = response.response_txn
-            nested.header.SetInParent()
-            fill_txn(nested, answer, part)
-            continue
-        else:
-            nested = response.response_range
-            fill_range(nested, answer)
-        nested.header.revision = answer[1]
+        match step:
+            case PutOk():
+                nested = response.response_put
+                fill_put(nested, step)
+            case DeleteOk():
+                nested = response.response_delete_range
+                fill_delete_range(nested, step)
+            case RangeOk():
+                nested = response.response_range
+                fill_range(nested, step)
+            case TxnOk():
+                nested = response.response_txn
+                nested.header.SetInParent()
+                fill_txn(nested, step)
+                continue
+        nested.header.revision = step.revision
 
 
-def _add_kvs(kvs: Any, found: Iterable[Result]) -> None:
+def _add_kvs(kvs: Any, found: Iterable[Row]) -> None:
     add = kvs.add
     for kv in found:
         m = add()

@@ -17,7 +17,8 @@ from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.services.watch.subscription import BufferedBytes, Subscription, WatchSpec
 from metastore.etcd.tests.scripted_link import READ, linked
 from metastore.node.services import watch_service
-from metastore.transport.protocol import envelope, member_ops, schema
+from metastore.transport.protocol import envelope, schema
+from metastore.transport.protocol.member_ops import ListMembers
 
 
 class Follower:
@@ -171,10 +172,10 @@ async def test_the_node_client_stores_the_newest_revision_of_its_replies() -> No
     async with linked(3, leader_id=3, node_id=3) as (_, link):
         caller = Caller()
         reported = await link.ask(caller, schema.put(b"k", b"v"))
-        assert link.revision == reported[1]
+        assert link.revision == reported.revision
         # This result has the leader id in place of a revision.
-        await link.ask(caller, (member_ops.MEMBERS,))
-        assert link.revision == reported[1]
+        await link.ask(caller, ListMembers())
+        assert link.revision == reported.revision
 
 
 async def test_a_watch_on_a_replacement_cluster_starts_at_the_revision_of_that_cluster(

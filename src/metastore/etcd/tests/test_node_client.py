@@ -15,7 +15,8 @@ from metastore.etcd.node_client import NodeClient
 from metastore.etcd.tests.scripted_link import CALLER, PLAY_S, PUT, READ, linked
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel
-from metastore.transport.protocol.schema import Op
+from metastore.transport.protocol.operations import LeaseKeepAlive
+from metastore.transport.protocol.results import PutOk, StoreOk
 
 
 @pytest.mark.parametrize(
@@ -145,7 +146,7 @@ async def test_the_id_of_the_own_node_is_kept_while_it_is_unreachable() -> None:
 
 async def test_writes_are_sent_to_the_leader_and_local_reads_to_the_own_node() -> None:
     async with linked(2, node_id=2) as (cluster, link):
-        assert (await link.ask(CALLER, PUT))[:2] == (0, 2)
+        assert await link.ask(CALLER, PUT) == PutOk(2, None)
         await link.ask(CALLER, READ)
         await link.ask(CALLER, READ, level=ReadLevel.LOCAL)
         assert [operations for _, operations in cluster[1].requests] == [(PUT,), (READ,)]
@@ -182,7 +183,7 @@ async def test_a_delete_of_a_range_has_no_short_time_limit_while_there_is_a_lead
 async def test_a_local_read_is_sent_to_another_node_if_the_own_replica_is_quarantined() -> None:
     async with linked(2, leader_id=2) as (cluster, link):
         cluster[1].default_act = "corrupt"
-        assert (await link.ask(CALLER, READ, level=ReadLevel.LOCAL))[0] == 0
+        assert isinstance(await link.ask(CALLER, READ, level=ReadLevel.LOCAL), StoreOk)
         assert [len(node.requests) for node in cluster.nodes] == [1, 1]
 
 
@@ -218,7 +219,7 @@ async def test_a_too_large_request_is_refused_without_being_sent(
         failures.TOO_LARGE,
     )
     largest = schema.REQUEST_BYTES_MAX - 100
-    assert (await link.ask(CALLER, schema.put(b"k", bytes(largest))))[0] == 0
+    assert isinstance(await link.ask(CALLER, schema.put(b"k", bytes(largest))), StoreOk)
     assert len(cluster[1].requests) == 1
 
 
@@ -228,7 +229,7 @@ async def test_a_refused_request_with_several_operations_raises_one_error(
     refusal = schema.encode_results([(3, "no request")])
     cluster.apply = lambda request: refusal  # type: ignore[method-assign]
     with pytest.raises(ApiError) as caught:
-        await link.ask_together([(Op.LEASE_KEEP_ALIVE, 1), (Op.LEASE_KEEP_ALIVE, 2)])
+        await link.ask_together([LeaseKeepAlive(1), LeaseKeepAlive(2)])
     assert (caught.value.code, caught.value.message) == (3, "no request")
 
 

@@ -3,7 +3,6 @@
 import asyncio
 from typing import Any
 
-import msgpack
 import pytest
 
 from metastore.client.tests.aio_running import eventually
@@ -13,8 +12,10 @@ from metastore.etcd.calls import ApiError, Caller, UserIdentity
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.tests.scripted_link import CALLER, PUT, READ, linked
 from metastore.transport.protocol import auth_ops, schema
+from metastore.transport.protocol.auth_ops import PermissionCheck, UserHeader
 from metastore.transport.protocol.envelope import ReadLevel
-from metastore.transport.protocol.schema import Code, Op
+from metastore.transport.protocol.operations import ListLeases, Put, Range
+from metastore.transport.protocol.results import Code, Failure, StoreOk
 
 
 class FakeAccess:
@@ -44,18 +45,15 @@ def stale(cluster: FakeCluster, auth_revision: int) -> None:
     """Makes the nodes refuse requests with a different auth revision."""
     apply = cluster.apply
 
-    def decode(request: bytes) -> Any:
-        return msgpack.unpackb(request, use_list=False)
-
     def apply_checked(request: bytes) -> bytes:
-        operations = decode(request)
-        names = [operation for operation in operations if operation[0] == auth_ops.AS]
-        if names and names[0][2] != auth_revision:
-            refusal = (int(Code.INVALID_ARGUMENT), auth_ops.AUTH_OLD_REVISION)
+        operations = cluster.decode(request)
+        names = [operation for operation in operations if type(operation) is UserHeader]
+        if names and names[0].auth_revision != auth_revision:
+            refusal = Failure(Code.INVALID_ARGUMENT, auth_ops.AUTH_OLD_REVISION)
             return schema.encode_results([refusal])
         return apply(schema.encode_request([op for op in operations if op not in names]))
 
-    cluster.decode, cluster.apply = decode, apply_checked  # type: ignore[method-assign]
+    cluster.apply = apply_checked  # type: ignore[method-assign]
 
 
 async def test_a_request_contains_its_user_and_is_repeated_after_a_change_of_users(
@@ -64,10 +62,10 @@ async def test_a_request_contains_its_user_and_is_repeated_after_a_change_of_use
     stale(cluster, 4)
     access = FakeAccess(UserIdentity("ann", 3), UserIdentity("ann", 4))
     link.access = access
-    assert (await link.ask(CALLER, READ))[0] == 0
+    assert isinstance(await link.ask(CALLER, READ), StoreOk)
     assert access.callers == [CALLER, CALLER]
     headers = [operations[0] for _, operations in cluster[1].requests]
-    assert headers == [(auth_ops.AS, "ann", 3), (auth_ops.AS, "ann", 4)]
+    assert headers == [UserHeader("ann", 3), UserHeader("ann", 4)]
 
 
 async def test_small_operations_of_one_user_share_a_request(
@@ -80,9 +78,9 @@ async def test_small_operations_of_one_user_share_a_request(
         assert link.ask_shared(CALLER, operation, outcomes.append, bool)
     assert link.ask_shared(CALLER, PUT, outcomes.append, bool, writes=True)
     await eventually(lambda: len(outcomes) == 3)
-    assert [outcome[0] for outcome in outcomes] == [0, 0, 0]
-    asked = [[operation[0] for operation in operations] for _, operations in cluster[1].requests]
-    assert sorted(asked) == [[Op.AS, Op.PUT], [Op.AS, Op.RANGE, Op.RANGE]]
+    assert [isinstance(outcome, StoreOk) for outcome in outcomes] == [True] * 3
+    asked = [[type(operation) for operation in operations] for _, operations in cluster[1].requests]
+    assert sorted(asked, key=len) == [[UserHeader, Put], [UserHeader, Range, Range]]
 
 
 async def test_shared_operations_are_repeated_after_a_change_of_users(
@@ -93,7 +91,7 @@ async def test_shared_operations_are_repeated_after_a_change_of_users(
     outcomes: list[Any] = []
     assert link.ask_shared(CALLER, READ, outcomes.append, bool)
     await eventually(lambda: len(outcomes) == 1)
-    assert outcomes[0][0] == 0
+    assert isinstance(outcomes[0], StoreOk)
     assert access.refreshed == [ReadLevel.LINEARIZABLE]
 
 
@@ -108,7 +106,7 @@ async def test_an_operation_that_is_repeated_alone_has_its_own_caller(
     await eventually(lambda: len(outcomes) == 1)
     other = Caller(token="another token")
     access.identities = [UserIdentity("ann", 4)]
-    cluster.answers[Op.RANGE] = [Code.NOT_FOUND, "no"]
+    cluster.answers[Range] = [Code.NOT_FOUND, "no"]
     assert link.ask_shared(other, READ, outcomes.append, bool)
     await eventually(lambda: len(outcomes) == 2)
     assert access.callers == [other]
@@ -117,10 +115,10 @@ async def test_an_operation_that_is_repeated_alone_has_its_own_caller(
 async def test_the_revision_of_a_request_counts_even_if_its_last_operation_failed(
     cluster: FakeCluster, link: NodeClient
 ) -> None:
-    cluster.answers[Op.RANGE] = [0, 70, [], False, 0]
-    cluster.answers[Op.LEASES] = [Code.NOT_FOUND, "no"]
+    cluster.answers[Range] = [0, 70, [], False, 0]
+    cluster.answers[ListLeases] = [Code.NOT_FOUND, "no"]
     outcomes: list[Any] = []
-    for operation in (READ, (Op.LEASES,)):
+    for operation in (READ, ListLeases()):
         assert link.ask_shared(CALLER, operation, outcomes.append, bool)
     await eventually(lambda: len(outcomes) == 2)
     assert link.revision == 70
@@ -151,7 +149,7 @@ async def test_a_local_read_that_the_own_node_refuses_twice_is_sent_to_the_leade
 
 async def test_permissions_for_local_reads_are_checked_by_the_own_node() -> None:
     async with linked(2, node_id=2) as (cluster, link):
-        cluster.answers[Op.AUTH] = [0, 1]
+        cluster.answers[PermissionCheck] = [0, 1]
         stale(cluster, 4)
         link.access = FakeAccess(UserIdentity("ann", 4))
         await link.check(CALLER, auth_ops.Need.READ, b"k", level=ReadLevel.LOCAL)
@@ -172,7 +170,7 @@ async def test_a_permission_that_the_own_node_denies_is_checked_again_by_the_lea
 ) -> None:
     async with linked(2, node_id=2) as (cluster, link):
         answers = iter((DENIED, leader_reply))
-        cluster.answers[Op.AUTH] = lambda operation: next(answers)
+        cluster.answers[PermissionCheck] = lambda operation: next(answers)
         stale(cluster, 4)
         link.access = FakeAccess(UserIdentity("ann", 4))
         check = link.check(CALLER, auth_ops.Need.READ, b"k", level=ReadLevel.LOCAL)

@@ -14,7 +14,7 @@ from metastore.etcd.calls import ApiError
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.tests.scripted_link import CALLER, PUT, READ, link_to
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
-from metastore.transport.protocol.schema import Op
+from metastore.transport.protocol.operations import Compact
 
 LEADER, OWN = 1, 2
 
@@ -104,9 +104,9 @@ async def test_a_status_waits_for_the_own_node_if_there_is_a_leader(
 async def test_the_gateway_remembers_its_compactions(
     link: NodeClient, cluster: FakeCluster
 ) -> None:
-    cluster.answers[Op.COMPACT] = (0, 20)
-    await link.ask(CALLER, (int(Op.COMPACT), 15, False))
-    cluster.answers[Op.COMPACT] = (11, "a future revision")
+    cluster.answers[Compact] = (0, 20)
+    await link.ask(CALLER, Compact(15, False))
+    cluster.answers[Compact] = (11, "a future revision")
     with pytest.raises(ApiError):
-        await link.ask(CALLER, (int(Op.COMPACT), 99, False))
+        await link.ask(CALLER, Compact(99, False))
     assert link.compact_revision == 15

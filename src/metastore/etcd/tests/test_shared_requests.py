@@ -8,8 +8,9 @@ import pytest
 
 from metastore.etcd import shared_requests
 from metastore.etcd.calls import ApiError, Caller, Status
-from metastore.etcd.shared_requests import Outcome, SharedRequests
-from metastore.transport.protocol.schema import Operation, Result
+from metastore.etcd.shared_requests import SharedRequests
+from metastore.transport.protocol.operations import LeaseKeepAlive, Operation
+from metastore.transport.protocol.results import Failure, Ok, Result, StoreOk
 
 CALLER = Caller()
 REFUSED = ApiError(Status.INVALID_ARGUMENT, "no")
@@ -17,7 +18,7 @@ LOST = ApiError(Status.UNAVAILABLE, "etcdserver: request timed out")
 
 
 class Node:
-    """Carries out operations (code, number). A request with the number `bad` is refused as a whole.
+    """Carries out keep-alives of numbers. A request with the number `bad` is refused as a whole.
     A request with the number `wrong` gets an error only for that operation."""
 
     def __init__(self) -> None:
@@ -28,29 +29,31 @@ class Node:
         self.bad = self.wrong = 0
         self.failure: Exception | None = None
         self.dropped: set[int] = set()
-        self.outcomes: dict[int, Outcome] = {}
+        self.outcomes: dict[int, Ok | Exception] = {}
         self.shared = SharedRequests(self._ask, self._ask_alone)
 
     async def _ask(self, operations: Sequence[Operation]) -> Sequence[Result]:
-        numbers = [operation[1] for operation in operations]
+        numbers = [operation.lease for operation in operations]
         self.requests.append(numbers)
         await self.gate.wait()
         if self.failure is not None:
             raise self.failure
         if self.bad in numbers:
             raise REFUSED
-        return [(3, "wrong") if number == self.wrong else (0, number) for number in numbers]
+        return [
+            Failure(3, "wrong") if number == self.wrong else StoreOk(number) for number in numbers
+        ]
 
     async def _ask_alone(self, _: Caller, operation: Operation) -> Result:
-        self.alone.append(operation[1])
-        if operation[1] in (self.bad, self.wrong):
+        self.alone.append(operation.lease)
+        if operation.lease in (self.bad, self.wrong):
             raise REFUSED
-        return (0, operation[1])
+        return StoreOk(operation.lease)
 
     def add(self, *numbers: int) -> None:
         for number in numbers:
             self.shared.add(
-                (1, number),
+                LeaseKeepAlive(number),
                 CALLER,
                 lambda found, n=number: self.outcomes.update({n: found}),
                 lambda n=number: n in self.dropped,
@@ -73,7 +76,7 @@ async def test_operations_of_one_turn_share_a_request_and_each_gets_its_own_resu
     assert not node.shared.is_idle
     await node.until(lambda: len(node.outcomes) == 3)
     assert node.requests == [[1, 2, 3]]
-    assert node.outcomes == {1: (0, 1), 2: (0, 2), 3: (0, 3)}
+    assert node.outcomes == {1: StoreOk(1), 2: StoreOk(2), 3: StoreOk(3)}
     await node.until(lambda: node.shared.is_idle)
 
 
@@ -95,7 +98,7 @@ async def test_one_refused_operation_does_not_fail_the_others_of_its_request(nod
     node.bad = 2
     node.add(1, 2, 3)
     await node.until(lambda: len(node.outcomes) == 3)
-    assert node.outcomes == {1: (0, 1), 2: REFUSED, 3: (0, 3)}
+    assert node.outcomes == {1: StoreOk(1), 2: REFUSED, 3: StoreOk(3)}
     assert node.alone == [1, 2, 3]
     node.wrong, node.bad = 5, 0
     node.add(4, 5, 6)
@@ -123,10 +126,10 @@ async def test_a_call_that_cannot_take_its_outcome_gets_the_error_and_does_not_s
         taken.append(outcome)
         [].pop()
 
-    node.shared.add((1, 1), CALLER, take, bool)
+    node.shared.add(LeaseKeepAlive(1), CALLER, take, bool)
     node.add(2)
     await node.until(lambda: len(node.outcomes) == 1)
-    assert taken[0] == (0, 1)
+    assert taken[0] == StoreOk(1)
     assert isinstance(taken[1], IndexError)
 
 

@@ -17,7 +17,8 @@ from metastore.etcd.web.outgoing import HEADERS, answer, json_bytes, plain
 from metastore.health.statuses import is_on
 from metastore.health.verdict import ALL_ALARMS, why_not_alive, why_unhealthy
 from metastore.metrics.node_metrics import CONTENT_TYPE
-from metastore.transport.protocol.schema import Alarm, range_
+from metastore.transport.protocol.operations import Alarm
+from metastore.transport.protocol.schema import range_
 
 PROBED_KEY = b"health"
 

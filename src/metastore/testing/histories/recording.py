@@ -1,7 +1,5 @@
 """Converts operations, results and events of the client library to the types of a history."""
 
-from typing import Any
-
 from metastore.client.results import BatchResult, DeleteResult, KeyValue, RangeResult, TxnResult
 from metastore.testing.histories.history import (
     Call,
@@ -21,47 +19,50 @@ from metastore.testing.histories.history import (
     Txn,
     text,
 )
-from metastore.transport.protocol.schema import CompareResult, CompareTarget, Op, Operation
+from metastore.transport.protocol import operations
+from metastore.transport.protocol.operations import CompareResult, CompareTarget, Operation
 
 _TARGETS = {
-    int(CompareTarget.VALUE): Target.VALUE,
-    int(CompareTarget.VERSION): Target.VERSION,
-    int(CompareTarget.MOD): Target.MOD_REVISION,
-    int(CompareTarget.CREATE): Target.CREATE_REVISION,
+    CompareTarget.VALUE: Target.VALUE,
+    CompareTarget.VERSION: Target.VERSION,
+    CompareTarget.MOD: Target.MOD_REVISION,
+    CompareTarget.CREATE: Target.CREATE_REVISION,
 }
 
 
 _RELATIONS = {
-    int(CompareResult.EQUAL): Relation.EQUAL,
-    int(CompareResult.NOT_EQUAL): Relation.NOT_EQUAL,
-    int(CompareResult.LESS): Relation.LESS,
-    int(CompareResult.GREATER): Relation.GREATER,
+    CompareResult.EQUAL: Relation.EQUAL,
+    CompareResult.NOT_EQUAL: Relation.NOT_EQUAL,
+    CompareResult.LESS: Relation.LESS,
+    CompareResult.GREATER: Relation.GREATER,
 }
 
 
 def call_of(operation: Operation) -> Call:
     """Converts an operation on one key, or a transaction over single keys."""
-    if operation[0] != Op.TXN:
+    if not isinstance(operation, operations.Txn):
         return _step_of(operation)
-    compares, success, failure = operation[1:]
     return Txn(
-        tuple(map(_compare_of, compares)),
-        tuple(map(_step_of, success)),
-        tuple(map(_step_of, failure)),
+        tuple(map(_compare_of, operation.compares)),
+        tuple(map(_step_of, operation.success)),
+        tuple(map(_step_of, operation.failure)),
     )
 
 
 def _step_of(operation: Operation) -> Step:
-    key = text(operation[1])
-    if operation[0] == Op.PUT:
-        return Put(key, text(operation[2]))
-    return Delete(key) if operation[0] == Op.DELETE_RANGE else Get(key)
+    match operation:
+        case operations.Put():
+            return Put(text(operation.key), text(operation.value))
+        case operations.DeleteRange():
+            return Delete(text(operation.key))
+        case operations.Range():
+            return Get(text(operation.key))
+    raise ValueError(f"a history cannot record a {type(operation).__name__}")
 
 
-def _compare_of(wire: tuple[Any, ...]) -> Compare:
-    relation, target, key, _, operand = wire
-    operand_value = operand if isinstance(operand, int) else text(operand)
-    return Compare(text(key), _TARGETS[target], _RELATIONS[relation], operand_value)
+def _compare_of(wire: operations.Compare) -> Compare:
+    operand = wire.operand if isinstance(wire.operand, int) else text(wire.operand)
+    return Compare(text(wire.key), _TARGETS[wire.target], _RELATIONS[wire.result], operand)
 
 
 def result_of(result: BatchResult) -> Result:

@@ -20,7 +20,8 @@ from metastore.testing.simulator.options import ONE_REACHED, RESET, Options
 from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ReadLevel
-from metastore.transport.protocol.member_ops import ChangeKind, Role, member_change, move_leader
+from metastore.transport.protocol.member_ops import MoveLeader, Remove, Role, member_change
+from metastore.transport.protocol.operations import Operation
 
 Mend: TypeAlias = Callable[[], None] | None
 
@@ -82,7 +83,7 @@ MEMBERS_MAX = 7
 WRITES_AFTER_S, MEETS_AFTER_S = 0.3, 0.6
 
 
-def ask_leader(harm: Harm, operation: tuple[object, ...]) -> bool:
+def ask_leader(harm: Harm, operation: Operation) -> bool:
     """Sends an operation to the leader. Returns False if there is no leader."""
     leader = harm.cluster.leader_or_none()
     if leader is None:
@@ -95,7 +96,7 @@ def ask_leader(harm: Harm, operation: tuple[object, ...]) -> bool:
 
 def _transfer(harm: Harm) -> Mend:
     target = harm.rng.choice((0, *harm.cluster.nodes))
-    if ask_leader(harm, move_leader(target)):
+    if ask_leader(harm, MoveLeader(target)):
         harm.what = f"leadership transfer to {target or 'anybody'}"
     return None
 
@@ -118,7 +119,7 @@ def _removed_member(harm: Harm) -> Mend:
     node = harm.any_running()
     if node is None or len(cluster.nodes) <= 2 or cluster.misses_a_disk():
         return None  # with fewer voters, the cluster might not tolerate the earlier faults
-    if ask_leader(harm, member_change([(int(ChangeKind.REMOVE), node.node_id)])):
+    if ask_leader(harm, member_change([Remove(node.node_id)])):
         harm.what = f"node {node.node_id} is to be removed"
     return None
 

@@ -22,11 +22,17 @@ from metastore.client.results import ReplicaCheck, ReplicaState, decode_result
 from metastore.client.tests.fake_node import ARRIVES_S, WAIT_S
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import MemberAddresses
-from metastore.transport.protocol.member_ops import CHECK_REPLICAS
-from metastore.transport.protocol.schema import Alarm, Code, Op
+from metastore.transport.protocol.member_ops import CheckReplicas
+from metastore.transport.protocol.operations import (
+    Alarm,
+    AlarmChange,
+    ListAlarms,
+    Put,
+    Unquarantine,
+)
+from metastore.transport.protocol.results import AlarmsOk, Code, StoreOk
 
 Run = Callable[..., Result]
-ALARMS, ALARM_CHANGE, UNQUARANTINE = int(Op.ALARMS), int(Op.ALARM_CHANGE), int(Op.UNQUARANTINE)
 ONE, OTHER = b"\x01" * 16, b"\x02" * 16
 
 
@@ -55,8 +61,8 @@ def test_a_write_goes_to_the_next_leader_after_the_leader_reported_corruption(
         cluster[1].wait_for(lambda: len(cluster[1].requests) > 0)
         cluster.leader_id = 2
         writer.join()
-    assert [operations[0][0] for _, operations in cluster[2].requests] == [Op.PUT]
-    assert [operation[0] for operation in cluster.applied] == [Op.PUT]
+    assert [type(operations[0]) for _, operations in cluster[2].requests] == [Put]
+    assert [type(operation) for operation in cluster.applied] == [Put]
 
 
 def test_a_read_raises_replica_corrupt_if_no_other_replica_can_serve_the_read(
@@ -97,7 +103,7 @@ def test_a_corrupt_replica_is_tried_again_after_a_pause() -> None:
 def test_a_write_to_a_corrupt_cluster_raises_cluster_corrupt(
     cluster: Any,
 ) -> None:
-    cluster.answers[int(Op.PUT)] = [int(Code.DATA_LOSS), schema.CORRUPT_CLUSTER]
+    cluster.answers[Put] = [int(Code.DATA_LOSS), schema.CORRUPT_CLUSTER]
     with (
         Client(cluster.leader.address) as client,
         pytest.raises(ClusterCorrupt, match="corrupt cluster") as caught,
@@ -111,16 +117,11 @@ def alarmed(cluster: Any, *alarms: int, quarantined: Any = ()) -> list[Any]:
     cleared: list[Any] = []
 
     def clear(operation: Any) -> Any:
-        cleared.append(tuple(operation))
-        return [0, 5]
+        cleared.append(operation)
+        return StoreOk(5)
 
-    cluster.answers[ALARMS] = [
-        0,
-        5,
-        list(alarms),
-        *([list(map(list, quarantined))] if quarantined else []),
-    ]
-    cluster.answers[ALARM_CHANGE] = cluster.answers[UNQUARANTINE] = clear
+    cluster.answers[ListAlarms] = AlarmsOk(5, alarms, tuple(quarantined))
+    cluster.answers[AlarmChange] = cluster.answers[Unquarantine] = clear
     return cleared
 
 
@@ -131,10 +132,10 @@ def test_alarms_and_quarantined_replicas_are_listed_and_cleared_together(cluster
         assert client.admin.alarms().quarantined == ((3, 33), (3, 34), (2, 22))
         assert client.admin.disarm().alarms == (1, 2)
     expected = [
-        (ALARM_CHANGE, 1, False),
-        (ALARM_CHANGE, 2, False),
-        (UNQUARANTINE, 2),
-        (UNQUARANTINE, 3),
+        AlarmChange(1, False),
+        AlarmChange(2, False),
+        Unquarantine(2),
+        Unquarantine(3),
     ]
     assert cleared == expected
     alarmed(cluster)
@@ -145,7 +146,7 @@ def test_alarms_and_quarantined_replicas_are_listed_and_cleared_together(cluster
 
 
 def compared(cluster: Any, *rows: tuple[int, str, bytes]) -> None:
-    cluster.answers[CHECK_REPLICAS] = [0, 1, 40, [list(row) for row in rows]]
+    cluster.answers[CheckReplicas] = [0, 1, 40, [list(row) for row in rows]]
 
 
 def test_a_replica_check_is_repeated_until_the_leader_answers(make_cluster: Any) -> None:
@@ -171,7 +172,7 @@ def test_the_asyncio_client_supports_replica_checks_and_alarms(make_cluster: Any
             await client.admin.disarm()
 
     asyncio.run(main())
-    assert cleared == [(UNQUARANTINE, 3)]
+    assert cleared == [Unquarantine(3)]
 
 
 @pytest.mark.parametrize(
@@ -185,7 +186,7 @@ def test_the_asyncio_client_supports_replica_checks_and_alarms(make_cluster: Any
 )
 def test_a_malformed_replica_check_result_is_refused(result: Any) -> None:
     with pytest.raises(WrongVersion):
-        decode_result((CHECK_REPLICAS,), result)
+        decode_result(CheckReplicas(), result)
 
 
 # The command `metastore check`

@@ -14,8 +14,16 @@ from click.testing import Result
 from metastore.cli import addresses
 from metastore.cli.cluster import member as member_module
 from metastore.transport.encryption.secret import create_secret_file
-from metastore.transport.protocol.member_ops import MEMBER_CHANGE, MOVE_LEADER, MemberInfo
-from metastore.transport.protocol.schema import Code
+from metastore.transport.protocol.member_ops import (
+    Announcement,
+    ChangeMembers,
+    MemberInfo,
+    MemberUpdate,
+    MoveLeader,
+    Promote,
+    Remove,
+)
+from metastore.transport.protocol.results import Code
 
 Run = Callable[..., Result]
 
@@ -23,11 +31,17 @@ Run = Callable[..., Result]
 def info(node_id: int, role: str = "voter", state: str = "member") -> MemberInfo:
     peer, client, status, snapshot = (f"tcp://h{node_id}:{port}" for port in (1, 2, 3, 4))
     directory_id = 500 + node_id
-    return MemberInfo(node_id, role, state, peer, client, status, snapshot, directory_id, 0)
+    return MemberInfo(
+        node_id, role, state, peer, client, status, snapshot, directory_id, 0, "", "", ""
+    )
 
 
 def changes_of(cluster: Any) -> list[Any]:
-    return [operation[1:] for operation in cluster.applied if operation[0] == MEMBER_CHANGE]
+    return [
+        (operation.changes, operation.is_forced)
+        for operation in cluster.applied
+        if type(operation) is ChangeMembers
+    ]
 
 
 def test_member_list_shows_every_member_and_the_next_steps(cluster: Any, run: Run) -> None:
@@ -108,7 +122,7 @@ def test_member_add_prints_the_command_that_starts_the_node(cluster: Any, run: R
         *("--join", "h1:1", "--role", "learner", "--address", "h4:1"),
     ]
     places = info(4)[3:7]
-    assert changes_of(cluster) == [(((1, 4, "learner", *places, 2, ""),), False)]
+    assert changes_of(cluster) == [((Announcement(4, "learner", *places, 2, ""),), False)]
     cluster.infos = [info(1), info(4)]
     again = run("member", "add", "4", "h4:1")
     assert again.stdout == "node 4 is already a voter\n"
@@ -118,14 +132,14 @@ def test_member_promote_prints_the_voters(cluster: Any, run: Run) -> None:
     cluster.infos = [info(1), info(2), info(3, "learner"), info(4, state="awaited")]
     assert run("member", "promote", "2").stdout == "node 2 votes; voters now: 1, 2\n"
     assert run("member", "promote", "2", "--force").exit_code == 0
-    assert changes_of(cluster) == [(((3, 2),), False), (((3, 2),), True)]
+    assert changes_of(cluster) == [((Promote(2),), False), ((Promote(2),), True)]
 
 
 def test_member_remove_removes_several_nodes_without_a_confirmation(cluster: Any, run: Run) -> None:
     done = run("member", "remove", "4", "5", "4", "--force", input=b"")
     assert done.exit_code == 0
     assert done.stdout.startswith("removed: 4, 5; voters now: 1\na removed node exits")
-    assert changes_of(cluster) == [(((4, 4), (4, 5)), True)]
+    assert changes_of(cluster) == [((Remove(4), Remove(5)), True)]
 
 
 def test_member_update_prints_the_new_settings(cluster: Any, run: Run) -> None:
@@ -136,8 +150,8 @@ def test_member_update_prints_the_new_settings(cluster: Any, run: Run) -> None:
     moved = run("member", "update", "1", "--address", "h9:1")
     assert "start node 1 with this address from now on" in moved.stderr
     assert changes_of(cluster) == [
-        (((5, 1, "", "", "", "", 0, ""),), False),
-        (((5, 1, *info(9)[3:7], None, ""),), False),
+        ((MemberUpdate(1, "", "", "", "", 0, ""),), False),
+        ((MemberUpdate(1, *info(9)[3:7], None, ""),), False),
     ]
 
 
@@ -146,13 +160,16 @@ def test_transfer_prints_the_new_leader(make_cluster: Any, run: Run) -> None:
     endpoints = ("--endpoints", cluster[1].address)
     assert run(*endpoints, "transfer", "3").stdout == "node 3 leads\n"
     assert run(*endpoints, "transfer").stdout == "node 1 leads\n"
-    assert [op for op in cluster.applied if op[0] == MOVE_LEADER] == [(50, 3), (50, 0)]
+    assert [op for op in cluster.applied if type(op) is MoveLeader] == [
+        MoveLeader(3),
+        MoveLeader(0),
+    ]
 
 
 def test_a_refused_member_command_exits_with_1_and_prints_the_reason(
     cluster: Any, run: Run
 ) -> None:
-    cluster.answers[MEMBER_CHANGE] = [Code.FAILED_PRECONDITION, "metastore: start 2 first"]
+    cluster.answers[ChangeMembers] = [Code.FAILED_PRECONDITION, "metastore: start 2 first"]
     refused = run("member", "remove", "1")
     assert (refused.exit_code, refused.stderr) == (1, "metastore: start 2 first\n")
 

@@ -14,7 +14,14 @@ from metastore import (
 )
 from metastore.client.aio import driver_thread
 from metastore.client.tests.aio_running import WAIT_S, run
-from metastore.transport.protocol import schema
+from metastore.transport.protocol.operations import (
+    Compact,
+    Hash,
+    LeaseTimeToLive,
+    ListAlarms,
+    ListLeases,
+    Txn,
+)
 
 
 def test_the_time_limit_of_a_call_starts_when_the_program_no_longer_blocks_the_loop(
@@ -54,12 +61,12 @@ def test_put_get_range_and_delete(cluster: Any) -> None:
 def test_the_results_of_txn_compact_hash_alarms_and_leases_are_decoded(cluster: Any) -> None:
     cluster.answers.update(
         {
-            schema.Op.TXN: [0, 3, True, [[0, 3, None]]],
-            schema.Op.COMPACT: [0, 3],
-            schema.Op.HASH: [0, 3, 99, -1, 3],
-            schema.Op.ALARMS: [0, 3, [1]],
-            schema.Op.LEASES: [0, 3, [5]],
-            schema.Op.LEASE_TIME_TO_LIVE: [0, 3, 4, 9, [b"a"]],
+            Txn: [0, 3, True, [[0, 3, None]]],
+            Compact: [0, 3],
+            Hash: [0, 3, 99, -1, 3],
+            ListAlarms: [0, 3, [1], []],
+            ListLeases: [0, 3, [5]],
+            LeaseTimeToLive: [0, 3, 4, 9, [b"a"]],
         }
     )
 
@@ -93,7 +100,7 @@ def test_a_thousand_concurrent_puts_share_one_session_few_messages_and_few_wake_
 
     assert run(cluster, body) < 1000
     assert len(cluster.data) == 1000
-    assert len({header[1] for header in cluster.leader.headers}) == 1
+    assert len({header.session for header in cluster.leader.headers}) == 1
     assert len(cluster.leader.frames_of_messages) < 200  # many requests in one message
 
 

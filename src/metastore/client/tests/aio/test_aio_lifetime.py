@@ -50,7 +50,9 @@ def test_cancelled_calls_are_removed_and_the_session_continues(cluster: Any) -> 
 
     asyncio.run(main())
     headers = cluster.leader.headers
-    assert headers[-1][3] == headers[-1][2]  # no request of the session is unanswered
+    assert (
+        headers[-1].answered_below == headers[-1].sequence
+    )  # no request of the session is unanswered
 
 
 def test_a_call_cancelled_before_it_is_sent_is_never_sent(
@@ -64,7 +66,7 @@ def test_a_call_cancelled_before_it_is_sent_is_never_sent(
             submit = client._bridge._driver.submit
 
             def recorded(calls: Any) -> None:
-                submitted.extend(call.operations[0][1] for call in calls)
+                submitted.extend(call.operations[0].key for call in calls)
                 submit(calls)
 
             monkeypatch.setattr(client._bridge._driver, "submit", recorded)

@@ -12,7 +12,8 @@ from metastore.client.aio.bridge import Bridge
 from metastore.client.connections import watch_manager
 from metastore.client.tests.aio_running import WAIT_S, eventually, run
 from metastore.client.tests.scripted_watches import put, send_events, watches
-from metastore.transport.protocol import envelope, schema
+from metastore.transport.protocol import envelope
+from metastore.transport.protocol.operations import LeaseKeepAlive, Put
 
 
 def test_a_watch_yields_events_and_ends_when_it_is_closed(cluster: Any) -> None:
@@ -61,7 +62,7 @@ def test_an_asyncio_watch_omits_changes_that_the_client_has_already_seen_in_a_re
 def test_calls_wait_until_an_earlier_watch_is_accepted_but_keep_alives_do_not(cluster: Any) -> None:
     node = cluster.leader
     node.answers_watches = False
-    cluster.answers[schema.Op.LEASE_KEEP_ALIVE] = [0, 1, 10]
+    cluster.answers[LeaseKeepAlive] = [0, 1, 10]
 
     async def body(client: aio.Client) -> None:
         await client.put("a", "1")
@@ -70,9 +71,9 @@ def test_calls_wait_until_an_earlier_watch_is_accepted_but_keep_alives_do_not(cl
         await asyncio.sleep(0)  # until both calls were made
         await client.batch([ops.lease_keep_alive(7)])
         await eventually(lambda: len(watches(node)) == 1)  # the keep-alive can overtake the watch
-        assert [operations[0][0] for _, operations in node.requests] == [
-            schema.Op.PUT,
-            schema.Op.LEASE_KEEP_ALIVE,
+        assert [type(operations[0]) for _, operations in node.requests] == [
+            Put,
+            LeaseKeepAlive,
         ]
         node.push(envelope.Watched(watches(node)[0].request_id, 1).encode())
         await asyncio.gather(*calls)

@@ -13,8 +13,8 @@ from metastore.client.aio import bridge
 from metastore.client.aio.bridge import WriteWindow
 from metastore.client.connections.connection import PendingRequest
 from metastore.client.tests.aio_running import eventually, run
-from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.operations import Put
 
 
 def call_until(deadline: float) -> PendingRequest:
@@ -28,7 +28,7 @@ def test_writes_beyond_the_in_flight_limit_wait_until_earlier_writes_end(
     node = cluster.leader
 
     def puts_count() -> int:
-        return sum(operations[0][0] == schema.Op.PUT for _, operations in node.requests)
+        return sum(type(operations[0]) is Put for _, operations in node.requests)
 
     async def body(client: aio.Client) -> None:
         node.script = deque(["hold", "hold"])

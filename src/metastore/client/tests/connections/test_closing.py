@@ -16,7 +16,7 @@ import pytest
 from metastore import ClientMisused, MetastoreError, PutResult, Unavailable
 from metastore.client.connections import driver, routing
 from metastore.client.tests.scripted_watches import client_of
-from metastore.transport.protocol import schema
+from metastore.transport.protocol.operations import LeaseGrant
 
 T = TypeVar("T")
 
@@ -179,7 +179,7 @@ def call_at_line(cluster: Any, number: int) -> object:
 
 
 def test_a_lease_block_raises_no_error_at_its_end_if_the_client_was_closed(cluster: Any) -> None:
-    cluster.answers[schema.Op.LEASE_GRANT] = [0, 3, 7, 5]
+    cluster.answers[LeaseGrant] = [0, 3, 7, 5]
     client = client_of(cluster.leader)
     with client.lease(5) as lease:
         client.close()
@@ -189,7 +189,7 @@ def test_a_lease_block_raises_no_error_at_its_end_if_the_client_was_closed(clust
 def test_a_lease_can_be_queried_by_a_thread_that_already_holds_its_internal_lock(
     cluster: Any,
 ) -> None:
-    cluster.answers[schema.Op.LEASE_GRANT] = [0, 3, 7, 5]
+    cluster.answers[LeaseGrant] = [0, 3, 7, 5]
     with client_of(cluster.leader) as client:
         lease = client.lease(5)
         with lease._state._lock:

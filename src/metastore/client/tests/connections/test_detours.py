@@ -10,7 +10,7 @@ from metastore import Client, NotRaftLeader
 from metastore.client.connections import pool
 from metastore.client.tests.fake_node import FakeNode
 from metastore.testing.waiting import eventually
-from metastore.transport.protocol import schema
+from metastore.transport.protocol.operations import Put, Range
 
 NOBODY = "tcp://127.0.0.1:9"  # where nothing listens
 
@@ -32,10 +32,10 @@ def test_a_client_that_reaches_only_one_follower_can_write_and_read(cut_off: Any
         item = client.get("a")
     assert item is not None
     assert item.value == b"2"
-    puts = [operations for operations in cut_off[1].forwarded if operations[0][0] == schema.Op.PUT]
+    puts = [operations for operations in cut_off[1].forwarded if type(operations[0]) is Put]
     assert len(puts) == 2
     # Reads are not forwarded, because the follower serves them.
-    assert [operations[0][0] for _, operations in cut_off[1].requests] == [schema.Op.RANGE]
+    assert [type(operations[0]) for _, operations in cut_off[1].requests] == [Range]
     eventually("the session is opened and closed", lambda: len(cut_off.session_changes) == 2)
 
 
@@ -81,7 +81,7 @@ def test_a_write_to_the_leader_does_not_overtake_a_forwarded_one(
         cluster[1].release()
         first.join()
         second.join()
-    puts = [operation[2] for operation in cluster.applied if operation[0] == schema.Op.PUT]
+    puts = [operation.value for operation in cluster.applied if type(operation) is Put]
     assert puts == [b"0", b"1", b"2"]
     assert len(cluster[2].requests) == 1, "the last write went directly to the leader"
 

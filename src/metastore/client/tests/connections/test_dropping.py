@@ -19,7 +19,7 @@ from metastore.client.aio.driver_thread import THREAD_NAME
 from metastore.client.cluster.status_client import ask_statuses
 from metastore.client.errors import ClientClosed
 from metastore.client.tests.scripted_watches import WAIT_S
-from metastore.transport.protocol.schema import Op
+from metastore.transport.protocol.operations import LeaseGrant, LeaseKeepAlive
 
 ThreadCount = Callable[[str], int]
 
@@ -46,11 +46,11 @@ def threads() -> ThreadCount:
 def test_a_garbage_collected_client_releases_its_file_descriptors_and_threads(
     cluster: Any, threads: ThreadCount
 ) -> None:
-    cluster.answers[Op.LEASE_GRANT] = [0, 3, 0xABCDEF, 60]
-    cluster.answers[Op.LEASE_KEEP_ALIVE] = [0, 3, 60]
+    cluster.answers[LeaseGrant] = [0, 3, 0xABCDEF, 60]
+    cluster.answers[LeaseKeepAlive] = [0, 3, 60]
 
     def keep_alives_count() -> int:
-        return sum(ops[0][0] == Op.LEASE_KEEP_ALIVE for _, ops in cluster.leader.requests)
+        return sum(type(ops[0]) is LeaseKeepAlive for _, ops in cluster.leader.requests)
 
     def use() -> None:
         client = Client(cluster.leader.address)
@@ -187,7 +187,7 @@ def test_a_watch_works_without_another_reference_to_its_client(cluster: Any) -> 
 def test_a_garbage_collected_asyncio_client_with_a_lease_ends_its_thread(
     cluster: Any, threads: ThreadCount
 ) -> None:
-    cluster.answers[Op.LEASE_GRANT] = [0, 3, 7, 3]
+    cluster.answers[LeaseGrant] = [0, 3, 7, 3]
 
     async def use() -> None:
         client = aio.Client(cluster.leader.address)

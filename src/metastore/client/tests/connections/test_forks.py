@@ -21,7 +21,7 @@ from metastore.client.tests.scripted_watches import (
     wait_until,
     watches,
 )
-from metastore.transport.protocol.schema import Op
+from metastore.transport.protocol.operations import SessionClose
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")  # fork() beside threads
 
@@ -55,10 +55,10 @@ def test_a_child_writes_in_its_own_session_although_the_client_was_locked(cluste
             in_child(use)
         in_child(client.close)
         client.put("a", "after")
-        assert [operation[2] for operation in cluster.applied] == [b"before", b"child", b"after"]
-        parent, child, parent_again = (header[1] for header in cluster.leader.headers)
+        assert [operation.value for operation in cluster.applied] == [b"before", b"child", b"after"]
+        parent, child, parent_again = (header.session for header in cluster.leader.headers)
         assert parent == parent_again != child
-        assert (Op.SESSION_CLOSE, parent) not in cluster.session_changes
+        assert SessionClose(parent) not in cluster.session_changes
 
     def use_closed() -> None:
         with pytest.raises(ClientClosed):
@@ -127,4 +127,4 @@ def test_an_asyncio_client_and_its_watch_work_in_the_loop_of_a_child(cluster: An
             await client.put("b", "after")
 
     asyncio.run(main())
-    assert [operation[2] for operation in cluster.applied] == [b"before", b"child", b"after"]
+    assert [operation.value for operation in cluster.applied] == [b"before", b"child", b"after"]

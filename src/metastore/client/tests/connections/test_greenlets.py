@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from metastore.transport.protocol.schema import Op
+from metastore.transport.protocol.operations import LeaseGrant
 
 PATCHES = {
     "gevent": "from gevent import monkey; monkey.patch_all()",
@@ -32,7 +32,7 @@ with Client({address!r}) as client, client.watch("a") as watch:
 
 @pytest.mark.parametrize("library", PATCHES)
 def test_a_call_that_waits_lets_other_greenlets_run(cluster: Any, library: str) -> None:
-    cluster.answers[Op.LEASE_GRANT] = [0, 3, 7, 60]
+    cluster.answers[LeaseGrant] = [0, 3, 7, 60]
     program = PATCHES[library] + PROGRAM.format(address=cluster.leader.address)
     done = subprocess.run(
         [sys.executable, "-W", "ignore", "-c", program], capture_output=True, text=True, timeout=60

@@ -6,7 +6,7 @@ import pytest
 
 from metastore import Client, Compacted, OutcomeUnknown
 from metastore.client.tests.scripted_watches import put, send_events, watches
-from metastore.transport.protocol import schema
+from metastore.transport.protocol.operations import Put, SessionOpen
 
 
 def restore(cluster: Any) -> None:
@@ -32,9 +32,7 @@ def test_a_running_client_continues_with_a_restored_cluster(cluster: Any) -> Non
         item = client.get("a")
     assert item is not None
     assert item.value == b"2"
-    assert [operation[0] for operation in cluster.session_changes].count(
-        schema.Op.SESSION_OPEN
-    ) == 2
+    assert [type(operation) for operation in cluster.session_changes].count(SessionOpen) == 2
 
 
 def test_a_write_unanswered_before_a_restore_is_not_repeated_in_the_restored_cluster(
@@ -51,7 +49,7 @@ def test_a_write_unanswered_before_a_restore_is_not_repeated_in_the_restored_clu
             restore(cluster)
             with pytest.raises(OutcomeUnknown):
                 future.result()
-    puts = [operation[2] for operation in cluster.applied if operation[0] == schema.Op.PUT]
+    puts = [operation.value for operation in cluster.applied if type(operation) is Put]
     assert puts == [b"1"]
 
 

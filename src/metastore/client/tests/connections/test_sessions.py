@@ -19,14 +19,23 @@ from metastore.client.connections.routing import Session, add_header
 from metastore.client.tests.fake_node import ARRIVES_S
 from metastore.client.tests.scripted_watches import client_of
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.auth_ops import as_user
+from metastore.transport.protocol.auth_ops import UserHeader
 from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.operations import (
+    LeaseGrant,
+    LeaseKeepAlive,
+    Put,
+    SessionClose,
+    SessionHeader,
+    SessionOpen,
+)
+from metastore.transport.protocol.results import Code
 
 WAIT_S = 10.0
 
 
 def numbers(node: Any) -> list[int]:
-    return [header[2] for header in node.headers]
+    return [header.sequence for header in node.headers]
 
 
 def test_writes_are_numbered_in_one_session_and_reads_are_not(cluster: Any) -> None:
@@ -35,8 +44,12 @@ def test_writes_are_numbered_in_one_session_and_reads_are_not(cluster: Any) -> N
             client.put(key, "1")
             client.get(key)
     headers = cluster.leader.headers
-    assert len({header[1] for header in headers}) == 1
-    assert [header[2:] for header in headers] == [(1, 1), (2, 2), (3, 3)]
+    assert len({header.session for header in headers}) == 1
+    assert [(header.sequence, header.answered_below) for header in headers] == [
+        (1, 1),
+        (2, 2),
+        (3, 3),
+    ]
     assert len(cluster.leader.requests) == 6
 
 
@@ -49,8 +62,8 @@ def test_a_session_is_opened_at_the_first_write_and_closed_with_the_client(clust
     node = cluster.leader
     node.wait_for(lambda: len(cluster.session_changes) == 2)
     assert cluster.session_changes == [
-        (schema.Op.SESSION_OPEN, session),
-        (schema.Op.SESSION_CLOSE, session),
+        SessionOpen(session),
+        SessionClose(session),
     ]
 
 
@@ -71,9 +84,9 @@ def test_writes_refused_for_an_expired_session_are_repeated_in_a_new_session(clu
             futures = [pipeline.put(str(number), "v") for number in range(3)]
         assert [future.result().revision for future in futures] == [3, 4, 5]
     first, *refused_then_accepted = cluster.leader.headers
-    assert {header[1] for header in refused_then_accepted[:3]} == {first[1]}
-    assert first[1] not in {header[1] for header in refused_then_accepted[3:]}
-    assert [header[2] for header in refused_then_accepted[3:]] == [1, 2, 3]
+    assert {header.session for header in refused_then_accepted[:3]} == {first.session}
+    assert first.session not in {header.session for header in refused_then_accepted[3:]}
+    assert [header.sequence for header in refused_then_accepted[3:]] == [1, 2, 3]
 
 
 def test_the_outcome_is_unknown_if_the_session_expired_and_the_reply_was_lost(
@@ -104,15 +117,15 @@ def test_a_write_whose_reply_was_too_large_to_keep_is_reported_as_applied(cluste
     with client_of(cluster.leader) as client:
         client.put("a", "1")
         (replies,) = cluster.sessions.values()
-        refusal = [[int(schema.Code.FAILED_PRECONDITION), schema.REPLY_TOO_LARGE]]
+        refusal = [[int(Code.FAILED_PRECONDITION), schema.REPLY_TOO_LARGE]]
         replies[2] = schema.encode_results(refusal)
         with pytest.raises(OutcomeUnknown, match="was applied"):
             client.put("a", "2")
 
 
 def test_a_refused_operation_is_not_mistaken_for_a_refused_session(cluster: Any) -> None:
-    exists = [int(schema.Code.FAILED_PRECONDITION), schema.LEASE_EXISTS]
-    cluster.answers[schema.Op.LEASE_GRANT] = exists
+    exists = [int(Code.FAILED_PRECONDITION), schema.LEASE_EXISTS]
+    cluster.answers[LeaseGrant] = exists
     with client_of(cluster.leader) as client, pytest.raises(RequestRefused, match="exists"):
         client.lease(10, 7)
     assert len(cluster.leader.headers) == 1
@@ -124,7 +137,7 @@ def test_a_write_gets_a_new_number_if_the_cluster_counts_its_number_as_answered(
     with client_of(cluster.leader) as client:
         client.put("a", "1")
         (replies,) = cluster.sessions.values()
-        refusal = [[int(schema.Code.FAILED_PRECONDITION), schema.SESSION_ANSWERED]]
+        refusal = [[int(Code.FAILED_PRECONDITION), schema.SESSION_ANSWERED]]
         replies[2] = schema.encode_results(refusal)
         assert client.put("a", "2").revision == 3
     assert numbers(cluster.leader) == [1, 2, 3]
@@ -177,18 +190,18 @@ def test_closing_the_client_ends_a_write_with_a_lost_reply_as_unknown(cluster: A
 
 
 def test_a_refused_session_ends_the_writes_that_wait_for_it(cluster: Any) -> None:
-    cluster.answers[schema.Op.SESSION_OPEN] = [12, "no sessions here"]
+    cluster.answers[SessionOpen] = [12, "no sessions here"]
     with client_of(cluster.leader) as client:
         with pytest.raises(InvalidRequest, match="no sessions here"):
             client.put("a", "1")
-        del cluster.answers[schema.Op.SESSION_OPEN]
+        del cluster.answers[SessionOpen]
         client.put("a", "1")
 
 
 def test_a_lease_keep_alive_is_repeated_without_a_session_number(cluster: Any) -> None:
-    cluster.answers[schema.Op.LEASE_KEEP_ALIVE] = [0, 1, 10]
+    cluster.answers[LeaseKeepAlive] = [0, 1, 10]
     cluster.leader.script.append("hang_up")
-    operation = (int(schema.Op.LEASE_KEEP_ALIVE), 5)
+    operation = LeaseKeepAlive(5)
     with client_of(cluster.leader) as client:
         assert client.batch([operation])[0].ttl_s == 10  # type: ignore[union-attr]
     assert cluster.leader.headers == []
@@ -243,14 +256,14 @@ def test_a_session_header_can_be_added_to_an_encoded_request(count: int) -> None
     largest = (1 << 63) - 1
     framed = add_header(schema.encode_request(operations), count, largest, 3, 2)
     header, *rest = schema.decode_request(framed)
-    assert header == (schema.Op.SESSION, largest, 3, 2)
+    assert header == SessionHeader(largest, 3, 2)
     assert rest == operations
     overhead = len(framed) - len(schema.encode_request(operations))
     assert overhead <= routing.HEADER_BYTES_MAX
 
 
 def test_the_user_header_follows_the_session_header_and_needs_no_session_itself() -> None:
-    header, keep_alive = as_user("u", 3), (int(schema.Op.LEASE_KEEP_ALIVE), 5)
+    header, keep_alive = UserHeader("u", 3), LeaseKeepAlive(5)
     named = [
         PendingRequest([header, operation], ReadLevel.LOCAL, 0.0, use_sessions=True)
         for operation in (schema.range_(b"a"), keep_alive, schema.put(b"a", b"1"))
@@ -259,7 +272,7 @@ def test_the_user_header_follows_the_session_header_and_needs_no_session_itself(
     assert [one.wants_session for one in named] == [False, False, True]
     assert routing.Session(1).number(named[2], 0.0)
     numbered = schema.decode_request(named[2].request)
-    assert [operation[0] for operation in numbered] == [schema.Op.SESSION, schema.Op.AS, 1]
+    assert [type(operation) for operation in numbered] == [SessionHeader, UserHeader, Put]
 
 
 def call() -> PendingRequest:
@@ -268,7 +281,7 @@ def call() -> PendingRequest:
 
 def below(numbered: PendingRequest) -> int:
     header = schema.decode_request(numbered.request)[0]
-    return int(header[3])
+    return int(header.answered_below)
 
 
 def test_a_session_header_confirms_all_numbers_below_the_first_unanswered_one() -> None:

@@ -17,7 +17,7 @@ from metastore.client.leases.lease_state import LeaseEntry, LeaseState
 from metastore.client.results import TimeToLive
 from metastore.client.tests.failing_requests import fail_next, keys_of
 from metastore.testing import SimulatedCluster
-from metastore.transport.protocol.schema import Alarm, Op
+from metastore.transport.protocol.operations import Alarm, AlarmChange
 
 
 @lru_cache(maxsize=1)
@@ -134,7 +134,7 @@ def test_the_key_of_a_claim_in_flight_is_no_stray() -> None:
     entry = LeaseEntry(LeaseState(8, 10, float), lease, None)  # type: ignore[arg-type]
     entry.writes_after, lease.entries[entry] = 20, None
     (deletion,) = keeper._compare(lease, TimeToLive(25, 9, 10, (b"claim",)))
-    assert deletion[1][1][-1] == 21  # only if its mod_revision is less
+    assert deletion.compares[1].operand == 21  # only if its mod_revision is less
 
 
 def test_an_entry_that_is_newer_than_the_list_of_keys_is_not_lost() -> None:
@@ -253,7 +253,7 @@ def test_a_full_store_serves_locks_and_can_be_emptied_by_its_workers(
 ) -> None:
     queue = client.queue("q", max_attempts=2, retry_delay_s=2)
     queue.put("another message")
-    alarm = (int(Op.ALARM_CHANGE), int(Alarm.NOSPACE), True)
+    alarm = AlarmChange(int(Alarm.NOSPACE), True)
     for end in ("release", "fail", "done", "fail"):
         client.batch([alarm])  # the leader clears it again, because the store is nearly empty
         refused, _ = client.batch([ops.put("k", ""), ops.get("k")], return_errors=True)

@@ -10,6 +10,7 @@ from metastore.etcd.access.authenticator import Authenticator
 from metastore.etcd.access.passwords import Passwords
 from metastore.etcd.calls import ApiError, Caller, Status, UserIdentity
 from metastore.etcd.failures import TIMED_OUT
+from metastore.transport.protocol.auth_ops import CredentialsOk
 from metastore.transport.protocol.envelope import ReadLevel
 
 SECRET = b"s" * 32
@@ -32,13 +33,13 @@ class FakeCluster:
     async def ask_as_gateway(
         self, operation: Any, *, level: ReadLevel = ReadLevel.LINEARIZABLE
     ) -> Any:
-        _, _, user = operation
+        user = operation.user
         if level == ReadLevel.LINEARIZABLE and not self.has_leader:
             raise ApiError(Status.UNAVAILABLE, TIMED_OUT)
         self.questions.append(user)
         known = self.users.get(user, (b"", 0))
         revision = self.revision - (self.lag if level == ReadLevel.LOCAL else 0)
-        answer = (0, 9, self.is_enabled, revision, *known, self.secret)
+        answer = CredentialsOk(9, self.is_enabled, revision, *known, self.secret)
         await (asyncio.sleep(0) if self.gate is None else self.gate.wait())
         return answer
 

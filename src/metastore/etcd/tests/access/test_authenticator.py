@@ -14,8 +14,14 @@ from metastore.etcd.access.tokens import Claims, SimpleTokens, TokenSubject
 from metastore.etcd.calls import ApiError, Caller, UserIdentity
 from metastore.etcd.failures import TIMED_OUT
 from metastore.etcd.tests.access.access_setup import CHEAP, SECRET, Setup, logged_in, refused
-from metastore.transport.protocol.auth_ops import AUTH_NOT_ENABLED, SECRET_BYTES, AuthAction
+from metastore.transport.protocol.auth_ops import (
+    AUTH_NOT_ENABLED,
+    SECRET_BYTES,
+    AuthEnable,
+    CredentialsOk,
+)
 from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.results import StoreOk
 
 
 async def test_with_auth_disabled_callers_cause_no_requests_and_tokens_are_refused() -> None:
@@ -242,12 +248,12 @@ class RestoredCluster:
         self._hash = password_hash
 
     async def ask_as_gateway(self, operation: Any, **_: Any) -> Any:
-        if operation[1] == AuthAction.ENABLE:
+        if isinstance(operation, AuthEnable):
             self.enabled_count += 1
-            self.secret = self.secret or operation[2]
-            return (0, 9)
-        known = (self._hash, 5) if operation[2] == "ann" else (b"", 0)
-        return (0, 9, True, 5, *known, self.secret)
+            self.secret = self.secret or operation.token_secret
+            return StoreOk(9)
+        known = (self._hash, 5) if operation.user == "ann" else (b"", 0)
+        return CredentialsOk(9, True, 5, *known, self.secret)
 
 
 async def test_a_login_fails_if_the_cluster_has_no_token_secret() -> None:

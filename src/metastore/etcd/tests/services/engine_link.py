@@ -17,7 +17,13 @@ from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.tests.services.watch_link import LinkedWatch
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel, WatchFlag
-from metastore.transport.protocol.schema import Op, Operation
+from metastore.transport.protocol.operations import (
+    LeaseGrant,
+    LeaseRevoke,
+    Operation,
+    Txn,
+)
+from metastore.transport.protocol.results import Failure, RangeOk
 
 CLUSTER_ID, NODE_ID, TERM = 77, 3, 5
 CALLER = Caller()
@@ -41,19 +47,18 @@ class EngineLink:
 
     async def ask(
         self, caller: Caller, operation: Operation, *, level: ReadLevel = ReadLevel.LINEARIZABLE
-    ) -> Sequence[Any]:
+    ) -> Any:
         if self.before_ask:
             self.before_ask.pop(0)()
         if self.failure is not None:
             raise self.failure
         self.asked.append((caller, operation, level))
         (result,) = self.apply(operation)
-        if result[0]:
-            raise ApiError(Status(result[0]), result[1])
-        is_range = operation[0] in (Op.RANGE, Op.FILTERED_RANGE)
-        if is_range and len(result[2]) > self.answer_keys_max:
+        if isinstance(result, Failure):
+            raise ApiError(Status(result.code), result.message)
+        if isinstance(result, RangeOk) and len(result.rows) > self.answer_keys_max:
             raise ResultTooLarge("too many bytes for one")
-        if self.slow_txns is not None and operation[0] == Op.TXN:
+        if self.slow_txns is not None and type(operation) is Txn:
             await self.slow_txns.wait()
         return result
 
@@ -69,7 +74,9 @@ class EngineLink:
     ) -> bool:
         self.asked.append((caller, operation, level))
         (result,) = self.apply(operation)
-        take(ApiError(Status(result[0]), result[1]) if result[0] else result)
+        take(
+            ApiError(Status(result.code), result.message) if isinstance(result, Failure) else result
+        )
         return True
 
     async def ask_together(self, operations: Sequence[Operation]) -> Sequence[Any]:
@@ -91,7 +98,7 @@ class EngineLink:
             for watch in list(self.watches):
                 if _is_for(watch, kv):
                     watch.send_events(kv[3], (kv, None))
-        return schema.decode_results(reply)
+        return schema.decode_results(operations, reply)
 
     def header(self, revision: int) -> Any:
         return header(revision)
@@ -111,15 +118,15 @@ class EngineLink:
     # For tests
 
     def lease(self, lease: int) -> int:
-        self.apply((Op.LEASE_GRANT, lease, 60))
+        self.apply(LeaseGrant(lease, 60))
         return lease
 
     def revoke(self, lease: int) -> None:
-        self.apply((Op.LEASE_REVOKE, lease))
+        self.apply(LeaseRevoke(lease))
 
     def keys(self) -> list[bytes]:
         """Returns all keys in the order of the queue, oldest first."""
-        found = self.apply(schema.range_(b"\0", b"\0"))[0][2]
+        found = self.apply(schema.range_(b"\0", b"\0"))[0].rows
         return [kv[0] for kv in sorted(found, key=lambda kv: int(kv[2]))]
 
 

@@ -20,12 +20,15 @@ from metastore.transport.encryption.tokens import Token, format_url
 from metastore.transport.protocol.auth_ops import (
     PERMISSION_DENIED,
     USER_EMPTY,
-    AuthAction,
     Permission,
-    auth,
+    RoleGrant,
+    TokenAdd,
+    TokenRevoke,
 )
 from metastore.transport.protocol.envelope import ReadLevel
-from metastore.transport.protocol.schema import Op, Operation, put, range_
+from metastore.transport.protocol.operations import Operation
+from metastore.transport.protocol.results import Result
+from metastore.transport.protocol.schema import put, range_
 
 CHEAP = 4  # bcrypt's least cost
 
@@ -42,7 +45,7 @@ class AuthLink(EngineLink):
         self.access: Any = None
         self.performed: list[Operation] = []
 
-    async def _perform(self, operations: Sequence[Operation], *_: Any) -> Sequence[Sequence[Any]]:
+    async def _perform(self, operations: Sequence[Operation], *_: Any) -> Sequence[Result]:
         self.performed.append(operations[-1])
         return self.apply(*operations)
 
@@ -93,8 +96,8 @@ def gateway() -> Gateway:
     return Gateway(AuthLink())
 
 
-def actions_of(link: AuthLink) -> list[int]:
-    return [operation[1] for operation in link.performed if operation[0] == Op.AUTH]
+def actions_of(link: AuthLink) -> list[type]:
+    return list(map(type, link.performed))
 
 
 async def test_a_caller_without_permission_causes_no_password_hash(
@@ -173,12 +176,12 @@ async def test_an_invalid_role_grant_by_an_unprivileged_user_returns_permission_
     for request in (without, unknown):
         assert await outcome(grant(request, ann)) == (7, PERMISSION_DENIED)
         assert (await outcome(grant(request, root)))[0] == 3
-    assert AuthAction.ROLE_GRANT not in actions_of(gateway.link)
+    assert RoleGrant not in actions_of(gateway.link)
 
 
 KEYS = new_keys()
 CALLER = Caller(format_url(Token(KEYS, (new_keys().public,)), ["a"]))
-ADD = auth(AuthAction.TOKEN_ADD, "web", KEYS.public, ((int(Permission.READWRITE), b"k", b""),))
+ADD = TokenAdd("web", KEYS.public, ((int(Permission.READWRITE), b"k", b""),))
 
 
 class LaggingLink(AuthLink):
@@ -188,7 +191,7 @@ class LaggingLink(AuthLink):
         super().__init__()
         self.own_node = AuthLink()
 
-    async def _perform(self, operations: Sequence[Operation], *how: Any) -> Sequence[Sequence[Any]]:
+    async def _perform(self, operations: Sequence[Operation], *how: Any) -> Sequence[Result]:
         return (self.own_node if how[0] == ReadLevel.LOCAL else self).apply(*operations)
 
 
@@ -196,7 +199,7 @@ def test_a_new_token_works_at_once_for_local_reads() -> None:
     link = Gateway(LaggingLink()).link
     link.apply(ADD, put(b"k", b"v"))
     result = asyncio.run(link.ask(CALLER, range_(b"k"), level=ReadLevel.LOCAL))
-    assert result[2][0][1] == b"v"
+    assert result.rows[0][1] == b"v"
 
 
 async def test_a_revoked_token_cannot_write_although_the_own_node_still_knows_it() -> None:
@@ -205,5 +208,5 @@ async def test_a_revoked_token_cannot_write_although_the_own_node_still_knows_it
     for node in (link, link.own_node):
         node.apply(ADD)
     await link.ask(CALLER, range_(b"k"), level=ReadLevel.LOCAL)
-    link.apply(auth(AuthAction.TOKEN_REVOKE, "web", 0))
+    link.apply(TokenRevoke("web", 0))
     assert await outcome(link.ask(CALLER, put(b"k", b"v"))) == (16, INVALID_TOKEN)

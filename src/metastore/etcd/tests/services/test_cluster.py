@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 import pytest
+from msgspec import structs
 
 from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.protocol.messages import rpc
@@ -13,13 +14,18 @@ from metastore.etcd.services.cluster import ClusterService
 from metastore.transport.protocol.auth_ops import PERMISSION_DENIED, Need
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.member_ops import (
-    MEMBERS,
     WOULD_LOSE_QUORUM,
-    ChangeKind,
+    Announcement,
+    ListMembers,
+    MemberChange,
     MemberInfo,
-    decode_member_request,
+    MembersOk,
+    MemberUpdate,
+    Promote,
+    Remove,
 )
-from metastore.transport.protocol.schema import Operation, encode_request
+from metastore.transport.protocol.operations import Operation
+from metastore.transport.protocol.schema import decode_client_request, encode_request
 
 CALLER = Caller(token="admin")
 HEADER = rpc.ResponseHeader(cluster_id=77, member_id=1, raft_term=5)
@@ -27,7 +33,7 @@ HEADER = rpc.ResponseHeader(cluster_id=77, member_id=1, raft_term=5)
 
 def info(node_id: int, role: str = "voter", state: str = "member", **more: Any) -> MemberInfo:
     places = [f"tcp://h{node_id}:{port}" for port in (1, 2, 3, 4)]
-    return MemberInfo(node_id, role, state, *places, 500 + node_id, 0)._replace(**more)
+    return MemberInfo(node_id, role, state, *places, 500 + node_id, 0, "", "", "")._replace(**more)
 
 
 class MembersLink:
@@ -61,28 +67,29 @@ class MembersLink:
         *,
         level: ReadLevel = ReadLevel.LINEARIZABLE,
         timeout_s: float | None = None,
-    ) -> Sequence[Any]:
-        request = decode_member_request(encode_request((operation,)))
-        if request.operation == MEMBERS:
+    ) -> MembersOk:
+        request = decode_client_request(encode_request((operation,)))[0]
+        if isinstance(request, ListMembers):
             self.levels.append(level)
         elif self.refusal is not None:
             raise self.refusal
-        for change in request.changes:
-            self._make(change)
-        return (0, 2, 77, 9, tuple(map(tuple, self.members.values())))
+        else:
+            for change in request.changes:
+                self._make(change)
+        return MembersOk(2, 77, 9, tuple(self.members.values()))
 
-    def _make(self, change: Sequence[Any]) -> None:
+    def _make(self, change: MemberChange) -> None:
         self.changes.append(change)
-        kind, node_id, *fields = change
-        if kind == ChangeKind.ADD:
+        kind, (node_id, *fields) = type(change), structs.astuple(change)
+        if kind is Announcement:
             role, *places, priority, urls = fields
-            added = MemberInfo(node_id, role, "awaited", *places, 0, priority)
+            added = MemberInfo(node_id, role, "awaited", *places, 0, priority, "", "", "")
             self.members[node_id] = added._replace(peer_urls=urls)
-        elif kind == ChangeKind.REMOVE:
+        elif kind is Remove:
             del self.members[node_id]
-        elif kind == ChangeKind.PROMOTE:
+        elif kind is Promote:
             self.members[node_id] = self.members[node_id]._replace(role="voter")
-        elif kind == ChangeKind.UPDATE:
+        elif kind is MemberUpdate:
             self.members[node_id] = self.members[node_id]._replace(
                 peer=fields[0], peer_urls=fields[-1]
             )
@@ -161,7 +168,7 @@ def test_the_addresses_of_a_new_member_are_derived_from_its_peer_url() -> None:
     assert reply.members[3] == new
     places = ("tcp://h9:2380", "tcp://h9:5380", "tcp://h9:8380", "tcp://h9:11380")
     assert link.changes == [
-        (ChangeKind.ADD, reply.member.ID, "learner", *places, 0, f"{NEW},http://h9:2381")
+        Announcement(reply.member.ID, "learner", *places, 0, f"{NEW},http://h9:2381")
     ]
     assert answer(three(), "add", peerURLs=[NEW]).member.isLearner is False
 
@@ -246,7 +253,7 @@ def test_a_learner_is_promoted() -> None:
     link = three(info(4, "learner"))
     reply = answer(link, "promote", ID=4)
     assert (reply.members[3].isLearner, reply.header) == (False, HEADER)
-    assert link.changes == [(ChangeKind.PROMOTE, 4)]
+    assert link.changes == [Promote(4)]
 
 
 def test_only_a_learner_that_has_joined_can_be_promoted() -> None:
@@ -263,7 +270,7 @@ def test_the_peer_url_of_a_member_can_be_changed() -> None:
     link = three()
     reply = answer(link, "update", ID=3, peerURLs=[NEW])
     assert (list(reply.members[2].peerURLs), reply.header) == ([NEW], HEADER)
-    assert link.changes == [(ChangeKind.UPDATE, 3, "tcp://h9:2380", "", "", "", None, NEW)]
+    assert link.changes == [MemberUpdate(3, "tcp://h9:2380", "", "", "", None, NEW)]
     assert refusal(link, "update", ID=9, peerURLs=[NEW]) == NOT_FOUND
     assert answer(link, "update", ID=3, peerURLs=[NEW])  # the same URL again
 

@@ -13,7 +13,7 @@ from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.services import lease as lease_module
 from metastore.etcd.services.lease import CHOSEN_MIN, LeaseService
 from metastore.etcd.tests.services.engine_link import CALLER, EngineLink, header
-from metastore.transport.protocol.schema import Op
+from metastore.transport.protocol.operations import LeaseGrant
 
 
 @pytest.fixture
@@ -39,7 +39,7 @@ async def test_another_id_is_chosen_when_the_first_is_taken(
 async def test_a_keep_alive_is_answered_while_the_stream_stays_open(
     link: EngineLink, service: LeaseService
 ) -> None:
-    link.apply((Op.LEASE_GRANT, 7, 60))
+    link.apply(LeaseGrant(7, 60))
     more: asyncio.Queue[int] = asyncio.Queue()
     ended = asyncio.Event()
 
@@ -67,7 +67,7 @@ async def test_keep_alives_of_many_streams_are_combined_into_few_requests(
             return int(reply.TTL)
         return -1
 
-    link.apply((Op.LEASE_GRANT, 7, 60))
+    link.apply(LeaseGrant(7, 60))
     assert set(await asyncio.gather(*[one(service, 7) for _ in range(500)])) == {60}
     assert link.requests_count < 20
 
@@ -136,4 +136,4 @@ async def test_waiting_keep_alives_of_a_closed_stream_are_not_sent(
     link.together_gate.set()
     last = service.lease_keep_alive(requests_of(9), CALLER)
     assert [reply.ID async for reply in last] == [9]
-    assert [operation[1] for _, operation, _ in link.asked] == [1, 2, 9]
+    assert [operation.lease for _, operation, _ in link.asked] == [1, 2, 9]

@@ -12,6 +12,7 @@ from metastore.etcd.protocol.messages import lock
 from metastore.etcd.services.concurrency import LockService
 from metastore.etcd.tests.services.engine_link import CALLER, EngineLink, cancelled
 from metastore.transport.protocol import schema
+from metastore.transport.protocol.operations import Txn
 
 
 @pytest.fixture
@@ -222,7 +223,7 @@ async def test_a_failed_lock_request_removes_the_queue_entry_of_an_earlier_cance
     ask, may_fail = link.ask, asyncio.Event()
 
     async def ask_in_vain(caller: Any, operation: Any, **options: Any) -> Any:
-        if operation[0] == schema.Op.TXN and not may_fail.is_set():
+        if type(operation) is Txn and not may_fail.is_set():
             await may_fail.wait()
             raise ApiError(Status.UNAVAILABLE, "no leader for a moment")
         return await ask(caller, operation, **options)

@@ -2,7 +2,6 @@
 messages."""
 
 import asyncio
-from collections.abc import Sequence
 from typing import Any
 
 import pytest
@@ -12,10 +11,11 @@ from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.failures import TIMED_OUT
 from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.services.maintenance import MaintenanceService
-from metastore.transport.protocol import member_ops
 from metastore.transport.protocol.auth_ops import PERMISSION_DENIED, USER_EMPTY, Need
 from metastore.transport.protocol.envelope import ReadLevel
-from metastore.transport.protocol.schema import Alarm, Op
+from metastore.transport.protocol.member_ops import MoveLeader, MoveOk
+from metastore.transport.protocol.operations import Alarm, AlarmChange, ListAlarms, Unquarantine
+from metastore.transport.protocol.results import AlarmsOk, HashOk, Ok, StoreOk
 
 CALLER = Caller(token="whose")
 GET, ACTIVATE, DEACTIVATE = 0, 1, 2
@@ -41,7 +41,7 @@ class Link:
         self.reported = {**REPORTED, **reported}
         self.alarms: list[int] = []
         self.quarantined: list[tuple[int, int]] = []
-        self.hashed: Sequence[int] | ApiError = (0, 12, 0, -1, 12)
+        self.hashed: HashOk | ApiError = HashOk(12, 0, -1, 12)
         self.refusal: ApiError | None = None  # for callers who need a permission
         self.node_id = 1
         self.leader_id = self.reported["leader_id"]
@@ -56,24 +56,24 @@ class Link:
     async def status(self) -> dict[str, Any]:
         return self.reported
 
-    async def ask(self, caller: Caller, operation: Sequence[Any]) -> Sequence[Any]:
+    async def ask(self, caller: Caller, operation: Any) -> Ok:
         assert caller is CALLER
-        if operation[0] == Op.ALARMS:
-            return (0, 12, tuple(self.alarms), tuple(self.quarantined))
+        if type(operation) is ListAlarms:
+            return AlarmsOk(12, tuple(self.alarms), tuple(self.quarantined))
         self.changes.append(operation)
-        return (0, 13)
+        return StoreOk(13)
 
     current_status = status
 
-    async def ask_own_node(self, operation: Sequence[Any]) -> Sequence[Any]:
-        self.hash_questions.append(operation[1])
+    async def ask_own_node(self, operation: Any) -> Ok:
+        self.hash_questions.append(operation.revision)
         if isinstance(self.hashed, ApiError):
             raise self.hashed
         return self.hashed
 
-    async def ask_as_gateway(self, operation: Sequence[Any]) -> Sequence[Any]:
+    async def ask_as_gateway(self, operation: Any) -> Ok:
         self.moves.append(operation)
-        return (0, 12)
+        return MoveOk(12)
 
     async def check(self, caller: Caller, need: Need, *, level: ReadLevel) -> None:
         self.checks.append((caller, need, level))
@@ -138,7 +138,7 @@ def test_an_alarm_can_be_activated_and_deactivated(
     link.alarms = active
     reply = ask(link, "alarm", rpc.AlarmRequest(action=action, alarm=alarm, memberID=3))
     assert [(one.memberID, one.alarm) for one in reply.alarms] == [(3, one) for one in shown]
-    assert link.changes == [(Op.ALARM_CHANGE, alarm, is_on)]
+    assert link.changes == [AlarmChange(alarm, is_on)]
     assert reply.header.revision == 13
 
 
@@ -174,10 +174,10 @@ def test_disarming_the_alarm_of_a_quarantined_member_removes_only_its_quarantine
     off = rpc.AlarmRequest(action=DEACTIVATE, alarm=CORRUPT, memberID=3)
     reply = ask(link, "alarm", off)
     assert [(one.memberID, one.alarm) for one in reply.alarms] == [(3, CORRUPT)]
-    assert (link.changes, reply.header.revision) == ([(Op.UNQUARANTINE, 3)], 13)
+    assert (link.changes, reply.header.revision) == ([Unquarantine(3)], 13)
     link.changes.clear()
     reply = ask(link, "alarm", rpc.AlarmRequest(action=DEACTIVATE, alarm=CORRUPT, memberID=2))
-    assert link.changes == [(Op.ALARM_CHANGE, CORRUPT, False)], "that of the cluster"
+    assert link.changes == [AlarmChange(CORRUPT, False)], "that of the cluster"
 
 
 def test_without_a_leader_alarms_are_listed_for_the_own_node() -> None:
@@ -189,7 +189,7 @@ def test_without_a_leader_alarms_are_listed_for_the_own_node() -> None:
 
 def test_checksums_have_32_bits_and_are_of_the_own_node() -> None:
     link = Link()
-    link.hashed = (0, 12, (1 << 40) + 5, 3, 11)
+    link.hashed = HashOk(12, (1 << 40) + 5, 3, 11)
     assert ask(link, "hash", rpc.HashRequest()).hash == 5
     reply = ask(link, "hash_kv", rpc.HashKVRequest(revision=11))
     assert (reply.hash, reply.compact_revision, reply.hash_revision) == (5, 3, 11)
@@ -242,7 +242,7 @@ def test_a_leadership_transfer_is_requested_unless_the_target_is_the_leader() ->
     assert ask(link, "move_leader", rpc.MoveLeaderRequest(targetID=1)).header.revision == 12
     assert link.moves == []
     ask(link, "move_leader", rpc.MoveLeaderRequest(targetID=3))
-    assert link.moves == [(member_ops.MOVE_LEADER, 3)]
+    assert link.moves == [MoveLeader(3)]
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from metastore.etcd.services import kv, ranges
 from metastore.etcd.services.kv import KvService
 from metastore.etcd.tests.services.engine_link import CALLER, EngineLink, fill, header
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.schema import Op
+from metastore.transport.protocol.operations import Compact, Flag
 
 
 @pytest.fixture
@@ -42,7 +42,7 @@ async def test_a_range_of_many_keys_is_read_in_pages_as_of_one_revision(
     assert (reply.header.revision, reply.count, reply.more) == (51, 50, False)
     assert reply.kvs[49].value == b"v001"
     # Counting reads the whole range, so only the first request counts.
-    counts = [not operation[5] & schema.Flag.NO_COUNT for _, operation, _ in link.asked]
+    counts = [not operation.flags & Flag.NO_COUNT for _, operation, _ in link.asked]
     assert counts == [True] + [False] * (len(counts) - 1)
     assert len(link.asked) > 2
 
@@ -84,7 +84,7 @@ async def test_a_range_is_read_again_after_a_compaction_between_its_pages(
 
     def compact() -> None:
         link.apply(schema.put(b"k000", b"new"))
-        link.apply((Op.COMPACT, 52, True))
+        link.apply(Compact(52, True))
 
     link.before_ask = [lambda: None, lambda: None, compact]
     reply = await service.range(all_keys(), CALLER)
@@ -98,7 +98,7 @@ async def test_a_range_at_a_requested_revision_fails_if_that_revision_is_compact
 ) -> None:
     fill(link, 50)
     link.apply(schema.put(b"k000", b"new"))
-    link.before_ask = [lambda: None, lambda: link.apply((Op.COMPACT, 52, True))]
+    link.before_ask = [lambda: None, lambda: link.apply(Compact(52, True))]
     with pytest.raises(ApiError) as caught:
         await service.range(all_keys(revision=51), CALLER)
     assert caught.value.message == schema.COMPACTED
@@ -113,7 +113,7 @@ async def test_a_range_fails_after_too_many_compactions(
 
     def compact() -> None:
         (result,) = link.apply(schema.put(b"k000", b"new"))
-        link.apply((Op.COMPACT, result[1], True))
+        link.apply(Compact(result.revision, True))
 
     link.before_ask = [compact] * 20
     with pytest.raises(ApiError) as caught:
@@ -151,7 +151,7 @@ async def test_a_large_sorted_range_is_read_again_after_a_compaction(
     link.answer_keys_max = 5
     link.before_ask = [
         *[lambda: None] * 8,
-        lambda: (link.apply(schema.put(b"a", b"")), link.apply((Op.COMPACT, 32, True))),
+        lambda: (link.apply(schema.put(b"a", b"")), link.apply(Compact(32, True))),
     ]
     reply = await service.range(all_keys(sort_order=2), CALLER)
     assert [kv.key for kv in reply.kvs] == [b"k%03d" % n for n in reversed(range(30))]

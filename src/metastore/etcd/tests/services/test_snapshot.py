@@ -19,6 +19,7 @@ from metastore.etcd.services import snapshot
 from metastore.etcd.services.snapshot import BLOB_BYTES, SnapshotFiles, convert
 from metastore.node.member_record import Membership
 from metastore.node.offline.etcd.bolt import BoltReader
+from metastore.transport.protocol.results import RangeOk
 
 REVISION = 40
 
@@ -48,7 +49,7 @@ class OneNode:
     async def ask_as_gateway(self, operation: Any, **_: Any) -> Any:
         if not self.has_leader:
             raise ApiError(Status.UNAVAILABLE, "etcdserver: request timed out")
-        return (0, REVISION, (), False, 0)
+        return RangeOk(REVISION, (), False, 0)
 
 
 @pytest.fixture(autouse=True)

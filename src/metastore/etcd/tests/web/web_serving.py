@@ -13,6 +13,7 @@ from metastore.etcd.metrics import Metrics
 from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.web.app import WebApp
 from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.results import StoreOk
 
 LIMIT_S = 10.0
 KV, WATCH, LEASE = "etcdserverpb.KV", "etcdserverpb.Watch", "etcdserverpb.Lease"
@@ -169,7 +170,7 @@ class ScriptedNode:
         fault = self.fault or (self.linearizable_fault if level.name == "LINEARIZABLE" else None)
         if fault is not None:
             raise fault
-        return (0, 9)
+        return StoreOk(9)
 
 
 class Answer(NamedTuple):

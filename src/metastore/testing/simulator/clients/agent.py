@@ -17,7 +17,7 @@ from metastore.client.results import BatchResult, ErrorResult, decode_result
 from metastore.testing.simulator.clients.environment import ClientEnvironment, DriverRunner, Network
 from metastore.testing.simulator.simulation import Simulation, Violation
 from metastore.transport.protocol.envelope import ReadLevel
-from metastore.transport.protocol.schema import Operation
+from metastore.transport.protocol.operations import Operation
 
 OK, FAILED, UNKNOWN = "ok", "failed", "unknown"
 LATE_S = 0.3  # seconds after its deadline by which a call must have ended

@@ -15,7 +15,8 @@ from metastore.client.results import LeaseGrant, RangeResult, plain_words
 from metastore.testing.simulator.clients.agent import FAILED, OK, Agent, CallResult
 from metastore.testing.simulator.clients.environment import Network
 from metastore.testing.simulator.simulation import Simulation, Violation
-from metastore.transport.protocol.schema import LEASE_NOT_FOUND, Operation
+from metastore.transport.protocol.operations import Operation
+from metastore.transport.protocol.schema import LEASE_NOT_FOUND
 
 PREFIX = b"lease/"
 TIMEOUT_S = 2.0

@@ -23,7 +23,7 @@ from metastore.testing.simulator.clients.agent import OK, Agent, CallResult
 from metastore.testing.simulator.clients.environment import Network
 from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.protocol.envelope import ReadLevel
-from metastore.transport.protocol.schema import Operation
+from metastore.transport.protocol.operations import Operation
 
 PREFIX = b"key/"
 KEYS = [b"%s%d" % (PREFIX, number) for number in range(6)]

@@ -62,7 +62,7 @@ from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.member_ops import Probe, ProbeAnswer
-from metastore.transport.protocol.schema import Stamp
+from metastore.transport.protocol.operations import Stamp
 
 PATIENCE_S = 2.0  # seconds to wait for the reply of one node
 PAUSE_S = 0.3  # seconds before the node contacts all addresses again

@@ -20,7 +20,7 @@ from metastore.client.watch import BaseWatch, Event, Feed, make_stream
 from metastore.testing.simulator.clients.environment import DriverRunner
 from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.protocol.envelope import ReadLevel
-from metastore.transport.protocol.schema import Operation
+from metastore.transport.protocol.operations import Operation
 
 
 class SimulatedBackend(Backend):

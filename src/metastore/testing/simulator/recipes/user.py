@@ -34,7 +34,7 @@ from metastore.testing.simulator.network import ClientChannel
 from metastore.testing.simulator.recipes.backend import SimulatedBackend, SimulatedLoop
 from metastore.testing.simulator.recipes.ledger import Attempt, Commands, Ledger
 from metastore.testing.simulator.simulation import Violation
-from metastore.transport.protocol.schema import Code
+from metastore.transport.protocol.results import Code
 
 PROCESSES = 3
 FIRST_MACHINE = 1000  # above those of all nodes

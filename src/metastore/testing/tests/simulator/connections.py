@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from metastore.base.decoding import unpack
 from metastore.client import ops
 from metastore.testing.simulator.cluster import SimulatedNodes
 from metastore.testing.simulator.machine.node import SimulatedNode
@@ -43,7 +44,7 @@ class Connection:
         for message in self._channel.receive():
             for frame in map(envelope.decode_node_frame, message):
                 if isinstance(frame, Results) and frame.request_id == self._request_id:
-                    return schema.decode_results(frame.results)
+                    return unpack(frame.results)
         return None
 
     def value_read(self, limit_s: float = 1.0) -> bytes | None:

@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
+from metastore.base.decoding import unpack
 from metastore.engines.contract import (
     LogEntry,
     LogRecord,
@@ -24,7 +25,6 @@ from metastore.engines.memory.wal import WriteAheadLog
 from metastore.engines.rocksdb.store import RocksStore
 from metastore.testing.simulator.machine.disk import PowerLost, SimulatedDisk
 from metastore.transport.protocol.schema import (
-    decode_results,
     encode_batch,
     encode_request,
     put,
@@ -197,7 +197,7 @@ class _Session:
 
 def counter_of(store: Any) -> int:
     """Returns how often the counter key was written."""
-    found = decode_results(store.read(encode_request([range_(COUNTER)])))[0][2]
+    found = unpack(store.read(encode_request([range_(COUNTER)])))[0][2]
     return found[0][4] if found else 0
 
 

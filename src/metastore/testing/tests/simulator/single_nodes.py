@@ -19,6 +19,7 @@ from metastore.testing.simulator.network import (
 from metastore.testing.simulator.simulation import Event, Simulation
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ErrorCode, MemberAddresses, ReadLevel
+from metastore.transport.protocol.operations import LeaseExpire, is_read_only
 
 TERM = 7
 
@@ -69,7 +70,7 @@ class SingleNodes:
             )
 
     def _expire(self, lease: int) -> None:
-        operation = (int(schema.Op.LEASE_EXPIRE), lease, self.store.lease_renewed_at(lease))
+        operation = LeaseExpire(lease, self.store.lease_renewed_at(lease))
         self.apply(schema.encode_internal(TERM, [operation]))
 
     def kill(self, number: int) -> None:
@@ -124,7 +125,7 @@ class SingleNode:
             return []
         if act not in ("", "lose"):
             return [envelope.Error(request.request_id, act, "so it is", owner.leader_id).encode()]
-        if schema.is_read_only(operations):
+        if is_read_only(operations):
             reply = owner.store.read(request.request)
         else:
             owner.applied.append(operations)

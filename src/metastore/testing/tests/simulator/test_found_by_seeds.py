@@ -7,7 +7,7 @@ from metastore.node.storage.identity import RemovedFromCluster
 from metastore.testing.simulator.cluster import SimulatedNodes
 from metastore.testing.simulator.nemesis import Harm, ask_leader
 from metastore.testing.simulator.simulation import Simulation
-from metastore.transport.protocol.member_ops import ChangeKind, member_change
+from metastore.transport.protocol.member_ops import Remove, member_change
 
 
 def test_a_learner_that_was_removed_while_isolated_detects_its_removal() -> None:
@@ -22,7 +22,7 @@ def test_a_learner_that_was_removed_while_isolated_detects_its_removal() -> None
     assert simulation.run_until(lambda: 4 in _learners(cluster), 30.0)
     cluster.settle()
     cluster.links.partition([4], [1, 2, 3])
-    ask_leader(Harm(cluster, simulation.rng("test")), member_change([(int(ChangeKind.REMOVE), 4)]))
+    ask_leader(Harm(cluster, simulation.rng("test")), member_change([Remove(4)]))
     assert simulation.run_until(lambda: 4 not in _learners(cluster), 30.0)
     cluster.links.heal()
     assert simulation.run_until(lambda: not learner.is_running, 60.0)

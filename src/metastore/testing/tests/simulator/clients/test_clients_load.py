@@ -10,6 +10,7 @@ from metastore.testing.simulator.clients.load import Load, LoadOptions
 from metastore.testing.simulator.simulation import Violation
 from metastore.testing.tests.simulator.single_nodes import SingleNodes
 from metastore.transport.protocol import schema
+from metastore.transport.protocol.operations import LeaseRevoke, Put
 
 SECONDS = 4.0  # of load, in simulated time
 FINISH_S = 60.0
@@ -47,7 +48,7 @@ def test_an_acknowledged_put_that_was_not_applied_is_detected(tmp_path: Path) ->
         requests = schema.decode_batch(data)
         if requests and requests[0] is not None and rng.random() < 0.05:
             operations = schema.decode_request(requests[0])
-            if operations[-1][0] == schema.Op.PUT:
+            if type(operations[-1]) is Put:
                 nodes.store.skip(nodes.store.last_applied + 1, 7, b"")
                 return schema.encode_results([[0, nodes.store.revision + 1, None]])
         return apply(data)
@@ -81,7 +82,7 @@ def test_a_put_that_is_applied_twice_is_detected(tmp_path: Path) -> None:
         requests = schema.decode_batch(data)
         if requests and requests[0] is not None and rng.random() < 0.2:
             operations = schema.decode_request(requests[0])
-            if operations[-1][0] == schema.Op.PUT:
+            if type(operations[-1]) is Put:
                 apply(schema.encode_batch([schema.encode_request(operations[-1:])]))
         return apply(data)
 
@@ -176,7 +177,7 @@ def test_a_key_that_still_exists_after_the_end_of_its_lease_is_detected(tmp_path
     def keep(data: bytes) -> Any:
         requests = schema.decode_batch(data)
         operations = schema.decode_request(requests[0]) if requests[0] is not None else ((0,),)
-        if operations[-1][0] == schema.Op.LEASE_REVOKE:
+        if type(operations[-1]) is LeaseRevoke:
             nodes.store.skip(nodes.store.last_applied + 1, 7, b"")
             return schema.encode_results([[0, nodes.store.revision]])
         return apply(data)

@@ -15,6 +15,7 @@ from metastore.testing.simulator.clients.environment import simulated_client
 from metastore.testing.simulator.cluster import SimulatedNodes
 from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.protocol import schema
+from metastore.transport.protocol.operations import QuarantineChange
 
 NOTICED_S = 20.0  # the idle time before the leader's own write, and the patience of the rules
 MISSING = {"error": {"code": "no_answer", "message": "no answer"}}
@@ -55,9 +56,7 @@ def closed_port(cluster: SimulatedNodes, victims: Sequence[int]) -> None:
 def quarantined(cluster: SimulatedNodes, victims: Sequence[int]) -> None:
     leader = cluster.leader_or_none()
     assert leader is not None
-    quarantines = [
-        (int(schema.Op.QUARANTINE), n, cluster.nodes[n].directory_id, True) for n in victims
-    ]
+    quarantines = [QuarantineChange(n, cluster.nodes[n].directory_id, True) for n in victims]
     leader.real.core.propose(schema.encode_internal(leader.real.core.term, quarantines))
 
 

@@ -10,6 +10,7 @@ from metastore.testing.simulator.network import ClientChannel, address_of
 from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel, Request, Results, decode_node_frame
+from metastore.transport.protocol.operations import Operation, Put
 
 CLIENTS = 3
 BURSTS = 200
@@ -30,12 +31,12 @@ class Burst:
             delay_s = rng.random() * BURST_S
             simulation.after(delay_s, self._sending(channel, operation), "request")
 
-    def _sending(self, channel: ClientChannel, operation: schema.Operation) -> Callable[[], None]:
+    def _sending(self, channel: ClientChannel, operation: Operation) -> Callable[[], None]:
         def send() -> None:
             sent_s = self._simulation.now
             channel.on_change = lambda: self._on_reply(channel, sent_s)
             request = schema.encode_request([operation])
-            is_write = operation[0] == schema.Op.PUT
+            is_write = type(operation) is Put
             level = ReadLevel.LINEARIZABLE
             channel.send([Request(1, level, request, may_be_forwarded=is_write).encode()])
 

@@ -10,7 +10,7 @@ from metastore.testing.simulator.deployment import IMAGE, NOWHERE, SPARE, Deploy
 from metastore.testing.simulator.machine.node import SimulatedNode
 from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.protocol import envelope, member_ops, schema
-from metastore.transport.protocol.member_ops import ChangeById, ChangeKind
+from metastore.transport.protocol.member_ops import Remove
 
 
 def with_own_stores(*numbers: int, size: int = 3) -> Deployment:
@@ -39,7 +39,7 @@ def shrunk_to_the_first(size: int) -> Deployment:
     deployment = one_cluster(size)
     leader = deployment.machines[1].real
     for number in deployment.listed[1:]:
-        change = member_ops.member_change([ChangeById(ChangeKind.REMOVE, number)])
+        change = member_ops.member_change([Remove(number)])
         frame = envelope.Request(1, 0, schema.encode_request([change])).encode()
         leader.sockets.clients.arrive(b"operator", [frame])
         deployment.simulation.run_until(

@@ -17,7 +17,8 @@ from metastore.testing.simulator.cluster import SimulatedNodes
 from metastore.testing.simulator.network import OUTSIDE
 from metastore.testing.simulator.recipes.backend import SimulatedBackend, SimulatedLoop
 from metastore.testing.simulator.simulation import Simulation
-from metastore.transport.protocol.schema import Op, delete_range
+from metastore.transport.protocol.operations import LeaseTimeToLive, Txn
+from metastore.transport.protocol.schema import delete_range
 
 TTL_S = 3
 
@@ -95,7 +96,7 @@ def test_a_message_is_done_if_its_request_fails_while_the_keeper_lists_the_keys(
         assert message is not None
 
         async def perform_for_the_keeper(operations: Any, deadline: float) -> Any:
-            if operations[0][0] == Op.LEASE_TIME_TO_LIVE and message.is_held:
+            if type(operations[0]) is LeaseTimeToLive and message.is_held:
                 backend.perform = fail
                 with suppress(Unavailable):
                     await message.done()
@@ -118,7 +119,7 @@ def test_a_worker_returns_with_the_last_of_the_values_that_it_has_set_meanwhile(
         registry = AsyncRegistry(backend, "registry")
 
         async def perform_for_the_keeper(operations: Any, *deadline: float) -> Any:
-            if operations[0][0] == Op.TXN and values:  # each announcement
+            if type(operations[0]) is Txn and values:  # each announcement
                 await worker.set_value(values.pop())
             return await perform(operations, *deadline)
 

@@ -1,0 +1,657 @@
+"""The operations on keys, leases, sessions and alarms, and the base class of all operations.
+
+An operation is encoded as an array of its code (`tag`) and its fields. msgspec checks the fields
+against their annotations when a request is decoded (schema.py), so handlers check no types. Fields
+have no defaults, because msgspec would then accept arrays that are too short.
+
+`range_end` has the same meaning as in etcd. If it is b"", the range is the single key. If it is
+b"\\0", the range contains all keys from `key` on. Otherwise the range ends before `range_end`.
+"""
+
+from collections.abc import Iterable, Iterator
+from enum import IntEnum
+from typing import Annotated, ClassVar, Final, NamedTuple, Protocol, TypeAlias, TypeVar
+
+from msgspec import Meta, Struct
+
+from metastore.base.decoding import Unsigned
+from metastore.transport.protocol.results import (
+    AddOk,
+    AlarmsOk,
+    ClaimOk,
+    DeleteOk,
+    ExtendedPutOk,
+    GrantOk,
+    HashOk,
+    KeepAliveOk,
+    LeasesOk,
+    Ok,
+    PutOk,
+    RangeOk,
+    StoreOk,
+    TimeToLiveOk,
+    TxnOk,
+)
+
+FIRST_VERSION = 1  # of a cluster, see versions.py
+
+Int64: TypeAlias = Annotated[int, Meta(ge=-(1 << 63), le=(1 << 63) - 1)]
+
+
+class Flag:
+    """Flags of the operations on keys. An operation ignores flags that do not apply to it.
+
+    They are plain numbers, because `&` takes ten times as long with an IntFlag."""
+
+    PREV_KV: Final = 1
+    IGNORE_VALUE: Final = 2
+    IGNORE_LEASE: Final = 4
+    KEYS_ONLY: Final = 8
+    COUNT_ONLY: Final = 16
+    NO_COUNT: Final = 32  # `count` is the number of returned rows; avoids reading the whole range
+    IF_ABSENT: Final = 64  # ExtendedPut stores nothing if the key exists
+    SEQUENTIAL: Final = 128  # ExtendedPut appends a number to the key, above all earlier ones
+    RESERVE: Final = 256  # ExtendedPut and Add work in a full store, so that consumers can empty it
+
+
+# Unknown flags are refused, not ignored. A later release may define them, and replicas of different
+# releases would then apply the same entry differently.
+Flags: TypeAlias = Annotated[int, Meta(ge=0, lt=2 * Flag.RESERVE)]
+
+
+class SortOrder(IntEnum):
+    NONE = 0
+    ASCEND = 1
+    DESCEND = 2
+
+
+class SortTarget(IntEnum):
+    KEY = 0
+    VERSION = 1
+    CREATE = 2
+    MOD = 3
+    VALUE = 4
+
+
+class CompareResult(IntEnum):
+    EQUAL = 0
+    GREATER = 1
+    LESS = 2
+    NOT_EQUAL = 3
+
+
+class CompareTarget(IntEnum):
+    VERSION = 0
+    CREATE = 1
+    MOD = 2
+    VALUE = 3
+    LEASE = 4
+
+
+class Alarm(IntEnum):
+    """A state in which the cluster refuses writes: the store is full, or its replicas differ."""
+
+    NOSPACE = 1
+    CORRUPT = 2
+
+
+class Stamp(NamedTuple):
+    """The readings of the clocks of a machine.
+
+    `uptime_ms` is steady, but two values are comparable only if their `boot_id` is the same.
+    `wall_ms` counts from 1970, and jumps when somebody sets the clock."""
+
+    boot_id: int
+    uptime_ms: int
+    wall_ms: int
+
+
+class Rights(Protocol):
+    """The permissions of a user without the role root; see engines/auth/authorizer.py.
+
+    Each method returns what the user may not do, such as "write 'a/k'", or "" if the user may."""
+
+    def read(self, key: bytes, range_end: bytes = b"") -> str: ...
+    def write(self, key: bytes, range_end: bytes = b"") -> str: ...
+    def compact(self) -> str: ...
+    def grant_lease(self) -> str: ...
+    def use_lease(self, lease_id: int, *, is_renewal: bool = False) -> str: ...
+    def list_keys_of_lease(self, lease_id: int) -> str: ...
+    def list_leases(self) -> str: ...
+    def use_session(self, session_id: int) -> str: ...
+    def see_user(self, name: str) -> str: ...
+    def see_role(self, name: str) -> str: ...
+    def administer(self) -> str: ...
+
+
+class Operation(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """One operation of a request. A subclass overrides the declarations that differ for it."""
+
+    result_type: ClassVar[type[Ok]] = StoreOk  # the class of its successful result
+    # The first cluster version whose nodes can apply the operation (versions.py).
+    cluster_version: ClassVar[int] = FIRST_VERSION
+    # Whether it is refused during the alarm CORRUPT, as in etcd. Keep-alives and changes of users
+    # and members stay allowed, because an operator needs them for the repair.
+    changes_data: ClassVar[bool] = False
+    # Whether it does not matter if the operation is applied twice, once or not at all. A client
+    # needs no session for it. Reads are harmless without this declaration.
+    is_harmless: ClassVar[bool] = False
+    metric_label: ClassVar[str] = "other"  # for the durations of requests
+
+    @property
+    def is_read(self) -> bool:
+        """Whether the operation changes nothing, so that a node can serve it without the log."""
+        return False
+
+    @property
+    def grows_store(self) -> bool:
+        """Whether a full store refuses the operation."""
+        return False
+
+    @property
+    def has_read_cost(self) -> bool:
+        """Whether the operation can read stored data of any size. In the log, such reads are
+        limited (engines/reading/write_costs.py)."""
+        return False
+
+    def missing_permission(self, rights: Rights) -> str:
+        """Returns what the operation does that the user may not do, or "" if it is allowed."""
+        return rights.administer()
+
+
+Success = TypeVar("Success", bound=Ok, covariant=True)
+
+
+class Returning(Protocol[Success]):
+    """An operation, for functions whose return type is the `result_type` of their argument."""
+
+    @property
+    def result_type(self) -> type[Success]: ...
+
+
+def missing_permission(operations: Iterable[Operation], rights: Rights) -> str:
+    """Returns the first permission that the user lacks for the operations, or ""."""
+    for operation in operations:
+        if missing := operation.missing_permission(rights):
+            return missing
+    return ""
+
+
+def is_read_only(operations: Iterable[Operation]) -> bool:
+    for operation in operations:  # noqa: SIM110 - a generator would cost two calls for every read
+        if not operation.is_read:
+            return False
+    return True
+
+
+def with_nested(operations: Iterable[Operation]) -> Iterator[Operation]:
+    """Yields the operations, and those in both branches of their transactions."""
+    for operation in operations:
+        yield operation
+        if isinstance(operation, Txn):
+            yield from with_nested(operation.steps)
+
+
+def prefix_end(prefix: bytes) -> bytes:
+    """Returns the `range_end` of all keys that start with `prefix`."""
+    kept = prefix.rstrip(b"\xff")
+    # A prefix of only 0xff bytes has no successor, so its range has no end.
+    return kept[:-1] + bytes([kept[-1] + 1]) if kept else b"\0"
+
+
+# Keys
+
+
+class Put(Operation, frozen=True, tag=1):
+    key: bytes
+    value: bytes
+    lease: Int64  # 0 means no lease
+    flags: Flags
+
+    result_type = PutOk
+    changes_data = True
+    grows_store = True
+    metric_label = "put"
+
+    @property
+    def has_read_cost(self) -> bool:
+        # A put that keeps the value stores a copy of it.
+        return bool(self.flags & (Flag.PREV_KV | Flag.IGNORE_VALUE))
+
+    def missing_permission(self, rights: Rights) -> str:
+        missing = rights.write(self.key)
+        if self.flags & Flag.PREV_KV:
+            missing = missing or rights.read(self.key)
+        return missing or (rights.use_lease(self.lease) if self.lease else "")
+
+
+class DeleteRange(Operation, frozen=True, tag=2):
+    key: bytes
+    range_end: bytes
+    flags: Flags
+
+    result_type = DeleteOk
+    changes_data = True
+    metric_label = "delete"
+
+    @property
+    def has_read_cost(self) -> bool:
+        return bool(self.flags & Flag.PREV_KV)
+
+    def missing_permission(self, rights: Rights) -> str:
+        missing = rights.write(self.key, self.range_end)
+        if self.flags & Flag.PREV_KV:
+            missing = missing or rights.read(self.key, self.range_end)
+        return missing
+
+
+class Range(Operation, frozen=True, tag=3):
+    key: bytes
+    range_end: bytes
+    limit: Int64  # 0 means no limit
+    revision: Int64  # 0 means the newest revision
+    flags: Flags
+
+    result_type = RangeOk
+    is_read = True
+    has_read_cost = True
+    metric_label = "range"
+
+    @property
+    def reads_whole_range(self) -> bool:
+        """Whether all keys must be read, whatever the limit is."""
+        return False
+
+    def missing_permission(self, rights: Rights) -> str:
+        return rights.read(self.key, self.range_end)
+
+
+class FilteredRange(Range, frozen=True, tag=4):
+    """A range with an order and bounds for the revisions of its keys. 0 means no bound."""
+
+    sort_order: SortOrder
+    sort_target: SortTarget
+    min_mod_revision: Int64
+    max_mod_revision: Int64
+    min_create_revision: Int64
+    max_create_revision: Int64
+
+    @property
+    def has_bounds(self) -> bool:
+        return bool(
+            self.min_mod_revision
+            or self.max_mod_revision
+            or self.min_create_revision
+            or self.max_create_revision
+        )
+
+    @property
+    def reads_whole_range(self) -> bool:
+        # As in etcd, a sort target without a sort order sorts only the keys within the limit.
+        return self.sort_order != SortOrder.NONE or self.has_bounds
+
+
+class Compare(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """A condition of a transaction. For a range, it must hold for every key."""
+
+    result: CompareResult
+    target: CompareTarget
+    key: bytes
+    range_end: bytes
+    operand: Int64 | bytes
+
+    def __post_init__(self) -> None:
+        if isinstance(self.operand, bytes) != (self.target == CompareTarget.VALUE):
+            raise ValueError("a value is compared with bytes, and all other targets with a number")
+
+
+class Txn(Operation, frozen=True, tag=5):
+    """Applies `success` if all `compares` hold, and otherwise `failure`, at one revision.
+
+    The declarations cover both branches, as in etcd. Otherwise, a refusal would reveal which
+    branch was taken."""
+
+    compares: tuple[Compare, ...]
+    success: "tuple[TxnStep, ...]"
+    failure: "tuple[TxnStep, ...]"
+
+    result_type = TxnOk
+    changes_data = True
+    has_read_cost = True
+    metric_label = "txn"
+
+    @property
+    def steps(self) -> "tuple[TxnStep, ...]":
+        """The operations of both branches."""
+        return self.success + self.failure
+
+    @property
+    def is_read(self) -> bool:
+        return is_read_only(self.steps)
+
+    @property
+    def grows_store(self) -> bool:
+        return any(step.grows_store for step in self.steps)
+
+    def missing_permission(self, rights: Rights) -> str:
+        for compare in self.compares:
+            if missing := rights.read(compare.key, compare.range_end):
+                return missing
+        return missing_permission(self.steps, rights)
+
+
+class ExtendedPut(Operation, frozen=True, tag=21):
+    """A put with the flags IF_ABSENT, SEQUENTIAL and RESERVE, and with a time to live."""
+
+    key: bytes
+    value: bytes
+    lease: Int64
+    flags: Flags
+    ttl_s: Int64  # unless it is 0, the key gets a lease of its own
+
+    result_type = ExtendedPutOk
+    changes_data = True
+    metric_label = "put"
+
+    @property
+    def grows_store(self) -> bool:
+        return not self.flags & Flag.RESERVE
+
+    @property
+    def has_read_cost(self) -> bool:
+        return bool(self.flags & (Flag.PREV_KV | Flag.IGNORE_VALUE))
+
+    def missing_permission(self, rights: Rights) -> str:
+        range_end = prefix_end(self.key) if self.flags & Flag.SEQUENTIAL else b""
+        missing = rights.write(self.key, range_end) or rights.use_lease(self.lease)
+        if self.flags & (Flag.PREV_KV | Flag.IF_ABSENT):
+            missing = missing or rights.read(self.key)
+        return missing
+
+
+class Add(Operation, frozen=True, tag=22):
+    """Adds to a value that is a number in digits."""
+
+    key: bytes
+    amount: Int64
+    flags: Flags
+
+    result_type = AddOk
+    changes_data = True
+    metric_label = "put"
+
+    @property
+    def grows_store(self) -> bool:
+        return not self.flags & Flag.RESERVE
+
+    def missing_permission(self, rights: Rights) -> str:
+        return rights.write(self.key) or rights.read(self.key)
+
+
+class Claim(Operation, frozen=True, tag=23):
+    """Finds the first key `prefix + name` for which there is no key `claims + name`, and creates
+    the latter with the lease. Unless `counts` is empty, also adds 1 to `counts + name`.
+
+    It works in a full store, so that consumers can empty the store."""
+
+    prefix: bytes
+    claims: bytes
+    counts: bytes
+    lease: Int64
+
+    result_type = ClaimOk
+    changes_data = True
+    has_read_cost = True
+    metric_label = "txn"
+
+    def missing_permission(self, rights: Rights) -> str:
+        for prefix in filter(None, (self.prefix, self.claims, self.counts)):
+            end = prefix_end(prefix)
+            if missing := rights.write(prefix, end) or rights.read(prefix, end):
+                return missing
+        return rights.use_lease(self.lease)
+
+
+# The operations that etcd does not have, and that read and write in one step.
+AtomicOperation: TypeAlias = ExtendedPut | Add | Claim
+# The operations that are allowed in a transaction.
+TxnStep: TypeAlias = Put | DeleteRange | Range | FilteredRange | Txn | AtomicOperation
+
+
+class Compact(Operation, frozen=True, tag=6):
+    revision: Int64
+    is_physical: bool
+
+    result_type = StoreOk
+    changes_data = True
+
+    def missing_permission(self, rights: Rights) -> str:
+        return rights.compact()
+
+
+class Hash(Operation, frozen=True, tag=12):
+    revision: Int64  # 0 means the newest revision
+
+    result_type = HashOk
+    is_read = True
+
+
+# Leases
+
+
+class LeaseGrant(Operation, frozen=True, tag=7):
+    lease: Int64  # if it is 0, the store chooses an id
+    ttl_s: Int64
+
+    result_type = GrantOk
+    changes_data = True
+    grows_store = True
+    metric_label = "lease"
+
+    def missing_permission(self, rights: Rights) -> str:
+        return rights.grant_lease()
+
+
+class SharedLeaseGrant(LeaseGrant, frozen=True, tag=24):
+    """Grants the lease that the recipes of a client share. It works in a full store."""
+
+    grows_store = False
+
+
+class LeaseRevoke(Operation, frozen=True, tag=8):
+    lease: Int64
+
+    result_type = StoreOk
+    changes_data = True
+    metric_label = "lease"
+
+    def missing_permission(self, rights: Rights) -> str:
+        return rights.use_lease(self.lease)
+
+
+class LeaseKeepAlive(Operation, frozen=True, tag=9):
+    lease: Int64
+
+    result_type = KeepAliveOk
+    is_harmless = True
+    metric_label = "lease"
+
+    def missing_permission(self, rights: Rights) -> str:
+        return rights.use_lease(self.lease, is_renewal=True)
+
+
+class LeaseTimeToLive(Operation, frozen=True, tag=10):
+    lease: Int64
+    with_keys: bool
+
+    result_type = TimeToLiveOk
+    is_read = True
+    has_read_cost = True
+    metric_label = "lease"
+
+    def missing_permission(self, rights: Rights) -> str:
+        return rights.list_keys_of_lease(self.lease) if self.with_keys else ""
+
+
+class ListLeases(Operation, frozen=True, tag=11):
+    result_type = LeasesOk
+    is_read = True
+    has_read_cost = True
+    metric_label = "lease"
+
+    def missing_permission(self, rights: Rights) -> str:
+        return rights.list_leases()
+
+
+# Sessions
+
+
+class Header(Operation, frozen=True):
+    """Precedes the operations of a request, and applies to all of them. It has no result."""
+
+
+class SessionHeader(Header, frozen=True, tag=13):
+    """Numbers a request, so that it is applied only once (engines/sessions.py)."""
+
+    session: Int64
+    sequence: Int64
+    answered_below: Int64  # the client has the replies to all lower sequence numbers
+
+    def missing_permission(self, rights: Rights) -> str:
+        return rights.use_session(self.session)
+
+
+class SessionOpen(Operation, frozen=True, tag=14):
+    session: Int64
+
+    is_harmless = True
+
+    def missing_permission(self, rights: Rights) -> str:
+        return rights.use_session(self.session)
+
+
+class SessionClose(Operation, frozen=True, tag=15):
+    session: Int64
+
+    def missing_permission(self, rights: Rights) -> str:
+        return rights.use_session(self.session)
+
+
+# Alarms
+
+
+class ListAlarms(Operation, frozen=True, tag=16):
+    result_type = AlarmsOk
+    is_read = True
+
+    def missing_permission(self, rights: Rights) -> str:
+        return ""
+
+
+class AlarmChange(Operation, frozen=True, tag=19):
+    """Raises or clears an alarm. A cleared alarm returns if its cause remains."""
+
+    alarm: Alarm
+    is_on: bool
+
+    result_type = StoreOk
+
+
+class Unquarantine(Operation, frozen=True, tag=20):
+    """Lets the replica of a node serve clients again."""
+
+    node_id: Unsigned
+
+    result_type = StoreOk
+
+
+# Only the leader itself proposes the following operations (schema.encode_internal).
+
+
+class LeaseExpire(Operation, frozen=True, tag=32):
+    lease: Int64
+    renewed_at: Int64  # as the leader has seen it
+
+    changes_data = True
+
+
+class LeaseCheckpoint(Operation, frozen=True, tag=33):
+    lease: Int64
+    renewed_at: Int64
+    remaining_s: Int64
+
+
+class LeaderAlarm(AlarmChange, frozen=True, tag=34):
+    """Raises or clears an alarm because of the leader's own checks."""
+
+
+class QuarantineChange(Operation, frozen=True, tag=35):
+    """Quarantines a replica whose data differ, or lifts its quarantine."""
+
+    node_id: Unsigned
+    directory_id: Unsigned
+    is_on: bool
+
+
+class ComputeDigest(Operation, frozen=True, tag=36):
+    """Makes each replica compute the digest of its state at this entry."""
+
+
+class ClockReading(Operation, frozen=True):
+    """The base of the operations that carry a Stamp."""
+
+    boot_id: Int64
+    uptime_ms: Int64
+    wall_ms: Int64
+
+    @property
+    def stamp(self) -> Stamp:
+        return Stamp(self.boot_id, self.uptime_ms, self.wall_ms)
+
+
+class LeaseStamp(ClockReading, frozen=True, tag=37):
+    """States that all earlier grants and renewals were before this time."""
+
+
+class LeaseResume(ClockReading, frozen=True, tag=38):
+    """Counts the time since the stamp of each lease."""
+
+    changes_data = True
+
+
+class NewHistory(Operation, frozen=True, tag=39):
+    """The first operation after a restore; see engines/history.py."""
+
+    wall_ms: Int64
+
+
+# What a client can send to the store, apart from the operations of auth_ops.py.
+DataOperation: TypeAlias = (
+    TxnStep
+    | Compact
+    | Hash
+    | LeaseGrant
+    | SharedLeaseGrant
+    | LeaseRevoke
+    | LeaseKeepAlive
+    | LeaseTimeToLive
+    | ListLeases
+    | SessionHeader
+    | SessionOpen
+    | SessionClose
+    | ListAlarms
+    | AlarmChange
+    | Unquarantine
+)
+# What the leader itself can propose.
+InternalOperation: TypeAlias = (
+    Compact
+    | LeaseExpire
+    | LeaseCheckpoint
+    | LeaderAlarm
+    | QuarantineChange
+    | ComputeDigest
+    | LeaseStamp
+    | LeaseResume
+    | NewHistory
+)

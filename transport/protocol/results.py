@@ -1,0 +1,114 @@
+"""The results of the operations on keys, leases and alarms.
+
+A result is encoded as an array of its status and its fields. All successful results have the status
+OK, so only the operation determines their class (`Operation.result_type`).
+"""
+
+from collections.abc import Sequence
+from enum import IntEnum
+from typing import Annotated, TypeAlias
+
+from msgspec import Meta, Struct
+
+Row: TypeAlias = tuple[bytes, bytes, int, int, int, int]
+"""One version of a key: (key, value, create_revision, mod_revision, version, lease).
+
+A reply can contain 100,000 rows, so they stay the tuples that the engines store."""
+
+
+class Code(IntEnum):
+    """The status of a result. The non-zero values are gRPC status codes, used as in etcd."""
+
+    OK = 0
+    INVALID_ARGUMENT = 3
+    NOT_FOUND = 5
+    PERMISSION_DENIED = 7
+    RESOURCE_EXHAUSTED = 8
+    FAILED_PRECONDITION = 9
+    OUT_OF_RANGE = 11
+    UNIMPLEMENTED = 12
+    DATA_LOSS = 15
+
+
+class Failure(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The result of a refused operation. `code` is a Code, or one that a later release added."""
+
+    code: Annotated[int, Meta(ge=1)]
+    message: str
+
+
+class Ok(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=Code.OK.value):
+    """The base of all successful results."""
+
+
+Result: TypeAlias = Ok | Failure
+
+
+class StoreOk(Ok, frozen=True):
+    """A result of the store, with its revision after the operation."""
+
+    revision: int
+
+
+class PutOk(StoreOk, frozen=True):
+    previous: Row | None  # only with PREV_KV
+
+
+class ExtendedPutOk(StoreOk, frozen=True):
+    previous: Row | None  # only with PREV_KV
+    key: bytes | None  # None if nothing was stored
+
+
+class AddOk(StoreOk, frozen=True):
+    number: int
+
+
+class ClaimOk(StoreOk, frozen=True):
+    claimed: Row | None  # None if no key is free
+    count: int
+
+
+class DeleteOk(StoreOk, frozen=True):
+    deleted: int
+    previous: Sequence[Row]  # only with PREV_KV
+
+
+class RangeOk(StoreOk, frozen=True):
+    rows: Sequence[Row]
+    more: bool
+    count: int
+
+
+class TxnOk(StoreOk, frozen=True):
+    succeeded: bool
+    results: Sequence[StoreOk]  # one for each operation of the branch that was taken
+
+
+class GrantOk(StoreOk, frozen=True):
+    lease: int
+    ttl_s: int
+
+
+class KeepAliveOk(StoreOk, frozen=True):
+    ttl_s: int  # 0 if the lease does not exist
+
+
+class TimeToLiveOk(StoreOk, frozen=True):
+    ttl_s: int  # -1 if the lease does not exist
+    granted_ttl_s: int
+    keys: tuple[bytes, ...]
+
+
+class LeasesOk(StoreOk, frozen=True):
+    leases: Sequence[int]
+
+
+class HashOk(StoreOk, frozen=True):
+    hash: int
+    compact_revision: int  # -1 if the store was never compacted
+    hash_revision: int
+
+
+class AlarmsOk(StoreOk, frozen=True):
+    alarms: tuple[int, ...]
+    quarantined: tuple[tuple[int, int], ...]  # (node id, directory id) of each replica
