@@ -120,7 +120,7 @@ def final_state(machines: Machines, client: Client) -> list[str]:
         eventually("all leases have ended, and their keys", leases_ended, LEASES_END_S)
         # After this write, no earlier change is still in progress.
         wait_for_same_hash(machines, client.put("last", "").revision)
-    except (AssertionError, MetastoreError) as error:
+    except (AssertionError, TimeoutError, MetastoreError) as error:
         problems.append(f"in the end: {error}")
     return problems
 

@@ -116,7 +116,7 @@ class Nemesis:
         try:
             eventually("all nodes follow one leader", self._all_agree, RECOVERY_S)
             eventually("a write succeeds after all was healed", self._writes, RECOVERY_S)
-        except AssertionError as error:
+        except (AssertionError, TimeoutError) as error:
             self.problems.append(f"the cluster did not come back: {error}")
 
     def _all_agree(self) -> bool:
@@ -301,6 +301,6 @@ class Nemesis:
         self._record(f"the log of node {damage.victim} is damaged")
         try:
             self.counts[damage.inflict_and_mend()] += 1
-        except (AssertionError, NodeFailed, MetastoreError) as error:
+        except (AssertionError, TimeoutError, NodeFailed, MetastoreError) as error:
             self.problems.append(f"damage of node {damage.victim}: {error!r}")
         return _nothing

@@ -266,6 +266,6 @@ class _Running:
         wanted = len(CLIENTS) * WATCHERS_EACH
         try:
             eventually("all watch", lambda: len(list(folder.glob("*.changes"))) == wanted, STOP_S)
-        except AssertionError:
+        except TimeoutError:
             return [f"not every watcher saw the end of the last round within {STOP_S:.0f} s"]
         return []

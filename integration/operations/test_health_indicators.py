@@ -204,7 +204,7 @@ def test_every_indicator_agrees_with_a_real_write(
 
     try:
         eventually("all indicators agree", all_agree, NOTICED_S)  # no client writes meanwhile
-    except AssertionError:
+    except (AssertionError, TimeoutError):
         pytest.fail(f"{wrong[-1]} with the victims {victims}:\n{lab.run('status').stdout}")
     assert lab.can_write() == writes
 
@@ -237,7 +237,7 @@ def test_a_frozen_gateway_is_reported_and_restarted(make_lab: Callable[[int], La
         eventually("it is reported", lambda: "gateway hangs" in findings_of(lab, 1), NOTICED_S)
         assert not lab.is_ready(1)
         eventually("it is replaced", lambda: lab.gateway_pid(1) not in (0, frozen), NOTICED_S)
-    except AssertionError:
+    except (AssertionError, TimeoutError):
         os.kill(frozen, signal.SIGKILL)
         raise
     lab.wait_for_gateways(1)

@@ -31,7 +31,7 @@ class EtcdProcess:
         self._process = LoggedProcess(command, folder / "etcd.log", start_new_session=False)
         try:
             eventually(f"the etcd in {folder} has started", lambda: is_healthy(health_url), START_S)
-        except AssertionError:
+        except TimeoutError:
             self.stop()
             raise
 

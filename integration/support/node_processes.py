@@ -9,10 +9,10 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import psutil
 import pytest
@@ -27,7 +27,7 @@ from metastore.node.command_line import PROGRAM, node_command
 from metastore.node.exit_codes import NodeExitCode
 from metastore.testing.node_process import NodeFailed, NodeProcess
 from metastore.testing.ports import LOOPBACK, free_ports
-from metastore.testing.waiting import eventually as eventually_or_late
+from metastore.testing.waiting import eventually
 from metastore.transport.addresses import NodeAddress, parse_node_address
 
 DEADLINE_S = 30.0
@@ -35,18 +35,6 @@ START_S = 60.0
 FAULTY_NODE = Path(__file__).with_name("faulty_node.py")
 BOTH_ENGINES = pytest.mark.parametrize("engine", ["memory", "rocksdb"])
 SOCKETS = ("peer", "client", "status", "snapshot")
-
-T = TypeVar("T")
-
-
-def eventually(what: str, condition: Callable[[], T | None], deadline_s: float = DEADLINE_S) -> T:
-    """Returns the first true value of `condition`. Raises AssertionError with `what` if the
-    deadline passes first.
-    """
-    try:
-        return eventually_or_late(what, condition, deadline_s)
-    except TimeoutError as late:
-        raise AssertionError(str(late)) from None
 
 
 def ask_status(
@@ -227,7 +215,7 @@ class NodeProcesses:
             return False
 
         try:
-            eventually_or_late(f"node {node_id} has started", has_started, START_S)
+            eventually(f"node {node_id} has started", has_started, START_S)
         except TimeoutError as late:
             raise NodeFailed(str(late)) from None
 
