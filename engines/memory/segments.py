@@ -117,9 +117,17 @@ def decode_snapshot(payload: bytes) -> tuple[SnapshotMeta, bool]:
 
 def encode_segment_start(start: SegmentStart) -> bytes:
     snapshot = start.snapshot
-    fields = (start.sequence, *start.hard_state, snapshot.index, snapshot.term)
-    ends = (start.last_index, start.last_term)
-    return _SEGMENT.pack(SEGMENT_MAGIC, FORMAT_VERSION, *fields, *ends) + snapshot.configuration
+    head = _SEGMENT.pack(
+        SEGMENT_MAGIC,
+        FORMAT_VERSION,
+        start.sequence,
+        *start.hard_state,
+        snapshot.index,
+        snapshot.term,
+        start.last_index,
+        start.last_term,
+    )
+    return head + snapshot.configuration
 
 
 def decode_segment_start(payload: bytes) -> SegmentStart:

@@ -100,8 +100,9 @@ class Checkpoints(SnapshotDirectory):
 
     def _fill(self, aside: Path, header: SnapshotHeader, meta_rows: Iterator[Row]) -> None:
         self._files.make_directory(aside)
-        parts = ((), (), meta_rows)
-        write_snapshot(aside / _FROZEN, self._files, header, *parts, self._stopped, self._pause)
+        write_snapshot(
+            aside / _FROZEN, self._files, header, (), (), meta_rows, self._stopped, self._pause
+        )
         self._binding.checkpoint(aside / _DATABASE)
         self._files.sync_directory(aside)
         # The applied entries must be durable in the database before the node deletes them from its
@@ -131,5 +132,13 @@ class Checkpoints(SnapshotDirectory):
                 closing(OpenIterator(records.versions())) as versions,
                 closing(OpenIterator(order)) as shared,
             ):
-                parts = (versions, shared, reader.meta_rows())
-                write_snapshot(path, self._files, header, *parts, self._stopped, self._pause)
+                write_snapshot(
+                    path,
+                    self._files,
+                    header,
+                    versions,
+                    shared,
+                    reader.meta_rows(),
+                    self._stopped,
+                    self._pause,
+                )

@@ -116,8 +116,13 @@ def apply_change(raft: RaftState, change: ConfigurationChange) -> ConfigurationS
     """Applies a committed change and returns the new configuration. Raises ChangeRefused if the
     change is not possible. In that case, nothing changes."""
     tracker = raft.tracker
-    limits = (tracker.count_max, tracker.bytes_max)
-    changer = Changer(tracker.configuration, tracker.progress, raft.log.last_index, *limits)
+    changer = Changer(
+        tracker.configuration,
+        tracker.progress,
+        raft.log.last_index,
+        tracker.count_max,
+        tracker.bytes_max,
+    )
     raft.install_configuration(*changer.make(change))
     if raft.role is RaftRole.LEADER:
         _lead_new_configuration(raft)

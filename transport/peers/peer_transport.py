@@ -340,8 +340,14 @@ class PeerTransport:
             self._links[peer].follow(endpoints, now)
             return
         header = encode_header(self._header._replace(to=peer))
-        reports = partial(self.closed.add, peer), partial(self.opened.add, peer)
-        self._links[peer] = PeerConnection(self._context, header, endpoints, now, *reports)
+        self._links[peer] = PeerConnection(
+            self._context,
+            header,
+            endpoints,
+            now,
+            partial(self.closed.add, peer),
+            partial(self.opened.add, peer),
+        )
         self._sent.setdefault(peer, 0)
 
     def _log_lack_of_sockets(self, error: zmq.ZMQError) -> None:

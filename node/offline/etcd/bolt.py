@@ -70,8 +70,17 @@ def fnv_1a(data: bytes) -> int:
 
 def encode_meta(number: int, meta: Meta) -> bytes:
     """Returns the complete page `number` (0 or 1)."""
-    fields = (meta.page_bytes, 0, meta.root, 0, meta.freelist, meta.page_count, meta.transaction)
-    body = _META.pack(MAGIC, VERSION, *fields)
+    body = _META.pack(
+        MAGIC,
+        VERSION,
+        meta.page_bytes,
+        0,
+        meta.root,
+        0,
+        meta.freelist,
+        meta.page_count,
+        meta.transaction,
+    )
     page = PAGE_HEADER.pack(number, META, 0, 0) + body + _CHECKSUM.pack(fnv_1a(body))
     return page.ljust(meta.page_bytes, b"\0")
 

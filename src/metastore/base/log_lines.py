@@ -39,7 +39,9 @@ class LossyWriter:
     def write(self, text: str) -> int:
         if self.lost:
             text = f"({self.lost} log lines were lost before this one)\n{text}"
-        data = b"\n" * self._is_line_cut + text.encode(errors="backslashreplace")
+        data = text.encode(errors="backslashreplace")
+        if self._is_line_cut:
+            data = b"\n" + data
         if len(data) > LINE_BYTES_MAX:
             data = data[: LINE_BYTES_MAX - 4] + b"...\n"
         with suppress(OSError):  # the stream is closed or its disk is full; nothing can be reported

@@ -105,8 +105,13 @@ def descriptors_max() -> int:
     # macOS reports no hard limit, although its kernel has one.
     limit, size = ctypes.c_int(_OPEN_MAX), ctypes.c_size_t(ctypes.sizeof(ctypes.c_int))
     if read := getattr(ctypes.CDLL(None), "sysctlbyname", None):
-        no_change = (None, ctypes.c_size_t(0))
-        read(b"kern.maxfilesperproc", ctypes.byref(limit), ctypes.byref(size), *no_change)
+        read(
+            b"kern.maxfilesperproc",
+            ctypes.byref(limit),
+            ctypes.byref(size),
+            None,
+            ctypes.c_size_t(0),
+        )
     return limit.value
 
 

@@ -111,10 +111,15 @@ class LockQueue:
     async def read_until(self, revision: int, count: int) -> QueueView | None:
         """Returns the last `count` entries that were created up to `revision`, or all of them if
         there are fewer. Returns None if other keys are in the way; use `read` then."""
-        order = {"sort_order": "descend", "sort_target": "create", "max_create_revision": revision}
         with suppress(ResponseTooLarge):  # the node sorts all keys of the range
             found = await self.backend.range(
-                self.start, self.end, limit=count, keys_only=True, **order
+                self.start,
+                self.end,
+                limit=count,
+                keys_only=True,
+                sort_order="descend",
+                sort_target="create",
+                max_create_revision=revision,
             )
             view = self.view_of(found.revision, found.items)
             if len(view.entries) == count or not found.more:

@@ -216,8 +216,9 @@ def _proofs(
             proof.shown[place[0]].add(item)
 
     for at, change in changes:
-        numbers = (change.mod_revision, change.create_revision, change.version)
-        item = None if change.value is None else Item(change.value, *numbers)
+        item = None
+        if change.value is not None:
+            item = Item(change.value, change.mod_revision, change.create_revision, change.version)
         note((change.key, change.value), at, item)
     for operation in operations:
         # For an unanswered operation, only the fact that it was applied is certain, not the time.

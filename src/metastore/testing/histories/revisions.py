@@ -71,8 +71,9 @@ def known_versions(history: History) -> Iterator[Version]:
             for change in batch:
                 item = None
                 if change.value is not None:
-                    numbers = (change.mod_revision, change.create_revision, change.version)
-                    item = Item(change.value, *numbers)
+                    item = Item(
+                        change.value, change.mod_revision, change.create_revision, change.version
+                    )
                 yield Version(change.key, change.mod_revision, item, watch.watcher)
 
 
