@@ -12,10 +12,11 @@ from collections.abc import Callable
 
 import pytest
 from lagging_followers import all_hold_the_same
-from node_processes import BOTH_ENGINES, NodeProcesses, eventually
+from node_processes import BOTH_ENGINES, NodeProcesses
 
 from metastore import Client, ops, value
 from metastore.client.errors import MetastoreError, OutcomeUnknown
+from metastore.testing.waiting import eventually
 
 ROUNDS = int(os.environ.get("METASTORE_COUNT_ROUNDS", "2"))
 SEED = int(os.environ.get("METASTORE_COUNT_SEED", "1"))

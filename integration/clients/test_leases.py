@@ -12,11 +12,12 @@ import time
 from collections.abc import Callable
 
 import pytest
-from node_processes import BOTH_ENGINES, NodeProcesses, eventually
+from node_processes import BOTH_ENGINES, NodeProcesses
 from replicas import at_node, wait_for_same_hash
 
 from metastore import Client, Lease, MetastoreError, ops
 from metastore.client.results import TimeToLive
+from metastore.testing.waiting import eventually
 
 ROUNDS = int(os.environ.get("METASTORE_LEASE_ROUNDS", "2"))
 TTL_S = 4

@@ -12,10 +12,11 @@ from contextlib import ExitStack
 
 import pytest
 from etcd_tools import BINARIES
-from node_processes import BOTH_ENGINES, NodeProcesses, eventually
+from node_processes import BOTH_ENGINES, NodeProcesses
 
 from metastore import LeaseLost, Lock
 from metastore.testing import LocalCluster, SimulatedCluster
+from metastore.testing.waiting import eventually
 
 TTL_S = 2
 NAME = "register"

@@ -9,12 +9,13 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 import pytest
-from node_processes import BOTH_ENGINES, NodeProcesses, eventually
+from node_processes import BOTH_ENGINES, NodeProcesses
 from replicas import wait_for_same_hash, write_past_the_log
 
 from metastore import Client, aio, ops, version
 from metastore.client.results import KeyValue
 from metastore.testing.links import Link, links
+from metastore.testing.waiting import eventually
 
 
 @contextmanager

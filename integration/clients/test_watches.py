@@ -11,12 +11,13 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 
 import pytest
-from node_processes import BOTH_ENGINES, NodeProcesses, eventually
+from node_processes import BOTH_ENGINES, NodeProcesses
 from replicas import at_node, details, paused, wait_for_same_hash
 from workloads.watch_readers import KEYS, KEYS_END, Reader, Written
 
 from metastore import Client, Compacted
 from metastore.testing.links import Link, links
+from metastore.testing.waiting import eventually
 
 WRITES = int(os.environ.get("METASTORE_WATCH_WRITES", "400"))
 SEED = int(os.environ.get("METASTORE_WATCH_SEED", "1"))

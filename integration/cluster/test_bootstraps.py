@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 from click.testing import CliRunner
-from node_processes import NodeProcesses, eventually
+from node_processes import NodeProcesses
 from opened_folders import Programs
 from replicas import details, findings_of
 
@@ -16,6 +16,7 @@ from metastore.cli.main import cli
 from metastore.embedded.files import read_last_start
 from metastore.node.storage.identity import IDENTITY_FILE, read_identity
 from metastore.testing.ports import free_ports
+from metastore.testing.waiting import eventually
 
 MakeCluster = Callable[..., NodeProcesses]
 

@@ -4,11 +4,12 @@ import shutil
 from collections.abc import Callable
 
 import pytest
-from node_processes import SOCKETS, NodeProcesses, ask_status, eventually
+from node_processes import SOCKETS, NodeProcesses, ask_status
 
 from metastore.health.verdict import judge
 from metastore.testing.node_process import NodeProcess
 from metastore.testing.ports import free_ports
+from metastore.testing.waiting import eventually
 
 
 @pytest.mark.long

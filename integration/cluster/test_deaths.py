@@ -14,9 +14,10 @@ import pytest
 import zmq
 from node_changes import BROKEN
 from node_keys import Keyring
-from node_processes import SOCKETS, NodeProcesses, eventually
+from node_processes import SOCKETS, NodeProcesses
 
 from metastore.node.exit_codes import NodeExitCode
+from metastore.testing.waiting import eventually
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.protocol.envelope import Request
 from metastore.transport.protocol.operations import Put

@@ -6,11 +6,11 @@ from collections.abc import Callable
 
 import grpc
 from gateways import GatewayCluster, get_json
-from node_processes import eventually
 from replicas import details
 
 from metastore.etcd.protocol.messages import rpc
 from metastore.testing.ports import free_ports
+from metastore.testing.waiting import eventually
 
 HOST = "[::1]"
 

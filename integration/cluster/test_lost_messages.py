@@ -7,11 +7,12 @@ from contextlib import closing, contextmanager
 from typing import Any
 
 import zmq
-from node_processes import NodeProcesses, eventually
+from node_processes import NodeProcesses
 from replicas import details
 
 from metastore.node.codec import decode_messages
 from metastore.node.settings.values import parse_cluster_id
+from metastore.testing.waiting import eventually
 from metastore.transport.limits import PEER_SEND_QUEUE_MAX
 from metastore.transport.peers.peer_transport import PeerTransport
 

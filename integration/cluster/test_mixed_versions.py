@@ -8,12 +8,13 @@ from collections.abc import Callable
 
 import pytest
 from node_changes import PutOfNextRelease
-from node_processes import BOTH_ENGINES, NodeProcesses, eventually
+from node_processes import BOTH_ENGINES, NodeProcesses
 from replicas import details, wait_applied, wait_for_same_hash
 from workloads.load import Written, start_writers
 
 from metastore import Client, InvalidRequest
 from metastore.node.exit_codes import NodeExitCode
+from metastore.testing.waiting import eventually
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import code_of
 from metastore.transport.protocol.versions import CLUSTER_VERSION_MAX

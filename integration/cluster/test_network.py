@@ -9,9 +9,11 @@ from collections.abc import Callable, Iterator
 import pytest
 from hardware import network
 from hardware.network import Network
-from node_processes import NodeProcesses, eventually
+from node_processes import NodeProcesses
 from replicas import wait_for_same_hash
 from workloads.load import Written, start_writers
+
+from metastore.testing.waiting import eventually
 
 pytestmark = [
     pytest.mark.skipif(bool(network.why_not()), reason=network.why_not() or "it can be made"),

@@ -8,8 +8,10 @@ import signal
 from collections.abc import Callable
 
 import pytest
-from node_processes import NodeProcesses, eventually
+from node_processes import NodeProcesses
 from replicas import paused, wait_applied
+
+from metastore.testing.waiting import eventually
 
 RESTARTS = int(os.environ.get("METASTORE_RESTARTS", "8"))
 # Several times the start time of a process on a busy machine. A node can then start an election

@@ -1,7 +1,9 @@
 """The status of a node in every state."""
 
 import pytest
-from node_processes import BOTH_ENGINES, NodeProcesses, eventually
+from node_processes import BOTH_ENGINES, NodeProcesses
+
+from metastore.testing.waiting import eventually
 
 pytestmark = BOTH_ENGINES
 

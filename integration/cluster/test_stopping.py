@@ -6,10 +6,11 @@ import subprocess
 import sys
 import threading
 
-from node_processes import NodeProcesses, eventually
+from node_processes import NodeProcesses
 from replicas import details
 
 from metastore import Client, MetastoreError
+from metastore.testing.waiting import eventually
 
 STOP_DEADLINE_S = 2.0  # guaranteed after SIGTERM
 

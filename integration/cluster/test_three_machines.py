@@ -17,9 +17,10 @@ import pytest
 import systemctl
 from hardware import machines, network
 from hardware.machines import ROOT, USER, Machine
-from node_processes import eventually
 from operated_cluster import guide_block as block
 from service_notifications import notifications
+
+from metastore.testing.waiting import eventually
 
 pytestmark = pytest.mark.skipif(bool(machines.why_not()), reason=machines.why_not())
 

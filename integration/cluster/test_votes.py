@@ -11,7 +11,7 @@ from contextlib import closing, contextmanager
 import pytest
 import zmq
 from hardware.lost_power import faults_that_note_syncs, log_files, lose_power, synced_file
-from node_processes import BOTH_ENGINES, SOCKETS, NodeProcesses, eventually
+from node_processes import BOTH_ENGINES, SOCKETS, NodeProcesses
 from replicas import details
 
 from metastore.node.codec import decode_messages, encode_messages
@@ -21,6 +21,7 @@ from metastore.node.raft.messages import RequestVote, RequestVoteReply
 from metastore.node.settings.values import parse_cluster_id
 from metastore.node.storage.identity import new_data_directory
 from metastore.node.storage.recovery import recover
+from metastore.testing.waiting import eventually
 from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.peers.peer_transport import PeerTransport
 

@@ -11,9 +11,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from node_processes import NodeProcesses, eventually
+from node_processes import NodeProcesses
 from opened_folders import Programs, next_line
 from shared_cluster import SharedCluster
+
+from metastore.testing.waiting import eventually
 
 ROOT = Path(__file__).resolve().parents[2]
 GUIDE = ROOT / "docs" / "python"

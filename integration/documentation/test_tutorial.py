@@ -11,11 +11,11 @@ from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
-from node_processes import eventually
 from opened_folders import Programs
 from terminals import Terminals, blocks
 
 from metastore.testing.ports import LOOPBACK
+from metastore.testing.waiting import eventually
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs/python/tutorial.md").read_text("utf-8")

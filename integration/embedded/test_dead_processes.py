@@ -7,10 +7,10 @@ import os
 import signal
 
 import pytest
-from node_processes import eventually
 from opened_folders import Programs, next_line, node_of
 
 from metastore import Client
+from metastore.testing.waiting import eventually
 
 HOLDER = """
     import os, sys, metastore

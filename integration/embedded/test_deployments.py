@@ -6,12 +6,12 @@ import sys
 from pathlib import Path
 
 import pytest
-from node_processes import eventually
 from opened_folders import Programs, next_line, node_of
 
 import metastore
 from metastore.cli.folder import stop_node
 from metastore.embedded import files
+from metastore.testing.waiting import eventually
 
 
 def test_the_client_of_a_copy_never_reaches_the_original(programs: Programs) -> None:

@@ -5,13 +5,13 @@ import socket
 from pathlib import Path
 
 import pytest
-from node_processes import eventually
 from opened_folders import Programs, node_of, nodes_below
 
 import metastore
 from metastore.cli.folder import stop_node
 from metastore.embedded import files
 from metastore.testing.ports import free_ports
+from metastore.testing.waiting import eventually
 from metastore.transport.addresses import parse_node_address
 from metastore.transport.encryption.secret import create_secret_file
 

@@ -17,13 +17,13 @@ from pathlib import Path
 
 import psutil
 import pytest
-from node_processes import eventually
 from opened_folders import Programs, next_line, node_of, nodes_below
 
 import metastore
 from metastore.cli.folder import stop_node
 from metastore.embedded import control, files
 from metastore.testing.ports import free_ports
+from metastore.testing.waiting import eventually
 from metastore.transport.addresses import parse_node_address
 
 AT_ONCE = """

@@ -12,10 +12,11 @@ from pathlib import Path
 from typing import Any
 
 from gateways import is_healthy
-from node_processes import LOOPBACK, START_S, eventually
+from node_processes import LOOPBACK, START_S
 
 from metastore.client.cluster.etcd_endpoints import DISTANCES, PeerHostPort
 from metastore.testing.ports import PORT_HIGH, free_ports
+from metastore.testing.waiting import eventually
 from metastore.transport.addresses import NodeAddress
 
 METASTORE = [sys.executable, "-m", "metastore.cli.main"]

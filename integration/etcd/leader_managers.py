@@ -19,9 +19,9 @@ from typing import Any, NamedTuple
 
 import grpc
 from failover_clients import EtcdChannel
-from node_processes import eventually
 
 from metastore.etcd.protocol.messages import rpc
+from metastore.testing.waiting import eventually
 
 TTL_S = 5
 LOOP_WAIT_S = 1.0

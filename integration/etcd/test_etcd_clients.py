@@ -17,7 +17,8 @@ from pathlib import Path
 import pytest
 from etcd_tools import ask, done
 from gateways import EtcdCluster, GatewayCluster
-from node_processes import eventually
+
+from metastore.testing.waiting import eventually
 
 PROGRAMS = Path(__file__).with_name("client_programs")
 PYTHON = ["python_etcd3", "python_aetcd", "python_etcd3gw"]

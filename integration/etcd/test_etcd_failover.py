@@ -26,10 +26,10 @@ from failover_clients import (
 )
 from gateways import EtcdCluster, GatewayCluster, is_healthy
 from leader_managers import GrpcStore, HttpStore, Team
-from node_processes import eventually
 
 from metastore.etcd.protocol.messages import lock as locks
 from metastore.etcd.protocol.messages import rpc
+from metastore.testing.waiting import eventually
 
 PREFIX = b"w/"
 LOCK = b"mutex"

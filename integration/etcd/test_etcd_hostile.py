@@ -20,12 +20,13 @@ import psutil
 import pytest
 import raw_http2 as h2
 from gateways import GatewayCluster, get_json
-from node_processes import ask_status, eventually
+from node_processes import ask_status
 from raw_http2 import connect
 from services.compared_systems import stub
 
 from metastore.etcd.protocol.messages import pool, rpc
 from metastore.etcd.web.paths import PATHS
+from metastore.testing.waiting import eventually
 
 ANSWER_S = 20.0
 MIB = 1 << 20

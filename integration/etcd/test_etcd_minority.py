@@ -15,10 +15,10 @@ import pytest
 from etcd_tools import all_keys, done
 from failover_clients import ANSWER_S, EtcdChannel
 from gateways import GatewayCluster, get_json
-from node_processes import eventually
 from services.compared_systems import stub
 
 from metastore.etcd.protocol.messages import rpc
+from metastore.testing.waiting import eventually
 
 KEY = b"k"
 

@@ -21,11 +21,12 @@ from etcd_starts import METASTORE, EtcdLike, members, post
 from etcd_tools import done
 from gateways import GatewayCluster, get_json, is_healthy
 from node_keys import Keyring
-from node_processes import LOOPBACK, eventually
+from node_processes import LOOPBACK
 from services.compared_systems import stub
 
 from metastore.etcd.protocol.messages import rpc
 from metastore.testing.ports import free_ports
+from metastore.testing.waiting import eventually
 from metastore.transport.encryption.secret import (
     create_secret_file,
 )

@@ -7,9 +7,9 @@ from collections.abc import Callable
 
 from fault_runs.machines import Machines, NodeFailed
 from hardware.lost_power import log_files
-from node_processes import eventually
 
 from metastore import Client
+from metastore.testing.waiting import eventually
 
 STORAGE, IDENTITY = 3, 6  # exit codes
 BYTES_MIN = 8 * 1024  # minimum log size, so that records follow the damaged byte
@@ -36,7 +36,7 @@ class Damage:
     def inflict_and_mend(self) -> str:
         """Damages the log and replaces the node. Returns a name under which the result is counted.
 
-        Raises AssertionError, NodeFailed or an error of the client if a node or the cluster
+        Raises AssertionError, TimeoutError, NodeFailed or a client error if a node or the cluster
         misbehaves.
         """
         machines, victim = self._machines, self.victim

@@ -23,11 +23,11 @@ from fault_runs.nemesis import Nemesis
 from fault_runs.recipe_users import GUARDED, LEASES
 from fault_runs.records import load
 from fault_runs.workers import Auditor
-from node_processes import eventually
 from replicas import wait_for_same_hash
 
 from metastore import Client, MetastoreError, prefix_range
 from metastore.testing.histories.history import Outcome
+from metastore.testing.waiting import eventually
 
 PROBLEMS_SHOWN = 10
 

@@ -11,10 +11,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
 from hardware.small_disks import DiskRefused, SmallDisk
-from node_processes import NodeProcesses, eventually
+from node_processes import NodeProcesses
 
 from metastore.testing.links import Link
 from metastore.testing.node_process import NodeFailed
+from metastore.testing.waiting import eventually
 
 __all__ = ["Machines", "NodeFailed", "heal_all"]
 

@@ -16,10 +16,10 @@ from pathlib import Path
 from fault_runs.damage import Damage
 from fault_runs.machines import Machines, NodeFailed, heal_all
 from fault_runs.schedule import Fault, Storm, cut_pairs
-from node_processes import eventually
 
 from metastore import Client, MetastoreError
 from metastore.cli.local.status import agreed_leader, ask_all
+from metastore.testing.waiting import eventually
 
 DISK_FULL = 8  # exit code of a node
 POLL_INTERVAL_S = 0.05

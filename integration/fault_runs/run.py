@@ -33,9 +33,9 @@ from fault_runs.nemesis import Nemesis
 from fault_runs.recipe_users import check_recipes
 from fault_runs.schedule import storms
 from fault_runs.workers import Auditor, Plan
-from node_processes import eventually
 
 from metastore import Client
+from metastore.testing.waiting import eventually
 
 CLIENTS = ("client-1", "client-2")
 ROUND_S = 5.0

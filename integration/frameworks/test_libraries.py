@@ -14,11 +14,11 @@ from itertools import pairwise
 from pathlib import Path
 
 import pytest
-from node_processes import eventually
 from opened_folders import Programs, next_line
 
 from metastore import Client, Leadership, LeaseLost, ops
 from metastore.integrations import last_runs
+from metastore.testing.waiting import eventually
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
 WAIT_S = 30

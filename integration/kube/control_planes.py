@@ -28,7 +28,8 @@ import yaml
 from hardware import machines
 from hardware.machines import ROOT, Machine
 from hardware.network import Network
-from node_processes import eventually
+
+from metastore.testing.waiting import eventually
 
 RELEASE = "1.34"
 PACKAGES = ("kubernetes-server", "kubernetes-client", "kubernetes-node")

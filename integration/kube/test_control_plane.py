@@ -22,8 +22,9 @@ from kube.control_planes import (
     hosts,
     tls_context,
 )
-from node_processes import BOTH_ENGINES, eventually
+from node_processes import BOTH_ENGINES
 
+from metastore.testing.waiting import eventually
 from metastore.transport.encryption.secret import create_secret_file
 
 pytestmark = [pytest.mark.long, pytest.mark.linux, pytest.mark.timeout(1200), BOTH_ENGINES]

@@ -19,7 +19,9 @@ from kube.control_planes import (
     hosts,
     tls_context,
 )
-from node_processes import BOTH_ENGINES, eventually
+from node_processes import BOTH_ENGINES
+
+from metastore.testing.waiting import eventually
 
 pytestmark = [pytest.mark.long, pytest.mark.linux, pytest.mark.timeout(1200), BOTH_ENGINES]
 

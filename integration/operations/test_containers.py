@@ -21,9 +21,9 @@ from containers import ROOT, Container, Image, build, instructions
 from hardware import machines
 from hardware.machines import Machine
 from hardware.network import Network
-from node_processes import eventually
 
 from metastore.node.settings.schema import schema
+from metastore.testing.waiting import eventually
 
 COMPOSE = ROOT / "deploy" / "compose.yaml"
 KUBERNETES = ROOT / "deploy" / "kubernetes"

@@ -17,11 +17,12 @@ import pytest
 from gateways import GatewayCluster
 from hardware.altered_replicas import alter
 from hardware.relays import Relays
-from node_processes import LOOPBACK, SOCKETS, eventually
+from node_processes import LOOPBACK, SOCKETS
 from replicas import details, findings_of
 
 from metastore import MetastoreError
 from metastore.testing.ports import free_ports
+from metastore.testing.waiting import eventually
 from metastore.transport.addresses import NodeAddress
 from metastore.transport.encryption.secret import create_secret_file
 

@@ -11,10 +11,11 @@ from pathlib import Path
 import msgpack
 import pytest
 import zmq
-from node_processes import NodeProcesses, eventually
+from node_processes import NodeProcesses
 from service_notifications import notifications
 
 from metastore.testing.links import links
+from metastore.testing.waiting import eventually
 
 START_S_MAX = 60.0
 NOT_READY_S = 1.5  # more than an election timeout

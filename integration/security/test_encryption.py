@@ -11,10 +11,11 @@ from pathlib import Path
 import pytest
 from hardware import capture
 from node_keys import Keyring
-from node_processes import SOCKETS, NodeProcesses, eventually
+from node_processes import SOCKETS, NodeProcesses
 from replicas import snapshots_received, wait_for_same_hash
 
 from metastore import Client, prefix_range
+from metastore.testing.waiting import eventually
 
 OPTIONS = ("--snapshot-entries", "100", "--snapshot-trailing-entries", "10")
 PIECE = 12  # characters; packet borders may split a marker

@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 from etcd_starts import METASTORE, EtcdLike, members, post
 from etcd_tools import run
-from node_processes import eventually
 
 from metastore import Client
 from metastore.client.errors import PermissionDenied
 from metastore.node.access.strangers import NOT_ADDED
+from metastore.testing.waiting import eventually
 
 KEY = {"key": "YQ=="}
 

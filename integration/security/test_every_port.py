@@ -22,7 +22,7 @@ from etcd_starts import EtcdLike
 from etcd_tools import done
 from gateway_calls import Calls, b64
 from gateways import START_S, is_healthy
-from node_processes import LOOPBACK, eventually
+from node_processes import LOOPBACK
 from opened_folders import Programs, node_of
 from tenants import add_token
 
@@ -37,6 +37,7 @@ from metastore.etcd.web.paths import PATHS, PREFIXES
 from metastore.node.storage.identity import IDENTITY_FILE, read_identity
 from metastore.testing import LocalCluster
 from metastore.testing.ports import free_ports
+from metastore.testing.waiting import eventually
 from metastore.transport.addresses import NodeAddress, parse_node_address
 from metastore.transport.encryption.curve_keys import Keys, new_keys
 from metastore.transport.encryption.secret import create_secret_file, read_secret_file

@@ -7,9 +7,10 @@ from contextlib import ExitStack, suppress
 from functools import partial
 
 import pytest
-from node_processes import LOOPBACK, SOCKETS, NodeProcesses, eventually
+from node_processes import LOOPBACK, SOCKETS, NodeProcesses
 
 from metastore import Client
+from metastore.testing.waiting import eventually
 from metastore.transport import limits
 
 GREETING = b"\xff" + bytes(8) + b"\x7f\x03\x00" + b"NULL".ljust(52, b"\0")

@@ -13,10 +13,11 @@ import psutil
 import pytest
 from fuzzing.nodes import access_with_keys
 from fuzzing.siege import NODE_OPTIONS, Target, besiege
-from node_processes import SOCKETS, NodeProcesses, ask_status, eventually
+from node_processes import SOCKETS, NodeProcesses, ask_status
 from replicas import bootstrap_of
 
 from metastore.node.settings.values import parse_cluster_id
+from metastore.testing.waiting import eventually
 from metastore.transport.peers.peer_handshake import Header
 
 SECONDS = float(os.environ.get("METASTORE_FUZZ_SECONDS", "3"))

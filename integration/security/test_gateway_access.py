@@ -17,12 +17,13 @@ from certificates import Authority
 from etcd_starts import METASTORE, EtcdLike, post
 from etcd_tools import done, run
 from gateway_calls import Calls, b64
-from node_processes import START_S, eventually
+from node_processes import START_S
 from tenants import add_token, client_of, url_of
 
 from metastore.etcd.access.guard import RIGHTS_CHANGED
 from metastore.etcd.protocol.messages import rpc
 from metastore.testing import LocalCluster
+from metastore.testing.waiting import eventually
 from metastore.transport.encryption.curve_keys import new_keys
 from metastore.transport.encryption.secret import (
     begin_rotation,

@@ -2,8 +2,9 @@
 
 import msgpack
 import zmq
-from node_processes import NodeProcesses, ask_status, eventually
+from node_processes import NodeProcesses, ask_status
 
+from metastore.testing.waiting import eventually
 from metastore.transport.protocol import envelope
 
 

@@ -5,12 +5,13 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 
 import zmq
-from node_processes import NodeProcesses, eventually
+from node_processes import NodeProcesses
 from replicas import bootstrap_of, details
 
 from metastore.node.codec import encode_messages
 from metastore.node.raft.messages import AppendEntriesReply, Heartbeat, RequestVote
 from metastore.node.settings.values import parse_cluster_id
+from metastore.testing.waiting import eventually
 from metastore.transport.peers.peer_transport import PeerTransport
 
 HUGE = 1 << 40

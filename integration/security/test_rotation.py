@@ -9,12 +9,13 @@ import pytest
 import zmq
 from click.testing import CliRunner
 from node_keys import Keyring
-from node_processes import SOCKETS, NodeProcesses, eventually
+from node_processes import SOCKETS, NodeProcesses
 from replicas import details
 from workloads.load import Written, start_writers
 
 from metastore import Client, PermissionDenied, Unavailable
 from metastore.cli.main import cli
+from metastore.testing.waiting import eventually
 from metastore.transport.encryption.secret import (
     begin_rotation,
     finish_rotation,

@@ -11,11 +11,12 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import pytest
-from node_processes import NodeProcesses, eventually
+from node_processes import NodeProcesses
 from replicas import details
 
 from metastore import Client, Compacted, aio
 from metastore.testing import LocalCluster
+from metastore.testing.waiting import eventually
 
 ENGINES = ("memory", "rocksdb")
 

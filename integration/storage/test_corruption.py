@@ -10,11 +10,12 @@ import pytest
 from etcd_starts import post
 from gateways import GatewayCluster, is_healthy
 from hardware.altered_replicas import alter
-from node_processes import BOTH_ENGINES, NodeProcesses, eventually, wait_registered
+from node_processes import BOTH_ENGINES, NodeProcesses, wait_registered
 from replicas import at_node, details, findings_of, wait_applied
 
 from metastore import Client, ClusterCorrupt, ReplicaCorrupt
 from metastore.client.results import ReplicaCheck
+from metastore.testing.waiting import eventually
 
 # The state must be in a snapshot file, and only requested checks may run.
 OPTIONS = ("--snapshot-entries", "100", "--corruption-check-ms", "0")

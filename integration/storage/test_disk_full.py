@@ -9,11 +9,12 @@ from pathlib import Path
 import pytest
 from hardware.small_disks import DiskRefused, SmallDisk
 from lagging_followers import all_hold_the_same
-from node_processes import BOTH_ENGINES, NodeProcesses, eventually, last_line
+from node_processes import BOTH_ENGINES, NodeProcesses, last_line
 
 from metastore import Client
 from metastore.client.errors import MetastoreError
 from metastore.node.exit_codes import NodeExitCode
+from metastore.testing.waiting import eventually
 
 DISK_BYTES = 32 << 20
 LEFT_BYTES = 200 << 10

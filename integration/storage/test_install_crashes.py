@@ -11,9 +11,10 @@ from pathlib import Path
 
 import pytest
 from lagging_followers import all_hold_the_same, leave_behind, write_until_compacted_past
-from node_processes import BOTH_ENGINES, NodeProcesses, eventually
+from node_processes import BOTH_ENGINES, NodeProcesses
 
 from metastore import Client
+from metastore.testing.waiting import eventually
 
 OPTIONS = ("--snapshot-entries", "100", "--snapshot-trailing-entries", "10")
 STEPS_TRIED = 10  # approximately, spread over all; METASTORE_ALL_STEPS=1 tries every step

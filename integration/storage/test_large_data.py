@@ -22,11 +22,12 @@ from typing import Any
 
 import pytest
 from hardware import memory_limit
-from node_processes import NodeProcesses, ask_status, eventually
+from node_processes import NodeProcesses, ask_status
 from workloads.filling import fill, some_are_right
 from workloads.load import Written, start_writers
 
 from metastore import Client
+from metastore.testing.waiting import eventually
 
 MIB = 1 << 20
 IS_LONG = "METASTORE_LARGE_BYTES" in os.environ or "METASTORE_LARGE_KEYS" in os.environ

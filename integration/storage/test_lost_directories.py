@@ -8,10 +8,11 @@ from pathlib import Path
 
 import pytest
 from lagging_followers import a_follower, write
-from node_processes import BOTH_ENGINES, NodeProcesses, eventually
+from node_processes import BOTH_ENGINES, NodeProcesses
 from replicas import details, findings_of
 
 from metastore.node.exit_codes import NodeExitCode
+from metastore.testing.waiting import eventually
 
 pytestmark = BOTH_ENGINES
 

@@ -7,8 +7,10 @@ from collections.abc import Callable, Sequence
 
 import pytest
 from hardware.lost_power import faults_that_note_syncs, lose_power
-from node_processes import BOTH_ENGINES, NodeProcesses, eventually
+from node_processes import BOTH_ENGINES, NodeProcesses
 from workloads.load import Writer, Written, start_writers
+
+from metastore.testing.waiting import eventually
 
 WRITES_AT_LEAST = 100
 CHUNKS, WRITES_A_CHUNK = 5, 200

@@ -4,11 +4,12 @@ from collections.abc import Callable
 
 import pytest
 from click.testing import CliRunner
-from node_processes import BOTH_ENGINES, NodeProcesses, eventually
+from node_processes import BOTH_ENGINES, NodeProcesses
 from replicas import at_node, details, wait_for_same_hash
 
 from metastore import Client, MetastoreError, RequestRefused, ops, version
 from metastore.cli.main import cli
+from metastore.testing.waiting import eventually
 from metastore.transport.protocol.operations import Alarm
 from metastore.transport.protocol.results import Code
 

@@ -7,11 +7,12 @@ import subprocess
 from functools import partial
 
 from etcd_tools import run
-from node_processes import NodeProcesses, eventually, wait_registered
+from node_processes import NodeProcesses, wait_registered
 from replicas import details, wait_applied
 
 from metastore import Client
 from metastore.node.exit_codes import NodeExitCode
+from metastore.testing.waiting import eventually
 
 
 def recover(

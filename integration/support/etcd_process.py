@@ -8,10 +8,10 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from gateways import BINARIES, START_S, is_healthy
-from node_processes import eventually
 
 from metastore.cli.local.processes import LoggedProcess
 from metastore.testing.ports import free_ports
+from metastore.testing.waiting import eventually
 
 
 class EtcdProcess:

@@ -13,10 +13,11 @@ from typing import Any
 
 import psutil
 from etcd_tools import BINARIES
-from node_processes import LOOPBACK, NodeProcesses, eventually
+from node_processes import LOOPBACK, NodeProcesses
 
 from metastore.cli.local.processes import LoggedProcess
 from metastore.testing.ports import free_ports
+from metastore.testing.waiting import eventually
 
 START_S = 60.0  # as for a node; on a busy machine, a gateway has needed more than 20 seconds
 

@@ -1,8 +1,9 @@
 """Leaves followers so far behind that they need a snapshot, and compares all nodes."""
 
-from node_processes import NodeProcesses, ask_status, eventually
+from node_processes import NodeProcesses, ask_status
 
 from metastore import Client
+from metastore.testing.waiting import eventually
 
 
 def a_follower(cluster: NodeProcesses) -> int:

@@ -3,12 +3,13 @@
 from typing import Any
 
 import zmq
-from node_processes import NodeProcesses, eventually
+from node_processes import NodeProcesses
 from replicas import details
 
 from metastore import Client
 from metastore.client.connections.client_keys import read_security
 from metastore.client.tokens import Prefixes
+from metastore.testing.waiting import eventually
 from metastore.transport.encryption.curve_keys import CurveClient, Keys, new_keys
 from metastore.transport.encryption.secret import create_secret_file
 from metastore.transport.encryption.tokens import Token, format_url

@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import Any
 
 import psutil
-from node_processes import eventually
 
 import metastore
 from metastore.embedded.files import HOST_MODULE
+from metastore.testing.waiting import eventually
 
 
 def nodes_below(path: Path) -> list[psutil.Process]:

@@ -20,7 +20,8 @@ from pathlib import Path
 import systemctl
 from hardware.machines import ROOT, Machine
 from hardware.network import Network
-from node_processes import eventually
+
+from metastore.testing.waiting import eventually
 
 GUIDE = ROOT / "docs/operations/three-machines.md"
 HOSTS = {"a": 1, "b": 2, "c": 3, "d": 4, "ops": 5}

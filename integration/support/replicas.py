@@ -9,11 +9,12 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from node_processes import NodeProcesses, ask_status, eventually
+from node_processes import NodeProcesses, ask_status
 
 from metastore import Client, MetastoreError
 from metastore.client.results import HashResult
 from metastore.health.verdict import judge_node
+from metastore.testing.waiting import eventually
 from metastore.transport.peers.peer_handshake import BootstrapId
 
 Hash = tuple[int, int, int]  # revision, checksum, compacted revision

@@ -18,7 +18,8 @@ from typing import NamedTuple
 from command_line.words import Cluster, Member, Words, protobuf
 from etcd_starts import post
 from etcd_tools import BINARIES
-from node_processes import eventually
+
+from metastore.testing.waiting import eventually
 
 PROGRAMS = {"3.5": BINARIES / "etcdctl", "3.4": Path("/usr/bin/etcdctl")}
 COMMAND_S = 60

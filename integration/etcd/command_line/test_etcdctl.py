@@ -19,7 +19,8 @@ from command_line.systems import NamedNodes
 from etcd_starts import post
 from etcd_tools import done, run
 from gateways import EtcdCluster
-from node_processes import eventually
+
+from metastore.testing.waiting import eventually
 
 SCENARIOS = KEYS | CLUSTER | ACCESS
 # Each etcdctl runs with at least one engine.

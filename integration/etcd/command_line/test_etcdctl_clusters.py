@@ -16,7 +16,9 @@ from command_line.systems import GrowingEtcd, GrowingNodes, NamedNodes
 from etcd_process import EtcdProcess
 from etcd_tools import BINARIES, all_keys, done, run
 from gateways import GatewayCluster, is_healthy
-from node_processes import LOOPBACK, eventually
+from node_processes import LOOPBACK
+
+from metastore.testing.waiting import eventually
 
 NOT_IN_SYNC = "can only promote a learner member which is in sync with leader"
 QUOTA_BYTES = 4 << 20

@@ -6,10 +6,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from node_processes import eventually
 from services.compared_systems import Endpoint, both_systems
 
 from metastore.etcd.protocol.messages import rpc
+from metastore.testing.waiting import eventually
 
 REMOVED = 7  # exit code
 

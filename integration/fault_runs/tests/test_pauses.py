@@ -10,12 +10,13 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 
-from node_processes import NodeProcesses, eventually
+from node_processes import NodeProcesses
 from replicas import at_node, paused, wait_for_same_hash
 from workloads.load import Written, start_writers, terms
 
 from metastore import Client, MetastoreError, OutcomeUnknown
 from metastore.testing.links import Link, links
+from metastore.testing.waiting import eventually
 
 SEED = 1
 STARVED_S = 3.0

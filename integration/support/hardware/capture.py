@@ -16,7 +16,7 @@ import threading
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from node_processes import eventually
+from metastore.testing.waiting import eventually
 
 INTERFACE = "lo"
 _ETHERNET_BYTES = 14

@@ -3,10 +3,11 @@
 import threading
 import time
 
-from node_processes import NodeProcesses, eventually
+from node_processes import NodeProcesses
 
 from metastore import Client
 from metastore.client.errors import MetastoreError, OutcomeUnknown
+from metastore.testing.waiting import eventually
 
 KEYS_EACH = 50
 
