@@ -13,6 +13,7 @@ from benchmark.programs import rows as programs
 
 Results = Mapping[str, Any]
 
+TIE_SHARE = 0.1  # short rounds cannot rank figures that differ by less
 TITLES = {"memory": "memory", "rocksdb": "RocksDB", "etcd": "etcd"}
 README_SERVERS = ("memory", "etcd", "ZooKeeper", "Redis")
 README_ROWS = (
@@ -41,6 +42,7 @@ Versions: {versions}.
 {programs}
 
 The best figure of the replicated systems is bold, and so is that of the single servers.
+Figures within a tenth of the best are bold, too, because the rounds are too short to rank them.
 {skipped}
 * The replicated systems have three nodes. MetaStore uses the memory engine, and `metastore.open`
   has one node. All servers have their default settings. Each system is warmed up, the JVM longest.
@@ -161,7 +163,7 @@ def _programs(rows: Mapping[str, Samples]) -> str:
 
 def _cells(name: str, samples: Samples, columns: Sequence[Sequence[programs.Peer]]) -> list[str]:
     """Returns the best median of the peers in each column. The best one among the replicated
-    systems is bold, and so is the best one among the others."""
+    systems is bold, and so is the best one among the others. So are those within TIE_SHARE."""
     best = min if name.endswith("ms") else max
     medians: dict[bool, dict[int, float]] = {True: {}, False: {}}
     for place, peers in enumerate(columns):
@@ -170,7 +172,8 @@ def _cells(name: str, samples: Samples, columns: Sequence[Sequence[programs.Peer
     cells = [""] * len(columns)
     for rivals in medians.values():
         for place, median in rivals.items():
-            is_best = len(rivals) > 1 and median == best(rivals.values())
+            top = best(rivals.values())
+            is_best = len(rivals) > 1 and abs(median - top) <= TIE_SHARE * top
             cells[place] = f"**{number(median)}**" if is_best else number(median)
     return cells
 
