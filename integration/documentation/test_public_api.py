@@ -114,6 +114,14 @@ def test_every_public_class_and_method_has_a_docstring() -> None:
     assert missing == []
 
 
+def test_public_docstrings_describe_parameters_only_in_sections() -> None:
+    """The reference would show other lines of the form `name: text` as one paragraph."""
+    members = [member for thing in public_things() for _, member in members_of(thing)]
+    loose = re.compile(r"\n\n[a-z_]+(, [a-z_]+)*: ")
+    texts = {one.__qualname__: inspect.getdoc(one) or "" for one in (*public_things(), *members)}
+    assert [name for name, text in texts.items() if loose.search(text)] == []
+
+
 def test_no_public_class_has_the_default_repr() -> None:
     classes = [one for one in public_things() if isinstance(one, type)]
     plain = [one for one in classes if one.__repr__ is object.__repr__]

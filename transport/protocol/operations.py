@@ -74,6 +74,8 @@ class SortTarget(IntEnum):
 
 
 class CompareResult(IntEnum):
+    """The operator of a comparison."""
+
     EQUAL = 0
     GREATER = 1
     LESS = 2
@@ -81,6 +83,8 @@ class CompareResult(IntEnum):
 
 
 class CompareTarget(IntEnum):
+    """The field of a key that a comparison reads."""
+
     VERSION = 0
     CREATE = 1
     MOD = 2

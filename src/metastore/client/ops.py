@@ -82,14 +82,20 @@ def put(
 ) -> Operation:
     """Sets the value of a key.
 
-    json: an object to store as JSON in place of `value`.
-    lease: the key is deleted when this lease ends. None attaches the key to no lease.
-    ttl_s: the key is deleted after this number of seconds, at least 2. It gets a lease of its own.
-    if_absent: stores nothing if the key exists. The result is then false.
-    prev_kv: the result contains the version of the key that was there before.
-    ignore_value, ignore_lease: the key, which must exist, keeps its current value or lease.
+    Args:
+        key: The key.
+        value: The value.
+        json: An object to store as JSON in place of `value`.
+        lease: The key is deleted when this lease ends. None attaches the key to no lease.
+        ttl_s: The key is deleted after this number of seconds, at least 2. It gets a lease of its
+            own.
+        if_absent: Stores nothing if the key exists. The result is then false.
+        prev_kv: The result contains the version of the key that was there before.
+        ignore_value: The key, which must exist, keeps its current value.
+        ignore_lease: The key, which must exist, keeps its current lease.
 
-    Raises InvalidRequest if the value is missing and `ignore_value` is False.
+    Raises:
+        InvalidRequest: The value is missing without `ignore_value`.
     """
     has_value = value is not None or json is not NOT_GIVEN
     if not has_value and not ignore_value:
@@ -179,12 +185,7 @@ def range(
 ) -> Operation:
     """Reads the keys of [key, range_end), or with `prefix` all keys that start with `key`.
 
-    limit: the maximum number of keys; 0 means no limit.
-    revision: the revision to read; 0 means the newest one.
-    no_count: the result does not count the keys of the whole range, which is faster.
-    sort_order: "none", "ascend" or "descend".
-    sort_target: "key", "version", "create", "mod" or "value".
-    min_..., max_...: 0 means no bound.
+    `Client.range` describes the arguments.
     """
     bounds = {
         "min_mod_revision": min_mod_revision,

@@ -67,7 +67,11 @@ class HasValue:
 
     @property
     def text(self) -> str:
-        """The value as text. Raises UnicodeDecodeError if it is not UTF-8."""
+        """The value as text.
+
+        Raises:
+            UnicodeDecodeError: The value is not UTF-8.
+        """
         return self.value.decode()
 
     @overload
@@ -75,11 +79,14 @@ class HasValue:
     @overload
     def json(self, kind: type[Value]) -> Value: ...
     def json(self, kind: type[object] = object) -> object:
-        """Parses the value as JSON. Raises ValueError if it is not valid JSON.
+        """Parses the value as JSON.
 
-        kind: the expected type, such as `dict`, which a type checker then takes as the type of the
-            result. Raises ValueError if the value has another type. Of `list[int]`, only `list` is
-            checked.
+        Args:
+            kind: The expected type, such as `dict`, which a type checker then takes as the type of
+                the result. Of `list[int]`, only `list` is checked.
+
+        Raises:
+            ValueError: The value is not valid JSON, or has another type than `kind`.
         """
         found = json.loads(self.value)
         kind = get_origin(kind) or kind
@@ -198,7 +205,10 @@ class TxnResult:
 
     def result(self, position: int, kind: type[Step]) -> Step:
         """Returns `results[position]` with its exact type, for example `result(0, RangeResult)`.
-        Raises TypeError if the operation at this position has another kind of result."""
+
+        Raises:
+            TypeError: The operation at this position has another kind of result.
+        """
         found = self.results[position]
         if not isinstance(found, kind):
             raise TypeError(f"result {position} is a {type(found).__name__}, not a {kind.__name__}")
@@ -302,16 +312,20 @@ class ErrorResult:
 class Member:
     """One node of the cluster. `address` names it in endpoints and settings.
 
-    role: "voter" or "learner" (receives all data, does not vote).
-    state: "member", "joining" (a learner that will vote when it has caught up), "awaited" (has not
-        joined yet) or "leaving" (votes until the current change is complete).
-    peer, client, status, snapshot: its four sockets, in the format of ZeroMQ ("tcp://host:port").
-    directory_id: the number of the data directory, or 0 if the node has not registered yet.
-    priority: the Raft leadership moves to the voter with the highest priority.
-    name: a name for people, or "" if the node has none.
-    client_urls: the URLs of the etcd gateway of this node. Empty if the node has no gateway.
-    peer_urls: its peer URLs as etcd's flags or clients gave them. Empty for other members.
-    is_leader: whether the node is the Raft leader.
+    Attributes:
+        role: "voter" or "learner" (receives all data, does not vote).
+        state: "member", "joining" (a learner that will vote when it has caught up), "awaited" (has
+            not joined yet) or "leaving" (votes until the current change is complete).
+        peer: Its socket for other nodes, in the format of ZeroMQ ("tcp://host:port").
+        client: Its socket for clients.
+        status: Its socket for status requests.
+        snapshot: Its socket for snapshots.
+        directory_id: The number of the data directory, or 0 if the node has not registered yet.
+        priority: The Raft leadership moves to the voter with the highest priority.
+        name: A name for people, or "" if the node has none.
+        client_urls: The URLs of the etcd gateway of this node. Empty if the node has no gateway.
+        peer_urls: Its peer URLs as etcd's flags or clients gave them. Empty for other members.
+        is_leader: Whether the node is the Raft leader.
     """
 
     node_id: int
@@ -352,10 +366,11 @@ class LeaderMoved:
 class ReplicaState:
     """The result of a comparison for one replica.
 
-    verdict: "agrees", "differs", "silent" (has not answered), "undecided" (no majority has equal
-        data) or "other format" (the node has another release).
-    digest: a hash of the data. Empty if the replica has not answered, and all zeros if the node
-        cannot read its own data.
+    Attributes:
+        verdict: "agrees", "differs", "silent" (has not replied), "undecided" (no majority has equal
+            data) or "other format" (the node has another release).
+        digest: A hash of the data. Empty if the replica has not replied, and all zeros if the node
+            cannot read its own data.
     """
 
     node_id: int

@@ -39,9 +39,12 @@ class KeyRange(NamedTuple):
 class TokenInfo:
     """The stored record of a token. The token itself cannot be computed from this record.
 
-    id: distinguishes the tokens of a user. A later token has a higher id.
-    public_key: the public half of the token, in Z85.
-    roles, read, write: the roles of the user, and the keys that they allow to read and to write.
+    Attributes:
+        id: Distinguishes the tokens of a user. A later token has a higher id.
+        public_key: The public half of the token, in Z85.
+        roles: The roles of the user.
+        read: The keys that these roles may read.
+        write: The keys that these roles may write.
     """
 
     user: str

@@ -19,6 +19,7 @@ import zmq
 import metastore
 from metastore import Client, InvalidRequest, aio
 from metastore.cli.main import cli
+from metastore.client import ops
 from metastore.client.cluster.status_client import ask_statuses
 from metastore.client.connections.connection import CONNECT_S_MAX
 from metastore.client.errors import Unavailable
@@ -93,6 +94,12 @@ def test_the_package_exports_the_names_of_the_client_and_a_version() -> None:
 def test_type_checkers_see_the_names_that_the_package_exports() -> None:
     declared = re.findall(r"\b(\w+) as \1\b", inspect.getsource(metastore))
     assert sorted([*declared, "__version__"]) == sorted(metastore.__all__)
+
+
+def test_the_public_module_exports_every_function_that_creates_an_operation() -> None:
+    functions = inspect.getmembers(ops, inspect.isfunction)
+    own = {name for name, one in functions if one.__module__ == ops.__name__ and name[0] != "_"}
+    assert own - set(metastore.ops.__all__) == {"clearing", "lease_id_of"}
 
 
 def test_the_public_modules_can_be_imported_in_either_way() -> None:
