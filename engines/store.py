@@ -170,10 +170,10 @@ class Store(ABC):
             self._check_next(entry.index, previous)
         keys = self._state.keys
         keys.begin_slice(slice_keys)
-        before = (keys.revision, len(keys.records), keys.size_bytes, keys.live_bytes)
+        before = _KeyTotals(keys.revision, len(keys.records), keys.size_bytes, keys.live_bytes)
         applied: list[Applied] = []
         for _ in self._apply(entries, applied):
-            self._before, self.is_busy = _KeyTotals(*before), True
+            self._before, self.is_busy = before, True
             yield
             self.is_busy = False
         return applied

@@ -101,8 +101,9 @@ class RegistrationRequest:
         sender = (own.node_id, Role(own.role), *own.addresses, own.directory_id)
         change: MemberChange
         if self._listed is None:
-            shown = (own.name, own.client_urls, own.peer_urls)
-            change = JoinRequest(*sender, *shown, own.version_max, bootstrap)
+            change = JoinRequest(
+                *sender, own.name, own.client_urls, own.peer_urls, own.version_max, bootstrap
+            )
         else:
             change = Enrollment(*sender, self.place, list_digest(self._listed))
         return schema.encode_request([member_change([change])])

@@ -332,8 +332,12 @@ class HealthMonitor:
             self._alarms = alarms
         if store.compacted_revision != self._compacted_revision:
             self._compacted_revision = store.compacted_revision
-            revisions = {"compacted": store.compacted_revision, "revision": store.revision}
-            self.repeats.note("history compacted", level="info", **revisions)
+            self.repeats.note(
+                "history compacted",
+                level="info",
+                compacted=store.compacted_revision,
+                revision=store.revision,
+            )
 
     def _look_at_space(self) -> None:
         is_full_soon = self.free_bytes is not None and self.free_bytes < FREE_BYTES_URGENT

@@ -108,8 +108,14 @@ class Namespace:
     def short_item(self, item: KeyValue | None) -> KeyValue | None:
         if item is None or not self.prefix:
             return item
-        revisions = item.create_revision, item.mod_revision
-        return KeyValue(self.short_key(item.key), item.value, *revisions, item.version, item.lease)
+        return KeyValue(
+            self.short_key(item.key),
+            item.value,
+            item.create_revision,
+            item.mod_revision,
+            item.version,
+            item.lease,
+        )
 
     def short_results(self, results: Sequence[BatchResult]) -> list[BatchResult]:
         return list(map(self._short_result, results))

@@ -156,8 +156,12 @@ def claim(
     latter, so the key becomes free again when its claim is deleted or `lease` ends. With `counts`,
     the operation also adds 1 to the key `counts + name`. It works in a full store, too.
     """
-    prefixes = to_name(prefix, "prefix"), to_name(claims, "claims"), to_bytes(counts, "counts")
-    return Claim(*prefixes, lease_id_of(lease))
+    return Claim(
+        to_name(prefix, "prefix"),
+        to_name(claims, "claims"),
+        to_bytes(counts, "counts"),
+        lease_id_of(lease),
+    )
 
 
 def get(key: str | bytes, *, revision: int = 0) -> Operation:

@@ -95,7 +95,9 @@ class RecipeUser(Agent):
         self._copy = AsyncReplicatedMachine(backend, "machine", Commands())
         self._copy._follower.save_commands = SAVE_COMMANDS
         self._registration: AsyncRegistration | None = None
-        names = [*self.rounds, *["producer"] * ("queue" in self.rounds)]
+        names = list(self.rounds)
+        if "queue" in self.rounds:
+            names.append("producer")
         self._tasks = [self._loop.start(self._repeat(name)) for name in names]
 
     def run(self, coroutine: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
