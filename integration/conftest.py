@@ -1,25 +1,15 @@
 """Fixtures for tests with several processes."""
 
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
 
-import fork_server
 import pytest
 from gateways import GatewayCluster
 from node_processes import NodeProcesses
 from opened_folders import Programs
 from shared_cluster import SharedCluster, taken
 from xprocess import XProcess
-
-
-@pytest.fixture(scope="module", autouse=True)
-def forked_nodes() -> Iterator[None]:
-    with pytest.MonkeyPatch.context() as patch:
-        if sys.platform == "linux":  # libraries of macOS can crash in a fork
-            patch.setattr("metastore.testing.node_process.LoggedProcess", fork_server.start)
-        yield
 
 
 @pytest.fixture
