@@ -379,12 +379,12 @@ def encode_result(result: Result) -> bytes:
 def decode_results(operations: Sequence[Operation], data: bytes) -> list[Result]:
     """Returns the results of a request with these operations. A request that was refused as a whole
     has a single Failure. Raises MalformedResults, and no other exception."""
-    kinds = [operation for operation in operations if not isinstance(operation, Header)]
+    answered = [operation for operation in operations if not isinstance(operation, Header)]
     try:
         arrays = _unpack_array(data)
-        if not 0 < len(arrays) <= len(kinds):
-            raise ValueError(f"{len(arrays)} results for {len(kinds)} operations")
-        return list(map(_result_of, kinds, arrays))
+        if not 0 < len(arrays) <= len(answered):
+            raise ValueError(f"{len(arrays)} results for {len(answered)} operations")
+        return list(map(_result_of, answered, arrays))
     except ValueError as error:
         raise MalformedResults(str(error)) from None
 
@@ -417,7 +417,8 @@ def _result_of(operation: Operation, array: Any) -> Result:
 def _convert_result(array: Any, kind: type[Success]) -> Success | Failure:
     if type(array) is tuple and array and array[0]:  # the status OK is 0
         return msgspec.convert(array, Failure)
-    return msgspec.convert(array, kind, builtin_types=(bytes,))
+    # `builtin_types` would triple the time. Without it, base64 text also counts as bytes.
+    return msgspec.convert(array, kind)
 
 
 # Entries of the log

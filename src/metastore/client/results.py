@@ -411,23 +411,23 @@ BatchResult: TypeAlias = (
 
 
 def _of_keys(operation: Operation, result: Result) -> TxnStepResult | None:
-    match operation, result:
-        case Put(key=key), PutOk():
-            return PutResult(result.revision, _item_or_none(result.previous), key)
-        case Range(flags=flags), RangeOk():
-            items, is_count_only = _items(result.rows), bool(flags & Flag.COUNT_ONLY)
+    match result:
+        case PutOk() if isinstance(operation, Put):
+            return PutResult(result.revision, _item_or_none(result.previous), operation.key)
+        case RangeOk() if isinstance(operation, Range):
+            items, is_count_only = _items(result.rows), bool(operation.flags & Flag.COUNT_ONLY)
             return RangeResult(result.revision, items, result.more, result.count, is_count_only)
-        case Txn(), TxnOk():
+        case TxnOk() if isinstance(operation, Txn):
             steps = operation.success if result.succeeded else operation.failure
             results = cast("tuple[TxnStepResult, ...]", tuple(map(_of_keys, steps, result.results)))
             return TxnResult(result.revision, result.succeeded, results)
-        case _, ExtendedPutOk():
+        case ExtendedPutOk():
             return PutResult(result.revision, _item_or_none(result.previous), result.key)
-        case _, DeleteOk():
+        case DeleteOk():
             return DeleteResult(result.revision, result.deleted, _items(result.previous))
-        case _, AddOk():
+        case AddOk():
             return AddResult(result.revision, result.number)
-        case _, ClaimOk():
+        case ClaimOk():
             return ClaimResult(result.revision, _item_or_none(result.claimed), result.count)
     return None
 
@@ -497,12 +497,11 @@ def decode_only(results: list[BatchResult], expected: type[Value]) -> Value:
 
 def decode_result(operation: Operation, result: Result) -> BatchResult:
     """Decodes the result of one operation. Returns ErrorResult if the operation was refused."""
+    if (of_keys := _of_keys(operation, result)) is not None:
+        return of_keys
     if isinstance(result, Failure):
         return ErrorResult(result.code, plain_words(result.message))
-    if not isinstance(result, StoreOk):
-        return _of_members(result)
-    of_keys = _of_keys(operation, result)
-    return _of_store(result) if of_keys is None else of_keys
+    return _of_store(result) if isinstance(result, StoreOk) else _of_members(result)
 
 
 def raise_if_refused(result: BatchResult) -> None:
