@@ -85,9 +85,9 @@ def compile_tests() -> Step:
     return Step("compile", _module("pytest", "--collect-only"), _KEEP_BYTECODE, in_background=True)
 
 
-def sabotages() -> Step:
+def mutations() -> Step:
     """Removes each protective line in turn, and checks that a test fails."""
-    return Step("sabotages", (sys.executable, "scripts/sabotage"))
+    return Step("mutations", (sys.executable, "scripts/mutate"))
 
 
 def end_shared_cluster() -> None:

@@ -3,7 +3,7 @@
 
     python3 scripts/run_tests.py            what must hold before a change lands; 6 to 8 minutes
     python3 scripts/run_tests.py --quick    the core, the engines and one real cluster; a minute
-    python3 scripts/run_tests.py --long     all tests, coverage, all sabotages, 2,000 seeds
+    python3 scripts/run_tests.py --long     all tests, coverage, all mutations, 2,000 seeds
 
 The times are for two processors. Further arguments go to pytest, which then runs the tests that
 they select, long ones too. Needs only Python 3.11 with venv. The exit code is 0 when every step
@@ -21,7 +21,7 @@ def main() -> int:
     )
     extent = parser.add_mutually_exclusive_group()
     extent.add_argument("--quick", action="store_true", help="the core, the engines, one cluster")
-    extent.add_argument("--long", action="store_true", help="all tests, all sabotages, 2,000 seeds")
+    extent.add_argument("--long", action="store_true", help="all tests, all mutations, 2,000 seeds")
     options, arguments = parser.parse_known_args()
     environment.enter(extras=("dev",))
     import checks
@@ -34,7 +34,7 @@ def main() -> int:
             checks.simulated("--seeds", "1-2000"),
             *checks.all_tests(arguments),
         )
-        steps += (checks.sabotages(),)
+        steps += (checks.mutations(),)
     elif arguments:
         steps = (checks.named_tests(*arguments),)
     else:

@@ -10,7 +10,7 @@ permissions:
 
 jobs:
   long:
-    name: Long tests, sabotages and 2,000 seeds
+    name: Long tests, mutations and 2,000 seeds
     runs-on: ubuntu-latest
     timeout-minutes: 240
     container:

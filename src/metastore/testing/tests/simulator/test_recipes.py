@@ -1,4 +1,4 @@
-"""Seeded runs with the real recipes. The sabotage catalog shows that their checks can fail."""
+"""Seeded runs with the real recipes. The mutation tests show that their checks can fail."""
 
 import re
 from dataclasses import replace

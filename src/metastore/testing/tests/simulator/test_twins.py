@@ -1,7 +1,7 @@
 """Nodes and disks without one of their protections. The simulator must detect each missing
 protection.
 
-These are the sabotage twins of the seeded runs (scripts/simulate). Each twin runs seeds until one
+These are the faulty twins of the seeded runs (scripts/simulate). Each twin runs seeds until one
 fails.
 """
 

@@ -42,7 +42,7 @@ def test_a_lost_reply_without_a_session_is_an_unknown_outcome(tmp_path: Path) ->
 
 def test_an_acknowledged_put_that_was_not_applied_is_detected(tmp_path: Path) -> None:
     nodes = SingleNodes(tmp_path, 1)
-    apply, rng = nodes.apply, nodes.simulation.rng("sabotage")
+    apply, rng = nodes.apply, nodes.simulation.rng("mutation")
 
     def forget(data: bytes) -> Any:
         requests = schema.decode_batch(data)
@@ -76,7 +76,7 @@ def test_a_stale_read_is_detected_by_the_final_check(tmp_path: Path) -> None:
 
 def test_a_put_that_is_applied_twice_is_detected(tmp_path: Path) -> None:
     nodes = SingleNodes(tmp_path, 1)
-    apply, rng = nodes.apply, nodes.simulation.rng("sabotage")
+    apply, rng = nodes.apply, nodes.simulation.rng("mutation")
 
     def repeat(data: bytes) -> Any:
         requests = schema.decode_batch(data)

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from sabotaging.faults import Fault, Misfit, sabotaged
+from mutations.faults import Fault, Misfit, mutated
 
 _LEFT_OUT = (".*", "build", "dist", "__pycache__", "*.egg-info", "fuzz-findings")
 _OF_ANOTHER_RUN = ("PYTEST_", "COV_CORE_")  # this process can itself run inside a test
@@ -65,7 +65,7 @@ class Copy:
     def with_fault(self, fault: Fault) -> Iterator[None]:
         path = self.folder / fault.file
         text, times = path.read_text("utf-8"), path.stat()
-        path.write_text(sabotaged(fault, text), "utf-8")
+        path.write_text(mutated(fault, text), "utf-8")
         _forget_compiled(path)
         try:
             yield

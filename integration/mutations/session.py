@@ -1,4 +1,4 @@
-"""One run of scripts/sabotage: selects faults, checks their tests, tries each fault and reports."""
+"""One run of scripts/mutate: selects faults, checks their tests, tries each fault and reports."""
 
 import queue
 import tempfile
@@ -7,13 +7,9 @@ from concurrent.futures import ThreadPoolExecutor, as_completed
 from contextlib import contextmanager
 from pathlib import Path
 
-from rich.console import Console
-from rich.markup import escape
-from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
-from rich.table import Table
-from sabotaging.copies import Copy
-from sabotaging.faults import Fault, Misfit, position, problems
-from sabotaging.trying import (
+from mutations.copies import Copy
+from mutations.faults import Fault, Misfit, position, problems
+from mutations.trying import (
     Outcome,
     Report,
     Result,
@@ -22,6 +18,10 @@ from sabotaging.trying import (
     run_tests,
     try_fault,
 )
+from rich.console import Console
+from rich.markup import escape
+from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
+from rich.table import Table
 
 ALL_CAUGHT, SOME_SURVIVED, WRONG_LIST = 0, 1, 2
 
@@ -62,7 +62,7 @@ def try_all(
     running = Running()
     columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn())
     with (
-        tempfile.TemporaryDirectory(prefix="sabotage-", ignore_cleanup_errors=True) as folder,
+        tempfile.TemporaryDirectory(prefix="mutation-", ignore_cleanup_errors=True) as folder,
         Progress(*columns, TimeElapsedColumn(), console=console, transient=True) as progress,
         _pool(workers, running) as pool,
     ):

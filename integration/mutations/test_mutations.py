@@ -1,5 +1,5 @@
 """The list of faults must match the source code, and the runner must give the right verdict for
-each fault. scripts/sabotage tries the faults."""
+each fault. scripts/mutate tries the faults."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 from environment import ROOT
+from mutations import session
+from mutations.copies import Copy
+from mutations.faults import Fault, Misfit, mutated, problems, read_catalog
+from mutations.trying import Case, Outcome, Report, Result, Running, Verdict, try_fault
 from rich.console import Console
-from sabotaging import session
-from sabotaging.copies import Copy
-from sabotaging.faults import Fault, Misfit, problems, read_catalog, sabotaged
-from sabotaging.trying import Case, Outcome, Report, Result, Running, Verdict, try_fault
 
 
 def test_every_fault_matches_the_source_code_and_an_existing_test() -> None:
@@ -178,11 +178,11 @@ def test_a_fault_that_does_not_match_the_source_code_is_reported(
 
 
 def test_a_fault_replaces_or_deletes_one_line() -> None:
-    changed = sabotaged(FAULT, CODE)
+    changed = mutated(FAULT, CODE)
     assert changed == CODE.replace(
         "    return 2 * number\n\n\nclass", "    return 3 * number\n\n\nclass"
     )
-    gone = sabotaged(replace(FAULT, after=""), CODE)
+    gone = mutated(replace(FAULT, after=""), CODE)
     assert gone == CODE.replace("    return 2 * number\n\n\nclass", "\n\nclass")
 
 

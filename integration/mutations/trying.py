@@ -17,8 +17,8 @@ from enum import Enum
 from pathlib import Path
 from xml.etree import ElementTree
 
-from sabotaging.copies import Copy
-from sabotaging.faults import Fault
+from mutations.copies import Copy
+from mutations.faults import Fault
 
 from metastore.base import system
 from metastore.testing.guardian import end_group

@@ -80,7 +80,7 @@ def _code_of(line: str) -> str:
     return line.strip().partition("  # ")[0]
 
 
-def sabotaged(fault: Fault, text: str) -> str:
+def mutated(fault: Fault, text: str) -> str:
     """Returns the text of the file with the fault applied. Raises Misfit if the fault does not
     match or changes nothing.
     """
@@ -118,7 +118,7 @@ def _extent(name: str, tree: ast.Module) -> tuple[int, int]:
 def problems(fault: Fault, root: Path) -> Iterator[str]:
     """Yields the reasons why this fault cannot be tried on the tree below `root`."""
     try:
-        sabotaged(fault, (root / fault.file).read_text("utf-8"))
+        mutated(fault, (root / fault.file).read_text("utf-8"))
     except (Misfit, OSError) as error:
         yield f"{fault.name}: {error}"
     path, _, test = fault.caught_by.partition("::")
