@@ -40,14 +40,7 @@ RESET_COST = 3
 YOUNG_S = 0.1  # a reset of an older stream is an ordinary cancelled or late call
 _WINDOW_REFILL_BYTES = 1 << 30
 
-_DATA, _HEADERS, _CONTINUATION = (
-    int(FrameType.DATA),
-    int(FrameType.HEADERS),
-    int(FrameType.CONTINUATION),
-)
-_END_STREAM, _END_HEADERS = int(FrameFlag.END_STREAM), int(FrameFlag.END_HEADERS)
-_WHOLE_REQUEST = _END_HEADERS | _END_STREAM
-_PADDED, _PRIORITY, _ACK = int(FrameFlag.PADDED), int(FrameFlag.PRIORITY), int(FrameFlag.ACK)
+_WHOLE_REQUEST = FrameFlag.END_HEADERS | FrameFlag.END_STREAM
 _U32 = struct.Struct(">I")
 _SETTING = struct.Struct(">HI")
 
@@ -231,13 +224,16 @@ class ServerConnection(Generic[T]):
             place = start + size
             payload = data[start:place]
             stream_id &= STREAM_ID_MAX
-            if blocks.open_stream and (kind != _CONTINUATION or stream_id != blocks.open_stream):
+            if blocks.open_stream and (
+                kind != FrameType.CONTINUATION or stream_id != blocks.open_stream
+            ):
                 raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "a frame between header fields")
-            if kind == _DATA:
+            if kind == FrameType.DATA:
                 self._on_data(flags, stream_id, payload)
-            elif kind == _HEADERS:
-                if flags | _END_STREAM == _WHOLE_REQUEST and stream_id > self._last_id:
-                    self._open(stream_id, payload, bool(flags & _END_STREAM))  # the usual case
+            elif kind == FrameType.HEADERS:
+                if flags | FrameFlag.END_STREAM == _WHOLE_REQUEST and stream_id > self._last_id:
+                    # The usual case: all fields of a new request in one frame.
+                    self._open(stream_id, payload, bool(flags & FrameFlag.END_STREAM))
                 else:
                     self._on_headers(flags, stream_id, payload)
             else:
@@ -253,13 +249,13 @@ class ServerConnection(Generic[T]):
         if self._received_bytes >= _WINDOW_REFILL_BYTES:
             self._sending.output.append(_window_update(0, self._received_bytes))
             self._received_bytes = 0
-        if flags & _PADDED:
+        if flags & FrameFlag.PADDED:
             payload = unpadded(payload)
         stream = self._streams.get(stream_id)
         if stream is None or not stream.is_receiving:
             self._on_closed_stream(stream_id)
             return
-        is_complete = bool(flags & _END_STREAM)
+        is_complete = bool(flags & FrameFlag.END_STREAM)
         stream.receive_window -= size
         if stream.receive_window < 0:
             self._fail(stream_id, Http2Error.FLOW_CONTROL_ERROR)
@@ -271,9 +267,9 @@ class ServerConnection(Generic[T]):
         self._events.append(DataReceived(stream_id, payload, is_complete))
 
     def _on_headers(self, flags: int, stream_id: int, payload: bytes) -> None:
-        if flags & _PADDED:
+        if flags & FrameFlag.PADDED:
             payload = unpadded(payload)
-        if flags & _PRIORITY:
+        if flags & FrameFlag.PRIORITY:
             if len(payload) < 5:
                 raise ConnectionFailed(Http2Error.FRAME_SIZE_ERROR, "truncated priority")
             if _U32.unpack_from(payload)[0] & STREAM_ID_MAX == stream_id:
@@ -281,7 +277,7 @@ class ServerConnection(Generic[T]):
             payload = payload[5:]
         if stream_id == 0:
             raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "HEADERS without a stream")
-        if flags & _END_HEADERS:
+        if flags & FrameFlag.END_HEADERS:
             self._on_block(flags, stream_id, payload)
         else:
             self._blocks.begin(stream_id, flags, payload)
@@ -290,12 +286,12 @@ class ServerConnection(Generic[T]):
         if not self._blocks.open_stream:
             raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "CONTINUATION without HEADERS")
         self._blocks.go_on(payload)
-        if flags & _END_HEADERS:
+        if flags & FrameFlag.END_HEADERS:
             first_flags, block = self._blocks.complete()
             self._on_block(first_flags, stream_id, block)
 
     def _on_block(self, flags: int, stream_id: int, block: bytes) -> None:
-        is_complete = bool(flags & _END_STREAM)
+        is_complete = bool(flags & FrameFlag.END_STREAM)
         if stream_id > self._last_id:
             self._open(stream_id, block, is_complete)
             return
@@ -375,9 +371,9 @@ class ServerConnection(Generic[T]):
         self._has_settings = True
         if stream_id:
             raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "SETTINGS on a stream")
-        if len(payload) % _SETTING.size or (flags & _ACK and payload):
+        if len(payload) % _SETTING.size or (flags & FrameFlag.ACK and payload):
             raise ConnectionFailed(Http2Error.FRAME_SIZE_ERROR, "truncated SETTINGS")
-        if flags & _ACK:
+        if flags & FrameFlag.ACK:
             return
         # A later value replaces an earlier one. Each change of the windows visits all streams.
         for name, value in dict(_SETTING.iter_unpack(payload)).items():
@@ -394,7 +390,7 @@ class ServerConnection(Generic[T]):
                     raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, f"frames of {value} bytes")
                 self._sending.frame_bytes_max = value
         # The ACK comes before any data that only the new windows allow.
-        self._sending.output.append(encode_frame(FrameType.SETTINGS, _ACK, 0))
+        self._sending.output.append(encode_frame(FrameType.SETTINGS, FrameFlag.ACK, 0))
         self._sending.send_queued()
 
     def _on_push_promise(self, *_: object) -> None:
@@ -405,7 +401,7 @@ class ServerConnection(Generic[T]):
             raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "PING on a stream")
         if len(payload) != 8:
             raise ConnectionFailed(Http2Error.FRAME_SIZE_ERROR, "a ping has 8 bytes")
-        if not flags & _ACK:
+        if not flags & FrameFlag.ACK:
             self._sending.output.append(encode_frame(FrameType.PING, FrameFlag.ACK, 0, payload))
 
     def _on_go_away(self, _: int, stream_id: int, payload: bytes) -> None:

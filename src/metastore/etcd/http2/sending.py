@@ -19,9 +19,7 @@ from metastore.etcd.http2.frames import (
     write_header,
 )
 
-_DATA, _HEADERS = int(FrameType.DATA), int(FrameType.HEADERS)
-_CONTINUATION = int(FrameType.CONTINUATION)
-_END_STREAM, _END_HEADERS = int(FrameFlag.END_STREAM), int(FrameFlag.END_HEADERS)
+_WHOLE_TRAILERS = FrameFlag.END_HEADERS | FrameFlag.END_STREAM
 _U32 = struct.Struct(">I")
 NO_TRAILERS = b"\x80"  # ends a response like trailers do; no valid block has these bytes
 
@@ -119,7 +117,7 @@ class Sending:
             if fits:
                 stream.send_window -= size
                 self.window -= size
-                self.output.append(encode_frame(_DATA, 0, stream.id, data))
+                self.output.append(encode_frame(FrameType.DATA, 0, stream.id, data))
             else:
                 stream.keep(data)
                 self.queue_up(stream)
@@ -136,11 +134,11 @@ class Sending:
         stream_id, size = stream.id, len(data)
         self.window -= size
         self.output += (
-            write_header(0, len(headers), _HEADERS, _END_HEADERS, stream_id),
+            write_header(0, len(headers), FrameType.HEADERS, FrameFlag.END_HEADERS, stream_id),
             headers,
-            write_header(size >> 16, size & 0xFFFF, _DATA, 0, stream_id),
+            write_header(size >> 16, size & 0xFFFF, FrameType.DATA, 0, stream_id),
             data,
-            write_header(0, len(trailers), _HEADERS, _END_HEADERS | _END_STREAM, stream_id),
+            write_header(0, len(trailers), FrameType.HEADERS, _WHOLE_TRAILERS, stream_id),
             trailers,
         )
         self._forget(stream)
@@ -175,7 +173,7 @@ class Sending:
             data = stream.take(size)
             stream.send_window -= len(data)
             self.window -= len(data)
-            self.output.append(encode_frame(_DATA, 0, stream.id, data))
+            self.output.append(encode_frame(FrameType.DATA, 0, stream.id, data))
             if stream.unsent:
                 self.queue_up(stream)
                 continue
@@ -193,19 +191,21 @@ class Sending:
         block, self.table_update = self.table_update + block, b""
         size = self.frame_bytes_max
         if len(block) <= size:
-            self.output.append(encode_frame(_HEADERS, flags | _END_HEADERS, stream_id, block))
+            self.output.append(
+                encode_frame(FrameType.HEADERS, flags | FrameFlag.END_HEADERS, stream_id, block)
+            )
             return
-        self.output.append(encode_frame(_HEADERS, flags, stream_id, block[:size]))
+        self.output.append(encode_frame(FrameType.HEADERS, flags, stream_id, block[:size]))
         for place in range(size, len(block), size):
-            ends = _END_HEADERS if place + size >= len(block) else 0
+            ends = FrameFlag.END_HEADERS if place + size >= len(block) else 0
             part = block[place : place + size]
-            self.output.append(encode_frame(_CONTINUATION, ends, stream_id, part))
+            self.output.append(encode_frame(FrameType.CONTINUATION, ends, stream_id, part))
 
     def _finish(self, stream: Stream, trailers: bytes) -> None:
         if trailers == NO_TRAILERS:
-            self.output.append(encode_frame(_DATA, _END_STREAM, stream.id, b""))
+            self.output.append(encode_frame(FrameType.DATA, FrameFlag.END_STREAM, stream.id, b""))
         else:
-            self._write_block(stream.id, trailers, _END_STREAM)
+            self._write_block(stream.id, trailers, FrameFlag.END_STREAM)
         self._forget(stream)
 
     def _forget(self, stream: Stream) -> None:

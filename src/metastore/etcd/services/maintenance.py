@@ -202,4 +202,4 @@ def _errors(status: dict[str, Any]) -> list[str]:
 
 
 def _corrupt(members: Iterable[int]) -> list[tuple[int, int]]:
-    return [(member, int(Alarm.CORRUPT)) for member in members]
+    return [(member, Alarm.CORRUPT) for member in members]
