@@ -181,7 +181,7 @@ def test_a_backup_is_not_taken_from_a_node_that_lacks_a_granted_lease(tmp_path: 
         cluster.isolate(behind)
         client.lease(3600, lease_id=77)
         endpoints = ",".join(cluster.endpoint(node_id) for node_id in (behind, leader))
-        done = run("--endpoints", endpoints, "backup", tmp_path / "file", "--patience", 10)
+        done = run("--endpoints", endpoints, "backup", tmp_path / "file", "--wait", 10)
         assert done.returncode == 0, done.stderr
         assert f"of {cluster.endpoint(leader)}," in done.stdout
     new = ("--cluster-id", "new", "--node-id", 1)

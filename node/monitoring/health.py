@@ -32,7 +32,7 @@ STALLED_SYNC_S = 5.0
 STALLED = "node stalled"
 UNSENT_MIN = 2  # failed transfers in a row; a single one is repeated at once, often with success
 UNSENT_S_MIN = 5.0  # seconds since the first of them; a new member may still be starting
-IDLE_S = 10.0  # without an entry; with the patience of the rules, an alert takes under a minute
+IDLE_S = 10.0  # without an entry; with the grace period of the rules, an alert takes under a minute
 
 
 class _Event(Struct):
@@ -249,12 +249,12 @@ class HealthMonitor:
         `_look_at_quorum` logs the missing members."""
         leads = self._core.role is RaftRole.LEADER
         timeout_ticks = self._settings.election_timeout_ticks
-        patience_ticks = timeout_ticks * (1 if leads else SILENT_TIMEOUTS_WITHOUT_LEADER)
+        grace_ticks = timeout_ticks * (1 if leads else SILENT_TIMEOUTS_WITHOUT_LEADER)
         silence = self._members.presence.silence()
         now = self._clock()
         for node_id, ticks in silence.items():
             since = self._silent_since.get(node_id)
-            if since is None and ticks > patience_ticks:
+            if since is None and ticks > grace_ticks:
                 silent_s = ticks * self._settings.tick_ms / 1000
                 self._silent_since[node_id] = now - silent_s
                 if leads:

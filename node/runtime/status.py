@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from metastore.engines.contract import RaftStatus
-from metastore.health.statuses import PATIENCE_S, Status, Symptoms
+from metastore.health.statuses import GRACE_S, Status, Symptoms
 from metastore.metrics.histogram import Histogram
 from metastore.metrics.history import SPAN_S, STEP_S, Sample, Situation
 from metastore.node.monitoring.health import SLOW_SYNC, STALLED, alarm_name
@@ -57,7 +57,7 @@ class RecentPast:
     def add(self, raft: RaftStatus, details: Status) -> None:
         uptime_s = self._clock() - self._started_s
         silent = tuple(one["node_id"] for one in details["silent"])
-        is_stalled = details["symptoms"].get("stalled_s", 0.0) >= PATIENCE_S
+        is_stalled = details["symptoms"].get("stalled_s", 0.0) >= GRACE_S
         facts = (raft.term, raft.leader_id, silent, tuple(self._node.store.alarms), is_stalled)
         if not self._situations or self._situations[-1][1:] != facts:
             self._situations.append(Situation(round(uptime_s, 2), *facts))

@@ -5,6 +5,7 @@ docs/operations/settings.md are generated from the schema. So there is almost no
 settings here.
 """
 
+import sys
 import tomllib
 from collections.abc import Mapping, Sequence
 from dataclasses import MISSING, Field
@@ -233,6 +234,4 @@ def settings_page() -> str:
 
 
 if __name__ == "__main__":
-    import sys
-
     sys.stdout.write(settings_page())

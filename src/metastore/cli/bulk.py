@@ -160,8 +160,8 @@ class Loader:
     help="Append each acknowledged key to FILE as a JSON line. With -, print the keys.",
 )
 @click.option(
-    "--patience",
-    "patience_s",
+    "--retry-for",
+    "retry_for_s",
     type=click.FloatRange(min=0),
     default=STALL_S_MAX,
     show_default=True,
@@ -170,7 +170,7 @@ class Loader:
 )
 @click.pass_context
 def load(
-    ctx: click.Context, file: IO[bytes], acknowledged: IO[bytes] | None, patience_s: float
+    ctx: click.Context, file: IO[bytes], acknowledged: IO[bytes] | None, retry_for_s: float
 ) -> None:
     """Store the keys and values of FILE (- for the standard input).
 
@@ -200,7 +200,7 @@ def load(
                 acknowledged.flush()
             show(f"line {batch.last_line}", batch.end_bytes, size_bytes)
 
-        loader = Loader(client, on_stored, patience_s)
+        loader = Loader(client, on_stored, retry_for_s)
         try:
             loader.load(read_batches(file))
         finally:

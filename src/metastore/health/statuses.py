@@ -14,7 +14,7 @@ from metastore.transport.protocol.operations import Alarm
 Status = Mapping[str, Any]
 
 # Seconds for which a disk, a link or an entry may wait, unless the election timeout is longer.
-PATIENCE_S = 5.0
+GRACE_S = 5.0
 
 
 class Symptoms(NamedTuple):
@@ -88,7 +88,7 @@ class Statuses:
                 known_s = self.silent_s.get(one["node_id"], 0.0)
                 self.silent_s[one["node_id"]] = max(one["silent_s"], known_s)
         timeouts_ms = (status.get("election_timeout_ms", 0) for status in self.running.values())
-        self.patience_s = max(PATIENCE_S, max(timeouts_ms, default=0) / 1000)
+        self.grace_s = max(GRACE_S, max(timeouts_ms, default=0) / 1000)
 
     def severity(self, node_ids: Collection[int]) -> Severity:
         """Returns how bad it is that these nodes serve no writes. It is an error if they include
@@ -102,11 +102,11 @@ class Statuses:
     def lasting(self, symptom: str) -> dict[int, float]:
         """Returns the nodes that have had a symptom for too long, with its duration in seconds."""
         found = {n: getattr(symptoms, symptom) for n, symptoms in self.symptoms.items()}
-        return {n: seconds for n, seconds in found.items() if seconds >= self.patience_s}
+        return {n: seconds for n, seconds in found.items() if seconds >= self.grace_s}
 
     def hanging(self) -> list[int]:
         """Returns the nodes whose main loop does not run. Another thread sends the status."""
-        return [n for n, one in self.running.items() if one.get("age_s", 0) > 2 * self.patience_s]
+        return [n for n, one in self.running.items() if one.get("age_s", 0) > 2 * self.grace_s]
 
     def broken_links(self, symptom: str) -> list[tuple[int, int]]:
         """Returns the source and the target of each connection that has failed for too long. Leaves
@@ -117,8 +117,7 @@ class Statuses:
             for source, symptoms in self.symptoms.items()
             for target, seconds in getattr(symptoms, symptom)
             if target not in self.errors
-            and min(seconds, self.running.get(target, {}).get("uptime_s", seconds))
-            >= self.patience_s
+            and min(seconds, self.running.get(target, {}).get("uptime_s", seconds)) >= self.grace_s
         ]
 
     def _other_bootstraps(self) -> dict[int, int]:

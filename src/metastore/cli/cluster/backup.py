@@ -36,8 +36,8 @@ from metastore.node.offline.restore import check_backup
     "no majority.",
 )
 @click.option(
-    "--patience",
-    "patience_s",
+    "--wait",
+    "wait_s",
     type=click.FloatRange(min=0, min_open=True),
     default=60.0,
     show_default=True,
@@ -46,7 +46,7 @@ from metastore.node.offline.restore import check_backup
 )
 @output_option
 @click.pass_context
-def backup(ctx: click.Context, file: Path, is_local: bool, patience_s: float, output: str) -> None:
+def backup(ctx: click.Context, file: Path, is_local: bool, wait_s: float, output: str) -> None:
     """Save all data of the cluster, as of one revision, to FILE.
 
     \b
@@ -65,7 +65,7 @@ def backup(ctx: click.Context, file: Path, is_local: bool, patience_s: float, ou
             client.batch([ops.alarms()])  # a read that every client may do
     with output_path(file) as path:
         try:
-            facts = _fetch_from_any_node(ctx, path, patience_s, is_current=not is_local)
+            facts = _fetch_from_any_node(ctx, path, wait_s, is_current=not is_local)
         except OSError as error:
             fail(f"{file}: {error.strerror or error}", ExitCode.INPUT_OUTPUT)
     if output != TABLE:
@@ -80,7 +80,7 @@ def backup(ctx: click.Context, file: Path, is_local: bool, patience_s: float, ou
 
 
 def _fetch_from_any_node(
-    ctx: click.Context, file: Path, patience_s: float, *, is_current: bool
+    ctx: click.Context, file: Path, wait_s: float, *, is_current: bool
 ) -> BackupFacts:
     reasons = []
     security = find_security(ctx)
@@ -95,7 +95,7 @@ def _fetch_from_any_node(
                     check=_check,
                     is_current=is_current,
                     silence_s=global_options(ctx).timeout_s,
-                    patience_s=patience_s,
+                    wait_s=wait_s,
                     security=security,
                     progress=lambda done, total: show("fetching", done, total),
                 )._replace(endpoint=address)

@@ -240,7 +240,7 @@ def test_a_batch_repeated_by_load_does_not_overwrite_later_lines(run: Run, clust
 
 def test_load_exits_with_4_if_the_outcome_stays_unknown(run: Run, cluster: Any) -> None:
     cluster.leader.default_act = "outcome_unknown"
-    found = run("--timeout", "0.3", "load", "-", "--patience", "0", input=lines_of([(b"a", b"1")]))
+    found = run("--timeout", "0.3", "load", "-", "--retry-for", "0", input=lines_of([(b"a", b"1")]))
     assert found.exit_code == 4
     assert "repeating is safe" in found.stderr
 

@@ -65,7 +65,7 @@ def fetch_backup(
     check: Callable[[Path], object],
     is_current: bool = False,
     silence_s: float = 5.0,
-    patience_s: float = 60.0,
+    wait_s: float = 60.0,
     progress: Callable[[int, int], None] = lambda done, total: None,
     security: ClientSecurity | None = None,
     private_id: bytes = b"",
@@ -77,7 +77,7 @@ def fetch_backup(
     is_current: if True, the backup contains every write that the cluster acknowledged before. This
         requires a majority of the voters. If False, the backup contains the state of the node.
     silence_s: the seconds to wait for any reply.
-    patience_s: the seconds to wait until the node has created the backup.
+    wait_s: the seconds to wait until the node has created the backup.
     progress: called with (received bytes, total bytes). Until the backup is ready, the arguments
         are (0, 0) about once a second. The function can raise an exception to stop the download.
     private_id: for the gateway of a node that serves no other client.
@@ -87,7 +87,7 @@ def fetch_backup(
     """
     with _connect(context, endpoint, security, silence_s, private_id) as client:
         connection = _BackupRequests(client, endpoint, silence_s)
-        deadline = time.monotonic() + patience_s
+        deadline = time.monotonic() + wait_s
         ready = _wait_until_ready(connection, is_current, deadline, lambda: progress(0, 0))
         with atomic_write(target, check) as file:
             if _fetch(connection, ready, file.write, progress) != ready.sha256:

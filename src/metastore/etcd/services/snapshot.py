@@ -118,7 +118,7 @@ class SnapshotFiles:
             backup,
             check=lambda path: None,  # the conversion reads and checks the whole backup
             is_current=is_current,
-            patience_s=BACKUP_TIMEOUT_S,
+            wait_s=BACKUP_TIMEOUT_S,
             progress=look,
             security=self._link.security,
             private_id=self._link.private_id,

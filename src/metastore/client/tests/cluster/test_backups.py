@@ -37,7 +37,7 @@ def target(tmp_path: Path) -> Path:
 
 
 def fetch(node: BackupNode, target: Path, **options: Any) -> BackupFacts:
-    given: dict[str, Any] = {"check": lambda path: None, "silence_s": WAIT_S, "patience_s": WAIT_S}
+    given: dict[str, Any] = {"check": lambda path: None, "silence_s": WAIT_S, "wait_s": WAIT_S}
     given |= options
     return fetch_backup(zmq.Context.instance(), node.address, target, **given)
 
@@ -114,8 +114,8 @@ def refusing(code: str) -> Any:
         ({"on_fetch": refusing("invalid")}, {}, "refused"),
         ({"on_fetch": lambda _: None}, {"silence_s": 0.1}, "does not answer"),
         ({"address": "tcp://127.0.0.1:9"}, {"silence_s": 0.1}, "127.0.0.1:8"),
-        ({"on_backup": lambda _: None}, {"patience_s": 0.1}, "has not made the backup in time"),
-        ({"on_question": refusing("unavailable")}, {"patience_s": 0.1}, "refused"),
+        ({"on_backup": lambda _: None}, {"wait_s": 0.1}, "has not made the backup in time"),
+        ({"on_question": refusing("unavailable")}, {"wait_s": 0.1}, "refused"),
         ({"on_backup": refusing("permission_denied")}, {}, "PermissionDenied"),
     ],
 )

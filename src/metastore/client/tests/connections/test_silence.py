@@ -155,7 +155,7 @@ def test_a_slow_request_is_not_sent_again_while_the_node_answers_greetings(
 
 
 @pytest.fixture
-def short_patience(monkeypatch: pytest.MonkeyPatch) -> None:
+def short_silence_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connection, "SILENCE_S_MAX", 0.05)
     monkeypatch.setattr(connection, "DOUBT_S_MAX", 0.05)
     monkeypatch.setattr(routing, "SILENCE_S_MAX", 0.05)
@@ -171,7 +171,7 @@ def fall_silent(cluster: Any, client: Client) -> None:
 
 
 @pytest.mark.parametrize("level", ["linearizable", "local"])
-@pytest.mark.usefixtures("short_patience")
+@pytest.mark.usefixtures("short_silence_limit")
 def test_reads_move_to_another_node_if_a_node_stops_answering(
     make_cluster: Any, level: str
 ) -> None:
@@ -181,7 +181,7 @@ def test_reads_move_to_another_node_if_a_node_stops_answering(
         assert client.get("a", level=level) is not None
 
 
-@pytest.mark.usefixtures("short_patience")
+@pytest.mark.usefixtures("short_silence_limit")
 def test_a_session_write_moves_to_another_node_if_a_node_stops_answering(make_cluster: Any) -> None:
     cluster = make_cluster(2, leader_id=1)
     with Client(cluster[1].address) as client:
@@ -190,7 +190,7 @@ def test_a_session_write_moves_to_another_node_if_a_node_stops_answering(make_cl
     assert cluster[2].headers == cluster[1].headers[-1:]
 
 
-@pytest.mark.usefixtures("short_patience")
+@pytest.mark.usefixtures("short_silence_limit")
 def test_a_late_reply_ends_a_call_that_was_sent_again(cluster: Any) -> None:
     """Otherwise, a node that always answers late would never serve the call."""
     node = cluster.leader
@@ -209,7 +209,7 @@ def test_a_late_reply_ends_a_call_that_was_sent_again(cluster: Any) -> None:
     assert results  # and no error
 
 
-@pytest.mark.usefixtures("short_patience")
+@pytest.mark.usefixtures("short_silence_limit")
 def test_a_watch_moves_to_another_node_if_a_node_stops_answering(
     make_cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

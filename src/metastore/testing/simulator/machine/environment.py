@@ -64,7 +64,7 @@ from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.member_ops import Probe, ProbeAnswer
 from metastore.transport.protocol.operations import Stamp
 
-PATIENCE_S = 2.0  # seconds to wait for the reply of one node
+REPLY_TIMEOUT_S = 2.0  # seconds to wait for the reply of one node
 PAUSE_S = 0.3  # seconds before the node contacts all addresses again
 WALL_START_MS = 1_800_000_000_000  # since 1970
 _HELLO, _JOIN = 1, 2  # request ids
@@ -163,7 +163,7 @@ class SimulatedRegistrar:
             if self._channel is channel and self._attempt == number:
                 self._next()
 
-        self._process.after(PATIENCE_S, give_up, "registration takes long")
+        self._process.after(REPLY_TIMEOUT_S, give_up, "registration takes long")
 
     def _drop(self) -> None:
         channel, self._channel = self._channel, None

@@ -17,7 +17,7 @@ from metastore.testing.simulator.simulation import Simulation
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import QuarantineChange
 
-NOTICED_S = 20.0  # the idle time before the leader's own write, and the patience of the rules
+NOTICED_S = 20.0  # the idle time before the leader's own write, and the grace period of the rules
 MISSING = {"error": {"code": "no_answer", "message": "no answer"}}
 Fault = Callable[[SimulatedNodes, Sequence[int]], None]
 
