@@ -6,7 +6,7 @@ a Struct with `array_like=True`. Its array must contain all fields, also those w
 
 import re
 from collections.abc import Callable
-from typing import Annotated, Any, TypeAlias, TypeVar
+from typing import Annotated, Any, NoReturn, TypeAlias, TypeVar
 
 import msgpack
 import msgspec
@@ -28,9 +28,14 @@ def decode(kind: type[_T], data: bytes, error: _ErrorType = ValueError) -> _T:
 def unpack(data: bytes, error: _ErrorType = ValueError) -> Any:
     """Returns whatever `data` encodes, with tuples for arrays."""
     try:
-        return msgpack.unpackb(data, use_list=False)
+        return msgpack.unpackb(data, use_list=False, ext_hook=_refuse_extension)
     except Exception as cause:  # the exceptions of msgpack have no common base class
         raise error(f"not msgpack: {type(cause).__name__}") from None
+
+
+def _refuse_extension(_code: int, _data: bytes) -> NoReturn:
+    """msgpack would return a named tuple, which msgspec accepts as the array [code, data]."""
+    raise ValueError("an extension type")
 
 
 def checked(kind: type[_T], value: object, error: _ErrorType = ValueError) -> _T:

@@ -69,3 +69,8 @@ def test_the_array_of_a_struct_must_have_exactly_its_fields(array: list[int]) ->
 def test_invalid_msgpack_raises_the_error_of_the_caller(data: bytes) -> None:
     with pytest.raises(LookupError, match="not msgpack"):
         decode(Shape, data, LookupError)
+
+
+def test_an_extension_type_is_no_array() -> None:
+    with pytest.raises(LookupError):
+        decode(tuple[int, bytes], msgpack.packb(msgpack.ExtType(1, b"x")), LookupError)
