@@ -96,7 +96,7 @@ def test_a_lost_machine_is_replaced(cluster: OperatedCluster) -> None:
 
 def test_one_remaining_node_continues_after_a_majority_was_lost(cluster: OperatedCluster) -> None:
     cluster.check("ops", "metastore put key value")
-    cluster.check("ops", "metastore hash")  # waits until node 1 has the key
+    cluster.check("ops", "metastore check --hash")  # waits until node 1 has the key
     for name in "bc":
         cluster.check(name, LOSE_DISK)
     cluster.wait_for("unavailable: .*node 2 is missing.*node 3 is missing")
