@@ -65,7 +65,8 @@ def _paragraphs(text: str | None) -> Iterator[str]:
 def _options(command: click.Command, context: click.Context) -> Iterator[str]:
     for parameter in command.get_params(context):
         record = parameter.get_help_record(context)
-        if record is not None and "--help" not in parameter.opts:
+        is_option = isinstance(parameter, click.Option)  # the usage line shows the arguments
+        if is_option and record is not None and "--help" not in parameter.opts:
             yield f".TP\n.B {_text(record[0])}\n{_text(' '.join(record[1].split()))}"
 
 
