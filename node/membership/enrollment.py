@@ -1,11 +1,11 @@
 """Gives a node without data its place in a cluster: as a member of a new one, or of one that runs.
 
-Such a node sends ENROLL to the addresses in its settings (registration.py), until a member list
-contains its data directory. This module answers these requests on the loop.
+Such a node sends an Enrollment to the addresses in its settings (registration.py), until a member
+list contains its data directory. This module answers these requests on the loop.
 
 * A leader enters the directory in its member list (planning.py). The node then joins as a learner.
 * The first of the listed members collects the directories of all of them, and bootstraps a cluster
-  with exactly these. A node that has data never sends ENROLL, so it prevents a bootstrap.
+  with exactly these. A node that has data never sends an Enrollment, so it prevents a bootstrap.
 
 Only one node decides, and it does so once. Two nodes that decided for themselves could see
 different directories at the same address. docs/decisions/0019 has the argument.

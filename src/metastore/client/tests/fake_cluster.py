@@ -55,7 +55,7 @@ class FakeCluster:
         self.revision = 1
         self.data: dict[bytes, tuple[Any, ...]] = {}
         self.sessions: dict[int, dict[int, bytes]] = {}  # session -> kept replies
-        self.session_changes: list[Any] = []  # SESSION_OPEN and SESSION_CLOSE, in order
+        self.session_changes: list[Any] = []  # SessionOpen and SessionClose, in order
         self.answers: dict[type, Any] = {}  # class of operation -> result, if not implemented here
         self.applied: list[Any] = []  # every operation that changed something, in order
         self.infos: list[MemberInfo] | None = None  # if None, each node is a voter
