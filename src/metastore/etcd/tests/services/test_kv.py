@@ -134,7 +134,7 @@ def test_a_put_of_the_maximum_size_is_accepted_and_one_byte_more_is_refused() ->
     # A real etcd has the same limit (see integration/etcd/services/test_etcd_kv.py).
     largest = translation.MESSAGE_BYTES_MAX
     assert to_put(put_of(largest)).key == b"k"
-    assert to_put(put_of(largest, lease=1 << 60, prev_kv=True))[3] == 1 << 60
+    assert to_put(put_of(largest, lease=1 << 60, prev_kv=True)).lease == 1 << 60
     assert refused(to_put, put_of(largest + 1)) == TOO_LARGE
     assert refused(to_put, put_of(largest + 1, lease=1 << 60, prev_kv=True)) == TOO_LARGE
 
