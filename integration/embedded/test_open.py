@@ -14,6 +14,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from pathlib import Path
+from typing import Any
 
 import psutil
 import pytest
@@ -21,7 +22,7 @@ from opened_folders import Programs, next_line, node_of, nodes_below
 
 import metastore
 from metastore.cli.folder import stop_node
-from metastore.embedded import control, files
+from metastore.embedded import attachment, control, files
 from metastore.testing.ports import free_ports
 from metastore.testing.waiting import eventually
 from metastore.transport.addresses import parse_node_address
@@ -206,6 +207,28 @@ def test_wrong_settings_do_not_stop_the_node(
         programs.open()
     assert node_of(programs.folder) == node
     assert "stops" not in (programs.folder / files.LOG).read_text()
+
+
+def test_a_start_that_fails_for_one_user_does_not_fail_a_user_with_other_settings(
+    programs: Programs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    config = programs.root / "settings.toml"
+    os.mkfifo(config)  # the node waits for this file
+    programs.folder.mkdir()
+    other = files.Start(
+        {"config": str(config)}, metastore.__version__, sys.executable, sys.path, {}
+    )
+    attachment._start_host(programs.folder, other)
+    send = files.send
+
+    def send_and_let_the_start_fail(*arguments: Any, **fields: Any) -> None:
+        send(*arguments, **fields)
+        monkeypatch.setattr(files, "send", send)
+        config.write_text("no TOML")
+
+    monkeypatch.setattr(files, "send", send_and_let_the_start_fail)
+    assert programs.open().put("key", "value")
+    assert "valid TOML" in (programs.folder / files.LOG).read_text()
 
 
 def test_new_settings_take_over_and_are_remembered(

@@ -129,7 +129,7 @@ class Attachment(ForkAware):
         raise NodeStopped(text)
 
     def _greet(self, link: socket.socket, start: files.Start) -> bool:
-        """Returns False if the node has ended without an answer."""
+        """Returns False if the node has ended without an answer for this user."""
         link.settimeout(START_S_MAX)
         files.send(link, "attach", start=start)
         reader = files.Reader(link)
@@ -137,6 +137,8 @@ class Attachment(ForkAware):
             if messages is None:
                 return False
         if (answer := messages[-1])["kind"] == "failed":
+            if answer.get("own_settings", start.own_settings) != start.own_settings:
+                return False  # it has failed with the settings of another user
             self.is_refused = answer.get("is_refused", False)
             raise self._error_of(answer)
         link.settimeout(None)

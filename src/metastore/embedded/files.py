@@ -8,7 +8,7 @@ A message is one line with a JSON object. Its key "kind" says what the other key
     ready     from the node: its `address`, its `secret_file` and its `settings`
     stopping  from the node, after `stop`: the process ids of the `users`
     failed    from the node: the name of an `error` of errors.py, and its `text`; `is_refused` if
-              it must not be started again
+              it must not be started again; `own_settings` of the user that has started it
 
 A release must understand `attach` and Start of all other releases, so that it can take over.
 """
@@ -50,6 +50,11 @@ class Start(NamedTuple):
     python: str
     import_path: list[str]
     known: dict[str, str]
+
+    @property
+    def own_settings(self) -> list[dict[str, str]]:
+        """All that determines the settings of a node which this user starts."""
+        return [self.settings, self.known]
 
     def command(self, folder: Path) -> list[str]:
         return [self.python, "-P", "-m", HOST_MODULE, str(folder)]

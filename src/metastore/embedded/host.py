@@ -127,7 +127,8 @@ class Host:
             _check_not_refused(self._given)
             self._run_node()
         except Exception as error:
-            self._control.end(_failure_of(error, logs=True) | self._note_refusal(error))
+            failure = _failure_of(error, logs=True) | self._note_refusal(error)
+            self._control.end(failure | {"own_settings": self._start.own_settings})
             # Settings that fail must not take a member away from its cluster.
             goes_back = is_replacement and self._start.settings and not self._control.is_started
             return self._start._replace(settings={}) if goes_back else None
