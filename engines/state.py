@@ -72,6 +72,7 @@ from metastore.transport.protocol.schema import (
     decode_batch,
     decode_internal_or_none,
     decode_request,
+    decode_requests,
     encode_results,
 )
 
@@ -155,7 +156,7 @@ class State:
         try:
             batch = decode_batch(entry.data)
             internal = decode_internal_or_none(batch)
-            requests = list(map(decode_request, batch)) if internal is None else ()
+            requests = decode_requests(batch) if internal is None else ()
         except MalformedRequest as error:
             # An error reply would be wrong: replicas with the release that wrote the entry can
             # decode and apply it.

@@ -34,7 +34,7 @@ from metastore.transport.protocol.results import Code, RangeOk, Result
 from metastore.transport.protocol.schema import encode_result
 
 _RECORD_START = {0x96}  # the first byte of a msgpack array with six elements
-_packer = msgpack.Packer()  # shared, as in schema.py; no other thread can run during a call
+_packer = msgpack.Packer()  # shared, as in decoding.py; no other thread can run during a call
 _pack: Callable[[object], bytes] = _packer.pack
 _array_start: Callable[[int], bytes] = _packer.pack_array_header
 

@@ -14,7 +14,7 @@ import msgpack
 from msgspec import Meta, Struct, ValidationError, convert
 from msgspec.structs import astuple
 
-from metastore.base.decoding import Unsigned, describe, unpack
+from metastore.base.decoding import Unsigned, describe, pack, unpack
 from metastore.transport import limits
 from metastore.transport.errors import Malformed
 
@@ -64,10 +64,7 @@ class Frame(Struct, frozen=True, array_like=True):
     request_id: Unsigned
 
     def encode(self) -> bytes:
-        # By default, a packer allocates a quarter of a megabyte even for a few bytes.
-        packer = msgpack.Packer(buf_size=1024)
-        data: bytes = packer.pack((PROTOCOL_VERSION, self.kind, *astuple(self)))
-        return data
+        return pack((PROTOCOL_VERSION, self.kind, *astuple(self)))
 
 
 class Hello(Frame, frozen=True):
@@ -310,8 +307,7 @@ class _EventList(Struct, array_like=True):
 
 
 def encode_event_list(events: Sequence[WatchEvent]) -> bytes:
-    data: bytes = msgpack.packb(events)
-    return data
+    return pack(events)
 
 
 def decode_event_list(data: bytes) -> Sequence[WatchEvent]:

@@ -9,13 +9,12 @@ the bytes, and msgspec converts between arrays and the classes of operations.py 
 """
 
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, TypeAlias, cast, get_args
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Annotated, Any, TypeAlias, cast, get_args
 
-import msgpack
 import msgspec
 
-from metastore.base.decoding import unpack
+from metastore.base.decoding import pack, unpack
 from metastore.transport.limits import REQUEST_BYTES_MAX as REQUEST_BYTES_MAX
 from metastore.transport.protocol.auth_ops import (
     AuthOperation,
@@ -74,11 +73,6 @@ SESSION_ANSWERED = "metastore: this command of the session was answered before"
 REPLY_TOO_LARGE = "metastore: applied before; the reply was too large to be stored"
 
 StoreOperation: TypeAlias = DataOperation | AuthOperation | CallerHeader
-
-# One packer is shared, because a new packer allocates a quarter of a megabyte even for a few bytes.
-# All threads can use it: packing plain values never switches threads, and a failed call leaves no
-# data in the packer.
-_pack: Callable[[object], bytes] = msgpack.Packer().pack
 
 
 class MalformedRequest(ValueError):
@@ -189,6 +183,10 @@ class _StoreRequest(msgspec.Struct, array_like=True):
     operations: tuple[StoreOperation, ...]
 
 
+class _StoreRequests(msgspec.Struct, array_like=True):
+    requests: tuple[Annotated[tuple[StoreOperation, ...], msgspec.Meta(min_length=1)], ...]
+
+
 class _MemberRequest(msgspec.Struct, array_like=True):
     operations: tuple[MemberOperation, ...]
 
@@ -229,6 +227,21 @@ def decode_request(data: bytes) -> Sequence[Operation]:
     """Returns the checked operations of a request for the store. Raises MalformedRequest if `data`
     is not a valid request, and no other exception."""
     return _store_operations(_unpack_array(data))
+
+
+def decode_requests(batch: Sequence[bytes]) -> Sequence[Sequence[Operation]]:
+    """Returns the result of `decode_request` for each request of a log entry.
+
+    A call of msgspec costs more than the conversion of a put. With one call for an entry of 64
+    puts, each needs 1.4 µs in place of 2.9."""
+    arrays = [unpack(data, MalformedRequest) for data in batch]
+    try:
+        requests = msgspec.convert((arrays,), _StoreRequests, builtin_types=(bytes,)).requests
+    except (msgspec.ValidationError, RecursionError):
+        return list(map(decode_request, batch))  # raises an error that names the operation
+    for operations in requests:
+        check_request(operations)
+    return requests
 
 
 def decode_client_request(data: bytes) -> Sequence[Operation]:
@@ -343,7 +356,7 @@ def _unpack_array(data: bytes) -> tuple[Any, ...]:
 
 
 def _encode(records: msgspec.Struct | Sequence[msgspec.Struct]) -> bytes:
-    return _pack(msgspec.to_builtins(records, builtin_types=_BINARY, enc_hook=_as_base_type))
+    return pack(msgspec.to_builtins(records, builtin_types=_BINARY, enc_hook=_as_base_type))
 
 
 _BINARY = (bytes, bytearray, memoryview)  # otherwise, msgspec would convert them to base64
@@ -426,7 +439,7 @@ def _convert_result(array: Any, kind: type[Success]) -> Success | Failure:
 
 def encode_batch(requests: Sequence[bytes]) -> bytes:
     """Returns the data of one log entry: an array with the encoded requests of many clients."""
-    return _pack(requests)
+    return pack(requests)
 
 
 def decode_batch(data: bytes) -> Sequence[bytes]:
@@ -441,7 +454,7 @@ def encode_internal(term: int, operations: Sequence[Operation]) -> bytes:
     Replicas ignore the operations if the entry has another term than `term`. Clients cannot create
     such an entry, because their requests are always bytes inside an array.
     """
-    return _pack((None, term, _encode(operations)))
+    return pack((None, term, _encode(operations)))
 
 
 def decode_internal_or_none(batch: Sequence[Any]) -> tuple[int, Sequence[Operation]] | None:

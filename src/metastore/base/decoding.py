@@ -19,6 +19,11 @@ _T = TypeVar("_T")
 _ErrorType: TypeAlias = Callable[[str], Exception]
 _PROBLEM_CHARACTERS_MAX = 100  # msgspec quotes an invalid value of an enum, which can be huge
 
+# One packer is shared, because a new packer allocates a quarter of a megabyte even for a few bytes.
+# All threads can use it: packing plain values never switches threads, and a failed call leaves no
+# data in the packer.
+pack: Callable[[object], bytes] = msgpack.Packer().pack
+
 
 def decode(kind: type[_T], data: bytes, error: _ErrorType = ValueError) -> _T:
     """Returns the `kind` that `data` encodes."""

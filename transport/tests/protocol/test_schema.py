@@ -58,6 +58,7 @@ from metastore.transport.protocol.schema import (
     decode_batch,
     decode_internal_or_none,
     decode_request,
+    decode_requests,
     decode_results,
     delete_range,
     encode_batch,
@@ -153,6 +154,9 @@ def test_an_encoded_request_decodes_to_the_same_operations() -> None:
 def test_an_invalid_request_is_refused_with_the_reason(content: object, sentence: str) -> None:
     with pytest.raises(MalformedRequest, match=sentence):
         decode_request(encode_request(content))  # type: ignore[arg-type]
+    entry = [encode_request([put(b"k", b"v")]), encode_request(content)]  # type: ignore[arg-type]
+    with pytest.raises(MalformedRequest, match=sentence):
+        decode_requests(entry)
 
 
 def test_the_limits_themselves_are_allowed() -> None:
