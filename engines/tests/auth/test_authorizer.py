@@ -70,6 +70,7 @@ from metastore.transport.protocol.operations import (
     ListLeases,
     Operation,
     Put,
+    Range,
     SessionClose,
     SessionHeader,
     SessionOpen,
@@ -407,13 +408,13 @@ def test_an_operation_that_declares_no_permission_needs_the_role_root() -> None:
 
 ENDS = (b"", b"\x00", b"a", b"a\x00", b"a\x00\x00", b"aa", b"ab", b"b", b"\xff", b"\xff\xff")
 POINTS = sorted({*ENDS, *(end + b"\x00" for end in ENDS)})
-Range = tuple[bytes, bytes]
+Span = tuple[bytes, bytes]
 
 ranges = st.tuples(st.sampled_from(ENDS), st.sampled_from(ENDS))
 grants = st.lists(st.tuples(st.sampled_from(list(Permission)), *[st.sampled_from(ENDS)] * 2))
 
 
-def points(span: Range) -> set[bytes]:
+def points(span: Span) -> set[bytes]:
     key, range_end = span
     if not range_end:
         return {key}
@@ -422,7 +423,7 @@ def points(span: Range) -> set[bytes]:
     return {point for point in POINTS if key <= point < range_end}
 
 
-def covers(granted: Sequence[Range], asked: Range) -> bool:
+def covers(granted: Sequence[Span], asked: Span) -> bool:
     """Returns whether the model grants the whole range. For an empty range, only the start key
     counts."""
     there: set[bytes] = set().union(*map(points, granted))
@@ -433,7 +434,7 @@ def covers(granted: Sequence[Range], asked: Range) -> bool:
 @settings(derandomize=True, deadline=None, max_examples=1500)
 @given(granted=st.lists(ranges, max_size=6), asked=ranges.filter(lambda span: span[0]))
 def test_permissions_cover_a_range_if_they_cover_every_key_in_the_range(
-    granted: list[Range], asked: Range
+    granted: list[Span], asked: Span
 ) -> None:
     assert KeySet(granted).covers(*asked) is covers(granted, asked)
     # No key is empty, so both of these ranges contain all keys.
@@ -444,7 +445,7 @@ def test_permissions_cover_a_range_if_they_cover_every_key_in_the_range(
 @settings(derandomize=True, deadline=None, max_examples=500)
 @given(granted=st.lists(ranges, max_size=6), keys=st.sets(st.sampled_from(POINTS[1:])))
 def test_covers_all_returns_true_if_each_single_key_is_covered(
-    granted: list[Range], keys: set[bytes]
+    granted: list[Span], keys: set[bytes]
 ) -> None:
     permitted = KeySet(granted)
     assert permitted.covers_all(sorted(keys)) is all(map(permitted.covers, keys))
@@ -506,7 +507,7 @@ def test_a_request_is_carried_out_exactly_if_all_its_keys_are_permitted(
     machine = guarded()
     add_user(machine, "other", *second)
     add_user(machine, "u", *first)
-    machine.run((18, 7, "u", "other"))
+    machine.run(UserGrant("u", "other"))
     # Within a role, a later grant of the same range replaces the earlier one.
     granted = [
         (permission, *span)
