@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Prepares what it needs, then checks format, lint and types, and runs the tests.
 
-    python3 scripts/run_tests.py            what must hold before a change lands; 6 to 8 minutes
+    python3 scripts/run_tests.py            what must hold before a change lands; about 15 minutes
     python3 scripts/run_tests.py --quick    the core, the engines and one real cluster; a minute
     python3 scripts/run_tests.py --long     all tests, coverage, all mutations, 2,000 seeds
 
