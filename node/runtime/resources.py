@@ -1,4 +1,4 @@
-"""What all groups of components use."""
+"""The resources that all groups of components share."""
 
 from msgspec import Struct
 
