@@ -1,0 +1,146 @@
+"""The keys and the record of a job. client/jobs/ runs the jobs.
+
+    _jobs/every/<name>, _jobs/once/<name>       the Record
+    the same key, then /<entry>                 one for each process (client/recipes/lock_queue.py)
+    _jobs/history/every/<name>/#runs/<n>        the last Runs, without their tracebacks
+    _jobs/history/<kind>/<name>/#failures/<n>   the last Runs that have failed, with them
+
+The history has keys of its own, because the record is written twice for each run. The values are
+JSON. Times are whole milliseconds since 1970, by the clock of the process that has written them.
+"""
+
+import json
+from typing import Any, Self
+
+import msgspec
+from msgspec.structs import asdict, replace
+
+JOBS = b"_jobs/"
+EVERY, ONCE, HISTORY = JOBS + b"every/", JOBS + b"once/", JOBS + b"history/"
+RUNS_KEPT = 20
+FAILURES_KEPT = 5
+
+# The outcomes of a run. The tick of an interrupted run is repeated, and that of a failed one is not.
+RUNNING, OK, FAILED, INTERRUPTED = "running", "ok", "failed", "interrupted"
+
+
+class Stored(msgspec.Struct, frozen=True, kw_only=True):
+    """Keeps the fields that it does not know, so that two versions can run side by side."""
+
+    unknown: dict[str, Any] = {}
+
+    @classmethod
+    def decode(cls, value: bytes) -> Self:
+        """Raises ValueError if another program has written the value."""
+        try:
+            return msgspec.convert(_set_unknown_aside(cls, json.loads(value)), cls)
+        except RecursionError:
+            raise ValueError("it is nested too deeply") from None
+
+    def encode(self) -> bytes:
+        return json.dumps(self, default=_all_fields, separators=(",", ":")).encode()
+
+
+class Run(Stored, frozen=True, kw_only=True):
+    """One call of the function of a job."""
+
+    number: int  # counts all runs of the job from 1
+    tick_ms: int
+    attempt: int  # counts the runs of its tick from 1
+    host: str
+    pid: int
+    started_ms: int
+    late_after_ms: int | None = None  # a run that takes longer probably hangs
+    duration_ms: int | None = None
+    outcome: str = RUNNING
+    error: str = ""  # why it has failed or was interrupted
+    traceback: str = ""
+
+    def is_same(self, other: "Run | None") -> bool:
+        """The numbers alone begin again if somebody deletes the record."""
+        own = (self.number, self.pid, self.started_ms)
+        return other is not None and own == (other.number, other.pid, other.started_ms)
+
+
+class Record(Stored, frozen=True, kw_only=True):
+    """The state of a job. Whoever changes it must compare its revision."""
+
+    writer: int  # the create revision of the entry of the process that leads, or has led last
+    function: str = ""  # its module and qualified name
+    runs_count: int = 0
+    failures_count: int = 0
+    failures_in_row: int = 0  # since the last run that has succeeded
+    current: Run | None = None  # has begun, and has no result yet
+    last: Run | None = None  # the last run with a result, without its traceback
+    # The other fields are for `every`.
+    schedule: str = ""
+    leading_since_ms: int = 0
+    last_tick_ms: int = 0  # the last tick of the schedule that has begun
+    next_tick_ms: int = 0  # 0 makes the leader skip all ticks until now
+    settled_tick_ms: int = 0  # a run of this tick has succeeded or failed
+    usual_ms: int = 0  # the duration of the last run that has succeeded
+    is_paused: bool = False
+    is_requested: bool = False  # somebody has asked for a run now, which has not begun
+
+    @property
+    def is_done(self) -> bool:
+        """Whether a job of `once` has succeeded."""
+        return not self.schedule and self.last is not None and self.last.outcome == OK
+
+    @property
+    def interrupted(self) -> Run | None:
+        """The run whose tick waits for its next attempt."""
+        last = self.last
+        is_open = last and last.outcome == INTERRUPTED and last.tick_ms != self.settled_tick_ms
+        return last if is_open and self.current is None else None
+
+    def with_result(self, run: Run) -> "Record":
+        """Returns the record after this run has ended. If another process has taken the job over
+        meanwhile, the result ends the attempts at its tick, but replaces no newer result."""
+        current, last = self.current, self.last
+        record = replace(self, failures_count=self.failures_count + (run.outcome == FAILED))
+        if run.outcome != INTERRUPTED and run.tick_ms in _ticks_of(current, last):
+            record = replace(record, settled_tick_ms=run.tick_ms)
+        if run.is_same(current):
+            record = replace(record, current=None)
+        elif not (run.is_same(last) or run.tick_ms in _ticks_of(self.interrupted)):
+            return record
+        record = replace(record, last=replace(run, traceback=""))
+        if run.outcome == OK:
+            return replace(record, failures_in_row=0, usual_ms=run.duration_ms or 0)
+        return replace(record, failures_in_row=self.failures_in_row + (run.outcome == FAILED))
+
+
+def history_prefix(namespace: bytes, kind: bytes, name: bytes) -> bytes:
+    """`kind` is EVERY or ONCE. "runs/" or "failures/" and a number follow the prefix."""
+    return namespace + HISTORY + kind.removeprefix(JOBS) + name + b"/#"
+
+
+def history_items(prefix: bytes, record: Record, run: Run) -> list[tuple[bytes, bytes]]:
+    """Returns the keys and values for a run whose result `record` contains. Each replaces the
+    oldest one."""
+    items = []
+    if record.schedule and 0 <= record.runs_count - run.number < RUNS_KEPT:
+        key = b"%sruns/%d" % (prefix, run.number % RUNS_KEPT)
+        items.append((key, replace(run, traceback="").encode()))
+    if run.outcome == FAILED:
+        key = b"%sfailures/%d" % (prefix, record.failures_count % FAILURES_KEPT)
+        items.append((key, run.encode()))
+    return items
+
+
+def _ticks_of(*runs: Run | None) -> list[int]:
+    return [run.tick_ms for run in runs if run is not None]
+
+
+def _set_unknown_aside(kind: type[Stored], fields: object) -> object:
+    if not isinstance(fields, dict):
+        return fields
+    names = set(kind.__struct_fields__) - {"unknown"}
+    known = {name: _set_unknown_aside(Run, fields[name]) for name in names & fields.keys()}
+    return known | {"unknown": {name: fields[name] for name in fields.keys() - names}}
+
+
+def _all_fields(stored: Stored) -> dict[str, Any]:
+    fields = asdict(stored)
+    return dict(fields.pop("unknown") | fields)
