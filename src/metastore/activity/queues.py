@@ -1,0 +1,164 @@
+"""The keys of a queue, and the history of a message. client/queues/ works with the queues.
+
+All keys of a queue begin with `_queues/<name>/#`. No name contains "/#", so a reader finds the
+queues by skipping from one such prefix to the next. transport/protocol/queue_keys.py describes the
+keys of the messages. The note of a place, and the value of a dead message, is a History.
+
+Each consumer has a key `consumers/<entry>` under its lease, with the name of its function as the
+value. The entry ends with a Label (client/recipes/lock_queue.py) whose `places` is the concurrency.
+
+A reader needs no body, and no list of all places:
+
+    the counts      count the keys of each range of `counted_ranges`, and pass them to `Counts.of`
+    the backlog     read the keys of TAKEN, and one key more than these from each of READY and
+                    TIMED; pass them to `waiting_since_ms`
+    the failures    read the first keys of DEAD, and of TIMED and READY for the messages that will
+                    be tried again; pass each to `history_of`
+"""
+
+import json
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple, Self
+
+from msgspec.structs import replace
+
+from metastore.activity.jobs import Stored
+from metastore.transport.protocol.operations import prefix_end
+from metastore.transport.protocol.queue_keys import (
+    DEAD,
+    READY,
+    TAKEN,
+    TIMED,
+    parse_place,
+    split_value,
+    timed_place,
+)
+
+QUEUES = b"_queues/"
+NAME_END = b"/#"
+CONSUMERS = b"consumers/"
+CONSUMER_ROLE = "consumer"  # in the Label of a consumer
+REASONS_KEPT = 50
+TRACEBACKS_KEPT = 3
+REASON_CHARACTERS_MAX = 1000
+TRACEBACK_CHARACTERS_MAX = 8000
+NO_RESULT = "its worker has ended or lost its lease, without a result"
+
+
+class FailedAttempt(Stored, frozen=True, kw_only=True):
+    """One failure of a message.
+
+    Attributes:
+        attempt: Counts the attempts of the message from 1.
+        reason: The exception, or the text that was given to `fail`.
+        traceback: Empty unless this is one of the last three failures with an exception.
+        at_ms: The milliseconds since 1970 at which a worker has recorded the failure.
+        host: The machine of the worker. Empty if the worker has ended without a result.
+        pid: The process of the worker, or 0.
+    """
+
+    attempt: int
+    reason: str
+    traceback: str = ""
+    at_ms: int = 0
+    host: str = ""
+    pid: int = 0
+
+
+class History(Stored, frozen=True, kw_only=True):
+    """The failed attempts of a message."""
+
+    attempts: int = 0
+    interruptions: int = 0  # the attempts whose worker has ended without a result
+    failures: tuple[FailedAttempt, ...] = ()  # the last ones, oldest first
+
+    @property
+    def reason(self) -> str:
+        """The reason of the last failure."""
+        return self.failures[-1].reason if self.failures else ""
+
+    @classmethod
+    def from_note(cls, note: bytes) -> Self:
+        """If another program has written the note, its text becomes the reason."""
+        if not note:
+            return cls()
+        try:
+            history, listed = cls.decode(note), json.loads(note).get("failures", ())
+            failures = (FailedAttempt.decode(json.dumps(one).encode()) for one in listed)
+            return replace(history, failures=tuple(failures))
+        except ValueError:
+            reason = note[:REASON_CHARACTERS_MAX].decode(errors="replace")
+            return cls(failures=(FailedAttempt(attempt=0, reason=reason),))
+
+    def with_failure(self, failure: FailedAttempt) -> Self:
+        """Returns the history after this failure, without what is too old or too long."""
+        reason = failure.reason[:REASON_CHARACTERS_MAX]
+        traceback = failure.traceback[-TRACEBACK_CHARACTERS_MAX:]
+        failures = [*self.failures, replace(failure, reason=reason, traceback=traceback)]
+        traced = [position for position, one in enumerate(failures) if one.traceback]
+        for position in traced[:-TRACEBACKS_KEPT]:
+            failures[position] = replace(failures[position], traceback="")
+        return replace(self, attempts=failure.attempt, failures=tuple(failures[-REASONS_KEPT:]))
+
+    def with_interruptions(self, count: int, now_ms: int) -> Self:
+        """Returns the history after this many attempts without a result."""
+        history, last = self, self.attempts + count
+        for attempt in range(max(self.attempts, last - REASONS_KEPT) + 1, last + 1):
+            failure = FailedAttempt(attempt=attempt, reason=NO_RESULT, at_ms=now_ms)
+            history = history.with_failure(failure)
+        return replace(history, interruptions=self.interruptions + count) if count else self
+
+
+class Counts(NamedTuple):
+    """The numbers of the messages of a queue. Each message is in one of them."""
+
+    ready: int  # due, and waiting for a worker
+    delayed: int  # not due yet, which includes those that wait for a retry
+    taken: int
+    dead: int
+
+    @classmethod
+    def of(cls, counts: Sequence[int]) -> Self:
+        """`counts` has the number of keys in each range of `counted_ranges`."""
+        ready, timed, delayed, taken, dead = counts
+        # If the clock of the reader is behind that of the leader, a taken message looks delayed.
+        delayed = max(0, min(delayed, ready + timed - taken))
+        return cls(max(0, ready + timed - delayed - taken), delayed, taken, dead)
+
+
+def queue_prefix(namespace: bytes, name: bytes) -> bytes:
+    return namespace + QUEUES + name + NAME_END
+
+
+def split_key(key: bytes) -> tuple[bytes, bytes, bytes] | None:
+    """Returns the namespace, the name of the queue and the rest, or None for any other key."""
+    namespace, _, rest = key.partition(QUEUES)
+    name, is_found, rest = rest.partition(NAME_END)
+    return (namespace, name, rest) if is_found and name else None
+
+
+def counted_ranges(prefix: bytes, now_ms: int) -> list[tuple[bytes, bytes]]:
+    """Returns the ranges for `Counts.of`. The third ends like the second, so that RocksDB derives
+    its count from a cached one (engines/reading/range_counts.py)."""
+    ready, timed, taken, dead = (
+        (prefix + kind, prefix_end(prefix + kind)) for kind in (READY, TIMED, TAKEN, DEAD)
+    )
+    return [ready, timed, (prefix + timed_place(b"", now_ms + 1), timed[1]), taken, dead]
+
+
+def waiting_since_ms(prefix: bytes, keys: Iterable[bytes], now_ms: int) -> int | None:
+    """Returns since when the oldest due message has waited for a worker, or None if none waits.
+    `keys` are those of the claims and of the first places."""
+    rests = {key.removeprefix(prefix) for key in keys}
+    free = (rest for rest in rests if TAKEN + rest not in rests)
+    times = (
+        min(parsed[1], now_ms)
+        for place in free
+        if (parsed := parse_place(place)) and (place.startswith(READY) or parsed[1] <= now_ms)
+    )
+    return min(times, default=None)
+
+
+def history_of(prefix: bytes, key: bytes, value: bytes) -> History:
+    """Returns the history in the value of a place or of a dead message."""
+    return History.from_note(value if key.startswith(prefix + DEAD) else split_value(value)[1])
