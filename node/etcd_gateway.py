@@ -28,7 +28,7 @@ from metastore.node.settings.gateway import EtcdSettings, gateway_flag
 from metastore.node.settings.schema import PackageMissing, Settings
 from metastore.transport.addresses import NodeAddress, parse_bind_address
 
-NEEDED_PACKAGES = ("google.protobuf", "aiohttp")
+NEEDED_PACKAGES = ("google.protobuf",)
 TEMPORARY_FOLDER = "temporary"  # below the data directory
 PAUSE_S_MIN, PAUSE_S_MAX = 0.5, 10.0
 HEALTHY_S = 30.0  # a gateway that ran this long is restarted with the shortest pause

@@ -25,6 +25,13 @@ from metastore.testing.waiting import eventually
 
 ANSWER_S = 20
 FAST = {"sync": "never", "heartbeat_ms": 100, "election_timeout_ms": 1000}
+WITHOUT_EXTRAS = """
+import sys
+extras = ("bcrypt", "cryptography", "google", "grpc", "jwt", "rocksdict", "yaml")
+sys.modules.update(dict.fromkeys(extras))  # an import of them then fails
+from metastore.cli.main import main
+main()
+"""
 
 
 def ask(url: str, path: str, body: Any = None, **headers: str) -> tuple[int, Any]:
@@ -82,7 +89,9 @@ def test_browsers_are_led_to_the_page_and_etcd_clients_get_404_as_from_etcd(
         ("/dashboard/api/key", {"key": "YQ==", "revision": "9" * 19}, 400),
         ("/dashboard/api/key", {"key": "YQ==", "revision": "9" * 12}, 400),
         pytest.param("/dashboard/api/overview", b"[" * 4000, 400, id="nested"),
-        pytest.param("/dashboard/api/overview", b"[" * 200_000, 400, id="large"),
+        pytest.param("/dashboard/api/overview", b" " * 5_000_000 + b"{}", 400, id="large"),
+        ("/dashboard/api/change", {"key": "YQ==", "value": ""}, 400),
+        ("/dashboard/api/change", {"revision": "0", "value": ""}, 400),
     ],
 )
 def test_other_requests_get_a_clear_error(
@@ -224,9 +233,9 @@ def test_with_users_each_request_needs_a_token_and_only_root_transfers_the_leade
         assert str(cluster.leader()) == other
 
 
-def test_the_command_serves_the_page_for_nodes_without_gateways_to_holders_of_the_secret() -> None:
+def test_the_command_needs_no_gateway_and_no_extra_and_serves_only_holders_of_the_secret() -> None:
     with LocalCluster(2, settings=FAST) as cluster:
-        command = [sys.executable, "-m", "metastore.cli.main", "--endpoints"]
+        command = [sys.executable, "-c", WITHOUT_EXTRAS, "--endpoints"]
         process = subprocess.Popen(
             [*command, cluster.endpoints[0], "dashboard"], stdout=subprocess.PIPE, text=True
         )
@@ -234,11 +243,16 @@ def test_the_command_serves_the_page_for_nodes_without_gateways_to_holders_of_th
             assert process.stdout is not None
             url, _, secret = process.stdout.readline().strip().partition("#")
             assert ask(url, "/dashboard/")[0] == 200
-            for path in ("/dashboard/api/key", "/v3/kv/txn"):
-                assert ask(url, path, {"key": "YQ=="})[0] == 401
-                assert ask(url, path, {"key": "YQ=="}, Authorization=secret)[0] == 200
+            body = {"key": "YQ==", "revision": "0", "value": "A" * 1_000_000}
             foreign = {"Authorization": secret, "Origin": "http://127.0.0.1:1"}
-            assert ask(url, "/v3/kv/txn", {}, **foreign)[0] == 403
+            for name in ("key", "change", "activity"):
+                path = f"/dashboard/api/{name}"
+                for token in ("", secret[:-1], secret + "2", "\u00e9"):
+                    assert ask(url, path, body, Authorization=token)[0] == 401
+                assert ask(url, path)[0] == 405
+                assert ask(url, path, body, **foreign)[0] == 403
+                assert ask(url, path, body, Authorization=secret)[0] == 200
+            assert cluster.client().get("a").value == bytes(750_000)
             cluster.kill(1)  # the node of the command fails before the first overview
             status, overview = ask(url, "/dashboard/api/overview", {}, Authorization=secret)
             assert (status, sorted(overview["nodes"])) == (200, ["1", "2"])

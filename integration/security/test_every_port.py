@@ -129,6 +129,7 @@ DASHBOARD = {
     "api/history": Rule({}, USERS),
     "api/folder": Rule({"prefix": b64("a/")}, READER),
     "api/key": Rule({"key": KEY}, READER),
+    "api/change": Rule({"key": KEY, "revision": "0", "value": ""}),
     "api/activity": Rule({"prefix": b64("a/")}, READER),
     "api/session": Rule({}, USERS),
     "api/transfer": Rule({"node_id": "1"}),

@@ -175,8 +175,8 @@ def test_the_dashboard_command_has_only_the_rights_of_its_token(
             assert post(url, read, {"key": b64("a")})["code"] == 16
             assert post(url, read, {"key": b64("a")}, secret)["may_write"] is False
             assert post(url, read, {"key": b64("b")}, secret)["code"] == 7
-            change = {"success": [{"request_put": {"key": b64("a")}}]}
-            assert post(url, "/v3/kv/txn", change, secret)["code"] == 7
+            change = {"key": b64("a"), "revision": "0", "value": ""}
+            assert post(url, "/dashboard/api/change", change, secret)["code"] == 7
             assert post(url, "/dashboard/api/transfer", {"node_id": "1"}, secret)["code"] == 7
             opened = eventually("the browser runs", lambda: record.exists() and record.read_text())
             assert secret not in opened

@@ -353,7 +353,7 @@ import sys
 from metastore.node import process
 from metastore.node.runtime import loop, system_environment
 import metastore.engines.memory.store, metastore.engines.memory.wal
-large = "asyncio importlib.metadata prometheus_client psutil rich ssl".split()
+large = "aiohttp asyncio importlib.metadata prometheus_client psutil rich ssl".split()
 sys.exit(" ".join(name for name in large if name in sys.modules) or 0)
 """
     subprocess.run([sys.executable, "-c", code], check=True)

@@ -3,9 +3,9 @@
 page_server  serves the files of the page, and answers its requests about the cluster
 overview     collects the state of all nodes, once for all open pages
 history      joins the records that the nodes keep about the last hour
-contents     reads folders, keys, locks, jobs, queues and leases as the user
+contents     reads and changes keys, and reads locks, jobs, queues and leases, as the user
 standalone   serves the page without a gateway, for `metastore dashboard`
 page/        HTML, CSS and JavaScript; main.js lists the modules
 
-The page changes keys through the JSON gateway, with the permissions of its user.
+The page sends all requests to page_server, except the login. The package needs no extra.
 """

@@ -13,8 +13,16 @@ from datetime import UTC, datetime
 from typing import Any
 
 from metastore.client import errors, ops
+from metastore.client.comparisons import mod_revision
 from metastore.client.jobs.listing import Listing
-from metastore.client.results import BatchResult, KeyValue, RangeResult, decode_only, decode_result
+from metastore.client.results import (
+    BatchResult,
+    KeyValue,
+    RangeResult,
+    TxnResult,
+    decode_only,
+    decode_result,
+)
 from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.failures import ResultTooLarge
 from metastore.etcd.node_client import NodeClient
@@ -48,21 +56,22 @@ SHOWN_BYTES_MAX = 2000  # of a name or a value in the activity
 _NO_END = b"\0"
 
 
-class UserReads:
-    """The reads of one request, with the permissions of its user, also while there is no leader.
-    Implements Reader of client/jobs/listing.py. Call `begin` first.
+class UserCalls:
+    """The reads and writes of one request, with the permissions of its user.
 
     The methods raise ApiError, or the errors of the client library that paging depends on."""
 
-    def __init__(self, link: NodeClient, caller: Caller) -> None:
+    def __init__(
+        self, link: NodeClient, caller: Caller, level: ReadLevel = ReadLevel.LINEARIZABLE
+    ) -> None:
         self._link = link
         self._caller = caller
-        self._level = ReadLevel.LOCAL
-        self.is_current = False  # whether the reads see all writes from before `begin`
+        self._level = level
+        self.is_current = True  # whether the reads see all writes from before the request
 
-    async def begin(self) -> None:
-        """Checks that the caller is a user. A page needs many reads, so the own node serves them
-        unless it is behind the leader."""
+    async def allow_local_reads(self) -> None:
+        """Checks that the caller is a user. A page needs many reads, also while there is no leader.
+        So the own node serves them, unless it is behind the leader."""
         newest = None
         try:
             async with asyncio.timeout(LEADER_S):
@@ -74,8 +83,8 @@ class UserReads:
                 raise
         own = (await self._link.ask(self._caller, ANY_USER, level=ReadLevel.LOCAL)).revision
         self.is_current = newest is not None
-        if newest is not None and own < newest:
-            self._level = ReadLevel.LINEARIZABLE
+        if newest is None or own >= newest:
+            self._level = ReadLevel.LOCAL
 
     async def perform(self, operations: Sequence[Operation]) -> list[BatchResult]:
         try:
@@ -113,7 +122,7 @@ class UserReads:
         return await self._link.ask(self._caller, operation, level=self._level)
 
 
-async def read_folder(reads: UserReads, prefix: bytes, start: bytes) -> dict[str, Any]:
+async def read_folder(reads: UserCalls, prefix: bytes, start: bytes) -> dict[str, Any]:
     """Returns the keys and the subfolders with a prefix, from the key `start` on. A subfolder ends
     with the first slash after the prefix. Its keys are counted, but not read. `next` is the start
     of the next page, or None."""
@@ -142,7 +151,7 @@ async def read_folder(reads: UserReads, prefix: bytes, start: bytes) -> dict[str
     }
 
 
-async def _rows(reads: UserReads, rows: Sequence[KeyValue | bytes]) -> list[dict[str, Any]]:
+async def _rows(reads: UserCalls, rows: Sequence[KeyValue | bytes]) -> list[dict[str, Any]]:
     folders = [row for row in rows if isinstance(row, bytes)]
     counting = [ops.range(folder, prefix=True, count_only=True) for folder in folders]
     results = await reads.perform(counting) if folders else []
@@ -153,11 +162,24 @@ async def _rows(reads: UserReads, rows: Sequence[KeyValue | bytes]) -> list[dict
     ]
 
 
-async def read_key(reads: UserReads, key: bytes, revision: int) -> dict[str, Any]:
+async def read_key(reads: UserCalls, key: bytes, revision: int) -> dict[str, Any]:
     """Returns a key as it was at a revision, of which 0 is the newest. `item` is None if the key
     did not exist."""
     found = await reads.range(key, b"", revision=revision)
     return {"item": _item(found[0]) if found else None, "may_write": await reads.may_write(key)}
+
+
+async def change_key(
+    calls: UserCalls, key: bytes, revision: int, value: bytes | None
+) -> dict[str, Any]:
+    """Writes a key, or deletes it if `value` is None, but only if it still has this revision. The
+    revision of a missing key is 0. If nothing was changed, `item` is the present one, or None."""
+    # Without its lease, the key of a lock or a worker would stay after its process has ended.
+    change = ops.delete(key) if value is None else ops.put(key, value, ignore_lease=revision > 0)
+    attempt = ops.txn(mod_revision(key) == revision, [change], [ops.get(key)])
+    done = decode_only(await calls.perform([attempt]), TxnResult)
+    present = None if done else done.result(0, RangeResult)
+    return {"is_done": done.succeeded, "item": _item(present[0]) if present else None}
 
 
 def _item(item: KeyValue) -> dict[str, Any]:
@@ -171,7 +193,7 @@ def _item(item: KeyValue) -> dict[str, Any]:
     }
 
 
-async def read_activity(reads: UserReads, prefix: bytes) -> dict[str, Any]:
+async def read_activity(reads: UserCalls, prefix: bytes) -> dict[str, Any]:
     """Returns the records of client/jobs/listing.py with a prefix. Each list becomes its `count`
     and its first `rows`, so those that need attention come first. Times become ages in seconds."""
     listing = Listing(reads, prefix, searched_keys_max=SEARCHED_KEYS_MAX)

@@ -6,6 +6,7 @@ requests, and web/browsers.py checks it.
 
 import asyncio
 import hashlib
+import json
 import re
 from base64 import b64decode
 from collections.abc import Awaitable, Callable, Iterable
@@ -17,14 +18,21 @@ from aiohttp import web
 from metastore.base import clock
 from metastore.client.errors import MetastoreError
 from metastore.dashboard import contents, history
-from metastore.dashboard.contents import ANY_USER, UserReads
+from metastore.dashboard.contents import ANY_USER, UserCalls
 from metastore.dashboard.overview import Overview
+from metastore.etcd import limits
 from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.failures import translated
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.web.browsers import BrowserRules
-from metastore.etcd.web.incoming import caller_of, read_json
-from metastore.etcd.web.outgoing import NOT_FOUND, WRONG_METHOD, answer, plain, refusal
+from metastore.etcd.web.http_server import (
+    NOT_FOUND,
+    WRONG_METHOD,
+    answer,
+    caller_of,
+    plain,
+    refusal,
+)
 from metastore.transport.protocol.auth_ops import ListUsers
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.member_ops import MoveLeader
@@ -55,7 +63,7 @@ PATH = "/dashboard"
 TRANSFER_S = 15.0
 HISTORY_S = 3.0  # the wait for the records of the nodes
 HISTORY_FRESH_S = 1.0  # pages that ask within this time get the same records
-BODY_BYTES_MAX = 64 << 10
+SMALL_BODY_BYTES = 64 << 10
 
 Reply = Callable[[Caller, Any], Awaitable[dict[str, Any]]]
 
@@ -104,10 +112,12 @@ class PageServer:
         self._overview = Overview(link, is_open=is_open)
         self._history: tuple[float, dict[str, Any]] = (-HISTORY_FRESH_S, {})  # with its time
         self._history_lock = asyncio.Lock()
+        self._large_body_lock = asyncio.Lock()
         self._replies: dict[str, Reply] = {
             "api/history": self._read_history,
             "api/folder": self._read_folder,
             "api/key": self._read_key,
+            "api/change": self._change_key,
             "api/activity": self._read_activity,
             "api/overview": self._read_overview,
             "api/session": self._describe_session,
@@ -126,8 +136,13 @@ class PageServer:
             file = self._files.response(name, request, self._rules.gateways)
             return file or plain(NOT_FOUND + "\n", 404)
         try:
-            body = await read_json(request, _check_size)
-            return answer(await reply(caller_of(request), body))
+            caller = caller_of(request)
+            if (request.content_length or 0) <= SMALL_BODY_BYTES:
+                return answer(await reply(caller, await _read_json(request, SMALL_BODY_BYTES)))
+            # Only users may send large bodies, and one at a time. This limits the memory.
+            await self._check_user(caller)
+            async with self._large_body_lock:
+                return answer(await reply(caller, await _read_json(request, limits.BODY_BYTES_MAX)))
         except ApiError as error:
             return refusal(error)
         except MetastoreError as error:
@@ -158,6 +173,11 @@ class PageServer:
         key, revision = _bytes_in(body, "key"), _number_in(body, "revision", "0")
         return await self._read(caller, contents.read_key, key, revision)
 
+    async def _change_key(self, caller: Caller, body: Any) -> dict[str, Any]:
+        key, revision = _bytes_in(body, "key"), _number_in(body, "revision")
+        value = _bytes_in(body, "value") if "value" in body else None
+        return await contents.change_key(UserCalls(self._link, caller), key, revision, value)
+
     async def _read_activity(self, caller: Caller, body: Any) -> dict[str, Any]:
         prefix = _bytes_in(body, "prefix")
         return await self._read(caller, contents.read_activity, prefix)
@@ -165,13 +185,13 @@ class PageServer:
     async def _read(
         self, caller: Caller, read: Callable[..., Awaitable[dict[str, Any]]], *arguments: Any
     ) -> dict[str, Any]:
-        reads = UserReads(self._link, caller)
-        await reads.begin()
+        reads = UserCalls(self._link, caller)
+        await reads.allow_local_reads()
         return await read(reads, *arguments) | {"is_current": reads.is_current}
 
     async def _describe_session(self, caller: Caller, _: Any) -> dict[str, Any]:
         await self._check_user(caller)
-        prefixes = await UserReads(self._link, caller).readable_prefixes()
+        prefixes = await UserCalls(self._link, caller, ReadLevel.LOCAL).readable_prefixes()
         return {
             "is_admin": await self._is_admin(caller),
             "prefixes": list(map(contents.text_of, prefixes)),
@@ -221,8 +241,12 @@ def _number_in(body: Any, name: str, default: str = "") -> int:
     return int(text)
 
 
-def _check_size(size: int) -> None:
-    if size > BODY_BYTES_MAX:
-        raise ApiError(
-            Status.INVALID_ARGUMENT, f"metastore: the body exceeds {BODY_BYTES_MAX} bytes"
-        )
+async def _read_json(request: web.BaseRequest, bytes_max: int) -> Any:
+    try:
+        async with asyncio.timeout(limits.MESSAGE_S):
+            return json.loads(await request.clone(client_max_size=bytes_max).read() or b"{}")
+    except web.HTTPRequestEntityTooLarge:
+        text = f"metastore: the body exceeds {bytes_max} bytes"
+    except (ValueError, RecursionError, TimeoutError, web.RequestPayloadError):
+        text = "metastore: the body must be complete JSON"
+    raise ApiError(Status.INVALID_ARGUMENT, text)

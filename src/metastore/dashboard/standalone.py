@@ -1,23 +1,26 @@
 """Serves the page without a gateway, for `metastore dashboard`.
 
-The page has the permissions of the client that started the command. So every request needs the
-secret that is part of the printed address. Other users of the machine do not have it.
+The page has the permissions of the client that started the command. So every request for data needs
+the secret that is part of the printed address. Other users of the machine do not have it.
 """
 
+import hmac
 import secrets
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 
+from aiohttp import web
+
 from metastore.client.connections.client_keys import ClientSecurity
 from metastore.dashboard.page_server import PATH, PageServer
-from metastore.etcd.calls import methods
-from metastore.etcd.grpc.server import GrpcServer
-from metastore.etcd.metrics import Metrics
+from metastore.etcd import limits
+from metastore.etcd.calls import ApiError, Status
+from metastore.etcd.listener import Listener
 from metastore.etcd.node_client import NodeClient
-from metastore.etcd.services.kv import KvService
-from metastore.etcd.web.app import WebApp
 from metastore.etcd.web.browsers import BrowserRules
+from metastore.etcd.web.http_server import caller_of, http_server, refusal
 
+NO_SECRET = "metastore: open the complete address that `metastore dashboard` has printed"
 HOST = "127.0.0.1"
 CONNECTIONS_MAX = 100
 REACH_S = 5.0
@@ -36,12 +39,29 @@ async def serving_page(
         link = NodeClient(*node, security=security)
         stack.push_async_callback(link.close)
         await link.start(REACH_S)
-        rules = BrowserRules(secret=secret, open_path=PATH)
-        calls = methods((("etcdserverpb.KV", KvService(link)),))
-        table = [method for method in calls if method.name == "Txn"]  # to change a key
-        dashboard = PATH, PageServer(link, rules).serve
-        web = WebApp(table, link, Metrics(), rules=rules, dashboard=dashboard)
-        urls = [f"http://{HOST}:{port}"]
-        listener = await web.listen(stack, urls, GrpcServer(()), connections_max=CONNECTIONS_MAX)
+        server = http_server(_PrivatePage(link, secret).serve)
+        listener = Listener([f"http://{HOST}:{port}"], server, connections_max=CONNECTIONS_MAX)
+        stack.push_async_callback(listener.close)
+        stack.push_async_callback(server.shutdown, limits.STOP_S)
+        await listener.start()
         # The browser does not send the part after `#`. The page sends it as its token.
         yield f"{listener.urls[0]}{PATH}/#{secret}"
+
+
+class _PrivatePage:
+    """Serves the files of the page to everybody, and data only to callers with the secret."""
+
+    def __init__(self, link: NodeClient, secret: str) -> None:
+        self._rules = BrowserRules()
+        self._page = PageServer(link, self._rules)
+        self._secret = secret.encode()
+
+    async def serve(self, request: web.BaseRequest) -> web.StreamResponse:
+        try:
+            self._rules.check(request)
+        except ApiError as error:
+            return refusal(error)
+        token = caller_of(request).token.encode(errors="replace")
+        if request.method != "GET" and not hmac.compare_digest(token, self._secret):
+            return refusal(ApiError(Status.UNAUTHENTICATED, NO_SECRET))
+        return await self._page.serve(request)

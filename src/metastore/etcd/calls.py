@@ -1,21 +1,10 @@
-"""The common parts of all calls: the caller, the errors of a call, and the table of methods.
+"""The common parts of all calls: the caller, the errors of a call, and its method."""
 
-A service is an object with one coroutine function for each method of its descriptor, named in
-snake_case (`LeaseGrant`: `lease_grant`). The function takes (request, caller) and returns the
-response. A method that sends a stream is an async generator. A method that receives a stream takes
-an async iterator of requests. The gRPC server and the JSON gateway call these functions through
-`methods`. For a frequent method, a service can also have a faster function, see Start.
-"""
-
-import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Any, NamedTuple, Protocol, TypeAlias
 
-from google.protobuf import message_factory
-
-from metastore.etcd.protocol.messages import pool
 from metastore.transport.protocol.auth_ops import TokenHeader, UserHeader
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.operations import Operation
@@ -106,27 +95,6 @@ class Method(NamedTuple):
     @property
     def path(self) -> str:
         return f"/{self.service}/{self.name}"
-
-
-def methods(services: Iterable[tuple[str, object]]) -> Iterator[Method]:
-    """Yields the methods of (full name, object) pairs. Raises AttributeError if a service lacks a
-    method."""
-    for service, implementation in services:
-        for descriptor in pool.FindServiceByName(service).methods:
-            name = _snake_case(descriptor.name)
-            yield Method(
-                service,
-                descriptor.name,
-                message_factory.GetMessageClass(descriptor.input_type),
-                descriptor.client_streaming,
-                descriptor.server_streaming,
-                getattr(implementation, name),
-                getattr(implementation, f"start_{name}", None),
-            )
-
-
-def _snake_case(name: str) -> str:
-    return re.sub(r"(?<=[a-z])(?=[A-Z])", "_", name.replace("KV", "Kv")).lower()
 
 
 class UserIdentity(NamedTuple):

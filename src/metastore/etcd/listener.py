@@ -137,15 +137,16 @@ class AcceptedConnection(asyncio.Protocol):
         if is_http and not line_end and len(line) < REQUEST_LINE_BYTES:
             return
         self._data = None
-        if is_http2:
+        listener = self._listener
+        if is_http2 and listener.make_grpc_protocol is not None:
             self.end_deadline()  # the gRPC server has its own
-            listener, on_lost = self._listener, partial(self._listener.ended, self)
+            on_lost = partial(listener.ended, self)
             protocol = listener.make_grpc_protocol(
                 self._peer(), on_lost, listener.make_http_protocol
             )
             self._serve(protocol, data)
         elif is_http and (b" HTTP/" in line or not line_end):
-            self._serve(_HttpSide(self._listener.make_http_protocol(), self, self._peer()), data)
+            self._serve(_HttpSide(listener.make_http_protocol(), self, self._peer()), data)
         else:
             self._transport.abort()
 
@@ -234,7 +235,8 @@ class Listener:
 
     `listen` contains URLs: http://HOST:PORT, unix://PATH, or https and unixs, which need `tls`.
     `make_http_protocol` returns a new protocol for one HTTP/1.1 connection (aiohttp's Server).
-    `make_grpc_protocol` does the same for HTTP/2 (GrpcServer.make_protocol)."""
+    `make_grpc_protocol` does the same for HTTP/2 (GrpcServer.make_protocol).
+    Without it, such connections are closed."""
 
     def __init__(
         self,
@@ -242,7 +244,8 @@ class Listener:
         make_http_protocol: Callable[[], asyncio.Protocol],
         make_grpc_protocol: Callable[
             [Caller, Callable[[], None], Callable[[], asyncio.Protocol]], asyncio.Protocol
-        ],
+        ]
+        | None = None,
         *,
         tls: TlsFiles | None = None,
         connections_max: int = CONNECTIONS_MAX,

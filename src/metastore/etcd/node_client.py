@@ -28,7 +28,6 @@ from metastore.etcd.calls import NOBODY, Access, ApiError, Caller, Status, UserI
 from metastore.etcd.failures import TIMED_OUT, TOO_LARGE, translated
 from metastore.etcd.followed_watch import FollowedWatch
 from metastore.etcd.own_node import LocalReads, OwnNode
-from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.shared_requests import SharedRequests
 from metastore.transport.protocol import auth_ops
 from metastore.transport.protocol.auth_ops import PermissionCheck, UserHeader
@@ -95,8 +94,8 @@ class NodeClient:
         environment = SocketEnvironment(self.context, private_id)
         self._bridge = Bridge(Driver(environment, self._discovery, security))
         self._status_requests: set[asyncio.Future[dict[str, dict[str, Any]]]] = set()
-        self._header_values = (0, 0, 0)  # the values in _header
-        self._header = rpc.ResponseHeader()  # for all responses, without the revision
+        self._header_values: tuple[int, ...] = ()  # the values in _header
+        self._header: Any = None  # a ResponseHeader for all responses, without the revision
         self._next_look_at = 0.0  # clock.now() of the next check for the own node
         # By user, read level, and whether the operations write.
         self._shared: dict[tuple[UserIdentity, ReadLevel, bool], SharedRequests] = {}
@@ -165,14 +164,15 @@ class NodeClient:
     def known_members(self) -> Sequence[MemberAddresses]:
         return tuple(self._discovery.members.values())
 
-    def header(self, revision: int = 0, term: int = 0) -> Any:
-        """Returns the header of a response from this node. A `revision` of 0 leaves the field
-        empty."""
-        header = rpc.ResponseHeader()
-        self.fill_header(header, revision)
-        if term:
-            header.raft_term = term
-        return header
+    def header(self, revision: int = 0, term: int = 0) -> dict[str, int]:
+        """Returns the fields of the header, for the constructor of a response from this node. A
+        `revision` of 0 leaves the field empty."""
+        return {
+            "cluster_id": self.cluster_id,
+            "member_id": self.node_id,
+            "revision": revision,
+            "raft_term": term or self.term,
+        }
 
     def fill_header(self, header: Any, revision: int) -> None:
         """Fills the header of an existing message. This is a hot path."""
@@ -180,10 +180,7 @@ class NodeClient:
         values = (node.cluster_id, node.own_id, self.term)
         if values != self._header_values:
             self._header_values = values
-            cluster_id, node_id, term = values
-            self._header = rpc.ResponseHeader(
-                cluster_id=cluster_id, member_id=node_id, raft_term=term
-            )
+            self._header = type(header)(**self.header())
         header.CopyFrom(self._header)
         header.revision = revision
 

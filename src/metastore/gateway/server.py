@@ -13,8 +13,9 @@ from metastore.dashboard.page_server import PageServer
 from metastore.etcd.access.authenticator import Authenticator
 from metastore.etcd.access.guard import Guard
 from metastore.etcd.access.passwords import Passwords
-from metastore.etcd.calls import ApiError, methods
+from metastore.etcd.calls import ApiError
 from metastore.etcd.grpc.server import GrpcServer
+from metastore.etcd.method_table import methods
 from metastore.etcd.metrics import Metrics
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.services.auth import AuthService

@@ -1,6 +1,6 @@
 """`metastore dashboard` serves a page that shows the cluster in a browser.
 
-The nodes need no etcd gateway. The server needs the extra [etcd], so it is imported only when the
+The nodes need no etcd gateway. aiohttp is slow to load, so the server is imported only when the
 command runs.
 """
 
@@ -15,7 +15,6 @@ import click
 import zmq
 
 from metastore.cli.addresses import find_security, given_timeout, open_client
-from metastore.cli.etcd.gateway import check_installed
 from metastore.client.cluster.status_client import ANSWER_S, ask_statuses
 from metastore.client.errors import Unavailable
 
@@ -40,7 +39,6 @@ def dashboard(ctx: click.Context, port: int, opens: bool) -> None:
     printed address contains a secret; do not give it to others. If the nodes have etcd gateways,
     these serve the same page at /dashboard/.
     """
-    check_installed()
     node = _find_node(ctx)
     asyncio.run(_serve(ctx, node, port, opens))
 

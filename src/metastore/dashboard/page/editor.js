@@ -12,31 +12,17 @@ import {
   toBytes,
   toHex,
 } from "./format.js";
-import { Refused, reasonOf } from "./gateway.js";
+import { reasonOf } from "./gateway.js";
 import { valueOf } from "./value.js";
-
-const WRITE_MS = 15_000;
-const UNKNOWN = "the cluster did not answer, so the key may or may not have been changed";
 
 /** Writes `bytes`, or deletes the key if they are null. `seen` is the item that the user has seen,
  * or undefined if the key must not exist. Returns {isDone, present}: if the key has changed, nothing
- * is written, and `present` is its item or undefined. */
+ * is written, and `present` is its item or null. */
 export async function change(gateways, text, seen, bytes) {
-  const key = keyBase64(text);
-  // Without its lease, the key of a lock or a worker would stay after its process has ended.
-  const put = bytes && { key, value: toBase64(bytes), ignore_lease: Boolean(seen?.lease) };
-  const request = {
-    compare: [{ key, target: "MOD", result: "EQUAL", mod_revision: seen?.mod_revision ?? "0" }],
-    success: [put ? { request_put: put } : { request_delete_range: { key } }],
-    failure: [{ request_range: { key } }],
-  };
-  try {
-    const reply = await gateways.ask("/v3/kv/txn", request, { limitMs: WRITE_MS, isWrite: true });
-    const present = reply.responses[0].response_range?.kvs?.[0];
-    return { isDone: reply.succeeded === true, present };
-  } catch (error) {
-    throw error instanceof Refused && !error.isTemporary ? error : new Error(UNKNOWN);
-  }
+  const request = { key: keyBase64(text), revision: seen?.mod_revision ?? "0" };
+  if (bytes) request.value = toBase64(bytes);
+  const { is_done, item } = await gateways.write("/dashboard/api/change", request);
+  return { isDone: is_done, present: item };
 }
 
 export class Editor {

@@ -3,6 +3,8 @@
 import { secret } from "./route.js";
 
 const ANSWER_MS = 20_000; // the activity of a large store needs many reads
+const WRITE_MS = 15_000;
+const UNKNOWN = "the cluster did not answer, so the change may or may not have been made";
 const UNAVAILABLE = 503; // HTTP; the gateway does not reach its node
 const PERMISSION_DENIED = 7;
 const UNAUTHENTICATED = 16;
@@ -60,8 +62,16 @@ export class Gateways {
     this.#token = token;
   }
 
-  /** Returns the reply to one request. Throws Refused or Unreachable. A write is sent only once,
-   * because it may have been applied although its reply was lost. */
+  /** Sends a request only once, because it may have been applied although its reply was lost. */
+  async write(path, body) {
+    try {
+      return await this.ask(path, body, { limitMs: WRITE_MS, isWrite: true });
+    } catch (error) {
+      throw error instanceof Refused && !error.isTemporary ? error : new Error(UNKNOWN);
+    }
+  }
+
+  /** Returns the reply to one request. Throws Refused or Unreachable. */
   async ask(path, body = {}, { limitMs = ANSWER_MS, isWrite = false } = {}) {
     let refusal = null;
     for (let tries = isWrite ? 1 : this.#urls.length; tries > 0; tries--) {

@@ -12,7 +12,6 @@ from typing import Any
 
 from metastore.etcd import limits
 from metastore.etcd.calls import ApiError, Caller, Method, Status
-from metastore.etcd.calls import methods as methods_of
 from metastore.etcd.grpc import heads
 from metastore.etcd.grpc.call import UNFINISHED, Call, StreamCall, UnaryCall
 from metastore.etcd.grpc.heads import Head, InvalidCall, Methods
@@ -29,6 +28,7 @@ from metastore.etcd.http2.connection import (
 )
 from metastore.etcd.http2.frames import Http2Error
 from metastore.etcd.http2.requests import RequestHead
+from metastore.etcd.method_table import methods as methods_of
 from metastore.etcd.metrics import Metrics
 
 WRITE_BYTES = 64 << 10

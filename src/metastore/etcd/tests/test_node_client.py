@@ -12,6 +12,7 @@ from metastore.etcd import node_client as link_module
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.failures import ResultTooLarge
 from metastore.etcd.node_client import NodeClient
+from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.tests.scripted_link import CALLER, PLAY_S, PUT, READ, linked
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel
@@ -101,13 +102,13 @@ async def test_a_gateway_waits_only_a_limited_time_until_its_urls_are_listed(
 async def test_response_headers_contain_the_own_node_id_and_the_newest_term() -> None:
     async with linked(2, node_id=2) as (_, link):
         link.term = 4
-        header = link.header(9)
+        header = rpc.PutResponse(header=link.header(9)).header
         assert (header.cluster_id, header.member_id) == (77, 2)
         assert (header.revision, header.raft_term) == (9, 4)
-        assert link.header(9, term=3).raft_term == 3
-        link.term = 5
-        assert link.header(9).raft_term == 5
-        assert link.header().revision == 0
+        assert link.header(9, term=3)["raft_term"] == 3
+        for link.term in (5, 6):
+            link.fill_header(header, 0)
+            assert (header.member_id, header.revision, header.raft_term) == (2, 0, link.term)
 
 
 async def test_a_reply_with_an_older_term_does_not_decrease_the_term(link: NodeClient) -> None:
@@ -129,7 +130,7 @@ async def test_a_new_id_of_the_own_node_is_detected_after_its_restart(
         async with asyncio.timeout(PLAY_S):
             while link.node_id != 5:
                 await link.ask(CALLER, PUT)
-        assert link.header().member_id == 5
+        assert link.header()["member_id"] == 5
 
 
 async def test_the_id_of_the_own_node_is_kept_while_it_is_unreachable() -> None:

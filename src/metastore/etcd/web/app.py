@@ -14,7 +14,6 @@ from functools import partial
 from typing import Any
 
 from aiohttp import web
-from aiohttp.http_exceptions import HttpProcessingError
 
 from metastore.etcd import limits
 from metastore.etcd.calls import ApiError, Caller, Method, Status
@@ -26,17 +25,18 @@ from metastore.etcd.metrics import Metrics
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.web.browsers import BrowserRules
 from metastore.etcd.web.health import HealthPages, Page
-from metastore.etcd.web.incoming import BadRequest, Incoming, caller_of, timeout_s_of
-from metastore.etcd.web.outgoing import (
+from metastore.etcd.web.http_server import (
     HEADERS,
     NOT_FOUND,
     NOT_FOUND_OF_CALLS,
     WRONG_METHOD,
-    Outgoing,
-    WebSocket,
+    caller_of,
+    http_server,
     plain,
     refusal,
 )
+from metastore.etcd.web.incoming import BadRequest, Incoming, timeout_s_of
+from metastore.etcd.web.outgoing import Outgoing, WebSocket
 from metastore.etcd.web.paths import PATHS, PREFIXES
 
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
@@ -161,19 +161,7 @@ class WebApp:
         self._metrics_page = health.metrics
         self._rules = rules or BrowserRules()
         self._dashboard = dashboard
-        # The handler of a client that has left is cancelled, so that its watches end immediately.
-        # Bodies are not decompressed, because etcd ignores their encoding.
-        self._server = web.Server(
-            self._serve,
-            handler_cancellation=True,
-            keepalive_timeout=limits.KEEPALIVE_S,
-            lingering_time=limits.LINGER_S,
-            max_line_size=limits.HEADER_BYTES_MAX,
-            max_field_size=limits.HEADER_BYTES_MAX,
-            auto_decompress=False,
-            access_log=None,
-            logger=_OfConnections(_log, {}),
-        )
+        self._server = http_server(self._serve)
 
     async def listen(
         self, stack: AsyncExitStack, urls: Sequence[str], grpc: GrpcServer, **options: Any
@@ -244,14 +232,3 @@ def _is_for(dashboard: str, request: web.BaseRequest) -> bool:
     if request.path == "/":
         return request.method == "GET" and "text/html" in request.headers.get("Accept", "")
     return request.path == dashboard or request.path.startswith(f"{dashboard}/")
-
-
-class _OfConnections(logging.LoggerAdapter[logging.Logger]):
-    """Sets the log level for messages of the HTTP library. Exceptions of the gateway's code are
-    errors. Invalid HTTP and clients that left are only debug messages."""
-
-    def exception(self, msg: object, *args: object, exc_info: Any = True, **kwargs: Any) -> None:
-        is_clients = isinstance(exc_info, HttpProcessingError | ConnectionError)
-        self.log(
-            logging.DEBUG if is_clients else logging.ERROR, msg, *args, exc_info=exc_info, **kwargs
-        )

@@ -13,7 +13,7 @@ from metastore.etcd.calls import ApiError
 from metastore.etcd.limits import CHECK_S
 from metastore.etcd.metrics import Metrics
 from metastore.etcd.node_client import NodeClient
-from metastore.etcd.web.outgoing import HEADERS, answer, json_bytes, plain
+from metastore.etcd.web.http_server import HEADERS, answer, json_bytes, plain
 from metastore.health.statuses import is_on
 from metastore.health.verdict import ALL_ALARMS, why_not_alive, why_unhealthy
 from metastore.metrics.node_metrics import CONTENT_TYPE

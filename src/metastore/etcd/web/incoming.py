@@ -1,8 +1,4 @@
-"""Reads the headers and the messages of one request, and no more of its body than necessary.
-
-etcd's gateway converts the headers to gRPC metadata: `Authorization` keeps its name, and
-`Grpc-Metadata-X` becomes `x`.
-"""
+"""Reads the time limit and the messages of one request, and no more of its body than necessary."""
 
 import asyncio
 import codecs
@@ -14,7 +10,7 @@ from aiohttp import web
 from aiohttp.web_protocol import RequestPayloadError
 
 from metastore.etcd import limits
-from metastore.etcd.calls import ApiError, Caller, Method, Status
+from metastore.etcd.calls import ApiError, Method, Status
 from metastore.etcd.grpc.call import UNFINISHED
 from metastore.etcd.grpc.framing import too_large
 from metastore.etcd.grpc.heads import timeout_of
@@ -28,9 +24,6 @@ from metastore.etcd.web.json_messages import (
 )
 
 _NO_MORE = object()
-
-_TOKEN_HEADERS = ("Grpc-Metadata-token", "Authorization", "Grpc-Metadata-authorization")
-_UNKNOWN_PEER = Caller()
 
 _log = logging.getLogger("metastore.etcd.web")
 
@@ -61,7 +54,7 @@ class Incoming:
     async def message(self) -> Any:
         """Returns the only message of the body. Raises BadRequest."""
         try:
-            return self._decoded(await read_json(self._request, self._hold))
+            return self._decoded(await _read_json(self._request, self._hold))
         except JsonInvalid as error:
             raise BadRequest(Status.INVALID_ARGUMENT, str(error)) from None
 
@@ -111,7 +104,7 @@ class Incoming:
         return message
 
 
-async def read_json(request: web.BaseRequest, hold: Callable[[int], None]) -> Any:
+async def _read_json(request: web.BaseRequest, hold: Callable[[int], None]) -> Any:
     """Returns the first JSON value of the body, or None if the body is empty. `hold` is described
     in Incoming. Raises BadRequest."""
     if (request.content_length or 0) > BODY_BYTES_MAX:
@@ -152,15 +145,6 @@ def _too_large(size: int) -> BadRequest:
     """Returns the error for a message that is too large. `size` is the size of the message, or of
     the body if the body was not read to the end of a message."""
     return BadRequest(Status.RESOURCE_EXHAUSTED, too_large(size).message)
-
-
-def caller_of(request: web.BaseRequest) -> Caller:
-    """Returns the caller. A token of Authenticate has no word like `Bearer` before it."""
-    headers = request.headers
-    token = next((headers[name] for name in _TOKEN_HEADERS if name in headers), "")
-    transport = request.transport  # None if the client has left
-    peer = getattr(transport and transport.get_protocol(), "peer", _UNKNOWN_PEER)
-    return peer.with_metadata(token, headers.get("Grpc-Metadata-hasleader") == "true")
 
 
 def timeout_s_of(headers: Mapping[str, str]) -> float | None:

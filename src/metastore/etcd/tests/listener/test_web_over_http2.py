@@ -19,7 +19,7 @@ from metastore.etcd.grpc.web_request import ResponseReader
 from metastore.etcd.listener import Listener
 from metastore.etcd.tests.grpc.grpc_serving import LIMIT_S
 from metastore.etcd.tests.listener.fronting import address_of, client_context
-from metastore.etcd.web.incoming import caller_of
+from metastore.etcd.web.http_server import caller_of
 
 LINE = b"x" * 9_999 + b"\n"
 

@@ -68,16 +68,3 @@ async def test_a_domain_that_points_to_this_machine_cannot_write(
     client.send(f"{head}Content-Length: {len(KEY)}\r\n\r\n{KEY}".encode())
     assert ((await client.answer()).status == 200) == is_accepted
     assert len(one.fakes.seen) == is_accepted
-
-
-async def test_with_a_secret_only_the_files_of_the_page_are_open() -> None:
-    rules = BrowserRules(secret="secret", open_path="/dashboard")
-    async with served(rules=rules) as one:
-        for token in ("", "secre", "secret2", "\u00e9"):
-            headers = {"Authorization": token} if token else {}
-            assert (await one.ask(PUT, KEY, **headers)).status == 401
-        for path in ("/metrics", "/health", "/dashboards"):
-            assert (await one.get(path)).status == 401
-        assert (await one.ask("/dashboard/api/overview", b"{}")).status == 401
-        assert (await one.get("/dashboard/")).status == 404  # this server has no page
-        assert (await one.ask(PUT, KEY, Authorization="secret")).status == 200
