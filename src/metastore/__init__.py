@@ -10,6 +10,7 @@
     dashboard/     the page for browsers
     node/          one node: Raft, and the loop that drives it
     engines/       the state machine, its two stores and their logs
+    activity/      the jobs and queues of programs, as they are stored
     health/        the rules that judge a cluster; metrics/ has the metrics for Prometheus
     transport/     the sockets and the protocol
     base/          files, clocks and calls of the operating system

@@ -20,7 +20,7 @@ EVERY, ONCE, HISTORY = JOBS + b"every/", JOBS + b"once/", JOBS + b"history/"
 RUNS_KEPT = 20
 FAILURES_KEPT = 5
 
-# The outcomes of a run. The tick of an interrupted run is repeated, and that of a failed one is not.
+# The outcomes of a run. Only the tick of an interrupted run is repeated.
 RUNNING, OK, FAILED, INTERRUPTED = "running", "ok", "failed", "interrupted"
 
 
