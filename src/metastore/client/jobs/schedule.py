@@ -1,6 +1,7 @@
 """When the ticks of a job are due. Times are whole milliseconds since 1970, in UTC."""
 
 import math
+from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Protocol
@@ -10,6 +11,17 @@ from cronsim import CronSim, CronSimError
 
 from metastore.client.errors import InvalidRequest
 
+NICKNAMES = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@weekly": "0 0 * * SUN",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+}
+DAY_S = 86400  # more than any offset from UTC, and less than the time between two of its changes
+_EPOCH = datetime(1970, 1, 1)
 PERIOD_S_MIN = 0.001
 PERIOD_S_MAX = 100 * 365 * 86400
 # A clock that was set in the wrong time zone is off by at most 26 hours. The clock of a job
@@ -50,34 +62,74 @@ class Interval:
 
 
 class Cron:
+    """Ticks at the local times that match. The daylight saving time follows Debian's cron. If hour
+    and minute are fixed, a time that occurs twice has one tick, and a time that is left out has its
+    tick at the change. If one of them begins with `*`, the ticks follow the local clock."""
+
     slew = 0.5  # the time of day matters more than the pace
 
     def __init__(self, expression: str, zone: tzinfo) -> None:
-        self._expression = " ".join(expression.split())
-        self.text = f"{self._expression} {zone}"
+        given = " ".join(expression.split())
+        self._expression = NICKNAMES.get(given.lower(), given)
+        self.text = f"{given} {zone}"
         self.zone = zone
         try:
-            next(self._ticks(0, is_reversed=False))
+            next(CronSim(self._expression, _EPOCH))
         except (CronSimError, StopIteration) as error:
             raise InvalidRequest(
                 f"{expression!r} is not a cron expression ({str(error) or 'no day matches'}); "
-                'give minute, hour, day, month and weekday as in "30 9 * * MON-FRI", or a number '
-                "of seconds"
+                'give minute, hour, day, month and weekday as in "30 9 * * MON-FRI", one of '
+                f"{', '.join(NICKNAMES)}, or a number of seconds"
             ) from None
-
-    # At a change of the daylight saving time, the first result can be on the wrong side.
+        minute, hour = self._expression.split()[-5:-3]
+        self._is_fixed = not minute.startswith("*") and not hour.startswith("*")
 
     def after(self, time_ms: int) -> int:
-        return next(tick for tick in self._ticks(time_ms, is_reversed=False) if tick > time_ms)
+        return self._nearest(time_ms // 1000, 1) * 1000
 
     def latest(self, time_ms: int) -> int:
-        ticks = self._ticks(time_ms + 1000, is_reversed=True)
-        return next(tick for tick in ticks if tick <= time_ms)
+        return self._nearest(time_ms // 1000 + 1, -1) * 1000
 
-    def _ticks(self, time_ms: int, *, is_reversed: bool) -> Iterator[int]:
-        start = datetime.fromtimestamp(time_ms // 1000, self.zone)
-        found = CronSim(self._expression, start, reverse=is_reversed)
-        return (round(tick.timestamp()) * 1000 for tick in found)
+    # cronsim gets only local times without a zone. With a zone, it is wrong for six fields and
+    # for pytz. All times below are seconds, and `step` is 1 towards the future, and otherwise -1.
+
+    def _nearest(self, time_s: int, step: int) -> int:
+        """Returns the nearest tick beyond this time."""
+        starts = [time_s + self._offset(time_s)]
+        # Beyond a change of the offset, local times can come again that are already behind us.
+        if (change_s := self._change_or_none(time_s, time_s + step * DAY_S)) is not None:
+            starts.append(change_s + self._offset(change_s) - step)
+        found = (
+            next(tick for tick in self._ticks(start, step) if (tick - time_s) * step > 0)
+            for start in starts
+        )
+        return min(found, key=lambda tick: abs(tick - time_s))
+
+    def _ticks(self, local_s: int, step: int) -> Iterator[int]:
+        start = _EPOCH + timedelta(seconds=local_s)
+        for match in CronSim(self._expression, start, reverse=step < 0):
+            yield from self._ticks_at((match - _EPOCH) // timedelta(seconds=1))[::step]
+
+    def _ticks_at(self, local_s: int) -> list[int]:
+        """Returns the ticks for a local time that matches. It can occur twice, or never."""
+        candidates = sorted({local_s - self._offset(local_s + way) for way in (-DAY_S, DAY_S)})
+        real = [time_s for time_s in candidates if time_s + self._offset(time_s) == local_s]
+        if not self._is_fixed:
+            return real
+        return real[:1] or [self._change_or_none(candidates[0], candidates[-1]) or candidates[-1]]
+
+    def _change_or_none(self, start_s: int, end_s: int) -> int | None:
+        """Returns the first second on the way to `end_s` that has another offset."""
+        offset = self._offset(start_s)
+        if self._offset(end_s) == offset:
+            return None
+        way = range(start_s, end_s, 1 if end_s > start_s else -1)
+        count = bisect_left(way, True, key=lambda time_s: self._offset(time_s) != offset)
+        return start_s + count * way.step
+
+    def _offset(self, time_s: int) -> int:
+        offset = to_datetime(time_s * 1000, self.zone).utcoffset() or timedelta(0)
+        return offset // timedelta(seconds=1)
 
 
 def to_schedule(schedule: float | timedelta | str, timezone: str | tzinfo) -> Schedule:

@@ -1,11 +1,14 @@
 """The ticks of periods and of cron expressions, and the clock of a job."""
 
 import math
-from datetime import UTC, datetime, timedelta
+import re
+from bisect import bisect_right
+from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Any
 from zoneinfo import ZoneInfo
 
 import pytest
+import pytz
 
 from metastore import InvalidRequest
 from metastore.client.jobs.schedule import JobClock, to_datetime, to_schedule
@@ -36,14 +39,59 @@ def test_the_ticks_before_and_after_a_time(
     assert schedule.after(ms(day + now)) == ms(day + following)
 
 
-@pytest.mark.parametrize("start", ["2026-03-28T12:00Z", "2026-10-24T12:00Z"])
-def test_a_daily_job_runs_once_when_the_daylight_saving_time_changes(start: str) -> None:
-    schedule = to_schedule("30 2 * * *", ZoneInfo("Europe/Berlin"))
-    ticks = set()
-    for now_ms in range(ms(start), ms(start) + 86_400_000, 600_000):
-        assert schedule.latest(now_ms) <= now_ms < schedule.after(now_ms)
-        ticks |= {schedule.latest(now_ms), schedule.after(now_ms)}
-    assert len(ticks) == len({to_datetime(tick, schedule.zone).date() for tick in ticks}) == 3
+# With the local times that match, and whether hour and minute are fixed.
+EXPRESSIONS = [
+    ("30 2 * * *", "02:30", True),
+    ("0 30 2 * * *", "02:30", True),
+    ("0 0,15 0-3,23 * * *", "(0[0-3]|23):(00|15)", True),
+    ("@daily", "00:00", True),
+    ("@hourly", "..:00", False),
+    ("0 */30 2 * * *", "02:[03]0", False),
+    ("45 * * * *", "..:45", False),
+]
+QUARTER_MS = 900_000
+
+
+def ticks_by_watching(zone: tzinfo, times: range, pattern: str, is_fixed: bool) -> list[int]:
+    """Looks at the local clock every quarter of an hour."""
+    ticks, highest = [], to_datetime(times[0], zone).replace(tzinfo=None)
+    for time_ms in times:
+        local = to_datetime(time_ms, zone).replace(tzinfo=None)
+        reached = [] if is_fixed else [local]
+        while is_fixed and highest < local:
+            highest += timedelta(milliseconds=QUARTER_MS)
+            reached.append(highest)
+        if any(re.fullmatch(pattern, f"{one:%H:%M}") for one in reached):
+            ticks.append(time_ms)
+    return ticks
+
+
+@pytest.mark.parametrize("make_zone", [ZoneInfo, pytz.timezone], ids=["zoneinfo", "pytz"])
+@pytest.mark.parametrize(
+    ("name", "change"),
+    [
+        ("Europe/Berlin", "2026-03-29T01:00Z"),
+        ("Europe/Berlin", "2026-10-25T01:00Z"),
+        ("America/Santiago", "2024-04-07T03:00Z"),  # at midnight
+        ("America/Santiago", "2024-09-08T04:00Z"),
+        ("Australia/Lord_Howe", "2024-04-06T15:00Z"),  # by half an hour
+        ("Australia/Lord_Howe", "2024-10-05T15:30Z"),
+    ],
+)
+def test_the_ticks_around_a_change_of_the_daylight_saving_time(
+    make_zone: Any, name: str, change: str
+) -> None:
+    zone, middle = make_zone(name), ms(change)
+    assert to_datetime(middle - 1, zone).utcoffset() != to_datetime(middle, zone).utcoffset()
+    days = range(middle - 300 * QUARTER_MS, middle + 300 * QUARTER_MS, QUARTER_MS)
+    for expression, pattern, is_fixed in EXPRESSIONS:
+        schedule = to_schedule(expression, zone)
+        ticks = ticks_by_watching(zone, days, pattern, is_fixed)
+        for quarter_ms in [*days[290:310], *days[190:410:20]]:
+            for now_ms in (quarter_ms - 1, quarter_ms):
+                following = bisect_right(ticks, now_ms)
+                found = [schedule.latest(now_ms), schedule.after(now_ms)]
+                assert found == ticks[following - 1 : following + 1], (expression, now_ms)
 
 
 def test_the_default_zone_is_not_that_of_the_machine() -> None:
