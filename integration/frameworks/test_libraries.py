@@ -106,6 +106,29 @@ def test_apscheduler_does_not_repeat_a_single_run_without_an_id(
     wait_for_candidates(store, "shop/apscheduler", 0)
 
 
+def test_apscheduler_keeps_the_time_of_the_first_run_at_a_restart(programs: Programs) -> None:
+    from apscheduler.schedulers.background import BackgroundScheduler
+
+    from metastore.integrations.apscheduler import LeaderJobStore
+
+    store = programs.open()
+
+    def first_run_after_start(marker: str, **options: object) -> datetime:
+        scheduler = BackgroundScheduler(jobstores={"default": LeaderJobStore(store)})
+        scheduler.add_job(print, "interval", id="weekly", weeks=1, **options)
+        scheduler.add_job(store.put, args=[marker, ""], misfire_grace_time=None)
+        scheduler.start()
+        try:
+            eventually("the scheduler leads", lambda: store.get(marker))
+            return scheduler.get_job("weekly").next_run_time
+        finally:
+            scheduler.shutdown()
+
+    assert first_run_after_start("first") == first_run_after_start("second")
+    later = datetime.now(UTC) + timedelta(days=30)
+    assert first_run_after_start("postponed", start_date=later) == later
+
+
 def test_a_leader_that_has_not_noticed_its_loss_records_no_run(
     programs: Programs, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -62,16 +62,25 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
             return []
         runs, continued = leading
         jobs = {job.id: job for job in self.get_all_jobs()}
+        times: dict[str, datetime] = {}
         for job in jobs.values():
-            if job.id not in continued and (name := _name_of(job)) in runs.inherited:
+            if job.id in continued or job.next_run_time is None:  # None: the job is paused
+                continue
+            if (name := _name_of(job)) in runs.inherited:
                 self._continue_after(job, runs.times[name], now)
+            elif name not in runs.times:
+                times |= self._plan_first_run(job, runs, now)
         continued.clear()
         continued.update(jobs)
         due: list[Job] = super().get_due_jobs(now)
-        if due:
-            times = {_name_of(job): job._get_run_times(now)[-1] for job in due}
+        for job in due:
+            times[_name_of(job)] = job._get_run_times(now)[-1]
+            times.pop(_first_run_of(job), None)
+            runs.times.pop(_first_run_of(job), None)
+        if times:
+            known = {name(job) for job in jobs.values() for name in (_name_of, _first_run_of)}
             try:
-                runs.record(times, set(map(_name_of, jobs.values())))
+                runs.record(times, known)
             except LeaseLost:
                 return []
         return due
@@ -87,9 +96,19 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
         finally:
             self._leading = None
 
+    def _plan_first_run(self, job: Job, runs: LastRuns, now: datetime) -> dict[str, datetime]:
+        """Returns the time to store. Without it, the wait would begin again at each restart."""
+        if (usual := job.trigger.get_next_fire_time(now, now)) is None:  # a fixed date
+            return {}
+        planned = runs.times.get(_first_run_of(job))
+        # If the run is later than usual, the program has given it a start date.
+        if planned is None or not planned <= job.next_run_time <= usual:
+            return {_first_run_of(job): job.next_run_time}
+        job.next_run_time = planned
+        self.update_job(job)
+        return {}
+
     def _continue_after(self, job: Job, last: datetime, now: datetime) -> None:
-        if job.next_run_time is None:  # the program has paused the job
-            return
         # If this clock is behind that of the last leader, a cron trigger would repeat `last`.
         following = job.trigger.get_next_fire_time(last, max(now, last + timedelta(seconds=1)))
         if following is not None:
@@ -102,3 +121,8 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
 def _name_of(job: Job) -> str:
     """Returns a name that is the same in all processes."""
     return f"{job.name} {job.trigger}" if _RANDOM_ID.fullmatch(job.id) else str(job.id)
+
+
+def _first_run_of(job: Job) -> str:
+    """Returns the name of the time that is planned for the first run."""
+    return f"{_name_of(job)} #first {job.trigger}"
