@@ -158,7 +158,9 @@ def test_a_folder_with_other_files_stays_as_it_is(programs: Programs) -> None:
     assert stat.S_IMODE(programs.folder.stat().st_mode) == 0o755
 
 
-@pytest.mark.parametrize("folder", ["", 17, "metastore://token@host", "db:7001", os.devnull])
+@pytest.mark.parametrize(
+    "folder", ["", 17, "metastore://t@host", "db:7001", ":memory:", os.devnull]
+)
 def test_something_that_is_no_folder_is_refused(folder: str) -> None:
     with pytest.raises(metastore.SettingsInvalid, match="folder"):
         metastore.open(folder)

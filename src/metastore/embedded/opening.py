@@ -88,6 +88,11 @@ def reach(folder: str | os.PathLike[str], **arguments: object) -> tuple[Target, 
     if isinstance(folder, str) and _ADDRESS.fullmatch(folder):
         text = f"open takes a folder; give an address to Client, or put a URL into {URL_VARIABLE}"
         raise SettingsInvalid(text)
+    if folder == ":memory:":  # as in SQLite
+        raise SettingsInvalid(
+            "a store needs a folder, such as tempfile.mkdtemp(); in tests, the pytest plugin "
+            "gives each test an empty store (docs/python/testing.md)"
+        )
     if os.environ.get(URL_VARIABLE):
         return find_target(None, None), SocketEnvironment()
     path = Path(folder).expanduser().absolute()
