@@ -26,6 +26,7 @@ from metastore.engines.records import (
     Records,
     Sliced,
     record_bytes,
+    total_bytes,
 )
 from metastore.engines.transactions import Cursors
 from metastore.engines.validation import (
@@ -232,8 +233,8 @@ class KeySpace:
                 leased.setdefault(record[LEASE], []).append(record[KEY])
         for lease, keys in leased.items():
             self._leases.detach_all(lease, keys)
-        self.size_bytes += sum(map(record_bytes, tombstones))
-        deleted_bytes = sum(map(record_bytes, deleted))
+        self.size_bytes += total_bytes(tombstones)
+        deleted_bytes = total_bytes(deleted)
         self.live_bytes -= deleted_bytes
         self.revision = revision
         if self.events is not None and len(self.events) + len(deleted) <= EVENTS_MAX:

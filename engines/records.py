@@ -6,6 +6,7 @@ are written once, on top of this protocol. So an engine only has to store record
 """
 
 from collections.abc import Generator, Iterable, Iterator, Sequence
+from operator import itemgetter
 from typing import Final, NamedTuple, Protocol, TypeAlias, TypeVar
 
 T = TypeVar("T")
@@ -61,6 +62,12 @@ class OldPage(NamedTuple):
 
 def record_bytes(record: KeyValue) -> int:
     return len(record[KEY]) + len(record[VALUE]) + RECORD_OVERHEAD_BYTES
+
+
+def total_bytes(records: Sequence[KeyValue]) -> int:
+    """Returns the sum of `record_bytes`, without a call of Python code for each record."""
+    keys, values = map(itemgetter(KEY), records), map(itemgetter(VALUE), records)
+    return sum(map(len, keys)) + sum(map(len, values)) + len(records) * RECORD_OVERHEAD_BYTES
 
 
 def mark_newest(versions: Iterable[KeyValue]) -> Iterator[tuple[KeyValue, bool]]:

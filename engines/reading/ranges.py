@@ -21,7 +21,7 @@ from metastore.engines.records import (
     VERSION,
     KeyValue,
     Records,
-    record_bytes,
+    total_bytes,
 )
 from metastore.transport.protocol.operations import (
     FilteredRange,
@@ -119,7 +119,7 @@ def pages(
         if len(page) < limit or not range_end:
             return
         key = page[-1][KEY] + b"\0"  # the smallest key after the last one
-        is_small = sum(map(record_bytes, page)) < PAGE_BYTES
+        is_small = total_bytes(page) < PAGE_BYTES
         limit = min(keys_max, SLICE_KEYS if is_small else FIRST_PAGE_KEYS)
 
 

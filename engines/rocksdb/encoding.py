@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from operator import itemgetter
 from typing import NamedTuple, TypeAlias
 
-import msgpack
+import msgspec
 
 from metastore.base.decoding import decode, unpack
 from metastore.engines.contract import SnapshotMeta, StorageDamaged
@@ -25,8 +25,10 @@ from metastore.engines.records import ChangePosition, KeyValue
 _REVISION = struct.Struct(">Q")
 _PAST_END = struct.Struct(">xQ")
 _CHANGE = struct.Struct(">QI")
-# All callers share one packer, as in schema.py. No other thread can run during a call.
-_pack: Callable[[object], bytes] = msgpack.Packer().pack
+# A large delete decodes one record and encodes two for each key. msgspec makes the same bytes as
+# msgpack, in less time. All threads can share these objects.
+_pack: Callable[[object], bytes] = msgspec.msgpack.Encoder().encode
+_unpack_record: Callable[[bytes], KeyValue] = msgspec.msgpack.Decoder(KeyValue).decode
 
 
 Change: TypeAlias = tuple[int, int, bytes, int, int, bool]
@@ -88,10 +90,10 @@ encode_record: Callable[[KeyValue], bytes] = _pack
 
 def decode_record(data: bytes) -> KeyValue:
     """Raises StorageDamaged if `data` is not an encoded record."""
-    record: KeyValue = unpack(data, _foreign)
-    if type(record) is not tuple or len(record) != 6:
-        raise _foreign(f"no record in {data[:64]!r}")
-    return record
+    try:
+        return _unpack_record(data)
+    except msgspec.DecodeError:
+        raise _foreign(f"no record in {data[:64]!r}") from None
 
 
 def encode_store_meta(meta: StoreMeta) -> bytes:

@@ -5,6 +5,7 @@ see its writes, and no other reader may see them. This module handles only bytes
 on the format of records.
 """
 
+from bisect import bisect_left
 from collections.abc import Iterator, Mapping, Sequence
 from heapq import merge
 from itertools import chain, islice, repeat
@@ -62,9 +63,7 @@ class OverlaidFamily:
         self._written.update(rows)
         self._order = None
         if self._gaps.ends:
-            for key, value in rows.items():
-                if value is not None:
-                    self._gaps.on_put(key)
+            self._gaps.on_puts(sorted(key for key, value in rows.items() if value is not None))
 
     def rows(self, start: bytes, end: bytes | None) -> Iterator[Row]:
         """Returns the rows with start <= key < end in key order, as they are at this call. The
@@ -202,14 +201,32 @@ class Gaps:
         if place < 0:
             return
         start, end = ends.peekitem(place)
-        if key >= end:
+        if key < end:
+            self._cut(start, key, key)
+
+    def on_puts(self, keys: Sequence[bytes]) -> None:
+        """Updates the gaps after rows were written at `keys`, which must be in ascending order.
+
+        Each gap is cut once, from its first new row to its last. A cut for each row would take
+        longer than the write, and leave many tiny gaps in the place of useful ones."""
+        if not keys:
             return
-        del ends[start]
-        behind = key + b"\0"  # the smallest key after `key`
+        ends = self.ends
+        first_place = max(0, ends.bisect_right(keys[0]) - 1)
+        for start in list(ends.islice(first_place, ends.bisect_right(keys[-1]))):
+            low, high = bisect_left(keys, start), bisect_left(keys, ends[start])
+            if low < high:
+                self._cut(start, keys[low], keys[high - 1])
+
+    def _cut(self, start: bytes, first: bytes, last: bytes) -> None:
+        """Removes the keys from `first` to `last` from the gap that begins at `start`."""
+        ends = self.ends
+        end = ends.pop(start)
+        behind = last + b"\0"  # the smallest key after `last`
         if behind < end:
             ends[behind] = end
-        if start < key and len(ends) < GAPS_MAX:
-            ends[start] = key
+        if start < first and len(ends) < GAPS_MAX:
+            ends[start] = first
 
     def on_delete(self, key: bytes) -> None:
         """Updates the gaps after the row at `key` was deleted. Gaps that touch `key` are joined."""

@@ -29,6 +29,23 @@ def test_a_gap_found_by_a_scan_does_not_hide_a_row_of_the_unwritten_batch(tmp_pa
         assert family.count(b"0", b"9") == (1, None)
 
 
+def test_many_rows_that_are_written_into_a_gap_are_found_and_cut_the_gap_once(
+    tmp_path: Path,
+) -> None:
+    """A cut for each row doubled the time of a large delete in a range that was deleted before."""
+    keys = [b"%04d" % number for number in range(4 * rocksdict_binding.SKIPPED_MAX)]
+    with opened(tmp_path) as binding:
+        binding.write([(LOG, key, b"old") for key in keys])
+        binding.write([(LOG, key, None) for key in keys])
+        family = OverlaidFamily(binding, LOG)
+        assert family.read(b"0", b"9", 0) == []
+        rows = dict.fromkeys(keys[300 : 300 + MANY], b"new")
+        family.set_all(rows)
+        binding.write(family.take())
+        assert family._gaps.pieces(b"0", b"9") == [(min(rows), max(rows) + b"\0")]
+        assert dict(family.read(b"0", b"9", 0)) == rows
+
+
 @pytest.mark.parametrize("seed", range(10))
 def test_a_family_reads_like_a_sorted_dictionary(
     seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -57,9 +74,10 @@ def test_a_family_reads_like_a_sorted_dictionary(
                     family.set(start, None)
                     expected.pop(start, None)
                 case 6:
-                    changes = {b"%03d" % n: None for n in range(int(start), int(start) + MANY)}
+                    numbers = rng.sample(range(int(start), int(start) + MANY), MANY)
+                    changes = {b"%03d" % n: b"v" if rng.random() < 0.03 else None for n in numbers}
                     family.set_all(changes)
-                    expected = {k: v for k, v in expected.items() if k not in changes}
+                    expected = {k: v for k, v in (expected | changes).items() if v is not None}
                 case 7:
                     assert list(family.rows_now(start, end)) == rows
                     assert family.read(start, end, 0) == rows
