@@ -7,15 +7,15 @@ repetitions.
 """
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
 from heapq import heappop, heappush
 from threading import Event
 
 import zmq
 from benchmark import load, resets
-from benchmark.workload import BEAT_KEY, KINDS, Kind, Workload
+from benchmark.promise import LargeDeletes, Times
+from benchmark.workload import BEAT_KEY, KINDS, LARGE_DELETE, Kind, Workload
 
 from metastore import MetastoreError
 from metastore.testing import LocalCluster
@@ -35,34 +35,26 @@ SETTINGS = {
     "heartbeat_ms": 100,
     "election_timeout_ms": 1_000,
 }
-LARGE_KEYS = 20_000  # of the large delete
+DELETE, EVENT = "large delete", "event of a watch"  # measured in addition to KINDS
 _TEMPORARY = (ErrorCode.UNAVAILABLE, ErrorCode.NOT_LEADER, ErrorCode.OUTCOME_UNKNOWN)
-
-
-@dataclass(slots=True)
-class Times:
-    """The durations of all requests of one kind."""
-
-    count: int = 0
-    total_s: float = 0.0
-    slowest_s: float = 0.0
-    recent_s: float = 0.0  # the slowest since the last report
-
-    def add(self, took_s: float) -> None:
-        self.count += 1
-        self.total_s += took_s
-        self.slowest_s = max(self.slowest_s, took_s)
-        self.recent_s = max(self.recent_s, took_s)
 
 
 class Caller:
     """One connection that sends requests of one kind."""
 
-    def __init__(self, context: load.Context, kind: Kind, workload: Workload, times: Times) -> None:
+    def __init__(
+        self,
+        context: load.Context,
+        kind: Kind,
+        workload: Workload,
+        times: Mapping[str, Times],
+        deletes: LargeDeletes,
+    ) -> None:
         self._context = context
         self._kind = kind
         self._workload = workload
         self._times = times
+        self._deletes = deletes
         self._sent: dict[int, tuple[float, bytes, Sequence[Operation]]] = {}
         self._number = 0
         self.socket: zmq.Socket[bytes] | None = None
@@ -84,7 +76,10 @@ class Caller:
         operations = self._kind.make(self._workload)
         request = schema.encode_request(operations)
         frame = envelope.Request(self._number, envelope.ReadLevel.LINEARIZABLE, request).encode()
-        self._sent[self._number] = (time.monotonic(), frame, operations)
+        now = time.monotonic()
+        self._sent[self._number] = (now, frame, operations)
+        if operations is LARGE_DELETE:
+            self._deletes.begin(now)
         self.repeat(self._number)
 
     def repeat(self, number: int) -> None:
@@ -108,7 +103,10 @@ class Caller:
                 has_leader_changed |= frame.code != ErrorCode.UNAVAILABLE
                 continue
             sent_at, _, operations = self._sent.pop(frame.request_id)
-            self._times.add(time.monotonic() - sent_at)
+            now = time.monotonic()
+            self._times_of(operations).add(sent_at, now)
+            if operations is LARGE_DELETE:
+                self._deletes.end(now)
             if isinstance(frame, envelope.Results):
                 result = schema.decode_results(operations, frame.results)[-1]
                 if isinstance(result, StoreOk):
@@ -116,18 +114,33 @@ class Caller:
             answered += 1
         return answered, refused, has_leader_changed
 
+    def measure_unanswered(self, now: float) -> None:
+        """Must be called at the end. Otherwise a request that hangs would never count as slow."""
+        for sent_at, _, operations in self._sent.values():
+            self._times_of(operations).add_unanswered(sent_at, now)
+
+    def _times_of(self, operations: Sequence[Operation]) -> Times:
+        return self._times[DELETE if operations is LARGE_DELETE else self._kind.name]
+
 
 class Soak:
     """Sends requests and measures replies until the time is over."""
 
-    def __init__(self, endpoints: Sequence[str], show_progress: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        endpoints: Sequence[str],
+        engine: str,
+        large_keys: int,
+        show_progress: Callable[[str], None],
+    ) -> None:
         self._endpoints = endpoints
         self._show_progress = show_progress
         self._context: load.Context = zmq.Context()
         self._poller = zmq.Poller()
-        self._workload = Workload(LARGE_KEYS)
-        self.times = {kind.name: Times() for kind in KINDS}
-        self.times["event of a watch"] = Times()
+        self._workload = Workload(large_keys)
+        self.deletes = deletes = LargeDeletes(engine, large_keys)
+        self.times = {kind.name: Times(deletes if kind.may_wait else None) for kind in KINDS}
+        self.times |= {DELETE: Times(deletes), EVENT: Times(deletes)}
         self._callers: dict[zmq.Socket[bytes], tuple[Caller, Kind]] = {}
         # A heap of (time, order, caller, request id). A request id of 0 means a new request.
         self._delayed: list[tuple[float, int, Caller, int]] = []
@@ -135,7 +148,7 @@ class Soak:
 
     def run(self, seconds: float) -> None:
         callers = [
-            (Caller(self._context, kind, self._workload, self.times[kind.name]), kind)
+            (Caller(self._context, kind, self._workload, self.times, self.deletes), kind)
             for kind in KINDS
             for _ in range(kind.connections)
         ]
@@ -157,6 +170,8 @@ class Soak:
                 if now - reported >= REPORT_S:
                     reported = now
                     self._show_progress(self._line(now - started_at))
+            for caller, _ in callers:
+                caller.measure_unanswered(now)
         finally:
             for caller, _ in self._callers.values():
                 caller.close()
@@ -209,7 +224,7 @@ class Soak:
             frame = envelope.decode_node_frame(data)
             if isinstance(frame, envelope.Events):
                 for event in envelope.decode_event_list(frame.events):
-                    self.times["event of a watch"].add(time.monotonic() - float(event[0][1]))
+                    self.times[EVENT].add(float(event[0][1]), time.monotonic())
                 socket.send(envelope.Credit(1, 1).encode())
 
     def _line(self, seconds: float) -> str:
@@ -229,15 +244,17 @@ def run(
     engine: str,
     seconds: float,
     slowest_s: float,
+    large_keys: int,
     reset_s: float | None,
     show_progress: Callable[[str], None],
 ) -> int:
     """Runs the soak test, with a reset of a connection every `reset_s` seconds. Returns the exit
-    code, which is 1 if there was an election or a request took longer than `slowest_s`.
+    code, which is 1 if there was an election or a request took longer than `slowest_s` and the
+    allowed wait for deletes of `large_keys` keys.
     """
     with LocalCluster(3, engine=engine, settings=SETTINGS) as cluster, ThreadPoolExecutor() as pool:
         endpoints = [cluster.address(node_id, "client") for node_id in cluster.node_ids]
-        soak = Soak(endpoints, show_progress)
+        soak = Soak(endpoints, engine, large_keys, show_progress)
         first_term = _term(cluster)
         is_over = Event()
         members = pool.submit(_change_members, cluster, is_over, show_progress)
@@ -257,16 +274,26 @@ def run(
         rate = times.count / seconds
         show_progress(
             f"{name:26} {rate:>9,.1f}/s   mean {mean_ms:>7,.1f} ms   slowest {slowest_ms:>7,.0f} ms"
+            f"   without the allowed wait {times.judged_s * 1000:>7,.0f} ms"
         )
+    show_progress(
+        f"large deletes: {soak.times[DELETE].count} of {large_keys:,} keys; "
+        f"allowed wait for each: {soak.deletes.allowed_s * 1000:,.0f} ms"
+    )
     show_progress(f"longest turn of each node's loop, ms: {turns}")
     show_progress(f"elections: {elections}; resets of connections: {reset_count}")
     if reset_s and not reset_count:
         show_progress(f"error: --resets has reset no connection; {resets.NEEDS}")
         return 2
-    too_slow = [name for name, times in soak.times.items() if times.slowest_s > slowest_s]
+    too_slow = [name for name, times in soak.times.items() if times.judged_s > slowest_s]
     if too_slow:
         show_progress(f"slower than {slowest_s:g} s: {', '.join(too_slow)}")
-    return 1 if too_slow or elections else 0
+    if too_slow or elections:
+        return 1
+    if missing := [name for name, times in soak.times.items() if not times.count]:
+        show_progress(f"error: not measured: {', '.join(missing)}; raise --seconds")
+        return 2
+    return 0
 
 
 def _term(cluster: LocalCluster) -> int:

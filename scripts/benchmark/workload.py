@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 from metastore.client import ops
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.operations import Operation
+from metastore.transport.protocol.operations import LeaseKeepAlive, Operation
 
 VALUE = b"v" * 128
 KEYS = 10_000  # number of keys that are overwritten repeatedly
@@ -21,6 +21,8 @@ LEASE_TTL_S = 5
 LEASED_KEYS = 20
 HISTORY = 5_000  # revisions that a compaction keeps
 BEAT_KEY = b"soak/beat"
+RENEWED_LEASE = 1 << 40  # above the ids of all other leases
+LARGE_DELETE = (schema.delete_range(b"soak/large/", b"soak/large0"),)
 
 Request = Sequence[Operation]
 
@@ -39,6 +41,7 @@ class Workload:
     taken: int = 0  # keys deleted from the queue
     large: int = 0  # keys that the next large delete will find
     leases: int = 0
+    has_renewed_lease: bool = False
     numbers: dict[str, int] = field(default_factory=dict)
 
     def overwrite(self) -> Request:
@@ -61,8 +64,8 @@ class Workload:
         """Fills a range with keys, then deletes the whole range once it is full."""
         if self.large >= self.large_keys:
             self.large = 0
-            return (schema.delete_range(b"soak/large/", b"soak/large0"),)
-        first, self.large = self.large, self.large + TAKEN
+            return LARGE_DELETE
+        first, self.large = self.large, min(self.large + TAKEN, self.large_keys)
         return [schema.put(b"soak/large/%06d" % number, b"") for number in range(first, self.large)]
 
     def get(self) -> Request:
@@ -87,6 +90,13 @@ class Workload:
             *(ops.put(key, b"", lease=lease) for key in keys),
         )
 
+    def renew(self) -> Request:
+        """Grants one lease, and renews it from then on."""
+        if self.has_renewed_lease:
+            return (LeaseKeepAlive(RENEWED_LEASE),)
+        self.has_renewed_lease = True
+        return (ops.lease_grant(LEASE_TTL_S, RENEWED_LEASE),)
+
     def compact(self) -> Request:
         return (
             ops.compact(max(1, self.revision - HISTORY), physical=bool(self._next("compact", 2))),
@@ -104,13 +114,14 @@ class Workload:
 @dataclass(frozen=True, slots=True)
 class Kind:
     """One kind of request. `pause_s` is the time in seconds between a reply and the next
-    request."""
+    request. `may_wait` is whether the request is allowed to wait for a large delete."""
 
     name: str
     make: Callable[[Workload], Request]
     connections: int = 1
     in_flight: int = 1
     pause_s: float = 0.0
+    may_wait: bool = True
 
 
 KINDS = (
@@ -118,11 +129,12 @@ KINDS = (
     Kind("10 new keys", Workload.add, connections=4, in_flight=2),
     Kind("delete", Workload.delete, connections=4, in_flight=2),
     Kind(f"delete of {TAKEN:,} keys", Workload.delete_range, pause_s=0.1),
-    Kind("large delete", Workload.delete_many, pause_s=1.0),
+    Kind(f"{TAKEN:,} new keys", Workload.delete_many, pause_s=1.0),
     Kind("get", Workload.get, connections=8, in_flight=2),
     Kind("get of an old revision", Workload.get_old),
     Kind("range of 100", Workload.read_range, connections=2),
     Kind("lease with keys", Workload.lease, connections=2),
+    Kind("renewal of a lease", Workload.renew, pause_s=0.05, may_wait=False),
     Kind("compaction", Workload.compact, pause_s=5.0),
     Kind("put that is watched", Workload.beat, pause_s=0.01),
 )
