@@ -4,8 +4,7 @@ import threading
 import time
 from itertools import pairwise
 
-from metastore import Client, Tick
-from metastore.client.jobs.listing import JobInfo, read_jobs
+from metastore import Client, JobInfo, Tick
 from metastore.testing.waiting import eventually
 
 WAIT_S = 30
@@ -43,7 +42,7 @@ def job_of(client: Client, name: str = "") -> JobInfo:
     """Returns the job with this name, or the only one."""
 
     def find() -> list[JobInfo]:
-        return [job for job in read_jobs(client) if name in ("", job.name.decode())]
+        return [job for job in client.activity().jobs if name in ("", job.name.decode())]
 
     (job,) = eventually("the job is stored", find)
     return job

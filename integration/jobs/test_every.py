@@ -25,7 +25,6 @@ from metastore import (
     Tick,
     aio,
 )
-from metastore.client.jobs.listing import read_jobs
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 
@@ -307,9 +306,9 @@ def test_a_job_without_permission_reports_it_and_runs_in_a_permitted_namespace(
             shop.every(PERIOD_S, runs, name="job")
             shop.close()  # ends no job
             runs.wait_for(1)
-            found = [(job.namespace, job.name) for job in read_jobs(operator)]
+            found = [(job.namespace, job.name) for job in operator.activity().jobs]
             assert found == [(b"shop/", b"job"), (b"shop/", b"migration")]
-            assert len(read_jobs(client, b"shop/")) == 2
+            assert len(shop.activity().jobs) == 2
 
 
 def test_the_threaded_client_runs_coroutines(first: Client) -> None:

@@ -15,9 +15,9 @@ from job_runs import WAIT_S, Runs, wait_for_waiters
 from tenants import add_token, url_of
 
 from metastore import Client, ops
+from metastore.activity.jobs import Record
 from metastore.cli.main import cli
-from metastore.client.jobs.listing import read_locks
-from metastore.client.jobs.runner import Record
+from metastore.client.activity.locks import read_locks
 from metastore.client.recipes import lock
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
@@ -25,20 +25,22 @@ from metastore.testing.waiting import eventually
 PROCESS = f"{socket.gethostname()}:{os.getpid()}"
 
 
-def output_of(node: LocalCluster, *arguments: str) -> str:
+def output_of(node: LocalCluster, *arguments: str, code: int = 0) -> str:
+    """With the exit code of a finding, leaves the standard error out."""
     result = CliRunner().invoke(cli, ["--endpoints", node.endpoints[0], *arguments])
-    assert result.exit_code == 0, result.output
-    return result.output
+    assert result.exit_code == code, result.output
+    return result.stdout if code else result.output
 
 
-def rows_of(node: LocalCluster, *arguments: str) -> list[list[str]]:
-    return [re.split("  +", line.strip()) for line in output_of(node, *arguments).splitlines()[1:]]
+def rows_of(node: LocalCluster, *arguments: str, code: int = 0) -> list[list[str]]:
+    lines = output_of(node, *arguments, code=code).splitlines()
+    return [re.split("  +", line.strip()) for line in lines[1:]]
 
 
 def test_an_empty_store_has_no_locks_and_no_jobs(node: LocalCluster) -> None:
     assert output_of(node, "locks") == "metastore: no lock is held\n"
     assert output_of(node, "jobs") == "metastore: there are no jobs\n"
-    assert json.loads(output_of(node, "jobs", "-o", "json")) == []
+    assert json.loads(output_of(node, "jobs", "-o", "json"))["jobs"] == []
 
 
 def test_locks_shows_the_holders_and_the_waiters_of_each_kind(
@@ -113,7 +115,7 @@ def test_jobs_shows_what_runs_who_waits_and_the_last_result(
     first.once("migration", Runs())
     first.put("_jobs/once/foreign", "no record")
     done, running, error = rows_of(node, "jobs")
-    fields = json.loads(output_of(node, "jobs", "-o", "json"))[1]
+    fields = json.loads(output_of(node, "jobs", "-o", "json"))["jobs"][1]
     runs.gate.set()
     assert done[:4] == ["migration", "once", "done", "-"]
     assert running[:4] == ["send_reports", "every 0.02 s", "running", PROCESS]
@@ -125,8 +127,10 @@ def test_jobs_shows_what_runs_who_waits_and_the_last_result(
 
 def test_jobs_shows_a_tick_that_has_passed_as_overdue(node: LocalCluster, first: Client) -> None:
     due_ms = round(1000 * (time.time() - 3 * 3600))
-    first.put("_jobs/every/late", Record(schedule="every 60 s", next_tick_ms=due_ms).encode())
-    assert rows_of(node, "jobs")[0][6] == "3 h overdue"
+    first.put(
+        "_jobs/every/late", Record(writer=1, schedule="every 60 s", next_tick_ms=due_ms).encode()
+    )
+    assert rows_of(node, "jobs", code=1)[0][6] == "3 h overdue"
 
 
 def test_a_token_sees_the_locks_and_the_jobs_below_its_prefix() -> None:
@@ -135,8 +139,11 @@ def test_a_token_sees_the_locks_and_the_jobs_below_its_prefix() -> None:
         environment = {"METASTORE_URL": url_of(cluster, add_token(operator, "shop", read="shop/"))}
         shop.once("migration", Runs())
         with shop.lock("invoice"), operator.lock("secret"):
-            for command, name in (("locks", "shop/invoice"), ("jobs", "shop/migration")):
+            for command, option, name in (
+                ("locks", "--", "shop/invoice"),
+                ("jobs", "--namespace", "shop/migration"),
+            ):
                 refused = CliRunner().invoke(cli, [command], env=environment)
                 assert (refused.exit_code, "that it may read" in refused.output) == (1, True)
-                shown = CliRunner().invoke(cli, [command, "shop/"], env=environment).output
+                shown = CliRunner().invoke(cli, [command, option, "shop/"], env=environment).output
                 assert [line.split()[0] for line in shown.splitlines()[1:]] == [name]

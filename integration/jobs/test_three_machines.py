@@ -38,7 +38,6 @@ KINDS = ("kill", "stop", "pause", "kill node", "isolate")
 # confirms each line of it as soon as the store lists the process for the job.
 WORKER = f"""
 import contextlib, os, sys, time, metastore
-from metastore.client.jobs.listing import read_jobs
 
 def note(*words):
     with open("../notes", "a") as file:
@@ -51,7 +50,7 @@ def work(tick):
 
 def is_candidate():
     with contextlib.suppress(metastore.Unavailable):
-        listed = [one for job in read_jobs(store) for one in (job.leader, *job.waiters) if one]
+        listed = [one for job in store.activity().jobs for one in (job.leader, *job.waiters) if one]
         return os.getpid() in [one.pid for one in listed]
 
 store = metastore.open("data")

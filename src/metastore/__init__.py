@@ -35,6 +35,12 @@ if TYPE_CHECKING:
     from metastore import aio as aio
     from metastore import members as members
     from metastore import ops as ops
+    from metastore.activity.findings import ActivityFinding as ActivityFinding
+    from metastore.activity.job_listing import JobInfo as JobInfo
+    from metastore.activity.job_listing import RunInfo as RunInfo
+    from metastore.activity.queue_listing import QueueInfo as QueueInfo
+    from metastore.activity.survey import Activity as Activity
+    from metastore.client.activity.job_control import Job as Job
     from metastore.client.admin import Admin as Admin
     from metastore.client.arguments import ALL_KEYS as ALL_KEYS
     from metastore.client.arguments import prefix_range as prefix_range
@@ -114,6 +120,12 @@ if TYPE_CHECKING:
 
 _SUBMODULES = ("aio", "members", "ops")
 _MODULE_OF = {
+    "ActivityFinding": "activity.findings",
+    "JobInfo": "activity.job_listing",
+    "RunInfo": "activity.job_listing",
+    "QueueInfo": "activity.queue_listing",
+    "Activity": "activity.survey",
+    "Job": "client.activity.job_control",
     "Admin": "client.admin",
     "ALL_KEYS": "client.arguments",
     "prefix_range": "client.arguments",

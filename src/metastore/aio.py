@@ -3,6 +3,7 @@
 The names, the results and the errors are those of the threaded client.
 """
 
+from metastore.client.activity.job_control import AsyncJob as Job
 from metastore.client.admin import AsyncAdmin as Admin
 from metastore.client.aio.client import Client
 from metastore.client.aio.watch import Watch
@@ -30,6 +31,7 @@ __all__ = [
     "Client",
     "Counter",
     "Election",
+    "Job",
     "Leader",
     "Leadership",
     "Lease",

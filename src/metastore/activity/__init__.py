@@ -1,5 +1,12 @@
 """What programs run on a cluster, as it is stored. Clients write it, and nodes can read it, too.
 
-jobs    the keys and the record of a job
-queues  the keys of a queue, and the history of a message
+jobs           the keys and the record of a job
+queues         the keys of a queue, and the history of a message
+entries        the keys with which processes line up for a lock or a job
+reader         the one call through which the following modules read the store
+search         finds the namespaces that have jobs or queues
+job_listing    reads the jobs of a namespace
+queue_listing  reads the queues of a namespace
+findings       the rules that decide which jobs and queues need a person
+survey         reads all jobs and queues at a limited cost, and judges them
 """

@@ -8,10 +8,10 @@ exit_codes     the exit code of each error, and how a command reports a problem
 keys, txn      commands for keys, watches and transactions
 bulk           `load` and `dump` store and print many keys
 leases, lock   commands for leases, locks and elections
-activity       `metastore locks` and `metastore jobs`
 process_tree   stops the command of `metastore lock`, even if `metastore` was killed
 serve, ready   run a node, and check that it is ready
 manual         creates the manual page
+activity/      commands for jobs, queues and held locks
 cluster/       commands for members, status, replicas, backups, the secret and tokens
 doctor/        `metastore doctor` finds problems
 local/         `metastore local`: a cluster on this machine

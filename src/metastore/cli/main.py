@@ -29,8 +29,12 @@ from metastore.transport.encryption.tokens import without_secrets, without_token
 SECTIONS = {
     "Develop an application": {
         "local": ("local.command:local", "Start a cluster on this machine, for development."),
-        "jobs": ("activity:jobs", "Show where each job runs, and its last result."),
-        "locks": ("activity:locks", "Show who holds each lock, and who waits."),
+        "jobs": (
+            "activity.jobs:jobs",
+            "Show the jobs and their results; run, pause or remove one.",
+        ),
+        "queues": ("activity.queues:queues", "Show the queues; requeue or discard dead messages."),
+        "locks": ("activity.locks:locks", "Show who holds each lock, and who waits."),
         "dashboard": ("cluster.dashboard:dashboard", "Show keys, jobs and nodes in a browser."),
         "stop": ("folder:stop", "Stop the node of a folder (--dir)."),
     },

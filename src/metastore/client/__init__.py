@@ -3,6 +3,7 @@
     client, aio/        the class Client with all its calls, for threads and for asyncio
     admin, pipeline     the calls of `client.admin`, and many requests in flight
     jobs/               `every` and `once`: jobs that run in one process
+    activity/           lists jobs, queues and locks, and acts on them
     machines/           replicated state machines
     recipes/            locks, queues and more; leases/ renews their leases
     watch               delivers every change of a key or a range once and in order

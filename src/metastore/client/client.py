@@ -16,7 +16,11 @@ from typing import Any, Self, TypeVar, cast
 
 import zmq
 
+from metastore.activity.job_listing import JobKind
+from metastore.activity.survey import Activity
 from metastore.client import ops
+from metastore.client.activity.job_control import Job, JobControl
+from metastore.client.activity.reading import activity_of
 from metastore.client.admin import Admin
 from metastore.client.arguments import (
     NOT_GIVEN,
@@ -806,6 +810,25 @@ class Client(BaseClient):
         return Queue(
             self, name, ttl_s=ttl_s, max_attempts=max_attempts, retry_delay_s=retry_delay_s
         )
+
+    def job(self, name: str | bytes, *, kind: JobKind | None = None) -> Job:
+        """Returns a job of the cluster, to show, start, pause, resume or remove it.
+
+        This process does not need to have the job, and the call sends nothing.
+
+        Args:
+            name: The name of the job in this namespace.
+            kind: "every" or "once". It is needed only if both have a job with this name.
+        """
+        backend = self._make_backend()
+        return Job(JobControl(backend, backend.namespace.prefix, name, kind))
+
+    def activity(self) -> Activity:
+        """Returns the jobs and the queues of this namespace and of those within it.
+
+        Its `findings` are the problems that `metastore jobs` and `metastore queues` report.
+        """
+        return run(activity_of(self._make_backend()))
 
     def registry(self, name: str | bytes) -> Registry:
         """Returns a registry, in which workers announce themselves."""

@@ -12,9 +12,11 @@ from dataclasses import fields, is_dataclass
 from datetime import UTC, datetime
 from typing import Any
 
+from metastore.activity.queue_listing import with_messages
 from metastore.client import errors, ops
+from metastore.client.activity import reading
+from metastore.client.activity.locks import LockListing
 from metastore.client.comparisons import mod_revision
-from metastore.client.jobs.listing import Listing
 from metastore.client.results import (
     BatchResult,
     KeyValue,
@@ -194,14 +196,16 @@ def _item(item: KeyValue) -> dict[str, Any]:
 
 
 async def read_activity(reads: UserCalls, prefix: bytes) -> dict[str, Any]:
-    """Returns the records of client/jobs/listing.py with a prefix. Each list becomes its `count`
+    """Returns the records of client/activity/ with a prefix. Each list becomes its `count`
     and its first `rows`, so those that need attention come first. Times become ages in seconds."""
-    listing = Listing(reads, prefix, searched_keys_max=SEARCHED_KEYS_MAX)
+    listing = LockListing(reads, prefix, searched_keys_max=SEARCHED_KEYS_MAX)
     locks = sorted(await listing.locks(), key=lambda lock: -len(lock.waiters))
-    jobs = await listing.jobs(await listing.job_namespaces())
+    activity, reader = await reading.read_activity(reads, prefix), reading.RequestReader(reads)
+    jobs = list(activity.jobs)
     jobs.sort(key=lambda job: job.last_run is None or job.last_run.outcome == "ok")
-    names = await listing.queue_names()
-    queues = [await listing.queue(name, INNER_ROWS_MAX) for name in names[:ROWS_MAX]]
+    queues = [
+        await with_messages(reader, one, INNER_ROWS_MAX) for one in activity.queues[:ROWS_MAX]
+    ]
     leases = sorted(
         await listing.leases(), key=lambda lease: (lease.host is None, -len(lease.keys))
     )
@@ -209,7 +213,7 @@ async def read_activity(reads: UserCalls, prefix: bytes) -> dict[str, Any]:
         "locks": _plain([lock for lock in locks if lock.kind != "election"]),
         "leaders": _plain([lock for lock in locks if lock.kind == "election"]),
         "jobs": _plain(jobs),
-        "queues": _plain(queues) | {"count": len(names)},
+        "queues": _plain(queues) | {"count": len(activity.queues)},
         "leases": _plain(leases),
         "searched_keys": SEARCHED_KEYS_MAX if listing.is_partial else None,
     }

@@ -13,7 +13,11 @@ from datetime import timedelta, tzinfo
 from functools import partial
 from typing import Any, TypeVar
 
+from metastore.activity.job_listing import JobKind
+from metastore.activity.survey import Activity
 from metastore.client import ops
+from metastore.client.activity.job_control import AsyncJob, JobControl
+from metastore.client.activity.reading import activity_of
 from metastore.client.admin import AsyncAdmin
 from metastore.client.aio.bridge import Bridge
 from metastore.client.aio.watch import Watch
@@ -475,6 +479,21 @@ class Client(BaseClient):
         return AsyncQueue(
             self, name, ttl_s=ttl_s, max_attempts=max_attempts, retry_delay_s=retry_delay_s
         )
+
+    def job(self, name: str | bytes, *, kind: JobKind | None = None) -> AsyncJob:
+        """Returns a job of the cluster, to show, start, pause, resume or remove it.
+
+        `metastore.Client.job` has the details.
+        """
+        backend = self._make_backend()
+        return AsyncJob(JobControl(backend, backend.namespace.prefix, name, kind))
+
+    async def activity(self) -> Activity:
+        """Returns the jobs and the queues of this namespace and of those within it.
+
+        `metastore.Client.activity` has the details.
+        """
+        return await activity_of(self._make_backend())
 
     def registry(self, name: str | bytes) -> AsyncRegistry:
         """Returns a registry, in which workers announce themselves."""

@@ -6,7 +6,6 @@ runner      the part that both share: writes the record of a job, and runs its f
 schedule    intervals, cron expressions, and the clock of a job
 function    the function of the program: its name, its argument Tick, and one call of it
 servers     starts jobs in the workers of a server that has loaded the program before the fork
-listing     reads the jobs, locks, queues and leases of a cluster, for commands and the dashboard
 
 docs/decisions/0026-jobs.md has the reasons. The jobs of a queue are in recipes/work_queue.py.
 """

@@ -77,6 +77,7 @@ class Run:
     duration_ms: int | None = None
     outcome: Outcome = "running"
     error: str = ""
+    number: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -10,6 +10,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TypedDict
 
+from metastore.activity.entries import Label
 from metastore.client import ops
 from metastore.client.arguments import check_timeout, check_ttl
 from metastore.client.errors import (
@@ -26,7 +27,7 @@ from metastore.client.leases.lease_state import CLOSED, LeaseEntry
 from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.holder import Holder, from_reserve
 from metastore.client.recipes.lease import BaseLease
-from metastore.client.recipes.lock_queue import Label, LockQueue, QueueView
+from metastore.client.recipes.lock_queue import LockQueue, QueueView
 from metastore.client.results import DeleteResult, PutResult, RangeResult, decode_only
 from metastore.client.watch import Event
 from metastore.transport.protocol import schema

@@ -1,60 +1,22 @@
 """The queue of a lock or an election: its entries in the store, and their order.
 
 Each holder and each waiting client has one entry, which is attached to a lease. The entry that was
-created first is the first of the queue. Its key is `<name>/<lease id in hex>` for a client of etcd.
-Our clients append `-<number in hex>`, because their locks share a lease, and a Label. Other keys
-that start with the name are not entries, for example those of a lock with a longer name. etcd's
-clients wait for all these keys, so they and our clients exclude each other. The etcd gateway uses
-this queue, too.
+created first is the first of the queue. activity/entries.py describes the keys. Other keys that
+start with the name are not entries, for example those of a lock with a longer name. etcd's clients
+wait for all these keys, so they and our clients exclude each other. The etcd gateway uses this
+queue, too.
 """
 
-import re
 from collections.abc import AsyncGenerator, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import NamedTuple
 
+from metastore.activity.entries import SUFFIX
 from metastore.client.arguments import prefix_range
 from metastore.client.errors import Compacted, LeaseLost, ResponseTooLarge
 from metastore.client.paging import scan_pages
 from metastore.client.recipes.backend import LockQueueBackend
 from metastore.client.results import KeyValue
-
-# The part of an entry's key after the name. A lease id has at most 16 digits.
-_SUFFIX = re.compile(rb"([0-9a-f]{0,16})(?:-[0-9a-f]{0,16}(?:@[^/]*)?)?")
-_LABEL = re.compile(rb"@([a-z]+)([0-9]{0,19}),([^/,]*),([0-9]{1,10}),([0-9]{1,14})\Z")
-_NOT_IN_HOST = re.compile(r"[^\w.-]", re.ASCII)
-
-
-class Label(NamedTuple):
-    """The end of an entry's key, which shows people who has made the entry. It is part of the key,
-    because the value of an election belongs to the program."""
-
-    role: str  # "lock", "election" and so on
-    places: int  # how many of the first entries hold a place
-    host: str
-    pid: int
-    since_ms: int  # since 1970, by the clock of the host
-
-    def encode(self) -> bytes:
-        places = "" if self.places == 1 else self.places
-        host = _NOT_IN_HOST.sub("_", self.host)
-        return f"@{self.role}{places},{host},{self.pid},{self.since_ms}".encode()
-
-
-def label_or_none(key: bytes) -> Label | None:
-    """Returns the label of an entry's key. The entries of etcd's clients have none."""
-    if (found := _LABEL.search(key)) is None:
-        return None
-    role, places, host, pid, since_ms = (part.decode(errors="replace") for part in found.groups())
-    return Label(role, int(places or 1), host, int(pid), int(since_ms))
-
-
-def name_or_none(key: bytes, lease_id: int) -> bytes | None:
-    """Returns the name of the queue if this key of this lease is an entry."""
-    name, _, rest = key.rpartition(b"/")
-    suffix = _SUFFIX.fullmatch(rest)
-    return name if name and lease_id and suffix and suffix[1] == b"%x" % lease_id else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +50,7 @@ class LockQueue:
 
     def is_entry(self, item: KeyValue) -> bool:
         """Returns whether the item is the entry of a holder or a waiting client."""
-        suffix = _SUFFIX.fullmatch(item.key, len(self.prefix))
+        suffix = SUFFIX.fullmatch(item.key, len(self.prefix))
         return item.lease != 0 and suffix is not None and suffix[1] == b"%x" % item.lease
 
     def view_of(self, revision: int, items: Iterable[KeyValue]) -> QueueView:
@@ -143,7 +105,7 @@ class LockQueue:
     def _next_candidate(self, key: bytes) -> bytes:
         """Returns the smallest key after `key` that can be an entry. Skips all keys that have the
         same beginning as `key` up to the first character that no entry can contain there."""
-        digits = _SUFFIX.match(key, len(self.prefix))
+        digits = SUFFIX.match(key, len(self.prefix))
         end = digits.end() if digits else len(self.prefix)
         return key + b"\0" if end == len(key) else prefix_range(key[: end + 1])[1]
 

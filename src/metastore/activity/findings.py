@@ -1,0 +1,107 @@
+"""The rules that decide which jobs and queues need a person.
+
+The commands, the dashboard and the metrics all show this one list. It never affects the health of a
+node: a restart of the node would repair no job.
+"""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Literal, TypeAlias
+
+from metastore.activity.job_listing import JobInfo
+from metastore.activity.jobs import INTERRUPTED
+from metastore.activity.queue_listing import QueueInfo
+from metastore.health.findings import duration
+
+OVERDUE_S = 60  # allows for a failover, and for clocks that differ
+BACKLOG_S = 15 * 60
+ERROR_CHARACTERS_MAX = 200
+
+Subject: TypeAlias = Literal["job", "queue"]
+Rule: TypeAlias = Literal[
+    "job_failing",
+    "job_hanging",
+    "job_overdue",
+    "job_without_process",
+    "queue_dead_messages",
+    "queue_backlog",
+]
+
+
+@dataclass(frozen=True, slots=True)
+class ActivityFinding:
+    """One problem of a job or a queue, and what to do about it.
+
+    Attributes:
+        subject: "job" or "queue". `namespace` and `name` identify it.
+        rule: "job_failing", "job_hanging", "job_overdue", "job_without_process",
+            "queue_dead_messages" or "queue_backlog".
+        text: What is wrong, as a sentence that contains the name.
+        advice: What to do.
+    """
+
+    subject: Subject
+    namespace: bytes
+    name: bytes
+    rule: Rule
+    text: str
+    advice: str
+
+    def __str__(self) -> str:
+        return f"{self.text}; {self.advice}"
+
+
+def judge_job(job: JobInfo, now: datetime) -> list[ActivityFinding]:
+    """Returns nothing for a paused job, because a person has already looked at it."""
+    problems = () if job.is_paused or job.state == "done" else _job_problems(job, now)
+    return [_finding("job", job, *problem) for problem in problems]
+
+
+def judge_queue(queue: QueueInfo, now: datetime) -> list[ActivityFinding]:
+    return [_finding("queue", queue, *problem) for problem in _queue_problems(queue, now)]
+
+
+def _job_problems(job: JobInfo, now: datetime) -> Iterator[tuple[Rule, str, str]]:
+    current, last = job.current_run, job.last_run
+    if job.failures_in_row:
+        text = "has failed"
+        text += f" {job.failures_in_row} times in a row" if job.failures_in_row > 1 else ""
+        if last is not None and last.error:
+            text += f" ({last.error.splitlines()[0][:ERROR_CHARACTERS_MAX]})"
+        yield "job_failing", text, "read its traceback, and run it again after the repair"
+    if current is not None:
+        running_s = (now - current.started).total_seconds()
+        if current.late_after_s is not None and running_s > current.late_after_s:
+            text = f"has been running for {duration(running_s)} on {current.host}:{current.pid}"
+            advice = "look for its stack in the log of that process, and give it a timeout_s"
+            yield "job_hanging", f"{text}, and probably hangs", advice
+    elif job.leader is None and job.kind == "every":
+        advice = "start its program, or remove the job if it is no longer needed"
+        yield "job_without_process", "has no process", advice
+    elif job.leader is None and last is not None and last.outcome == INTERRUPTED:
+        yield "job_without_process", "was interrupted, and has no process", "start its program"
+    elif job.leader is not None and job.next_tick is not None:
+        late_s = (now - job.next_tick).total_seconds()
+        if late_s > OVERDUE_S:
+            advice = f"check the log and the clock of {job.leader.host}:{job.leader.pid}"
+            yield "job_overdue", f"was due {duration(late_s)} ago, and has not begun", advice
+
+
+def _queue_problems(queue: QueueInfo, now: datetime) -> Iterator[tuple[Rule, str, str]]:
+    if count := queue.dead_count:
+        text = "has 1 dead message" if count == 1 else f"has {count} dead messages"
+        yield "queue_dead_messages", text, "read the reasons, then requeue or discard"
+    waited_s = (now - queue.waiting_since).total_seconds() if queue.waiting_since else 0
+    if waited_s > BACKLOG_S:
+        text = f"has a message that has waited for {duration(waited_s)}"
+        advice = "add consumers" if queue.taken_count else "start a consumer"
+        yield "queue_backlog", text, advice
+
+
+def _finding(
+    subject: Subject, of: JobInfo | QueueInfo, rule: Rule, text: str, advice: str
+) -> ActivityFinding:
+    name = (of.namespace + of.name).decode(errors="backslashreplace")
+    text = f"the {subject} {name!r} {text}"
+    return ActivityFinding(subject, of.namespace, of.name, rule, text, advice)

@@ -1,0 +1,228 @@
+"""Reads the jobs of a namespace, and the history of one job."""
+
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from datetime import datetime
+from typing import Literal, TypeAlias
+
+from msgspec import structs
+
+from metastore.activity.entries import Participant, entries_by_name, participant_of, utc_time
+from metastore.activity.jobs import EVERY, HISTORY, INTERRUPTED, ONCE, Record, Run, history_prefix
+from metastore.activity.reader import Item, Reader, first_keys, read_prefix
+from metastore.transport.protocol import schema
+from metastore.transport.protocol.operations import Range, prefix_end
+
+JobKind: TypeAlias = Literal["every", "once"]
+JobState: TypeAlias = Literal["running", "idle", "paused", "stopped", "done"]
+
+FOLDER_OF: dict[JobKind, bytes] = {"every": EVERY, "once": ONCE}
+ONCE_KEYS_MAX = 1000  # a program can leave any number of finished records
+ENTRIES_MAX = 1000  # of a job that is read alone
+HISTORY_KEYS_MAX = 100
+
+
+@dataclass(frozen=True, slots=True)
+class RunInfo:
+    """One call of the function of a job.
+
+    Attributes:
+        number: Counts all runs of the job from 1.
+        attempt: Counts the runs of one tick from 1.
+        late_after_s: A run that takes longer probably hangs.
+        outcome: "running", "ok", "failed" or "interrupted".
+        error: Why the run has failed or was interrupted.
+        traceback: Only the runs in `JobInfo.failures` have one.
+    """
+
+    number: int
+    tick: datetime
+    attempt: int
+    host: str
+    pid: int
+    started: datetime
+    late_after_s: float | None
+    duration_s: float | None
+    outcome: str
+    error: str
+    traceback: str
+
+
+@dataclass(frozen=True, slots=True)
+class JobInfo:
+    """A job of `every` or `once`, as it is stored.
+
+    Attributes:
+        schedule: The schedule as text, or "once".
+        function: The module and the qualified name of the function.
+        state: "running", "idle" between two runs, "paused", "stopped" if no process has the job, or
+            "done" if a job of `once` has succeeded.
+        is_requested: A run was requested with `run_now`, and has not begun.
+        leader: The process that runs the job.
+        waiters: The processes that would take the job over, in this order.
+        failures_in_row: The runs that have failed since the last success.
+        runs: The last 20 runs of `every`, the newest first. Only `Job.info` reads them.
+        failures: The last 5 failed runs with their tracebacks. Only `Job.info` reads them.
+    """
+
+    namespace: bytes
+    name: bytes
+    kind: JobKind
+    schedule: str
+    function: str
+    state: JobState
+    is_paused: bool
+    is_requested: bool
+    leader: Participant | None
+    waiters: tuple[Participant, ...]
+    current_run: RunInfo | None
+    last_run: RunInfo | None
+    next_tick: datetime | None
+    runs_count: int
+    failures_count: int
+    failures_in_row: int
+    runs: tuple[RunInfo, ...] = ()
+    failures: tuple[RunInfo, ...] = ()
+
+
+async def read_jobs(
+    reader: Reader, namespace: bytes, kind: JobKind, keys_max: int
+) -> tuple[list[JobInfo], bool]:
+    """Returns the jobs in the first `keys_max` keys, and whether there are more keys. Jobs of
+    `once` that have failed are found behind this limit, too."""
+    folder = namespace + FOLDER_OF[kind]
+    items, has_more = await read_prefix(reader, folder, keys_max)
+    entries = entries_by_name(items)
+    if has_more:  # a job whose entries were cut off would seem to have no process
+        items = [item for item in items if item.key + b"/g" <= items[-1].key]
+    found = (
+        _info_or_none(namespace, kind, item, entries.get(item.key, ()))
+        for item in items
+        if not item.lease
+    )
+    jobs = list(filter(None, found))
+    if has_more and kind == "once":
+        names = await _failed_once(reader, namespace) - {job.name for job in jobs}
+        jobs += await read_named_jobs(reader, namespace, kind, sorted(names))
+    return jobs, has_more
+
+
+async def read_named_jobs(
+    reader: Reader, namespace: bytes, kind: JobKind, names: Iterable[bytes]
+) -> list[JobInfo]:
+    """Returns the jobs with these names that exist."""
+    keys = [namespace + FOLDER_OF[kind] + name for name in names]
+    pages = await reader.read(
+        [one for key in keys for one in (schema.range_(key), entries_of(key))]
+    )
+    found = (
+        _info_or_none(namespace, kind, item, entries_by_name(entries.items).get(item.key, ()))
+        for record, entries in zip(pages[::2], pages[1::2], strict=True)
+        for item in record.items
+    )
+    return list(filter(None, found))
+
+
+def entries_of(key: bytes) -> Range:
+    """Returns the range that contains the entries of the job with this key."""
+    return first_keys(key + b"/0", key + b"/g", ENTRIES_MAX, keys_only=True)
+
+
+async def with_history(
+    reader: Reader, jobs: Sequence[JobInfo], *, has_failures: bool = True
+) -> list[JobInfo]:
+    """Returns the jobs with their `runs`, and if requested with their `failures`."""
+    fields = ("runs", "failures") if has_failures else ("runs",)
+    prefixes = [
+        history_prefix(job.namespace, FOLDER_OF[job.kind], job.name) + field.encode() + b"/"
+        for job in jobs
+        for field in fields
+    ]
+    ranges = [first_keys(prefix, prefix_end(prefix), HISTORY_KEYS_MAX) for prefix in prefixes]
+    runs = (_runs_of(page.items) for page in await reader.read(ranges))
+    return [
+        replace(job, runs=next(runs), failures=next(runs) if has_failures else ()) for job in jobs
+    ]
+
+
+async def _failed_once(reader: Reader, namespace: bytes) -> set[bytes]:
+    """Returns the names of the jobs of `once` that have a history, which only a failure creates."""
+    folder = namespace + HISTORY + b"once/"
+    items, _ = await read_prefix(reader, folder, ONCE_KEYS_MAX, keys_only=True)
+    return {item.key.removeprefix(folder).rpartition(b"/#")[0] for item in items}
+
+
+def _runs_of(items: Iterable[Item]) -> tuple[RunInfo, ...]:
+    runs = []
+    for item in items:
+        with suppress(ValueError, OverflowError):  # another program has written the key
+            runs.append(_run_info(Run.decode(item.value)))
+    return tuple(sorted(runs, key=lambda run: -run.number))
+
+
+def _info_or_none(
+    namespace: bytes, kind: JobKind, item: Item, entries: Sequence[Item]
+) -> JobInfo | None:
+    """Returns None if another program has written the key."""
+    name = item.key.removeprefix(namespace + FOLDER_OF[kind])
+    try:
+        return _info(namespace, name, kind, Record.decode(item.value), entries)
+    except (ValueError, OverflowError):
+        return None
+
+
+def _info(
+    namespace: bytes, name: bytes, kind: JobKind, record: Record, entries: Sequence[Item]
+) -> JobInfo:
+    current, last, since_ms = record.current, record.last, 0
+    if entries and entries[0].create_revision == record.writer:
+        since_ms = record.leading_since_ms or (current.started_ms if current else 0)
+    elif current is not None:  # the process of this run has gone
+        current, last = None, structs.replace(current, outcome=INTERRUPTED)
+    return JobInfo(
+        namespace=namespace,
+        name=name,
+        kind=kind,
+        schedule=record.schedule or "once",
+        function=record.function,
+        state=_state(record, is_running=current is not None, has_process=bool(entries)),
+        is_paused=record.is_paused,
+        is_requested=record.is_requested,
+        leader=participant_of(entries[0], since_ms) if entries else None,
+        waiters=tuple(map(participant_of, entries[1:])),
+        current_run=_run_info(current) if current else None,
+        last_run=_run_info(last) if last else None,
+        next_tick=utc_time(record.next_tick_ms)
+        if record.next_tick_ms and not record.is_paused
+        else None,
+        runs_count=record.runs_count,
+        failures_count=record.failures_count,
+        failures_in_row=record.failures_in_row,
+    )
+
+
+def _state(record: Record, *, is_running: bool, has_process: bool) -> JobState:
+    if record.is_done:
+        return "done"
+    if is_running:
+        return "running"
+    if record.is_paused:
+        return "paused"
+    return "idle" if has_process else "stopped"
+
+
+def _run_info(run: Run) -> RunInfo:
+    return RunInfo(
+        number=run.number,
+        tick=utc_time(run.tick_ms),
+        attempt=run.attempt,
+        host=run.host,
+        pid=run.pid,
+        started=utc_time(run.started_ms),
+        late_after_s=None if run.late_after_ms is None else run.late_after_ms / 1000,
+        duration_s=None if run.duration_ms is None else run.duration_ms / 1000,
+        outcome=run.outcome,
+        error=run.error,
+        traceback=run.traceback,
+    )

@@ -1,0 +1,215 @@
+"""Reads the queues of a namespace, and the failed messages of one queue."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime
+
+from metastore.activity.entries import label_or_none, utc_time
+from metastore.activity.queues import (
+    CONSUMERS,
+    NAME_END,
+    QUEUES,
+    Counts,
+    FailedAttempt,
+    counted_ranges,
+    history_of,
+    queue_prefix,
+    waiting_since_ms,
+)
+from metastore.activity.reader import Item, Reader, first_keys
+from metastore.transport.protocol import schema
+from metastore.transport.protocol.operations import Range, prefix_end
+from metastore.transport.protocol.queue_keys import BODIES, DEAD, READY, TAKEN, TIMED, parse_place
+
+NAME_PAGE_KEYS = 50
+CLAIMS_MAX = 2000  # behind more claims, the oldest waiting message is not searched
+CONSUMERS_MAX = 500
+BODY_BYTES_MAX = 2000
+TIME_MS_LAST = 10**14  # a datetime ends soon after it
+
+
+@dataclass(frozen=True, slots=True)
+class ConsumerInfo:
+    """A process that has called `consume`. A loop around `take` leaves no such trace."""
+
+    host: str
+    pid: int
+    since: datetime
+    concurrency: int
+    function: str
+
+
+@dataclass(frozen=True, slots=True)
+class AttemptInfo:
+    """One failure of a message. If its worker has ended without a result, `host` is empty. Only the
+    last three failures with an exception have a traceback."""
+
+    attempt: int
+    reason: str
+    traceback: str
+    time: datetime | None
+    host: str
+    pid: int
+
+
+@dataclass(frozen=True, slots=True)
+class MessageInfo:
+    """A message that has failed.
+
+    Attributes:
+        id: Identifies the message in its queue.
+        body: The first 2000 bytes of the message.
+        reason: The reason of the last failure.
+        failures: The last failures, the oldest first.
+    """
+
+    id: int
+    body: bytes
+    attempts: int
+    reason: str
+    failures: tuple[AttemptInfo, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class QueueInfo:
+    """A queue that has a message or a consumer. Each message is in one of the four counts.
+
+    Attributes:
+        ready_count: The messages that are due, and wait for a worker.
+        delayed_count: The messages that are not due yet, or wait for a retry.
+        waiting_since: The time since which the oldest ready message has waited.
+        dead_messages: The first dead messages. Only a listing of a single queue reads them.
+        retried_messages: Some messages that will be tried again. They are read likewise.
+    """
+
+    namespace: bytes
+    name: bytes
+    ready_count: int
+    delayed_count: int
+    taken_count: int
+    dead_count: int
+    waiting_since: datetime | None
+    consumers: tuple[ConsumerInfo, ...]
+    dead_messages: tuple[MessageInfo, ...] = ()
+    retried_messages: tuple[MessageInfo, ...] = ()
+
+
+async def read_queue_names(
+    reader: Reader, namespace: bytes, names_max: int
+) -> tuple[set[bytes], bool]:
+    """Returns about `names_max` names at most, and whether there can be more."""
+    folder = namespace + QUEUES
+    names: set[bytes] = set()
+    start, end = folder, prefix_end(folder)
+    for _ in range(names_max):  # each read skips the rest of a queue
+        (page,) = await reader.read([first_keys(start, end, NAME_PAGE_KEYS, keys_only=True)])
+        for item in page.items:
+            name, is_found, _ = item.key.removeprefix(folder).partition(NAME_END)
+            if is_found and name:
+                names.add(name)
+            start = prefix_end(queue_prefix(namespace, name)) if is_found else item.key + b"\0"
+        if not page.more or len(names) >= names_max:
+            return names, page.more
+    return names, True
+
+
+async def read_queues(
+    reader: Reader,
+    namespace: bytes,
+    names: Sequence[bytes],
+    now: datetime,
+    *,
+    is_exact: bool = True,
+) -> list[QueueInfo]:
+    """Returns these queues. Counting can cost a walk over all messages, so without `is_exact` the
+    counts are those of the first keys. These are enough for the findings."""
+    now_ms = round(now.timestamp() * 1000)
+    prefixes = [queue_prefix(namespace, name) for name in names]
+    consumers = await reader.read([_first(one + CONSUMERS, CONSUMERS_MAX) for one in prefixes])
+    claims = await reader.read(
+        [_first(one + TAKEN, CLAIMS_MAX, keys_only=True) for one in prefixes]
+    )
+    ranges: list[Range] = []
+    for prefix, taken in zip(prefixes, claims, strict=True):
+        limit = len(taken.items) + 1
+        ranges += (_first(prefix + kind, limit, keys_only=True) for kind in (READY, TIMED))
+        ranges += (
+            schema.range_(*keys, count_only=True)
+            if is_exact
+            else first_keys(*keys, limit, keys_only=True)
+            for keys in counted_ranges(prefix, now_ms)
+        )
+    pages, queues = await reader.read(ranges), []
+    for position, (name, prefix, taken) in enumerate(zip(names, prefixes, claims, strict=True)):
+        size = len(pages) // len(names)
+        ready, timed, *counted = pages[position * size : (position + 1) * size]
+        keys = (item.key for page in (taken, ready, timed) for item in page.items)
+        since_ms = None if taken.more else waiting_since_ms(prefix, keys, now_ms)
+        counts = Counts.of([page.total for page in counted])
+        since = None if since_ms is None else utc_time(since_ms)
+        found = filter(None, map(_consumer_or_none, consumers[position].items))
+        queues.append(QueueInfo(namespace, name, *counts, since, tuple(found)))
+    return queues
+
+
+async def with_messages(reader: Reader, queue: QueueInfo, messages_max: int) -> QueueInfo:
+    """Returns the queue with its first dead messages, and with those among its first messages that
+    have failed before."""
+    prefix = queue_prefix(queue.namespace, queue.name)
+    kinds = (DEAD, TIMED, READY)
+    dead, timed, ready = await reader.read([_first(prefix + one, messages_max) for one in kinds])
+    retried = [
+        item
+        for item in (*timed.items, *ready.items)
+        if history_of(prefix, item.key, item.value).failures
+    ]
+    return replace(
+        queue,
+        dead_messages=await _messages(reader, prefix, dead.items),
+        retried_messages=await _messages(reader, prefix, retried[:messages_max]),
+    )
+
+
+async def _messages(
+    reader: Reader, prefix: bytes, items: Sequence[Item]
+) -> tuple[MessageInfo, ...]:
+    by_id = {_id_of(item.key.removeprefix(prefix)): item for item in items}
+    ids = [one for one in by_id if one.isdigit() and len(one) == 20]
+    bodies = await reader.read([schema.range_(prefix + BODIES + one) for one in ids])
+    messages = []
+    for message_id, page in zip(ids, bodies, strict=True):
+        history = history_of(prefix, by_id[message_id].key, by_id[message_id].value)
+        messages += (
+            MessageInfo(
+                int(message_id),
+                body.value[:BODY_BYTES_MAX],
+                history.attempts,
+                history.reason,
+                tuple(map(_attempt_info, history.failures)),
+            )
+            for body in page.items  # none if the message has ended in between
+        )
+    return tuple(messages)
+
+
+def _attempt_info(failure: FailedAttempt) -> AttemptInfo:
+    time = utc_time(failure.at_ms) if 0 < failure.at_ms < TIME_MS_LAST else None
+    return AttemptInfo(
+        failure.attempt, failure.reason, failure.traceback, time, failure.host, failure.pid
+    )
+
+
+def _id_of(rest: bytes) -> bytes:
+    place = parse_place(rest)
+    return place[0] if place else rest.removeprefix(DEAD)
+
+
+def _first(prefix: bytes, limit: int, *, keys_only: bool = False) -> Range:
+    return first_keys(prefix, prefix_end(prefix), limit, keys_only=keys_only)
+
+
+def _consumer_or_none(item: Item) -> ConsumerInfo | None:
+    if (label := label_or_none(item.key)) is None:
+        return None
+    function = item.value[:BODY_BYTES_MAX].decode(errors="replace")
+    return ConsumerInfo(label.host, label.pid, utc_time(label.since_ms), label.places, function)

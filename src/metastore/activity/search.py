@@ -1,0 +1,78 @@
+"""Finds the namespaces that have jobs or queues, with a limited number of reads.
+
+A namespace is any prefix, and its clients may write nothing outside of it. So the store has no list
+of namespaces, and the keys must be searched. The search treats the keys as a tree of folders. It
+reads the outer folders first, and gives each folder a share of the reads, so a large one hides no
+other.
+"""
+
+import heapq
+import re
+from typing import NamedTuple
+
+from metastore.activity.reader import Reader, first_keys
+from metastore.transport.protocol.operations import prefix_end
+
+PAGE_KEYS = 100
+READS_MAX = 400  # so a store with some 10,000 keys is searched completely
+READS_AT_ONCE = 20
+SHARE = 8  # a folder gets this many reads for each read of one of its subfolders
+NAMESPACES_MAX = 1000
+_NO_END = b"\0"
+_FOLDERS = (b"_jobs/", b"_queues/")
+_OURS = re.compile(rb"(.*?)(_jobs/(?=every/|once/|history/)|_queues/(?=.+/#))", re.DOTALL)
+_SEPARATOR = re.compile(rb"[/:]")
+
+
+class Namespaces(NamedTuple):
+    """`is_partial` is True if the search has ended before it has seen all keys."""
+
+    prefixes: frozenset[bytes]
+    is_partial: bool = False
+
+
+class _Part(NamedTuple):
+    """The keys of a folder from `start` on. The part with the lowest rank is read next."""
+
+    rank: int
+    step: int  # by which each read raises the rank
+    folder: bytes
+    start: bytes
+
+
+async def find_namespaces(reader: Reader, prefix: bytes = b"") -> Namespaces:
+    """Returns `prefix`, and the namespaces that start with it."""
+    found = {prefix}
+    parts = [_Part(0, 1, prefix, prefix or b"\0")]
+    reads_left = READS_MAX
+    while parts and reads_left > 0 and len(found) < NAMESPACES_MAX:
+        chosen = [heapq.heappop(parts) for _ in range(min(len(parts), READS_AT_ONCE))]
+        reads_left -= len(chosen)
+        ranges = [
+            first_keys(part.start, prefix_end(part.folder), PAGE_KEYS, keys_only=True)
+            for part in chosen
+        ]
+        for part, page in zip(chosen, await reader.read(ranges), strict=True):
+            matches = (_OURS.match(item.key, len(prefix)) for item in page.items)
+            found.update(prefix + match[1] for match in matches if match)
+            if page.more:
+                for rest in _rest_of(part, page.items[-1].key, len(prefix)):
+                    heapq.heappush(parts, rest)
+    return Namespaces(frozenset(found), bool(parts))
+
+
+def _rest_of(part: _Part, last: bytes, prefix_bytes: int) -> list[_Part]:
+    """Divides the keys of a part that follow the key `last`."""
+    rank, step, folder, _ = part
+    if ours := _OURS.match(last, prefix_bytes):  # skips the messages and the records
+        inner, after = [], prefix_end(last[: ours.end()])
+    elif separator := _SEPARATOR.search(last, len(folder)):
+        subfolder = last[: separator.end()]
+        after = prefix_end(subfolder)
+        inner = [_Part(rank + step * SHARE, step * SHARE, subfolder, last + b"\0")]
+        # Most namespaces are folders. These two reads find them behind any number of keys.
+        inner += [_Part(rank, step, subfolder + name, subfolder + name) for name in _FOLDERS]
+    else:
+        inner, after = [], last + b"\0"
+    is_inside = after != _NO_END and after.startswith(folder)
+    return [*inner, _Part(rank + step, step, folder, after)] if is_inside else inner

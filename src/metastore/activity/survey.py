@@ -1,0 +1,77 @@
+"""Reads all jobs and queues, and judges them. The cost has a limit, whatever the store contains."""
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from datetime import datetime
+
+from metastore.activity.findings import ActivityFinding, Subject, judge_job, judge_queue
+from metastore.activity.job_listing import ONCE_KEYS_MAX, JobInfo, read_jobs
+from metastore.activity.queue_listing import QueueInfo, read_queue_names, read_queues
+from metastore.activity.reader import Reader
+from metastore.activity.search import Namespaces
+
+# The limits of one survey, for all namespaces together
+EVERY_KEYS_MAX = 50_000  # each job has one key, and one more for each of its processes
+ONCE_JOBS_MAX = 5 * ONCE_KEYS_MAX
+QUEUES_MAX = 1000
+ONCE_KEYS_MIN = 20  # of each further namespace
+
+
+@dataclass(frozen=True, slots=True)
+class Activity:
+    """The jobs and the queues by name, and what is wrong with them.
+
+    Attributes:
+        findings: The problems that need a person. It is empty if all is well.
+        omissions: Sentences about what was not read, because of its size or of a permission.
+    """
+
+    jobs: tuple[JobInfo, ...]
+    queues: tuple[QueueInfo, ...]
+    findings: tuple[ActivityFinding, ...]
+    omissions: tuple[str, ...]
+
+
+async def survey(
+    reader: Reader,
+    namespaces: Namespaces,
+    now: datetime,
+    subjects: Collection[Subject] = ("job", "queue"),
+    *,
+    is_exact: bool = True,
+) -> Activity:
+    """Reads the namespaces that search.py has found. The result is no snapshot of one revision.
+    Without `is_exact`, the messages of the queues are not counted to their end."""
+    omissions = []
+    if namespaces.is_partial:
+        omissions.append(
+            "not all keys were searched, so the jobs and queues of a namespace can be missing"
+        )
+    prefixes = sorted(namespaces.prefixes)
+    jobs = await _jobs(reader, prefixes, omissions) if "job" in subjects else []
+    queues: list[QueueInfo] = []
+    for namespace in prefixes if "queue" in subjects else ():
+        names, has_more = await read_queue_names(reader, namespace, QUEUES_MAX - len(queues))
+        queues += await read_queues(reader, namespace, sorted(names), now, is_exact=is_exact)
+        if has_more:
+            omissions.append("there are too many queues to read all of them")
+    findings = [finding for job in jobs for finding in judge_job(job, now)]
+    findings += [finding for queue in queues for finding in judge_queue(queue, now)]
+    return Activity(tuple(jobs), tuple(queues), tuple(findings), tuple(dict.fromkeys(omissions)))
+
+
+async def _jobs(reader: Reader, namespaces: list[bytes], omissions: list[str]) -> list[JobInfo]:
+    jobs: list[JobInfo] = []
+    every_keys_left, once_left = EVERY_KEYS_MAX, ONCE_JOBS_MAX
+    for namespace in namespaces:
+        periodic, has_more = await read_jobs(reader, namespace, "every", every_keys_left)
+        every_keys_left -= sum(1 + bool(job.leader) + len(job.waiters) for job in periodic)
+        if has_more:
+            omissions.append("there are too many periodic jobs to read all of them")
+        keys_max = max(ONCE_KEYS_MIN, min(once_left, ONCE_KEYS_MAX))
+        single, has_more = await read_jobs(reader, namespace, "once", keys_max)
+        once_left -= len(single)
+        if has_more:
+            omissions.append("only the first jobs of once() were read, and those that have failed")
+        jobs += sorted(periodic + single, key=lambda job: (job.name, job.kind))
+    return jobs

@@ -1,0 +1,230 @@
+"""The command `metastore jobs`."""
+
+from collections.abc import Sequence
+from datetime import UTC, datetime
+
+import click
+
+from metastore.activity.entries import Participant
+from metastore.activity.findings import judge_job
+from metastore.activity.job_listing import FOLDER_OF, JobInfo, JobKind, RunInfo
+from metastore.cli.activity.listing import (
+    find_or_none,
+    list_all,
+    namespace_option,
+    plain,
+    report_findings,
+    text_of,
+    when,
+    who,
+    write_facts,
+    write_rows,
+    write_section,
+)
+from metastore.cli.addresses import open_client
+from metastore.cli.exit_codes import fail, warn
+from metastore.cli.terminal.printing import TABLE, output_option, write_document
+from metastore.client.activity.job_control import Job
+from metastore.client.client import Client
+
+WAITERS_SHOWN = 3  # in the table of all jobs
+DONE_SHOWN = 20
+ERROR_CHARACTERS_SHOWN = 120
+# For each flag: the action, and what the command then prints about the job
+ACTIONS = {
+    "run_now": (Job.run_now, "will run now"),
+    "pause": (Job.pause, "is paused"),
+    "resume": (Job.resume, "follows its schedule"),
+    "remove": (Job.remove, "is removed"),
+}
+
+
+@click.command()
+@click.argument("name", required=False)
+@namespace_option
+@click.option("--run-now", is_flag=True, help="Request one run of NAME, also if it is paused.")
+@click.option("--pause", is_flag=True, help="Skip the ticks of NAME. A current run continues.")
+@click.option("--resume", is_flag=True, help="End the pause of NAME.")
+@click.option(
+    "--remove",
+    is_flag=True,
+    help="Delete NAME, which no process may have. A job of once() then runs again.",
+)
+@click.option(
+    "--kind",
+    type=click.Choice(list(FOLDER_OF)),
+    help="Needed only if both every() and once() have a job NAME.",
+)
+@output_option
+@click.pass_context
+def jobs(
+    ctx: click.Context,
+    /,
+    name: str | None,
+    namespace: str,
+    kind: JobKind | None,
+    output: str,
+    **flags: bool,
+) -> None:
+    """Show the jobs of every() and once(), and what is wrong with them. With NAME, show the last
+    runs and the tracebacks of one job, or act on it.
+
+    \b
+    metastore jobs
+    metastore jobs send_reports
+    metastore jobs send_reports --run-now
+    metastore jobs --namespace shop/ -o json
+
+    The state is running, idle (between two runs), paused, stopped (no process has the job) or done.
+
+    Exit codes: 0 all is well, or the action is stored; 1 a job fails, hangs, is overdue or has no
+    process, or there is no job NAME.
+    """
+    actions = [action for action, is_given in flags.items() if is_given]
+    if len(actions) > 1:
+        ctx.fail("give only one of --run-now, --pause, --resume and --remove")
+    if name is None and (actions or kind):
+        ctx.fail("give the NAME of a job")
+    with open_client(ctx) as client:
+        if name is None:
+            _show_all(ctx, client, namespace, output)
+            return
+
+        def handle(prefix: bytes, rest: bytes) -> Job:
+            return (client.namespace(prefix) if prefix else client).job(rest, kind=kind)
+
+        job = find_or_none(namespace, name, lambda *place: handle(*place).info())
+        if job is None:
+            fail(f"there is no job {namespace + name!r}; `metastore jobs` lists the jobs")
+        if actions:
+            _act(handle(job.namespace, job.name), job, actions[0], output)
+            return
+    findings = judge_job(job, datetime.now(UTC))
+    if output == TABLE:
+        _show_one(job)
+    else:
+        write_document(plain(job) | {"findings": plain(findings)}, output)
+    report_findings(ctx, findings)
+
+
+def _act(handle: Job, job: JobInfo, action: str, output: str) -> None:
+    function, result = ACTIONS[action]
+    function(handle)
+    name = text_of(job.namespace + job.name)
+    if action == "run_now" and job.leader is None:
+        result = "will run when a process has it"
+    elif action == "run_now" and job.current_run is not None:
+        result = "will run after its current run"
+    if output == TABLE:
+        click.echo(f"the job {name} {result}")
+    else:
+        write_document({"namespace": job.namespace, "name": job.name, "action": action}, output)
+
+
+def _show_all(ctx: click.Context, client: Client, namespace: str, output: str) -> None:
+    activity = list_all(client._make_backend(), namespace, "job")
+    if output == TABLE:
+        done = [job for job in activity.jobs if job.state == "done"]
+        done.sort(key=lambda job: job.last_run.started.timestamp() if job.last_run else 0)
+        hidden = set(done[:-DONE_SHOWN])
+        rows = [_row(job) for job in activity.jobs if job not in hidden]
+        columns = (
+            "name",
+            "schedule",
+            "state",
+            "process",
+            "since",
+            "waiting",
+            "next",
+            "last result",
+        )
+        write_rows(columns, rows, "no job was found" if activity.omissions else "there are no jobs")
+        if hidden:
+            warn(f"{len(hidden)} older jobs that are done are not shown; -o json has them")
+    else:
+        document = plain(activity)
+        del document["queues"]
+        write_document(document, output)
+    report_findings(ctx, activity.findings)
+
+
+def _row(job: JobInfo) -> tuple[str, ...]:
+    waiting = [who(one) for one in job.waiters[:WAITERS_SHOWN]]
+    if len(job.waiters) > WAITERS_SHOWN:
+        waiting.append(f"and {len(job.waiters) - WAITERS_SHOWN} more")
+    leading_since = job.leader.since if job.leader else None
+    return (
+        text_of(job.namespace + job.name),
+        job.schedule,
+        _state(job),
+        who(job.leader) if job.leader else "-",
+        when(job.current_run.started if job.current_run else leading_since),
+        "\n".join(waiting) or "-",
+        _next(job),
+        _result(job.last_run) if job.last_run else "-",
+    )
+
+
+def _show_one(job: JobInfo) -> None:
+    write_facts(
+        {
+            "name": text_of(job.namespace + job.name),
+            "function": job.function or "-",
+            "schedule": job.schedule,
+            "state": _state(job),
+            "process": _processes([job.leader] if job.leader else []),
+            "waiting": _processes(job.waiters),
+            "next": _next(job),
+            "runs": f"{job.runs_count}, of which {job.failures_count} failed",
+        }
+    )
+    # The history lacks the current run, an interrupted one that no process has stored, and `once`.
+    newest = [run for run in (job.current_run, job.last_run) if run]
+    runs = newest + [run for run in job.runs if all(run.number != one.number for one in newest)]
+    if runs:
+        click.echo()
+    columns = ("run", "started (UTC)", "attempt", "process", "took", "result", "error")
+    write_rows(columns, list(map(_run_row, runs)))
+    earlier = ""
+    for run in job.failures:
+        text = run.traceback or run.error
+        title = f"run {run.number} failed {when(run.started)} on {run.host}:{run.pid}"
+        if text == earlier:
+            write_section(f"{title}, in the same way")
+        else:
+            write_section(f"{title}:", text)
+        earlier = text
+
+
+def _run_row(run: RunInfo) -> tuple[object, ...]:
+    return (
+        run.number,
+        f"{run.started:%Y-%m-%d %H:%M:%S}",
+        run.attempt,
+        f"{run.host}:{run.pid}",
+        "-" if run.duration_s is None else f"{run.duration_s:g} s",
+        run.outcome,
+        _short(run.error),
+    )
+
+
+def _state(job: JobInfo) -> str:
+    return "running, paused" if job.is_paused and job.state == "running" else job.state
+
+
+def _next(job: JobInfo) -> str:
+    return "requested" if job.is_requested else when(job.next_tick, past="overdue")
+
+
+def _processes(processes: Sequence[Participant]) -> str:
+    return ", ".join(map(who, processes)) or "-"
+
+
+def _result(run: RunInfo) -> str:
+    took = "" if run.duration_s is None else f", took {run.duration_s:g} s"
+    text = f"{run.outcome} {when(run.started)} on {run.host}:{run.pid}{took}"
+    return f"{text}\n{_short(run.error)}" if run.error else text
+
+
+def _short(error: str) -> str:
+    return error.partition("\n")[0][:ERROR_CHARACTERS_SHOWN]

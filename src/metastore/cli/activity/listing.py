@@ -1,0 +1,114 @@
+"""Finds a job or a queue by its name, and prints times, rows and findings."""
+
+import os
+from collections.abc import Callable, Sequence
+from dataclasses import fields, is_dataclass
+from datetime import UTC, datetime
+from typing import Any, TypeVar
+
+import click
+
+from metastore.activity.entries import Participant
+from metastore.activity.findings import ActivityFinding, Subject
+from metastore.activity.survey import Activity
+from metastore.cli.exit_codes import ExitCode, warn
+from metastore.cli.terminal.printing import make_table, printable, table_text
+from metastore.client.activity.reading import Requests, read_activity
+from metastore.client.coroutine_runner import run
+from metastore.client.errors import PermissionDenied
+
+_UNITS = ((86400, "d"), (3600, "h"), (60, "min"))
+T = TypeVar("T")
+
+namespace_option = click.option(
+    "--namespace",
+    metavar="PREFIX",
+    default="",
+    help="Look only in this namespace, such as shop/, and in those within it.",
+)
+
+
+def list_all(requests: Requests, namespace: str, subject: Subject) -> Activity:
+    """Reads the jobs or the queues, and reports what it has left out."""
+    try:
+        activity = run(read_activity(requests, os.fsencode(namespace), [subject]))
+    except PermissionDenied as error:
+        raise PermissionDenied(f"{error}; give a --namespace that it may read") from None
+    for omission in activity.omissions:
+        warn(omission)
+    return activity
+
+
+def find_or_none(namespace: str, name: str, read: Callable[[bytes, bytes], T | None]) -> T | None:
+    """Returns the first result of `read(namespace, name)`. A listing joins the two, so any place in
+    `name` can be the end of the namespace. Raises PermissionDenied if no place may be read."""
+    start, whole = len(os.fsencode(namespace)), os.fsencode(namespace + name)
+    if not name:
+        raise click.UsageError("NAME is empty")
+    refusals = []
+    for end in range(start, len(whole)):
+        try:
+            if (found := read(whole[:end], whole[end:])) is not None:
+                return found
+        except PermissionDenied as error:
+            refusals.append(error)
+    if len(refusals) == len(whole) - start:
+        raise refusals[0]
+    return None
+
+
+def report_findings(ctx: click.Context, findings: Sequence[ActivityFinding]) -> None:
+    """Prints the findings to the standard error, and ends the command with their exit code."""
+    for finding in findings:
+        warn(printable(str(finding)))
+    ctx.exit(ExitCode.FAILED if findings else ExitCode.OK)
+
+
+def write_rows(
+    columns: Sequence[str], rows: Sequence[Sequence[object]], if_empty: str = ""
+) -> None:
+    if rows:
+        click.echo(table_text(make_table(columns, rows, wraps=True)))
+    elif if_empty:
+        warn(if_empty)
+
+
+def write_facts(facts: dict[str, object]) -> None:
+    width = max(map(len, facts))
+    for name, value in facts.items():
+        click.echo(f"{name:<{width}}  {printable(str(value))}")
+
+
+def write_section(title: str, text: str = "") -> None:
+    """Prints a heading, and below it a text that a program has stored."""
+    click.echo(f"\n{printable(title)}")
+    for line in text.splitlines():
+        click.echo(f"    {printable(line)}")
+
+
+def plain(value: Any, name: str = "") -> Any:
+    """Returns a record, or its field with this name, in a form that `write_document` takes."""
+    if is_dataclass(value):
+        return {one.name: plain(getattr(value, one.name), one.name) for one in fields(value)}
+    if isinstance(value, list | tuple):
+        return list(map(plain, value))
+    if isinstance(value, datetime):
+        return value.isoformat(timespec="milliseconds")
+    return f"{value:x}" if name == "lease" else value
+
+
+def who(one: Participant) -> str:
+    return f"lease {one.lease:x}" if one.host is None else f"{one.host}:{one.pid}"
+
+
+def when(time: datetime | None, past: str = "ago") -> str:
+    if time is None:
+        return "-"
+    seconds = (time - datetime.now(UTC)).total_seconds()
+    size_s, unit = next((one for one in _UNITS if abs(seconds) >= 2 * one[0]), (1, "s"))
+    amount = f"{abs(seconds) / size_s:.0f} {unit}"
+    return f"in {amount}" if seconds > 0 else f"{amount} {past}"
+
+
+def text_of(name: bytes) -> str:
+    return printable(name.decode(errors="backslashreplace"))

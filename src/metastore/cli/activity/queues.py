@@ -1,0 +1,199 @@
+"""The command `metastore queues`."""
+
+from collections.abc import Sequence
+from datetime import UTC, datetime
+
+import click
+
+from metastore.activity.findings import judge_queue
+from metastore.activity.queue_listing import MessageInfo, QueueInfo, read_queues, with_messages
+from metastore.cli.activity.listing import (
+    find_or_none,
+    list_all,
+    namespace_option,
+    plain,
+    report_findings,
+    text_of,
+    when,
+    write_facts,
+    write_rows,
+    write_section,
+)
+from metastore.cli.addresses import open_client
+from metastore.cli.exit_codes import fail
+from metastore.cli.terminal.printing import TABLE, output_option, write_document
+from metastore.client.activity.dead_messages import end_dead_messages
+from metastore.client.activity.reading import RequestReader, Requests
+from metastore.client.coroutine_runner import run
+
+ALL = "all"
+CHARACTERS_SHOWN = 60  # of a body or a reason in a table
+
+
+def _check_ids(_: click.Context, __: click.Parameter, given: tuple[str, ...]) -> tuple[str, ...]:
+    for one in given:
+        if one != ALL and not (one.isascii() and one.isdigit() and len(one) <= 20):
+            raise click.BadParameter(f"{one!r} is neither the id of a message nor {ALL!r}")
+    return given
+
+
+@click.command()
+@click.argument("name", required=False)
+@namespace_option
+@click.option(
+    "--requeue",
+    metavar="ID",
+    multiple=True,
+    callback=_check_ids,
+    help="Give this dead message of NAME new attempts, or `all` of them. Repeatable.",
+)
+@click.option(
+    "--discard",
+    metavar="ID",
+    multiple=True,
+    callback=_check_ids,
+    help="Delete this dead message of NAME, or `all` of them. Repeatable.",
+)
+@click.option(
+    "--limit",
+    type=click.IntRange(1, 1000),
+    default=20,
+    show_default=True,
+    metavar="COUNT",
+    help="The most dead messages of NAME to show.",
+)
+@output_option
+@click.pass_context
+def queues(
+    ctx: click.Context,
+    *,
+    name: str | None,
+    namespace: str,
+    requeue: tuple[str, ...],
+    discard: tuple[str, ...],
+    limit: int,
+    output: str,
+) -> None:
+    """Show the queues, and what is wrong with them. With NAME, show the consumers and the failed
+    messages of one queue, or act on its dead messages.
+
+    \b
+    metastore queues
+    metastore queues mails
+    metastore queues mails --requeue all
+    metastore queues mails --discard 1207
+
+    A message is ready (it waits for a worker), delayed (it is not due yet, or waits for a retry),
+    taken, or dead (it has used up its attempts).
+
+    Exit codes: 0 all is well, or the action is done; 1 a queue has dead messages or a message that
+    has been ready for 15 minutes, or there is no such queue or message.
+    """
+    if requeue and discard:
+        ctx.fail("give either --requeue or --discard")
+    if name is None and (requeue or discard):
+        ctx.fail("give the NAME of a queue")
+    with open_client(ctx) as client:
+        requests = client._make_backend()
+        if name is None:
+            _show_all(ctx, requests, namespace, output)
+            return
+        queue = find_or_none(namespace, name, lambda *place: _read_or_none(requests, *place))
+        if queue is None:
+            fail(f"no queue {namespace + name!r} has a message or a consumer")
+        if requeue or discard:
+            _end_dead(requests, queue, requeue or discard, output, is_requeued=bool(requeue))
+            return
+        queue = run(with_messages(RequestReader(requests), queue, limit))
+    findings = judge_queue(queue, datetime.now(UTC))
+    if output == TABLE:
+        _show_one(queue)
+    else:
+        write_document(plain(queue) | {"findings": plain(findings)}, output)
+    report_findings(ctx, findings)
+
+
+def _read_or_none(requests: Requests, namespace: bytes, name: bytes) -> QueueInfo | None:
+    (queue,) = run(read_queues(RequestReader(requests), namespace, [name], datetime.now(UTC)))
+    return queue if queue.consumers or any(_counts(queue)) else None
+
+
+def _end_dead(
+    requests: Requests, queue: QueueInfo, given: Sequence[str], output: str, *, is_requeued: bool
+) -> None:
+    ids = None if ALL in given else sorted(set(map(int, given)))
+    ending = end_dead_messages(requests, queue.namespace, queue.name, ids, is_requeued=is_requeued)
+    count, done = run(ending), "requeued" if is_requeued else "discarded"
+    if output == TABLE:
+        click.echo(f"{done} {count} dead message{'' if count == 1 else 's'}")
+    else:
+        write_document({done: count}, output)
+    if ids is not None and count < len(ids):
+        fail(f"{len(ids) - count} of the given ids belonged to no dead message")
+
+
+def _show_all(ctx: click.Context, requests: Requests, namespace: str, output: str) -> None:
+    activity = list_all(requests, namespace, "queue")
+    if output == TABLE:
+        columns = ("name", "ready", "delayed", "taken", "dead", "oldest ready", "consumers")
+        rows = [
+            (
+                text_of(queue.namespace + queue.name),
+                *_counts(queue),
+                when(queue.waiting_since),
+                len(queue.consumers),
+            )
+            for queue in activity.queues
+        ]
+        write_rows(columns, rows, "no queue with a message or a consumer was found")
+    else:
+        document = plain(activity)
+        del document["jobs"]
+        write_document(document, output)
+    report_findings(ctx, activity.findings)
+
+
+def _show_one(queue: QueueInfo) -> None:
+    write_facts(
+        {
+            "name": text_of(queue.namespace + queue.name),
+            **dict(zip(("ready", "delayed", "taken", "dead"), _counts(queue), strict=True)),
+            "oldest ready": when(queue.waiting_since),
+        }
+    )
+    if queue.consumers:
+        click.echo()
+    rows = [
+        (f"{one.host}:{one.pid}", one.function, one.concurrency, when(one.since))
+        for one in queue.consumers
+    ]
+    write_rows(("consumer", "function", "concurrency", "since"), rows)
+    _show_messages("to be retried", queue.retried_messages)
+    _show_messages("dead message", queue.dead_messages)
+    if (hidden := queue.dead_count - len(queue.dead_messages)) > 0:
+        click.echo(f"and {hidden} more; --limit shows them")
+    shown = set()  # many messages fail in the same way
+    for message in (*queue.dead_messages, *queue.retried_messages):
+        text = next((one.traceback for one in reversed(message.failures) if one.traceback), "")
+        if text and (stack := text.rstrip().rpartition("\n")[0]) not in shown:
+            shown.add(stack)
+            write_section(f"message {message.id} failed:", text)
+
+
+def _show_messages(title: str, messages: Sequence[MessageInfo]) -> None:
+    if messages:
+        click.echo()
+    rows = [
+        (
+            one.id,
+            one.attempts,
+            text_of(one.body)[:CHARACTERS_SHOWN],
+            one.reason.partition("\n")[0][: 2 * CHARACTERS_SHOWN],
+        )
+        for one in messages
+    ]
+    write_rows((title, "attempts", "body", "reason"), rows)
+
+
+def _counts(queue: QueueInfo) -> tuple[int, ...]:
+    return queue.ready_count, queue.delayed_count, queue.taken_count, queue.dead_count

@@ -1,0 +1,52 @@
+"""Requeues or discards dead messages by their ids, for a caller that has only listed them."""
+
+import time
+from collections.abc import Sequence
+
+from metastore.activity.queues import queue_prefix
+from metastore.activity.reader import first_keys
+from metastore.client import ops
+from metastore.client.activity.reading import RequestReader, Requests
+from metastore.client.comparisons import create_revision
+from metastore.client.results import RangeResult, TxnResult, decode_only
+from metastore.transport.protocol.operations import Operation, prefix_end
+from metastore.transport.protocol.queue_keys import BODIES, DEAD, join_value, ready_place
+
+BATCH_MESSAGES = 100
+
+
+async def end_dead_messages(
+    requests: Requests,
+    namespace: bytes,
+    name: bytes,
+    ids: Sequence[int] | None,
+    *,
+    is_requeued: bool,
+) -> int:
+    """Requeues or discards these dead messages, or all for None. Returns how many there were."""
+    prefix = queue_prefix(namespace, name)
+    if ids is not None:
+        return await _end(requests, prefix, [b"%020d" % one for one in ids], is_requeued)
+    start, end, count = prefix + DEAD, prefix_end(prefix + DEAD), 0
+    while True:
+        read = first_keys(start, end, BATCH_MESSAGES, keys_only=True)
+        page = decode_only(await requests.perform([read]), RangeResult)
+        found = [item.key.removeprefix(prefix + DEAD) for item in page]
+        count += await _end(requests, prefix, found, is_requeued)
+        if not page.more:
+            return count
+        start = page[-1].key + b"\0"
+
+
+async def _end(requests: Requests, prefix: bytes, ids: Sequence[bytes], is_requeued: bool) -> int:
+    def ending(message_id: bytes) -> Operation:
+        dead = prefix + DEAD + message_id
+        if is_requeued:
+            place = ready_place(message_id, round(time.time() * 1000))
+            change = ops.put(prefix + place, join_value(0, b""))
+        else:
+            change = ops.delete(prefix + BODIES + message_id)
+        return ops.txn(create_revision(dead) > 0, [ops.delete(dead), change])
+
+    results = await RequestReader(requests).perform_all(list(map(ending, ids)))
+    return sum(decode_only([one], TxnResult).succeeded for one in results)

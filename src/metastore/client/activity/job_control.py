@@ -1,0 +1,193 @@
+"""Shows and changes a job from any process, also from one that does not have the job.
+
+An action only changes the record of the job. The leader of the job watches the record, and acts.
+"""
+
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from metastore.activity.entries import entries_by_name, participant_of
+from metastore.activity.job_listing import (
+    FOLDER_OF,
+    JobInfo,
+    JobKind,
+    entries_of,
+    read_named_jobs,
+    with_history,
+)
+from metastore.activity.jobs import Record, history_prefix
+from metastore.client import ops
+from metastore.client.activity.reading import RequestReader, Requests, item_of
+from metastore.client.arguments import to_name
+from metastore.client.comparisons import Comparison, create_revision, mod_revision
+from metastore.client.coroutine_runner import run
+from metastore.client.errors import InvalidRequest, RequestRefused
+from metastore.client.recipes.holder import from_reserve
+from metastore.client.results import KeyValue, RangeResult, TxnResult, decode_only
+from metastore.transport.protocol.operations import Operation
+
+
+class JobControl:
+    """The actions as coroutines, which Job describes. They need the permissions of the keys."""
+
+    def __init__(
+        self, requests: Requests, namespace: bytes, name: str | bytes, kind: JobKind | None = None
+    ) -> None:
+        if kind not in (None, *FOLDER_OF):
+            raise InvalidRequest(f'kind must be "every", "once" or None, not {kind!r:.60}')
+        self._requests = requests
+        self._namespace, self._name = namespace, to_name(name)
+        self._kinds = [kind] if kind else list(FOLDER_OF)
+        self.shown = repr((namespace + self._name).decode(errors="backslashreplace"))
+
+    async def info(self) -> JobInfo | None:
+        if (found := await self._find_or_none()) is None:
+            return None
+        reader = RequestReader(self._requests)
+        jobs = await read_named_jobs(reader, self._namespace, found[0], [self._name])
+        return next(iter(await with_history(reader, jobs)), None)
+
+    async def run_now(self) -> None:
+        await self._change(lambda record: replace(record, is_requested=True))
+
+    async def pause(self) -> None:
+        await self._change(lambda record: replace(record, is_paused=True))
+
+    async def resume(self) -> None:
+        def resumed(record: Record) -> Record:
+            # A job that was not paused must keep a tick that is due.
+            return replace(record, is_paused=False, next_tick_ms=0) if record.is_paused else record
+
+        await self._change(resumed)
+
+    async def remove(self) -> None:
+        while True:
+            kind, item = await self._find()
+            entries = entries_of(item.key)
+            found = decode_only(await self._requests.perform([entries]), RangeResult)
+            if processes := entries_by_name(map(item_of, found)).get(item.key):
+                first = participant_of(processes[0])
+                raise RequestRefused(
+                    f"the process {first.host}:{first.pid} has the job {self.shown}, and would "
+                    "store it again; remove the job from the program first, or pause it"
+                )
+            unchanged = [
+                mod_revision(item.key) == item.mod_revision,
+                create_revision(entries.key, entries.range_end) <= found.revision,
+            ]
+            history = history_prefix(self._namespace, FOLDER_OF[kind], self._name)
+            if await self._txn(unchanged, [ops.delete(item.key), ops.delete(history, prefix=True)]):
+                return
+
+    async def _change(self, change: Callable[[Record], Record]) -> None:
+        while True:
+            kind, item = await self._find()
+            if kind == "once":
+                text = f"{self.shown} is a job of once(), which runs only when a program calls it"
+                raise RequestRefused(f"{text}; remove it to make the next call run it again")
+            try:
+                record = Record.decode(item.value)
+            except ValueError:
+                raise RequestRefused(f"the key {item.key!r} is not the record of a job") from None
+            if (changed := change(record)) == record:
+                return
+            # A person must be able to pause the job that has filled the store.
+            put = from_reserve(ops.put(item.key, changed.encode()))
+            if await self._txn([mod_revision(item.key) == item.mod_revision], [put]):
+                return
+
+    async def _txn(self, conditions: list[Comparison], changes: list[Operation]) -> bool:
+        results = await self._requests.perform([ops.txn(conditions, changes)])
+        return decode_only(results, TxnResult).succeeded
+
+    async def _find(self) -> tuple[JobKind, KeyValue]:
+        if (found := await self._find_or_none()) is None:
+            raise RequestRefused(f"there is no job {self.shown}; `metastore jobs` lists the jobs")
+        return found
+
+    async def _find_or_none(self) -> tuple[JobKind, KeyValue] | None:
+        reads = [ops.get(self._namespace + FOLDER_OF[kind] + self._name) for kind in self._kinds]
+        results = zip(self._kinds, await self._requests.perform(reads), strict=True)
+        found = [(kind, item) for kind, one in results for item in decode_only([one], RangeResult)]
+        if len(found) > 1:
+            text = f"both every() and once() have a job {self.shown}"
+            raise InvalidRequest(f'{text}; give its kind, "every" or "once"')
+        return found[0] if found else None
+
+
+class BaseJob:
+    """The part that the jobs of the threaded and the asyncio client share."""
+
+    def __init__(self, control: JobControl) -> None:
+        self._control = control
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self._control.shown}>"
+
+
+class Job(BaseJob):
+    """A job of the cluster, which any process can run.
+
+    An action returns when it is stored, and does not wait for the process that has the job. All
+    actions raise RequestRefused if the job does not exist. For a job of `once`, only `remove` is
+    possible.
+    """
+
+    def info(self) -> JobInfo | None:
+        """Returns the job with its last runs and tracebacks, or None if it does not exist."""
+        return run(self._control.info())
+
+    def run_now(self) -> None:
+        """Requests one run outside of the schedule, also of a paused job.
+
+        The run begins after the current one, or as soon as a process has the job. Several requests
+        before its beginning cause one run.
+        """
+        run(self._control.run_now())
+
+    def pause(self) -> None:
+        """Skips all ticks until `resume`, also after a restart. A current run continues."""
+        run(self._control.pause())
+
+    def resume(self) -> None:
+        """Ends a pause. The job continues with its next tick, and repeats none that it skipped."""
+        run(self._control.resume())
+
+    def remove(self) -> None:
+        """Deletes the record and the history. A job of `once` then runs again at its next call.
+
+        Raises:
+            RequestRefused: A process has the job.
+        """
+        run(self._control.remove())
+
+
+class AsyncJob(BaseJob):
+    """The job of the asyncio client, which has the methods of Job as coroutines."""
+
+    async def info(self) -> JobInfo | None:
+        """Returns the job with its last runs and tracebacks, or None if it does not exist."""
+        return await self._control.info()
+
+    async def run_now(self) -> None:
+        """Requests one run outside of the schedule, also of a paused job.
+
+        `metastore.Job.run_now` has the details.
+        """
+        await self._control.run_now()
+
+    async def pause(self) -> None:
+        """Skips all ticks until `resume`, also after a restart. A current run continues."""
+        await self._control.pause()
+
+    async def resume(self) -> None:
+        """Ends a pause. The job continues with its next tick, and repeats none that it skipped."""
+        await self._control.resume()
+
+    async def remove(self) -> None:
+        """Deletes the record and the history. A job of `once` then runs again at its next call.
+
+        `metastore.Job.remove` has the details.
+        """
+        await self._control.remove()
