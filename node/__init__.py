@@ -17,5 +17,5 @@ Several of these folders share codec.py (the messages between nodes), replies.py
 clients), member_record.py (the member list), ticks.py (the time), read_barrier.py (the read index)
 and wake_queue.py (the inbox of the loop). etcd_gateway.py runs the gateway of the node.
 exit_codes.py maps each failure to a code. logs.py has the logger, and gc_tuning.py the garbage
-collector. Launchers use command_line.py.
+collector. address_check.py notices a new address of the machine. Launchers use command_line.py.
 """

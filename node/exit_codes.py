@@ -10,6 +10,7 @@ from enum import IntEnum
 
 from metastore.base.etcd_options import TlsFilesInvalid
 from metastore.engines.contract import StorageDamaged, StorageFailed
+from metastore.node.address_check import AddressChanged
 from metastore.node.raft.model import LeaderLacksEntries, LogLost, RaftFailed
 from metastore.node.settings.schema import NetworkMissing, NodeSettingsInvalid
 from metastore.node.storage.identity import (
@@ -36,7 +37,7 @@ class NodeExitCode(IntEnum):
     CONFIGURATION = 2  # a setting is unknown, unusable or contradicts another
     STORAGE = 3  # a write or sync failed, damage was found, or a later release wrote the data
     INVARIANT = 4  # an impossible state, caused by a bug; keep the data directory for the report
-    NETWORK = 5  # an address cannot be bound, or the machine lacks an address or a route
+    NETWORK = 5  # an address cannot be bound, is missing or has changed, or a route is missing
     IDENTITY = 6  # the data directory is locked, of another node, or not the registered one
     REMOVED = 7  # this node is no longer a member; its node id must not be used again
     DISK_FULL = 8  # the data are intact; the node runs again when there is free space
@@ -52,7 +53,7 @@ _NO_DESCRIPTORS = (os.strerror(errno.EMFILE), os.strerror(errno.ENFILE))
 _EXITS: tuple[tuple[NodeExitCode, tuple[type[BaseException], ...]], ...] = (
     (
         NodeExitCode.NETWORK,
-        (ListenFailed, NetworkMissing),
+        (ListenFailed, NetworkMissing, AddressChanged),
     ),  # before its base class NodeSettingsInvalid
     (
         NodeExitCode.CONFIGURATION,

@@ -22,6 +22,7 @@ from typing import Any
 from metastore.base import log_lines, system
 from metastore.base.service_manager import WATCHDOG_SHARE, ServiceManager
 from metastore.node import logs, opening
+from metastore.node.address_check import AddressCheck
 from metastore.node.exit_codes import NodeExitCode, describe
 from metastore.node.runtime.loop import NodeLoop
 from metastore.node.runtime.node import Node
@@ -150,7 +151,11 @@ def run_node(
     security = opening.check_start(settings)
     # Without a free descriptor, a listening socket would try to accept in a busy loop.
     system.allow_descriptors()
-    with opening.open_directory(settings) as directory, StopSignals() as signals:
+    with (
+        opening.open_directory(settings) as directory,
+        StopSignals() as signals,
+        AddressCheck(settings) as addresses,
+    ):
         for number, loop in enumerate(opening.open_loops(settings, directory, security)):
             own_settings, logger = loop.node.settings, loop.node.log
             with ExitStack() as stack:
@@ -164,14 +169,20 @@ def run_node(
                 if not number:
                     opening.log_start(own_settings, directory, logger)
                 on_open(loop)
-                loop.run(partial(_on_turn, service, opening.directory_check(directory)))
+                loop.run(partial(_on_turn, service, opening.directory_check(directory), addresses))
         logger.info("node stopped")
     return NodeExitCode.OK
 
 
-def _on_turn(service: ServiceState, check_directory: Callable[[Node], None], node: Node) -> None:
+def _on_turn(
+    service: ServiceState,
+    check_directory: Callable[[Node], None],
+    addresses: AddressCheck,
+    node: Node,
+) -> None:
     service.on_turn(node)
     check_directory(node)
+    addresses.check()
 
 
 class StopSignals:

@@ -1,7 +1,7 @@
 """Finds the names of this machine, and the address at which other machines reach it.
 
 These functions use the host name, the resolver and the routes of the machine. They send nothing to
-other nodes. checks.py uses them.
+other nodes. checks.py and address_check.py use them.
 """
 
 import errno
@@ -33,6 +33,12 @@ def resolve(host: str) -> list[str]:
     return list(dict.fromkeys(str(result[4][0]) for result in results))
 
 
+def bindable(host: str) -> list[str]:
+    """Returns the IP addresses of `host` in the version that resolve_bind_address prefers."""
+    found = resolve(host)
+    return [ip for ip in found if ":" not in ip] or found
+
+
 def listening_host(host: str) -> str:
     """Returns where a node must listen so that others reach it at `host`.
 
@@ -42,8 +48,7 @@ def listening_host(host: str) -> str:
     address = Address(host, 0)
     if not address.is_name or address.is_loopback:
         return host
-    found = resolve(host)
-    found = [ip for ip in found if ":" not in ip] or found  # as resolve_bind_address chooses
+    found = bindable(host)
     is_clear = len(found) == 1 and not Address(found[0], 0).is_loopback and _can_listen(found[0])
     return host if is_clear else "*"
 

@@ -1,0 +1,74 @@
+"""Notices that the address of this machine has changed while the node runs.
+
+A socket keeps the IP address to which it was bound. After a change, the node could still send, but
+would receive nothing. So the node stops, and listens at the new address after its restart. If a
+restart would not help, the node continues, because the old address can return.
+"""
+
+import threading
+from collections.abc import Iterator
+
+from metastore.node.settings import this_machine
+from metastore.node.settings.schema import Settings
+from metastore.transport.addresses import Address, parse_bind_address, socket_path_or_none
+
+CHECK_S = 5.0
+
+
+class AddressChanged(Exception):
+    """Raised if the node must start again in order to be reachable."""
+
+
+class AddressCheck:
+    """A context manager with a thread, because a lookup of a name can take seconds.
+
+    Create the instance before the sockets are bound. A change in between then causes a needless
+    restart, but is never missed."""
+
+    def __init__(self, settings: Settings) -> None:
+        places = (one for one in settings.listening_addresses if not socket_path_or_none(one))
+        names = {at.host for at in map(parse_bind_address, places) if _is_public_name(at)}
+        self._bound = {name: ips[0] for name in names if (ips := this_machine.bindable(name))}
+        self._joined = [parse_bind_address(text) for text in settings.join]
+        # A node that joins without a name has the IP address of its route to the cluster.
+        own = parse_bind_address(settings.own_member.peer)
+        is_routed = self._joined and not (own.is_name or own.is_loopback)
+        self._routed_ip = own.host if is_routed and this_machine.has_address(own.host) else ""
+        self._change = ""
+        self._stopping = threading.Event()
+
+    def __enter__(self) -> "AddressCheck":
+        if self._bound or self._routed_ip:
+            threading.Thread(target=self._run, name="addresses", daemon=True).start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stopping.set()  # the node does not wait for a lookup
+
+    def check(self) -> None:
+        """Raises AddressChanged if the thread has found a change."""
+        if self._change:
+            raise AddressChanged(f"{self._change}; start the node again, so that it listens there")
+
+    def changes(self) -> Iterator[str]:
+        """Looks up the addresses, and yields a description of each change."""
+        for name, old in self._bound.items():
+            # Some resolvers return a loopback address for the own name while DNS is down.
+            found = [ip for ip in this_machine.resolve(name) if not Address(ip, 0).is_loopback]
+            if not found or old in found:
+                continue
+            # If only the name has moved to another machine, peers can still use the old address.
+            if any(map(this_machine.has_address, found)) or not this_machine.has_address(old):
+                yield f"the address of {name} has changed from {old} to {found[0]}"
+        if self._routed_ip and not this_machine.has_address(self._routed_ip):
+            new = this_machine.host_towards(self._joined)
+            if new not in ("", self._routed_ip):
+                yield f"the address of this machine has changed from {self._routed_ip} to {new}"
+
+    def _run(self) -> None:
+        while not self._change and not self._stopping.wait(CHECK_S):
+            self._change = next(self.changes(), "")
+
+
+def _is_public_name(address: Address) -> bool:
+    return address.is_name and not address.is_loopback
