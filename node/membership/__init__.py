@@ -1,6 +1,7 @@
 """The members of the cluster: the replicated member list, and everything that changes it.
 
     manager               maintains the list, and handles requests on the leader
+    presence              which members take part, and for how long the others have been silent
     planning              plans a change, and checks it
     promotion             chooses learners to promote, and the next leader
     leadership_transfer   transfers the leadership

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from metastore.engines.store import Store
 from metastore.node.logs import Logger
 from metastore.node.membership.address_book import AddressBook
-from metastore.node.membership.manager import Presence
+from metastore.node.membership.presence import Presence
 from metastore.node.raft.node import RaftCore
 from metastore.node.settings.schema import Settings
 from metastore.node.settings.values import ListedMember

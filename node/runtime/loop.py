@@ -15,7 +15,7 @@ from metastore.node.codec import MalformedMessage, decode_messages
 from metastore.node.membership.enrollment import Enrolled
 from metastore.node.membership.follower_reports import BACKLOG, WATCHES
 from metastore.node.membership.registration import Asked, PermanentRefusal, Probed, Registered
-from metastore.node.raft.messages import HeartbeatReply, Message
+from metastore.node.raft.messages import HeartbeatReply, Message, RequestPreVote, RequestVote
 from metastore.node.raft.model import RaftError, RaftRole
 from metastore.node.replies import STOPPING
 from metastore.node.requests.backups import BackupStepDone
@@ -41,6 +41,7 @@ CLIENT_BUDGET = 2048  # messages taken from clients in one turn
 HEARTBEAT_LATE_TICKS = 0.5  # how long the ticks of a follower wait for a late heartbeat
 # The longest sleep of an idle node without other members. Waking up costs more than the ticks.
 SLEEP_S_MAX = 2.0
+_CAMPAIGNS = (RequestPreVote, RequestVote)
 
 
 class Stop:
@@ -371,6 +372,7 @@ class NodeLoop:
     def _take_peers(self) -> bool:
         node = self.node
         own_id, awaited = node.core.id, node.monitoring.round_trips.awaited
+        presence = node.cluster.members.presence
         payloads = node.sockets.peers.drain(PEER_BUDGET)
         for peer in node.sockets.peers.take_restarted():
             node.core.report_restarted(peer)
@@ -381,9 +383,9 @@ class NodeLoop:
                 and node.replication.failover.ignores_lost_leader()
             ):
                 continue
-            node.cluster.members.presence.heard(sender)
             try:
                 if not payload.startswith(codec.RAFT):
+                    presence.heard(sender)
                     self._on_notice(sender, codec.decode_notice(payload))
                     continue
                 messages = decode_messages(payload, sender)
@@ -391,6 +393,7 @@ class NodeLoop:
                 node.replication.filter.count_malformed(sender, str(error))
                 continue
             for message in messages:
+                presence.heard(sender, is_campaign=type(message) in _CAMPAIGNS)
                 if awaited and type(message) is HeartbeatReply:
                     node.monitoring.round_trips.on_reply(message)
                 if message.to == own_id:

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from metastore.node.member_record import MemberRecord, Membership
-from metastore.node.membership.manager import Presence
+from metastore.node.membership.presence import Presence
 from metastore.node.raft.model import ConfigurationState, RaftRole
 
 MEMBERSHIP = Membership(ConfigurationState(voters=(1, 2, 3), learners=(4,)))
@@ -67,3 +67,16 @@ def test_a_new_leader_keeps_the_silence_counts_from_its_time_as_a_candidate(
     core.role, core.hears_leader = RaftRole.LEADER, True
     tick(presence, 1)
     assert presence.silence() == {2: 20, 3: 20, 4: 0}
+
+
+def test_a_member_that_only_asks_the_leader_for_votes_is_silent_but_cannot_be_replaced(
+    core: SimpleNamespace,
+) -> None:
+    presence = Presence(core, 10)  # type: ignore[arg-type]
+    for _ in range(4):
+        tick(presence, 10)
+        presence.heard(2, is_campaign=True)
+    assert (presence.alive(), presence.silence()[2], presence.gone()) == ({1}, 39, [3, 4])
+    core.role, core.hears_leader = RaftRole.FOLLOWER, False
+    presence.heard(2, is_campaign=True)
+    assert presence.silence()[2] == 0

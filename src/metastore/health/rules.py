@@ -53,6 +53,11 @@ def _since(cluster: Statuses, seconds: float) -> str:
     return f" since {start:%Y-%m-%d %H:%M:%S} UTC ({duration(seconds)})" if seconds else ""
 
 
+def _places(cluster: Statuses, node_ids: Iterable[int], port: str) -> str:
+    found = {n: cluster.members.get(n, {}).get(port) for n in sorted(node_ids)}
+    return ", ".join(place or f"the {port} port of node {n}" for n, place in found.items())
+
+
 # Whether a write commits now
 
 
@@ -81,7 +86,9 @@ def no_leader(cluster: Statuses) -> Findings:
     lost = tuple(n for n, status in running.items() if not has_leader(status))
     # A node that does not vote yet can name a leader that no longer runs.
     if not lost or any(cluster.state_of(n) != "joining" for n in running if n not in lost):
-        yield from (_of(n, "it knows no leader", _NETWORK) for n in lost)
+        yield from (
+            _of(n, "it knows no leader", _NETWORK) for n in lost if not cluster.is_left_out(n)
+        )
         return
     advice = (
         "start the missing voters: a majority of them must run and reach each other; if their "
@@ -90,7 +97,7 @@ def no_leader(cluster: Statuses) -> Findings:
     if all(symptoms.has_no_data for symptoms in cluster.symptoms.values()):
         advice = "no node that answers has data; a new cluster begins when all its members run"
     elif not cluster.silent_s and not cluster.errors:
-        advice = f"ask again, because an election takes a moment; if this lasts, {_NETWORK}"
+        advice = f"an election takes only seconds; if this lasts longer, {_NETWORK}"
     is_partial = len(running) + len(cluster.errors) == 1 < len(cluster.members)
     text = f"node {lost[0]} knows no leader" if is_partial else "no node knows a leader"
     since = _since(cluster, max(status.get("leaderless_s", 0.0) for status in running.values()))
@@ -174,10 +181,8 @@ def member_missing(cluster: Statuses) -> Findings:
         error, since = cluster.errors.get(n, {}), _since(cluster, cluster.silent_s.get(n, 0))
         text, advice = f"node {n} does not answer", error.get("message", "")
         if n in cluster.running:
-            if n in cluster.foreign or not cluster.leader:
-                continue  # other rules report the cause
-            text, advice = f"the leader gets no messages from node {n}{since}", _NETWORK
-        elif cluster.state_of(n) == "awaited":
+            continue  # `cut_off` or another rule reports the cause
+        if cluster.state_of(n) == "awaited":
             text = f"node {n} has not joined yet"
             advice = "start it, or remove it; if it runs, its log names the reason"
         elif error.get("code") == "no_address":
@@ -191,16 +196,52 @@ def member_missing(cluster: Statuses) -> Findings:
                 "the last line of its log; if it runs, check its network and whether it hangs"
             )
         elif error["code"] == "no_answer" and n in cluster.leader.get("alive", ()):
+            place = cluster.members.get(n, {}).get("status") or "its status port"
             advice += (
-                "; the leader still receives its messages, so ask again, or with a longer --timeout"
+                f"; it still replies to the leader, so check that no firewall blocks {place}, "
             )
+            advice += "or give a longer --timeout"
+        yield Finding(WARNING, text, advice, (n,))
+
+
+@_rule
+def cut_off(cluster: Statuses) -> Findings:
+    for n, symptoms in cluster.symptoms.items():
+        has_other_cause = symptoms.has_no_data or symptoms.refuses_clients or symptoms.refused_by
+        if (
+            not cluster.is_left_out(n)
+            or has_other_cause
+            or n in (*cluster.foreign, *cluster.hanging())
+        ):
+            continue
+        text = (
+            f"node {n} runs, but is cut off from the leader{_since(cluster, cluster.silent_s[n])}"
+        )
+        targets = {link[1] for link in cluster.broken_links("unreached_peers") if n in link}
+        advice = _NETWORK
+        if targets:
+            advice += f"; connections to {_places(cluster, targets, 'peer')} fail"
         yield Finding(WARNING, text, advice, (n,))
 
 
 @_rule
 def link_broken(cluster: Statuses) -> Findings:
-    for port, symptom in (("peer", "unreached_peers"), ("snapshot", "unreached_snapshots")):
-        links = cluster.broken_links(symptom)
+    """Yields one finding for two nodes, however many of their connections fail."""
+    peers, snapshots = (
+        {
+            (source, target)
+            for source, target in cluster.broken_links(symptom)
+            if not cluster.is_left_out(source)
+            and not cluster.is_left_out(target)
+            and (target in cluster.running or target not in cluster.silent_s)
+        }
+        for symptom in ("unreached_peers", "unreached_snapshots")
+    )
+    mutual = {link for link in peers if link[::-1] in peers}
+    for pair in sorted(link for link in mutual if link[0] < link[1]):
+        advice = f"check that no firewall blocks {_places(cluster, pair, 'peer')}"
+        yield Finding(WARNING, f"{names(pair)} cannot connect to each other", advice, pair)
+    for port, links in (("peer", peers - mutual), ("snapshot", snapshots - peers)):
         for target in sorted({target for _, target in links}):
             sources = [source for source, other in links if other == target]
             # A follower can receive heartbeats although its requests do not reach the leader.
@@ -208,7 +249,7 @@ def link_broken(cluster: Statuses) -> Findings:
                 has_leader(status) and status["leader_id"] == target
                 for status in map(cluster.running.__getitem__, sources)
             )
-            address = cluster.members.get(target, {}).get(port) or "its address"
+            address = _places(cluster, [target], port)
             yield Finding(
                 cluster.severity(sources) if is_cut_off else WARNING,
                 f"{names(sources)} cannot connect to the {port} port of node {target}",
@@ -225,6 +266,9 @@ def no_reserve(cluster: Statuses) -> Findings:
     voters = set().union(*halves)
     failed = [*cluster.silent_s, *cluster.hanging(), *cluster.lasting("stalled_s")]
     failed += (n for n, symptoms in cluster.symptoms.items() if symptoms.lost_index)
+    failed += (
+        n for n, one in cluster.running.items() if one.get("leaderless_s", 0) >= cluster.grace_s
+    )
     working = voters.difference(failed)
     broken = set(map(frozenset, cluster.broken_links("unreached_peers")))
 
@@ -301,7 +345,8 @@ def several_clusters(cluster: Statuses) -> Findings:
         yield Finding(WARNING, text, advice, (n,))
     if len(cluster.leading) > 1:
         text = f"several nodes lead: {', '.join(map(str, cluster.leading))}"
-        yield Finding(WARNING, text, f"ask again; if this lasts, {_NETWORK}", (*cluster.leading,))
+        advice = f"the former leader has not noticed the election; {_NETWORK}"
+        yield Finding(WARNING, text, advice, (*cluster.leading,))
 
 
 @_rule
@@ -315,9 +360,12 @@ def node_refused(cluster: Statuses) -> Findings:
         )
         yield Finding(WARNING, text, advice, (n,))
     for n, symptoms in cluster.symptoms.items():
-        for peer, reason in symptoms.refused_by:
+        for reason in sorted({reason for _, reason in symptoms.refused_by}):
+            peers = [peer for peer, other in symptoms.refused_by if other == reason]
             if not (n in duplicates and reason == PeerRefusal.OLD_INCARNATION):
-                yield _of(n, f"node {peer} refuses this node: {reason}", "see the log of this node")
+                yield _of(
+                    n, f"it is refused by {names(peers)}: {reason}", "see the log of this node"
+                )
 
 
 @_rule

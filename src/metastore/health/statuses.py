@@ -96,6 +96,11 @@ class Statuses:
         stops_writes = self.leader_id in node_ids or self.running.keys() <= set(node_ids)
         return ERROR if stops_writes else WARNING
 
+    def is_left_out(self, node_id: int) -> bool:
+        """Returns whether a leader works without this node. One finding then names the cause, and
+        the rules omit its consequences."""
+        return bool(self.leader) and node_id in self.silent_s
+
     def state_of(self, node_id: int) -> str:
         return str(self.members.get(node_id, {}).get("state", ""))
 

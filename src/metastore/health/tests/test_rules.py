@@ -42,6 +42,11 @@ def store(used_bytes: int) -> dict[str, int]:
     return {"used_bytes": used_bytes, "quota_bytes": 100}
 
 
+def unreached(*node_ids: int) -> dict[str, Any]:
+    links = [[node_id, 9.0] for node_id in node_ids]
+    return {"symptoms": {"unreached_peers": links, "unreached_snapshots": links}}
+
+
 def test_a_cluster_without_problems_is_healthy() -> None:
     verdict = judge(cluster(), NOW)
     assert (verdict.health, verdict.findings) == (Health.HEALTHY, ())
@@ -70,6 +75,12 @@ def test_the_verdict_needs_only_the_six_basic_status_fields() -> None:
     [
         ({"n3": NO_ANSWER}, Health.DEGRADED, "node 3 does not answer"),
         (
+            {"n2": unreached(3), "n3": unreached(2)},
+            Health.DEGRADED,
+            "node 2 and 3 cannot connect to each other",
+        ),
+        ({"n2": unreached(3)}, Health.DEGRADED, "node 2 cannot connect to the peer port of node 3"),
+        (
             {"n1": {"commit": 5_000, "applied": 10}},
             Health.DEGRADED,
             "node 1: it leads, but has not applied 4990 entries yet, and requests wait",
@@ -82,7 +93,7 @@ def test_the_verdict_needs_only_the_six_basic_status_fields() -> None:
         (
             {"n1": {"silent": [{"node_id": 3, "silent_s": 4.0}]}},
             Health.DEGRADED,
-            "the leader gets no messages from node 3 since 2026-01-02 03:04:01 UTC (4 s)",
+            "node 3 runs, but is cut off from the leader since 2026-01-02 03:04:01 UTC (4 s)",
         ),
         (
             {"n3": NO_ANSWER, "n1": {"members": [{"node_id": 3, "state": "awaited"}]}},
@@ -267,7 +278,22 @@ def test_a_node_id_with_two_processes_is_reported_once() -> None:
     (problem,) = judge(answers, NOW).findings
     assert problem.text.startswith("two processes use the id of node 3")
     # Without a second process, the data of the node are an old copy.
-    assert len(judge(cluster(n3=answers[3]), NOW).findings) == 2
+    (problem,) = judge(cluster(n3=answers[3]), NOW).findings
+    assert problem.text == "node 3: it is refused by node 1 and 2: old incarnation"
+
+
+@pytest.mark.parametrize("own_links", [(), (1, 2)], ids=["deaf", "isolated"])
+def test_a_node_that_is_cut_off_gives_one_finding_and_the_lost_reserve(
+    own_links: tuple[int, ...],
+) -> None:
+    leader = {"silent": [{"node_id": 3, "silent_s": 9.0}], "configuration": {"voters": [1, 2, 3]}}
+    alone = {"state": "pre-candidate", "leader_id": 0, "leaderless_s": 9.0}
+    answers = cluster(n1=leader | unreached(3), n2=unreached(3), n3=alone | unreached(*own_links))
+    verdict = judge(answers, NOW)
+    assert [one.rule for one in verdict.findings] == ["cut_off", "no_reserve"]
+    assert "the peer port of node 3 fail" in verdict.findings[0].advice
+    assert verdict.summary.endswith("if node 1 or 2 fails, nothing can be written")
+    assert [one.rule for one in judge_node(answers[1]).findings] == ["member_missing", "no_reserve"]
 
 
 def test_a_missing_leader_makes_the_cluster_unavailable_and_is_reported_first() -> None:
@@ -298,12 +324,12 @@ def test_the_advice_for_a_missing_node_is_to_start_it() -> None:
     assert no_leader.advice.endswith("disks are lost for good, see `metastore recover`")
 
 
-def test_a_repeated_query_is_advised_only_for_a_node_that_does_not_answer() -> None:
+def test_a_longer_timeout_is_advised_only_for_a_node_that_does_not_answer() -> None:
     refused = {"error": {"code": "not_let_in", "message": "it refused our key"}}
     (problem,) = judge(cluster(n2=refused), NOW).findings
     assert problem.advice == "it refused our key"
     (problem,) = judge(cluster(n2=NO_ANSWER), NOW).findings
-    assert "ask again, or with a longer --timeout" in problem.advice
+    assert "a longer --timeout" in problem.advice
 
 
 def test_a_silent_node_that_refuses_this_client_runs_and_must_not_be_replaced() -> None:
