@@ -143,6 +143,26 @@ def test_the_tone_of_the_headline_is_the_verdict_of_the_cluster(
         assert page.evaluate(describe, [health, states]) == text
 
 
+def test_the_picture_shows_that_a_node_has_no_leader_while_the_others_have_one(
+    cluster: LocalCluster, open_page: Open
+) -> None:
+    draw = """async () => {
+        const { modelOf } = await import("/dashboard/model.js");
+        const { Picture } = await import("/dashboard/picture.js");
+        const nodes = {
+            1: { state: "leader", leader_id: "1" },
+            2: { state: "follower", leader_id: "1" },
+            3: { state: "pre-candidate", leader_id: "0" },
+        };
+        const member = (node_id) => ({ node_id, state: "member", role: "voter" });
+        const overview = { nodes, members: Object.keys(nodes).map(member) };
+        const box = document.createElement("div");
+        new Picture(box).show(modelOf(overview, null, 0));
+        return [...box.querySelectorAll(".state")].map((text) => text.textContent);
+    }"""
+    assert open_page(cluster.etcd_endpoints[0]).evaluate(draw) == ["leader", "follows", "no leader"]
+
+
 def test_an_administrator_transfers_the_leadership_after_a_confirmation(
     cluster: LocalCluster, open_page: Open
 ) -> None:

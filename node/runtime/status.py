@@ -52,17 +52,20 @@ class RecentPast:
         # The values at the previous sample.
         self._sampled_s = 0.0
         self._revision = 0
+        self._has_waited = False  # since then, for a leader or for entries
         self._requests = self._syncs = _Totals(0, 0.0)
 
     def add(self, raft: RaftStatus, details: Status) -> None:
         uptime_s = self._clock() - self._started_s
         silent = tuple(one["node_id"] for one in details["silent"])
         is_stalled = details["symptoms"].get("stalled_s", 0.0) >= GRACE_S
-        facts = (raft.term, raft.leader_id, silent, tuple(self._node.store.alarms), is_stalled)
+        leader_id = 0 if details["leaderless_s"] else raft.leader_id  # a learner keeps the id
+        alarms, voters = tuple(self._node.store.alarms), tuple(details["configuration"]["voters"])
+        facts = (raft.term, leader_id, silent, alarms, is_stalled, voters)
         if not self._situations or self._situations[-1][1:] != facts:
             self._situations.append(Situation(round(uptime_s, 2), *facts))
         if details["waits_for"]:  # changes that a starting node catches up with are not new
-            self._revision = self._node.store.revision
+            self._revision, self._has_waited = self._node.store.revision, True
         if uptime_s // STEP_S > self._sampled_s // STEP_S:
             self._sample(uptime_s, raft, details)
 
@@ -88,18 +91,20 @@ class RecentPast:
             for peer in details["progress"]
             if peer["match_index"] and peer["node_id"] not in silent
         ]
+        leads = raft.leader_id == raft.node_id
+        changes_per_s = round((store.revision - self._revision) / passed_s, 2)
         self._samples.append(
             Sample(
                 uptime_s=round(uptime_s, 2),
-                changes_per_s=round((store.revision - self._revision) / passed_s, 2),
+                changes_per_s=None if self._has_waited and not leads else changes_per_s,
                 requests_per_s=round((requests.number - self._requests.number) / passed_s, 2),
                 request_ms=requests.mean_ms_since(self._requests),
                 sync_ms=sync_ms,
-                lag_entries=max(lags, default=0) if raft.leader_id == raft.node_id else None,
+                lag_entries=max(lags, default=0) if leads else None,
                 size_bytes=store.size_bytes,
             )
         )
-        self._sampled_s, self._revision = uptime_s, store.revision
+        self._sampled_s, self._revision, self._has_waited = uptime_s, store.revision, False
         self._requests, self._syncs = requests, syncs
 
 

@@ -40,7 +40,8 @@ def join(replies: Mapping[int, Reply], now_s: float) -> dict[str, Any]:
 
     `series` has one value per step, and the last one is `age_s` old. The steps are at multiples of
     STEP_S on the clock of `now_s`, so a plot keeps its shape between two calls. `periods` contains
-    the times with a leader, without one, with stalled writes, a silent node, or an alarm."""
+    the times with a leader, without one, with stalled writes, a silent node, or an alarm. A
+    period "alone" means that a node had no leader, while no record shows the state of a majority."""
     known_s = min(SPAN_S, max((reply["uptime_s"] for reply in replies.values()), default=0))
     age_s = now_s % STEP_S
     ages = [age_s + STEP_S * step for step in reversed(range(int(known_s // STEP_S)))]
@@ -109,13 +110,23 @@ def _periods(replies: Mapping[int, Reply]) -> list[_Period]:
 
 def _conditions(situations: Mapping[int, Situation]) -> Iterator[Condition]:
     """Yields the state of the cluster. If the leader has a record, its view counts, because all
-    other nodes are silent to a node that is cut off."""
-    term, leader_id = max((one.term, one.leader_id) for one in situations.values())
-    yield ("leader", str(leader_id), term) if leader_id else ("leaderless", "", 0)
-    views = [one for one in situations.values() if one.leader_id == leader_id]
-    views = [situations[leader_id]] if leader_id in situations else views
-    if all(view.is_stalled for view in views):
+    other nodes are silent to a node that is cut off.
+
+    Otherwise, the records of a minority prove no outage. The other voters may have served clients,
+    and lost their records in a later restart."""
+    newest = max(situations.values(), key=lambda one: (one.term, one.leader_id))
+    leader_id, voters = newest.leader_id, set(newest.voters)
+    views = {n: one for n, one in situations.items() if one.leader_id == leader_id}
+    views = {leader_id: situations[leader_id]} if leader_id in situations else views
+    is_conclusive = leader_id in views or 0 < len(voters) >= 2 * len(voters - views.keys())
+    if leader_id:
+        yield ("leader", str(leader_id), newest.term)
+    elif is_conclusive:
+        yield ("leaderless", "", 0)
+    else:
+        yield from (("alone", str(node_id), 0) for node_id in views)
+    if is_conclusive and all(view.is_stalled for view in views.values()):
         yield ("stalled", "", 0)
-    for view in views:
-        yield from (("silent", str(node_id), 0) for node_id in view.silent)
+    for view in views.values():
+        yield from (("silent", str(node_id), 0) for node_id in view.silent if is_conclusive)
         yield from (("alarm", Alarm(alarm).name, 0) for alarm in view.alarms)

@@ -11,6 +11,7 @@ from metastore.base import clock
 from metastore.client.cluster.status_client import ANSWER_S
 from metastore.etcd.calls import ApiError
 from metastore.etcd.node_client import NodeClient
+from metastore.health.statuses import has_leader
 from metastore.health.verdict import Verdict, judge
 from metastore.transport.protocol.operations import ListAlarms
 
@@ -124,7 +125,7 @@ def _as_json(
             nodes[str(node_id)] = {"error": str(answer["error"].get("message", ""))}
             continue
         shown = {name: answer[name] for name in _SHOWN if name in answer}
-        shown["leader_id"] = str(answer["leader_id"])
+        shown["leader_id"] = str(answer["leader_id"] if has_leader(answer) else 0)
         shown["disk_free_bytes"] = answer.get("counters", {}).get("disk.free_bytes")
         nodes[str(node_id)] = shown
     return {

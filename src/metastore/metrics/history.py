@@ -14,10 +14,11 @@ STEP_S = 5  # between two samples
 
 class Sample(NamedTuple):
     """The load of one node since its previous sample. Durations are means, or None if nothing was
-    measured. Only a leader has `lag_entries`: the lag of its slowest follower that answers."""
+    measured. Only a leader has `lag_entries`: the lag of its slowest follower that answers. A
+    follower that was cut off or behind has no `changes_per_s`."""
 
     uptime_s: float
-    changes_per_s: float
+    changes_per_s: float | None
     requests_per_s: float
     request_ms: float | None
     sync_ms: float | None
@@ -28,7 +29,8 @@ class Sample(NamedTuple):
 class Situation(NamedTuple):
     """The cluster as one node saw it, from `uptime_s` until the next record. `silent` contains the
     members from which the node expected messages but received none. `is_stalled` means that
-    entries have waited for too long, as in the rule `stalled` of health/rules.py."""
+    entries have waited for too long, as in the rule `stalled` of health/rules.py. `leader_id` is 0
+    if the node receives no messages of a leader."""
 
     uptime_s: float
     term: int
@@ -36,3 +38,4 @@ class Situation(NamedTuple):
     silent: Sequence[int]
     alarms: Sequence[int]
     is_stalled: bool
+    voters: Sequence[int]

@@ -212,6 +212,11 @@ function eventsOf({ periods, uptimes_s, known_s }, { nameOf }) {
       if (end === null) events.push([begin, "The cluster has no leader.", "bad"]);
       else if (leader && lastedS >= BRIEF_S)
         events.push([begin, `The cluster had no leader for ${lasted}.`, "warn"]);
+    } else if (kind === "alone") {
+      const doubt = "Too few nodes have a record of this time to show whether writes succeeded.";
+      if (end === null) events.push([begin, `${name} has lost the leader. ${doubt}`, "bad"]);
+      else if (leader && lastedS >= BRIEF_S)
+        events.push([begin, `${name} had no leader for ${lasted}. ${doubt}`, "warn"]);
     } else if (kind === "stalled") {
       events.push([begin, "Writes wait, although there is a leader.", "bad"]);
       if (end !== null) events.push([end, `This stall has ended, after at least ${lasted}.`]);

@@ -113,7 +113,7 @@ function send(dot, from, to) {
 function kindOf(node, model) {
   if (node.isMissing) return "missing";
   if (node.isLeader) return "leader";
-  return model.leader ? "follower" : "candidate";
+  return model.leader && (node.follows || node.isAwaited) ? "follower" : "candidate";
 }
 
 function stateOf(node, model) {
@@ -121,5 +121,6 @@ function stateOf(node, model) {
   if (node.isMissing) return "no answer";
   if (node.member.state !== "member") return node.member.state;
   if (!model.leader) return "waits";
+  if (!node.follows) return "no leader";
   return node.member.role === "voter" ? "follows" : node.member.role;
 }

@@ -5,10 +5,12 @@ from typing import Any
 from metastore.dashboard.history import join
 from metastore.metrics.history import Sample
 
+VOTERS = [1, 2, 3]
+
 
 def node(uptime_s: float, *situations: tuple[float, int, int, list[int]]) -> dict[str, Any]:
     """A situation is its age, the term, the leader, and the silent nodes."""
-    records = [(uptime_s - age_s, *facts, [], False) for age_s, *facts in situations]
+    records = [(uptime_s - age_s, *facts, [], False, VOTERS) for age_s, *facts in situations]
     return {"uptime_s": uptime_s, "samples": [], "situations": records}
 
 
@@ -37,10 +39,22 @@ def test_a_node_that_is_cut_off_does_not_make_the_others_look_silent() -> None:
     assert periods(leader, cut_off) == [("leader", "1", 100, None), ("silent", "2", 50, None)]
 
 
+def test_the_only_record_of_a_time_proves_no_outage_of_the_cluster() -> None:
+    cut_off = node(100, (100, 1, 2, []), (80, 1, 0, []), (77, 1, 0, [2, 3]), (50, 1, 2, []))
+    # Later, only its own disk hangs.
+    cut_off["situations"] += [(60, 1, 2, [], [], True, VOTERS), (70, 1, 2, [], [], False, VOTERS)]
+    restarted = node(20, (20, 1, 2, []))
+    assert periods(cut_off, node(10, (10, 1, 2, [])), restarted) == [
+        ("leader", "2", 100, 80),
+        ("alone", "1", 80, 50),
+        ("leader", "2", 50, None),
+    ]
+
+
 def test_writes_are_stalled_if_the_leader_reports_it_and_not_only_a_follower() -> None:
     leader, follower = node(100, (100, 1, 1, [])), node(100, (100, 1, 1, []))
-    follower["situations"].append((10, 1, 1, [], [], True))
-    leader["situations"] += [(40, 1, 1, [], [], True), (70, 1, 1, [], [], False)]
+    follower["situations"].append((10, 1, 1, [], [], True, VOTERS))
+    leader["situations"] += [(40, 1, 1, [], [], True, VOTERS), (70, 1, 1, [], [], False, VOTERS)]
     assert periods(leader, follower) == [("leader", "1", 100, None), ("stalled", "", 60, 30)]
 
 
