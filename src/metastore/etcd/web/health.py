@@ -3,6 +3,7 @@
 The responses are those of etcd 3.5.21. `/livez` and `/readyz` follow the conventions of Kubernetes.
 """
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -134,13 +135,14 @@ def _page_of(checks: dict[str, Check]) -> Page:
 
     async def page(request: web.BaseRequest) -> web.StreamResponse:
         excluded = request.query.getall("exclude", [])
-        lines, is_good = "", True
-        for name, check in checks.items():
-            if name not in excluded:
-                reason = await check()
-                is_good = is_good and not reason
-                lines += f"[-]{name} failed: {reason}\n" if reason else f"[+]{name} ok\n"
-        if not is_good:
+        names = [name for name in checks if name not in excluded]
+        # At the same time, because each check waits for its whole time limit if the node hangs.
+        reasons = await asyncio.gather(*(checks[name]() for name in names))
+        lines = "".join(
+            f"[-]{name} failed: {reason}\n" if reason else f"[+]{name} ok\n"
+            for name, reason in zip(names, reasons, strict=True)
+        )
+        if any(reasons):
             return plain(lines + "\n", 503)
         return plain((lines if "verbose" in request.query else "") + "ok\n")
 

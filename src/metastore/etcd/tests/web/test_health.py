@@ -1,5 +1,6 @@
 """The pages for the version, the health, and the probes."""
 
+import asyncio
 from typing import Any
 
 import pytest
@@ -135,3 +136,17 @@ async def test_probes_fail_if_the_node_does_not_answer(one: Served) -> None:
         answer = await one.get(path)
         assert answer.status == 503
         assert TIMED_OUT.encode() in answer.body
+
+
+async def test_the_checks_of_a_probe_wait_for_a_paused_node_at_the_same_time(
+    one: Served, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    all_wait = asyncio.Barrier(4)
+
+    async def time_out(*_: object, **__: object) -> None:
+        await all_wait.wait()
+        raise LATE
+
+    for name in ("status", "ask_own_node"):
+        monkeypatch.setattr(one.node, name, time_out)
+    assert (await one.get("/readyz")).body.count(TIMED_OUT.encode()) == 4
