@@ -72,10 +72,11 @@ class BaseAdmin(ProcessBound):
 
     async def _known_nodes(self, timeout_s: float | None) -> tuple[MemberAddresses, ...]:
         discovery = self._backend.discovery
-        if not await self._backend.greet_nodes(
-            lambda: bool(discovery.members), self._limit(timeout_s)
-        ):
-            raise Unavailable(f"no node answered; {discovery.reason}")
+        await self._backend.greet_nodes(
+            lambda: bool(discovery.members or discovery.refusal), self._limit(timeout_s)
+        )
+        if not discovery.members:
+            raise discovery.refusal or Unavailable(f"no node answered; {discovery.reason}")
         return tuple(discovery.members[node_id] for node_id in sorted(discovery.members))
 
     async def _status(self, timeout_s: float | None) -> dict[int, NodeStatus]:
@@ -137,6 +138,7 @@ class Admin(BaseAdmin):
 
         Raises:
             Unavailable: No node has replied in time.
+            PermissionDenied: The token of this client was revoked.
         """
         return run(self._known_nodes(timeout_s))
 

@@ -7,7 +7,7 @@ are in seconds of the driver's `now()`.
 import logging
 from collections.abc import Callable, Sequence
 
-from metastore.client.errors import WrongCluster
+from metastore.client.errors import MetastoreError, WrongCluster
 from metastore.transport.addresses import address_for_client
 from metastore.transport.protocol.envelope import HistoryId, MemberAddresses
 
@@ -59,6 +59,8 @@ class Discovery:
         self.members: dict[int, MemberAddresses] = {}
         self._members_source_id = 0  # the node that reported `members`
         self.reason = "no node has been reached yet"  # why there is no leader to send requests to
+        # The error of a node that refused this client permanently.
+        self.refusal: MetastoreError | None = None
         self.pause = Pause()  # for all requests that need the leader
         self._node_of: dict[str, int] = {}  # endpoint -> id of the node that answered there
         self._pauses: dict[str, Pause] = {}  # endpoint -> pause after failures to reach it

@@ -39,8 +39,6 @@ class ConnectionPool:
     ) -> None:
         self.discovery = discovery
         self.connections: dict[str, Connection] = {}
-        # The error of a node that refused this client permanently.
-        self.refusal: MetastoreError | None = None
         self.changes_count = 0  # grows when the set of connections changes
         # Called with the connection on which the new history was found.
         self.on_cluster_replaced: Callable[[Connection], None] = lambda connection: None
@@ -287,7 +285,7 @@ class ConnectionPool:
         if failure.code == ErrorCode.WRONG_CLUSTER:
             self._on_other_cluster(connection, refusal_error(failure.code, text))
         elif failure.code in (ErrorCode.WRONG_VERSION, ErrorCode.PERMISSION_DENIED):
-            self.refusal = refusal_error(failure.code, text)
+            self.discovery.refusal = refusal_error(failure.code, text)
         elif not connection.is_ready:
             # The handshake succeeded, but the node refuses this client for now. It has too many
             # clients, or cannot confirm the client's token.
@@ -311,7 +309,7 @@ class ConnectionPool:
             self.on_cluster_replaced(connection)
             self.greet(connection, now)
         elif connection.endpoint in self.discovery.given:
-            self.refusal = error
+            self.discovery.refusal = error
         else:  # an address reported by a node, which leads to another cluster from this machine
             connection.refusal = str(error)
             connection.is_broken = True

@@ -266,8 +266,8 @@ class Router:
         is_leader_sought = needs_session = False
         for _ in range(len(self.parked)):
             call = self.parked.popleft()  # one at a time, so that Ctrl-C cannot lose the others
-            if self.nodes.refusal is not None:
-                self._refuse(call, self.nodes.refusal)
+            if self.discovery.refusal is not None:
+                self._refuse(call, self.discovery.refusal)
                 continue
             if call.deadline <= now:
                 self._give_up(call)
@@ -392,7 +392,7 @@ class Router:
                 call.fail(too_large(len(frame)) if call.is_read else unread)
             return
         if error.code == ErrorCode.WRONG_VERSION:
-            self.nodes.refusal = WrongVersion(f"{connection.address}: {error}")
+            self.discovery.refusal = WrongVersion(f"{connection.address}: {error}")
         doubt = "" if connection.is_ready else "; is the port of the node right?"
         self._drop(connection, f"sent an invalid reply ({error}){doubt}", now)
 

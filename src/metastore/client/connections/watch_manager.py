@@ -126,8 +126,8 @@ class WatchManager:
                 self._moving.setdefault(stream, now)
             if stream.retry_at > now:
                 continue
-            if self._nodes.refusal is not None:
-                self._fail(stream, self._nodes.refusal)
+            if self._nodes.discovery.refusal is not None:
+                self._fail(stream, self._nodes.discovery.refusal)
                 continue
             connection = self._nodes.any_or_none(now, stream.avoided)
             if connection is None:
