@@ -8,6 +8,8 @@ checks are stricter than those of etcd 3.5, which does not check:
 * the lease and the previous value of a put in a transaction
 * whether there is a user for Compact, ListLeases, the keys of a lease and changes of alarms
 
+In a cluster with a secret, the users of the etcd API need the same permissions as tokens.
+
 A check returns what the user may not do, such as "write 'a/k'", or "" if the user may.
 """
 
@@ -21,7 +23,13 @@ from metastore.engines.reading.ranges import NO_END
 from metastore.engines.sessions import SessionTable
 from metastore.engines.validation import NO_KEY, put_refusal, txn_refusal
 from metastore.transport.protocol import auth_ops
-from metastore.transport.protocol.auth_ops import ROOT, CallerHeader, Permission, TokenHeader
+from metastore.transport.protocol.auth_ops import (
+    ROOT,
+    CallerHeader,
+    Permission,
+    TokenHeader,
+    UserFlag,
+)
 from metastore.transport.protocol.operations import (
     DeleteRange,
     Operation,
@@ -108,13 +116,22 @@ def _end(key: bytes, range_end: bytes) -> bytes | None:
 
 class UserRights:
     """The permissions of a user without the role root. The user has shown a token, or has logged
-    in at the gateway as in etcd. Implements Rights."""
+    in at the gateway as in etcd. Without `is_strict`, it may do what etcd allows to each user.
+    Implements Rights."""
 
     def __init__(
-        self, name: str, has_token: bool, tables: AuthTables, leases: Leases, sessions: SessionTable
+        self,
+        name: str,
+        tables: AuthTables,
+        leases: Leases,
+        sessions: SessionTable,
+        *,
+        has_token: bool,
+        is_strict: bool,
     ) -> None:
         self.name = name
         self.has_token = has_token
+        self.is_strict = is_strict
         self.leases = leases
         self.sessions = sessions
         self.is_known = name in tables.users
@@ -140,6 +157,8 @@ class UserRights:
         lease = self.leases.get(lease_id)
         if lease is None:
             return ""  # the operation will fail, unless its own request grants the lease
+        if lease.owner is None and self.grant_lease():
+            return "write, so it may not use a lease"
         # Without an owner, the keys decide, because they are deleted with the lease.
         needs_keys = lease.owner is None and not is_renewal
         if self.owns(lease.owner) and (not needs_keys or self.writes.covers_all(lease.keys)):
@@ -147,19 +166,21 @@ class UserRights:
         return f"use the lease {lease_id:x}, which is not its own"
 
     def grant_lease(self) -> str:
-        return "" if self.writes or not self.has_token else "write, so it may not grant a lease"
+        return "" if self.writes or not self.is_strict else "write, so it may not grant a lease"
 
-    def list_keys_of_lease(self, lease_id: int) -> str:
+    def see_lease(self, lease_id: int, *, with_keys: bool) -> str:
+        if not with_keys:
+            return "" if self.roles or not self.is_strict else "see leases without a role"
         may_see = self.is_known and self.reads.covers_all(self.leases.keys_of(lease_id))
         return "" if may_see else f"read all keys of the lease {lease_id:x}"
 
     def list_leases(self) -> str:
-        may_list = self.reads.covers(b"\0", b"\0") if self.has_token else self.is_known
+        may_list = self.reads.covers(b"\0", b"\0") if self.is_strict else self.is_known
         return "" if may_list else "read all keys, so it may not list all leases"
 
     def compact(self) -> str:
         """A compaction takes the history from all users. etcd allows it to each of them."""
-        return "" if self.is_known and not self.has_token else _ONLY_ROOT
+        return "" if self.is_known and not self.is_strict else _ONLY_ROOT
 
     def use_session(self, session_id: int) -> str:
         session = self.sessions.get(session_id)
@@ -182,9 +203,7 @@ class Authorizer:
         self._tables = tables
         self._leases = leases
         self._sessions = sessions
-        self._callers: dict[
-            tuple[str, bool], UserRights
-        ] = {}  # valid for `_revision` of the tables
+        self._callers: dict[tuple[str, bool, bool], UserRights] = {}  # valid for `_revision`
         self._revision = tables.revision
 
     def refusal_or_none(
@@ -196,7 +215,7 @@ class Authorizer:
             token = tables.tokens.get(header.key)
             if token is None:
                 return NO_TOKEN
-            caller = self._caller(token.user, has_token=True)
+            caller = self._caller(token.user, has_token=True, is_strict=True)
             lack = "" if ROOT in caller.roles else missing_permission(operations, caller)
             return Failure(DENIED.code, f"the user {token.user!r} may not {lack}") if lack else None
         name = header.user
@@ -204,7 +223,10 @@ class Authorizer:
         # change would continue to accept its logins.
         if header.auth_revision < tables.revision:
             return OLD_REVISION
-        if not tables.is_enabled or ROOT in (caller := self._caller(name, has_token=False)).roles:
+        if not tables.is_enabled:
+            return OLD_REVISION if header.flags & UserFlag.AUTH_ON else None
+        caller = self._caller(name, has_token=False, is_strict=bool(header.flags & UserFlag.STRICT))
+        if ROOT in caller.roles:
             return None
         for operation in operations:
             if operation.missing_permission(caller):  # the clients of etcd compare the error texts
@@ -215,14 +237,21 @@ class Authorizer:
         """Returns the owner of the leases and sessions that an allowed request creates."""
         return self._tables.tokens[header.key].user if isinstance(header, TokenHeader) else None
 
-    def _caller(self, name: str, *, has_token: bool) -> UserRights:
+    def _caller(self, name: str, *, has_token: bool, is_strict: bool) -> UserRights:
         if self._revision != self._tables.revision or len(self._callers) >= CALLERS_MAX:
             self._callers.clear()
             self._revision = self._tables.revision
-        caller = self._callers.get((name, has_token))
+        caller = self._callers.get((name, has_token, is_strict))
         if caller is None:
-            caller = UserRights(name, has_token, self._tables, self._leases, self._sessions)
-            self._callers[name, has_token] = caller
+            caller = UserRights(
+                name,
+                self._tables,
+                self._leases,
+                self._sessions,
+                has_token=has_token,
+                is_strict=is_strict,
+            )
+            self._callers[name, has_token, is_strict] = caller
         return caller
 
 

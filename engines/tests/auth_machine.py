@@ -74,7 +74,7 @@ def guarded() -> Machine:
 
 def named(machine: Machine, user: str, *operations: Operation) -> Any:
     """Sends one request in the user's name at the current auth revision. Returns the results."""
-    return machine.run(UserHeader(user, revision_of(machine)), *operations)
+    return machine.run(UserHeader(user, revision_of(machine), 0), *operations)
 
 
 def with_token(machine: Machine, user: str, *operations: Operation) -> Any:

@@ -149,7 +149,9 @@ def random_entries(seed: int, count: int) -> Iterator[tuple[int, bytes]]:
 def _request(rng: random.Random) -> bytes:
     operations = [_operation(rng) for _ in range(rng.randint(1, 3))]
     if rng.random() < 0.2 and not any(map(_is_secret, operations)):
-        operations.insert(0, UserHeader(rng.choice(("", "root", "u1", "u2")), rng.randint(1, 90)))
+        operations.insert(
+            0, UserHeader(rng.choice(("", "root", "u1", "u2")), rng.randint(1, 90), 0)
+        )
     if rng.random() < 0.4:
         sequence = rng.randint(1, 30)
         answered_below = sequence - rng.randint(0, 20)

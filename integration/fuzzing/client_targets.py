@@ -75,7 +75,7 @@ _PLACES = ("tcp://a:1", "tcp://a:2", "tcp://a:3", "tcp://a:4")
 
 _TOKEN = "k" * auth_ops.KEY_CHARACTERS
 _TOKEN_ADD = TokenAdd("web", _TOKEN, ((2, b"a", b"b"),))
-_ROOT = (UserHeader("root", 99),)
+_ROOT = (UserHeader("root", 99, 0),)
 AUTH_OPERATIONS: tuple[tuple[Operation, ...], ...] = (
     (
         UserAdd("root", b"hash"),
@@ -88,7 +88,7 @@ AUTH_OPERATIONS: tuple[tuple[Operation, ...], ...] = (
     (*_ROOT, RoleRevoke("r", b"a", b"c"), AuthDisable()),
     (*_ROOT, PermissionCheck(1, b"a", b"\0")),
     (*_ROOT, Hash(0)),
-    (SessionHeader(5, 2, 1), UserHeader("", 1), schema.put(b"s", b"1", lease=7)),
+    (SessionHeader(5, 2, 1), UserHeader("", 1, 0), schema.put(b"s", b"1", lease=7)),
     (_TOKEN_ADD, ListTokens(), TokenRevoke("web", 0)),
     (TokenHeader(_TOKEN), SessionHeader(5, 3, 1), schema.put(b"a", b"1")),
     (CredentialsGet("root"), AuthStatus()),

@@ -121,7 +121,7 @@ OPERATIONS: dict[type[Operation], Rule] = {
     ListAlarms: Rule(ListAlarms(), USERS),
     AlarmChange: Rule(AlarmChange(1, True), NOBODY),
     Unquarantine: Rule(Unquarantine(1), NOBODY),
-    UserHeader: Rule(UserHeader("root", 1 << 40), NOBODY),
+    UserHeader: Rule(UserHeader("root", 1 << 40, 0), NOBODY),
     TokenHeader: Rule(TokenHeader("k" * 40), NOBODY),
     ListMembers: Rule(ListMembers(), USERS),
     ChangeMembers: Rule(member_ops.member_change([Remove(1)]), NOBODY),

@@ -110,6 +110,8 @@ def test_the_administrator_makes_the_first_user_and_its_login_ends_with_auth(
     try:
         login = calls.call(LOG_IN, {"name": "ann", "password": "a"})["token"]
         assert calls.call(RANGE, {"key": "YQ=="}, login) == DENIED
+        assert calls.call("etcdserverpb.KV.Compact", {"revision": "1"}, login) == DENIED
+        assert calls.call(KEEP_ALIVE, {"ID": "7"}, login) == DENIED
         assert calls.call(RANGE, {"key": "YQ=="})["message"] == "etcdserver: user name is empty"
         assert "members" in calls.call("etcdserverpb.Cluster.MemberList", {}, login)
         assert "members" not in calls.call("etcdserverpb.Cluster.MemberList", {}, "no login")

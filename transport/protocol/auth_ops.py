@@ -6,7 +6,7 @@ the header of its caller after its own SessionHeader.
 """
 
 from enum import IntEnum
-from typing import Annotated, ClassVar, NamedTuple, TypeAlias
+from typing import Annotated, ClassVar, Final, NamedTuple, TypeAlias
 
 from msgspec import Meta
 
@@ -20,6 +20,7 @@ class Need(IntEnum):
     READ = 1  # for the range
     WRITE = 2  # for the range
     ADMIN = 3  # the role root; key and range_end are ignored
+    LEASES = 4  # to grant leases; key and range_end are ignored
 
 
 class Permission(IntEnum):
@@ -74,6 +75,15 @@ class _NamesCaller(Header, frozen=True):
     is_harmless = True
 
 
+class UserFlag:
+    """What the gateway states about its cluster in a UserHeader."""
+
+    # The gateway has seen auth on. AuthEnable creates no auth revision, so only this flag shows
+    # that a node has not applied it yet.
+    AUTH_ON: Final = 1
+    STRICT: Final = 2  # the cluster has a secret, so the user needs the same permissions as a token
+
+
 class UserHeader(_NamesCaller, frozen=True, tag=17):
     """A user of the etcd API, whose permissions are checked only while auth is on.
 
@@ -83,6 +93,7 @@ class UserHeader(_NamesCaller, frozen=True, tag=17):
 
     user: Name  # "" if the caller gave no name
     auth_revision: Int64
+    flags: Annotated[int, Meta(ge=0, lt=2 * UserFlag.STRICT)]
 
 
 class TokenHeader(_NamesCaller, frozen=True, tag=25):
@@ -180,7 +191,7 @@ class PermissionCheck(AuthRead, frozen=True, tag=82):
             return rights.read(self.key, self.range_end)
         if self.need == Need.WRITE:
             return rights.write(self.key, self.range_end)
-        return rights.administer()
+        return rights.grant_lease() if self.need == Need.LEASES else rights.administer()
 
 
 # Users

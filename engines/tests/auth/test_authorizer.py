@@ -47,6 +47,7 @@ from metastore.transport.protocol.auth_ops import (
     UserAdd,
     UserChangePassword,
     UserDelete,
+    UserFlag,
     UserGet,
     UserGrant,
     UserHeader,
@@ -273,15 +274,49 @@ def test_every_request_is_allowed_while_auth_is_disabled(machine: Machine) -> No
     machine.run(DISABLE)
     for user in ("", "u", "gone"):
         for operation in (put(b"z", b"2"), ListUsers()):
-            assert done(*machine.run(UserHeader(user, revision_of(machine)), operation))
+            assert done(*machine.run(UserHeader(user, revision_of(machine), 0), operation))
 
 
 def test_a_request_with_an_old_auth_revision_is_refused_while_auth_is_disabled(
     machine: Machine,
 ) -> None:
-    before = UserHeader("u", revision_of(machine))
+    before = UserHeader("u", revision_of(machine), 0)
     machine.run(DISABLE)
     assert machine.run(before, put(b"p", b"2")) == (OLD_REVISION,)
+
+
+def test_a_node_that_has_not_applied_the_start_of_auth_refuses_the_users_of_it(
+    machine: Machine,
+) -> None:
+    machine.run(DISABLE)
+    header = UserHeader("u", revision_of(machine), UserFlag.AUTH_ON)
+    assert read(machine, header, range_(b"z")) == (OLD_REVISION,)
+
+
+@pytest.mark.parametrize(
+    ("operation", "is_for_writers"),
+    [
+        (Compact(1, False), False),
+        (ListLeases(), False),
+        (LeaseGrant(0, 60), True),
+        (LeaseTimeToLive(9, False), True),
+        (LeaseKeepAlive(9), True),
+        (LeaseRevoke(9), True),
+        (PermissionCheck(Need.LEASES, b"", b""), True),
+    ],
+)
+def test_with_a_secret_a_user_without_a_role_loses_what_etcd_allows_to_each_user(
+    machine: Machine, operation: Operation, is_for_writers: bool
+) -> None:
+    def is_denied(user: str, flags: int) -> bool:
+        one_named(machine, "root", LeaseGrant(9, 60))
+        header = UserHeader(user, revision_of(machine), flags)
+        return bool(machine.run(header, operation) == (DENIED,))
+
+    machine.run(UserAdd("nobody", b"hash"))
+    assert is_denied("nobody", UserFlag.STRICT)
+    assert is_denied("u", UserFlag.STRICT) != is_for_writers
+    assert not is_denied("nobody", 0)
 
 
 # A request as a whole
@@ -298,7 +333,7 @@ def test_a_request_with_an_old_auth_revision_is_refused_for_every_user(machine: 
     revision = revision_of(machine)
     add_user(machine, "later")
     for user in ("root", "u", ""):
-        results = machine.run(UserHeader(user, revision), put(b"p", b"2"), LeaseGrant(0, 60))
+        results = machine.run(UserHeader(user, revision, 0), put(b"p", b"2"), LeaseGrant(0, 60))
         assert results == (OLD_REVISION, OLD_REVISION)
     assert done(*named(machine, "u", put(b"p", b"2")))
 
@@ -306,7 +341,7 @@ def test_a_request_with_an_old_auth_revision_is_refused_for_every_user(machine: 
 def test_a_request_with_a_newer_auth_revision_is_checked_with_the_current_permissions(
     machine: Machine,
 ) -> None:
-    newer = UserHeader("u", revision_of(machine) + 9)
+    newer = UserHeader("u", revision_of(machine) + 9, 0)
     (allowed,) = machine.run(newer, put(b"p", b"2"))
     assert done(allowed)
     assert machine.run(newer, put(b"z", b"2")) == (DENIED,)
@@ -360,14 +395,14 @@ def test_a_malformed_operation_gets_its_specific_error_even_without_permission(
 
 
 def test_a_repeated_session_command_stays_denied_after_auth_is_disabled(machine: Machine) -> None:
-    command = (SessionHeader(1, 1, 0), UserHeader("u", revision_of(machine)), put(b"z", b"2"))
+    command = (SessionHeader(1, 1, 0), UserHeader("u", revision_of(machine), 0), put(b"z", b"2"))
     assert machine.run(*command) == (DENIED,)
     machine.run(DISABLE)
     assert machine.run(*command) == (DENIED,)
 
 
 def test_a_repeated_session_command_of_a_user_is_carried_out_once(machine: Machine) -> None:
-    command = (SessionHeader(1, 1, 0), UserHeader("u", revision_of(machine)), put(b"p", b"2"))
+    command = (SessionHeader(1, 1, 0), UserHeader("u", revision_of(machine), 0), put(b"p", b"2"))
     first = machine.run(*command)
     assert done(*first)
     machine.run(RoleDelete("u"))
@@ -380,18 +415,21 @@ def read(machine: Machine, *operations: Operation) -> Any:
 
 def test_reads_that_bypass_the_log_need_the_same_permissions(machine: Machine) -> None:
     revision = revision_of(machine)
-    assert done(*read(machine, UserHeader("u", revision), range_(b"a"), range_(b"p", b"q")))
-    assert read(machine, UserHeader("u", revision), range_(b"a"), range_(b"z")) == (DENIED, DENIED)
-    assert read(machine, UserHeader("", revision), range_(b"a")) == (NO_NAME,)
-    assert read(machine, UserHeader("root", revision - 1), range_(b"a")) == (OLD_REVISION,)
+    assert done(*read(machine, UserHeader("u", revision, 0), range_(b"a"), range_(b"p", b"q")))
+    assert read(machine, UserHeader("u", revision, 0), range_(b"a"), range_(b"z")) == (
+        DENIED,
+        DENIED,
+    )
+    assert read(machine, UserHeader("", revision, 0), range_(b"a")) == (NO_NAME,)
+    assert read(machine, UserHeader("root", revision - 1, 0), range_(b"a")) == (OLD_REVISION,)
 
 
 def test_a_hash_in_a_read_request_is_unimplemented_for_root_and_denied_to_others(
     machine: Machine,
 ) -> None:
-    header = UserHeader("root", revision_of(machine))
+    header = UserHeader("root", revision_of(machine), 0)
     assert read(machine, header, Hash(0)) == ((Code.UNIMPLEMENTED, HASH_ELSEWHERE),)
-    assert read(machine, UserHeader("u", header.auth_revision), Hash(0)) == (DENIED,)
+    assert read(machine, UserHeader("u", header.auth_revision, 0), Hash(0)) == (DENIED,)
 
 
 def test_internal_entries_of_the_leader_need_no_permission(machine: Machine) -> None:
@@ -403,7 +441,9 @@ def test_an_operation_that_declares_no_permission_needs_the_role_root() -> None:
     tables = guarded().state.auth
     judge = authorizer.Authorizer(tables, Leases(), SessionTable())
     for user, expected in (("root", None), ("u", authorizer.DENIED), ("", authorizer.NO_NAME)):
-        assert judge.refusal_or_none(UserHeader(user, tables.revision), [Operation()]) == expected
+        assert (
+            judge.refusal_or_none(UserHeader(user, tables.revision, 0), [Operation()]) == expected
+        )
 
 
 ENDS = (b"", b"\x00", b"a", b"a\x00", b"a\x00\x00", b"aa", b"ab", b"b", b"\xff", b"\xff\xff")

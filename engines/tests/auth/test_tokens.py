@@ -226,7 +226,7 @@ def test_the_gateway_acts_for_a_token_within_its_own_session() -> None:
 
 @pytest.mark.parametrize("session", [(), (FIRST,)])
 @pytest.mark.parametrize(
-    "smuggled", [UserHeader("root", 99), TokenHeader(key_of("b")), CredentialsGet("root")]
+    "smuggled", [UserHeader("root", 99, 0), TokenHeader(key_of("b")), CredentialsGet("root")]
 )
 def test_not_even_a_token_of_root_can_name_another_user_or_read_credentials(
     session: tuple[Operation, ...], smuggled: Operation

@@ -192,7 +192,7 @@ class AppendText(Operation, frozen=True):
         (QuarantineChange(3, 33, False), "unquarantine node 3 with directory 33"),
         (Unquarantine(3), "unquarantine node 3"),
         (ComputeDigest(), "compare the replicas as of here"),
-        (UserHeader("u", 3), "as user 'u' of auth revision 3"),
+        (UserHeader("u", 3, 0), "as user 'u' of auth revision 3"),
         (UserAdd("u", b"hash"), "auth: user add 'u'"),
         (AuthEnable(b"s" * 32), "auth: enable"),
         (UserGrant("u", "r"), "auth: user grant 'u' 'r'"),

@@ -332,7 +332,7 @@ def test_users_and_roles_come_from_the_backup(tmp_path: Path) -> None:
         ):
             (result,) = unpack(store.read(schema.encode_request(operations)))
             assert result[2] == expected
-        denied = schema.encode_request([UserHeader("u", 1), schema.range_(b"a")])
+        denied = schema.encode_request([UserHeader("u", 1, 0), schema.range_(b"a")])
         assert unpack(store.read(denied)) == (structs.astuple(DENIED),)
         refusal = store.refusal_or_none(TokenHeader(KEY), [schema.range_(b"a")])
         assert refusal == Failure(DENIED.code, "the user 'u' may not read 'a'")

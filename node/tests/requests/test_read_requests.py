@@ -219,7 +219,7 @@ READS = (
 
 
 @pytest.mark.parametrize("operation", READS, ids=lambda operation: type(operation).__name__)
-@pytest.mark.parametrize("header", [(), (UserHeader("u", 1),)])
+@pytest.mark.parametrize("header", [(), (UserHeader("u", 1, 0),)])
 def test_every_kind_of_read_is_answered_without_a_log_entry(
     make_runtime: MakeRuntime, header: Any, operation: Operation
 ) -> None:
@@ -236,10 +236,10 @@ def test_every_kind_of_read_is_answered_without_a_log_entry(
     "operations",
     [
         [schema.txn([], [schema.range_(b"k")], [schema.put(b"k", b"v")])],
-        [UserHeader("u", 1), schema.range_(b"k"), schema.put(b"k", b"v")],
-        [UserHeader("u", 1), UserAdd("x", b"")],
+        [UserHeader("u", 1, 0), schema.range_(b"k"), schema.put(b"k", b"v")],
+        [UserHeader("u", 1, 0), UserAdd("x", b"")],
         [AuthStatus(), UserAdd("x", b"")],
-        [SessionHeader(1, 1, 0), UserHeader("u", 1), schema.range_(b"k")],
+        [SessionHeader(1, 1, 0), UserHeader("u", 1, 0), schema.range_(b"k")],
     ],
     ids=["a put", "a put after a range", "a new user", "a new user nobody asks for", "a session"],
 )
@@ -257,10 +257,10 @@ def test_only_root_can_request_a_hash(guarded: Runtime, monkeypatch: pytest.Monk
     begun: list[int] = []
     monkeypatch.setattr(guarded.store, "hash_at", lambda revision, done: begun.append(revision))
     for user, refusal in (("u", DENIED), ("", NO_NAME)):
-        ask(guarded, 2, request(UserHeader(user, REVISION), HASH), ReadLevel.LOCAL)
+        ask(guarded, 2, request(UserHeader(user, REVISION, 0), HASH), ReadLevel.LOCAL)
         assert answered(guarded) == (structs.astuple(refusal),)
     assert begun == []
-    ask(guarded, 3, request(UserHeader("root", REVISION), HASH), ReadLevel.LOCAL)
+    ask(guarded, 3, request(UserHeader("root", REVISION, 0), HASH), ReadLevel.LOCAL)
     assert begun == [0]
     assert guarded.answers() == []
 

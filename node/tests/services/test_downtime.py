@@ -180,7 +180,7 @@ def test_a_key_expires_although_a_reboot_has_set_the_clock_back(machine: Machine
 
 @both_engines
 def test_a_lease_of_the_etcd_api_gets_its_time_again_as_in_etcd(machine: Machine) -> None:
-    machine.bench.do(UserHeader("", 1), ops.lease_grant(10, 7), LOCK[1])
+    machine.bench.do(UserHeader("", 1, 0), ops.lease_grant(10, 7), LOCK[1])
     machine.bench.do(KEY)
     machine.restart(HOUR_S)
     assert machine.keys_after(9.9) == [b"lock"]

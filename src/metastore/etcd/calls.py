@@ -104,12 +104,13 @@ class UserIdentity(NamedTuple):
     user: str
     auth_revision: int
     token_key: str = ""
+    flags: int = 0  # of the UserHeader
 
     @property
     def header(self) -> Operation:
         if self.token_key:
             return TokenHeader(self.token_key)
-        return UserHeader(self.user, self.auth_revision)
+        return UserHeader(self.user, self.auth_revision, self.flags)
 
 
 NOBODY = UserIdentity("", 0)

@@ -59,7 +59,7 @@ SHARED_MAX = 100  # users whose idle SharedRequests are kept
 POLL_INTERVAL_S = 1.0  # between two checks whether the own node is back
 _log = logging.getLogger("metastore.etcd")
 _PROBE = range_(b"\0")  # a read of one key, which normally does not exist
-_ANONYMOUS = UserHeader("", 1 << 62)  # no user was looked up, so no revision is too new
+_ANONYMOUS = UserHeader("", 1 << 62, 0)  # no user was looked up, so no revision is too new
 _OUTDATED = (auth_ops.AUTH_OLD_REVISION, auth_ops.UNKNOWN_TOKEN)
 
 

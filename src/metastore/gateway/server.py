@@ -95,7 +95,7 @@ def _services(
     return (
         ("etcdserverpb.KV", KvService(link)),
         ("etcdserverpb.Watch", WatchStreamService(link, watches)),
-        ("etcdserverpb.Lease", LeaseService(link)),
+        ("etcdserverpb.Lease", LeaseService(link, checks_renewals=settings.needs_credential)),
         ("etcdserverpb.Cluster", ClusterService(link, learners_max=settings.etcd_learners_max)),
         ("etcdserverpb.Maintenance", maintenance),
         ("etcdserverpb.Auth", AuthService(link, authenticator)),

@@ -78,7 +78,7 @@ REQUEST = [
     filtered_range(range_(b"a", b"b"), sort_order=2, sort_target=4, min_mod_revision=3),
     txn([compare(3, 1, b"k", b"v")], [put(b"k", b"w")], [txn([], [range_(b"k")])]),
 ]
-HEADERS = [SessionHeader(5, 1, 1), UserHeader("user", 3)]
+HEADERS = [SessionHeader(5, 1, 1), UserHeader("user", 3, 0)]
 
 
 def range_with(key: bytes) -> list[object]:
@@ -125,18 +125,21 @@ def test_an_encoded_request_decodes_to_the_same_operations() -> None:
         ([[32, 5, 1]], "unknown operation 32"),
         ([put(b"k", b"v"), [13, 1, 1, 1]], "header comes first"),
         ([[13, 1, 1, 1]], "operations after it"),
-        ([put(b"k", b"v"), [17, "u", 1], put(b"k", b"v")], "user's header comes right before"),
-        ([[17, "u", 1]], "user's header comes right before"),
-        ([[13, 1, 1, 1], [17, "u", 1]], "user's header comes right before"),
-        ([[17, "u", 1], [17, "u", 1], put(b"k", b"v")], "user's header comes right before"),
-        ([[13, 1, 1, 1], *[[17, "u", 1]] * 2, put(b"k", b"v")], "user's header comes right before"),
-        ([[17, "u", 1], [13, 1, 1, 1], put(b"k", b"v")], "session's header comes first"),
+        ([put(b"k", b"v"), [17, "u", 1, 0], put(b"k", b"v")], "user's header comes right before"),
+        ([[17, "u", 1, 0]], "user's header comes right before"),
+        ([[13, 1, 1, 1], [17, "u", 1, 0]], "user's header comes right before"),
+        ([[17, "u", 1, 0], [17, "u", 1, 0], put(b"k", b"v")], "user's header comes right before"),
+        (
+            [[13, 1, 1, 1], *[[17, "u", 1, 0]] * 2, put(b"k", b"v")],
+            "user's header comes right before",
+        ),
+        ([[17, "u", 1, 0], [13, 1, 1, 1], put(b"k", b"v")], "session's header comes first"),
         ([[99, "u", 1], put(b"k", b"v")], "unknown operation 99"),
         ([7, put(b"k", b"v")], "starts with its code"),
-        ([[17, b"u", 1], put(b"k", b"v")], "expected str, got bytes"),
-        ([[17, "u", 1 << 63], put(b"k", b"v")], "expected int <= 9223372036854775807"),
-        ([[17, "u" * 1025, 1], put(b"k", b"v")], "expected str of length <= 1024"),
-        ([txn([], [[17, "u", 1]])], "UserHeader cannot be part"),
+        ([[17, b"u", 1, 0], put(b"k", b"v")], "expected str, got bytes"),
+        ([[17, "u", 1 << 63, 0], put(b"k", b"v")], "expected int <= 9223372036854775807"),
+        ([[17, "u" * 1025, 1, 0], put(b"k", b"v")], "expected str of length <= 1024"),
+        ([txn([], [[17, "u", 1, 0]])], "UserHeader cannot be part"),
         ([txn([], [AuthStatus()])], "AuthStatus cannot be part"),
         ([[*range_with(b"k"), 3, 0, 0, 0, 0, 0]], "sort_order of FilteredRange"),
         ([[*range_with(b"k"), 0, 5, 0, 0, 0, 0]], "sort_target of FilteredRange"),
@@ -173,8 +176,8 @@ def test_nesting_beyond_the_recursion_limit_is_refused() -> None:
 
 def test_a_subclass_of_bytes_or_str_is_encoded_like_its_base() -> None:
     key, name = type("Key", (bytes,), {})(b"k"), type("Name", (str,), {})("u")
-    encoded = encode_request([UserHeader(name, 1), put(key, b"v")])
-    assert encoded == msgpack.packb([[17, "u", 1], [1, b"k", b"v", 0, 0]])
+    encoded = encode_request([UserHeader(name, 1, 0), put(key, b"v")])
+    assert encoded == msgpack.packb([[17, "u", 1, 0], [1, b"k", b"v", 0, 0]])
 
 
 def subclasses(kind: type) -> set[type]:
@@ -269,8 +272,8 @@ def test_a_transaction_is_read_only_if_both_branches_are() -> None:
 
 
 def test_a_request_on_behalf_of_a_user_is_read_only_if_its_operations_are() -> None:
-    assert is_read_only([UserHeader("u", 1), range_(b"k")])
-    assert not is_read_only([UserHeader("u", 1), put(b"k", b"v")])
+    assert is_read_only([UserHeader("u", 1, 0), range_(b"k")])
+    assert not is_read_only([UserHeader("u", 1, 0), put(b"k", b"v")])
 
 
 def test_bytes_from_a_client_are_never_decoded_as_an_internal_entry() -> None:
@@ -344,7 +347,7 @@ def test_an_action_with_a_field_too_many_or_too_few_is_refused(operation: Operat
         ([77, "r", -1, b"", b""], "permission of RoleGrant"),
         ([77, "r", True, b"", b""], "permission of RoleGrant"),
         ([82, 0, b"", b""], "need of PermissionCheck"),
-        ([82, 4, b"", b""], "need of PermissionCheck"),
+        ([82, 5, b"", b""], "need of PermissionCheck"),
     ],
 )
 def test_an_invalid_action_is_refused_with_the_reason(fields: object, sentence: str) -> None:
@@ -355,9 +358,9 @@ def test_an_invalid_action_is_refused_with_the_reason(fields: object, sentence: 
 def test_a_request_for_credentials_on_behalf_of_a_user_is_refused() -> None:
     asked = CredentialsGet("u")
     for headers in (
-        [UserHeader("u", 1)],
+        [UserHeader("u", 1, 0)],
         [TokenHeader("k" * 40)],
-        [SessionHeader(1, 1, 1), UserHeader("root", 1)],
+        [SessionHeader(1, 1, 1), UserHeader("root", 1, 0)],
     ):
         for between in ([], [put(b"k", b"v")]):
             with pytest.raises(MalformedRequest, match="cannot be read in a user's name"):

@@ -116,7 +116,7 @@ class Authenticator:
         self._link = link
         self._clock = clock
         self._timer = timer
-        self.known_users = KnownUsers(link)
+        self.known_users = KnownUsers(link, is_strict=needs_credential)
         self._cluster_tokens = ClusterTokens(link, self.known_users)
         # The most recently used token is last.
         self._bearers: OrderedDict[str, _Bearer] = OrderedDict()
@@ -156,7 +156,7 @@ class Authenticator:
 
     def _without_token(self, caller: Caller) -> UserIdentity:
         nobody, name = self.known_users.nobody, caller.certificate_name
-        return UserIdentity(name, nobody.auth_revision) if name else nobody
+        return nobody._replace(user=name) if name else nobody
 
     def is_cluster_token(self, text: str) -> bool:
         """Returns whether the text has the form of the tokens of `metastore token create`."""
@@ -231,7 +231,7 @@ class Authenticator:
         if level != ReadLevel.LINEARIZABLE:
             return self._remembered_or_none(token)  # the cache may be newer than the own node
         # A newer reply may have cleared the cache in the meantime, so the cache may lack the user.
-        user = KnownUser(UserIdentity(name, found.state.auth_revision), found.password_revision)
+        user = KnownUser(self.known_users.identity_in(found.state, name), found.password_revision)
         return self._identity_or_none(token, found.state, user)
 
     def _remembered_or_none(self, token: str) -> UserIdentity | None:

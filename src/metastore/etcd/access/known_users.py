@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from metastore.etcd.calls import UserIdentity
 from metastore.etcd.node_client import NodeClient
 from metastore.transport.encryption.tokens import token_or_none
-from metastore.transport.protocol.auth_ops import ROOT, CredentialsGet, TokenGet
+from metastore.transport.protocol.auth_ops import ROOT, CredentialsGet, TokenGet, UserFlag
 from metastore.transport.protocol.envelope import ReadLevel
 
 USERS_MAX = 10_000
@@ -49,7 +49,9 @@ class KnownUsers:
     """The cache, for one event loop. `state` is None until the first reply. `nobody` is the
     identity of anonymous callers in this state."""
 
-    def __init__(self, link: NodeClient) -> None:
+    def __init__(self, link: NodeClient, *, is_strict: bool = False) -> None:
+        """With `is_strict`, users need the same permissions as tokens."""
+        self._flags = UserFlag.STRICT if is_strict else 0
         self.state: AuthState | None = None
         self.nobody = UserIdentity("", 0)
         self._link = link
@@ -61,6 +63,10 @@ class KnownUsers:
 
     def find(self, name: str) -> KnownUser | None:
         return self._users.get(name)
+
+    def identity_in(self, state: AuthState, name: str) -> UserIdentity:
+        flags = self._flags | (UserFlag.AUTH_ON if state.is_enabled else 0)
+        return UserIdentity(name, state.auth_revision, flags=flags)
 
     async def ask(self, name: str = "", level: ReadLevel = ReadLevel.LINEARIZABLE) -> Credentials:
         """Reads the auth state and the credentials of the user `name`, if one is given.
@@ -106,11 +112,11 @@ class KnownUsers:
             self._stored_number = number
             if state != self.state:
                 self.state = state
-                self.nobody = UserIdentity("", state.auth_revision)
+                self.nobody = self.identity_in(state, "")
                 self._users.clear()
         # Otherwise a newer request was answered first, and its reply counts.
         if found.password_revision and state == self.state:
-            identity = UserIdentity(name, state.auth_revision)
+            identity = self.identity_in(state, name)
             self._users[name] = KnownUser(identity, found.password_revision)
             if len(self._users) > USERS_MAX:
                 self._users.popitem(last=False)

@@ -14,6 +14,8 @@ from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.shared_requests import SharedRequests
 from metastore.transport.encryption.tokens import token_or_none
+from metastore.transport.protocol.auth_ops import Need
+from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.operations import (
     LeaseGrant,
     LeaseKeepAlive,
@@ -36,7 +38,10 @@ Outcome: TypeAlias = KeepAliveOk | Exception
 class LeaseService:
     """Implements `etcdserverpb.Lease`."""
 
-    def __init__(self, link: NodeClient) -> None:
+    def __init__(self, link: NodeClient, *, checks_renewals: bool = False) -> None:
+        """`checks_renewals` is for a cluster with a secret. A stream of keep-alives then needs a
+        user that may grant leases."""
+        self._checks_renewals = checks_renewals
         self._link = link
         # etcd accepts a keep-alive with any token from any client. So these requests are
         # anonymous, and renew only leases without an owner.
@@ -75,6 +80,8 @@ class LeaseService:
     ) -> AsyncIterator[Any]:
         """Sends one response for each request, in the same order. The TTL is 0 if the lease does
         not exist. Ends with the first keep-alive that fails, as in etcd."""
+        if self._checks_renewals:
+            await self._link.check(caller, Need.LEASES, level=ReadLevel.LOCAL)
         renewing = _Renewing(self._link, self._renewals, caller)
         reading = asyncio.create_task(renewing.read(requests))
         try:

@@ -65,7 +65,7 @@ async def test_a_request_contains_its_user_and_is_repeated_after_a_change_of_use
     assert isinstance(await link.ask(CALLER, READ), StoreOk)
     assert access.callers == [CALLER, CALLER]
     headers = [operations[0] for _, operations in cluster[1].requests]
-    assert headers == [UserHeader("ann", 3), UserHeader("ann", 4)]
+    assert headers == [UserHeader("ann", 3, 0), UserHeader("ann", 4, 0)]
 
 
 async def test_small_operations_of_one_user_share_a_request(

@@ -263,7 +263,7 @@ def test_a_session_header_can_be_added_to_an_encoded_request(count: int) -> None
 
 
 def test_the_user_header_follows_the_session_header_and_needs_no_session_itself() -> None:
-    header, keep_alive = UserHeader("u", 3), LeaseKeepAlive(5)
+    header, keep_alive = UserHeader("u", 3, 0), LeaseKeepAlive(5)
     named = [
         PendingRequest([header, operation], ReadLevel.LOCAL, 0.0, use_sessions=True)
         for operation in (schema.range_(b"a"), keep_alive, schema.put(b"a", b"1"))

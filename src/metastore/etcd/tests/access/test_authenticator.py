@@ -19,6 +19,7 @@ from metastore.transport.protocol.auth_ops import (
     SECRET_BYTES,
     AuthEnable,
     CredentialsOk,
+    UserFlag,
 )
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.results import StoreOk
@@ -27,10 +28,12 @@ from metastore.transport.protocol.results import StoreOk
 async def test_with_auth_disabled_callers_cause_no_requests_and_tokens_are_refused() -> None:
     setup = Setup()
     setup.cluster.is_enabled = False
-    assert await setup.identity() == UserIdentity("", 5)
+    assert await setup.identity() == UserIdentity("", 5, flags=UserFlag.AUTH_ON)
     asked = len(setup.cluster.questions)
     for _ in range(3):
-        assert await setup.identity(certificate="ann") == UserIdentity("ann", 5)
+        assert await setup.identity(certificate="ann") == UserIdentity(
+            "ann", 5, flags=UserFlag.AUTH_ON
+        )
     assert len(setup.cluster.questions) == asked
     assert await refused(setup.authenticator.log_in("ann", "x")) == (9, AUTH_NOT_ENABLED)
     assert await refused(setup.identity("some token")) == (16, INVALID_TOKEN)
@@ -38,8 +41,8 @@ async def test_with_auth_disabled_callers_cause_no_requests_and_tokens_are_refus
 
 async def test_a_certificate_identifies_the_user_unless_the_caller_also_has_a_token() -> None:
     setup, token = await logged_in()
-    assert await setup.identity(certificate="ben") == UserIdentity("ben", 6)
-    assert await setup.identity(token, "ben") == UserIdentity("ann", 6)
+    assert await setup.identity(certificate="ben") == UserIdentity("ben", 6, flags=UserFlag.AUTH_ON)
+    assert await setup.identity(token, "ben") == UserIdentity("ann", 6, flags=UserFlag.AUTH_ON)
 
 
 async def test_a_token_expires_five_minutes_after_its_last_use() -> None:
@@ -101,7 +104,7 @@ async def test_a_cancelled_caller_does_not_cancel_the_request_that_others_share(
     second = asyncio.ensure_future(setup.identity())
     await asyncio.sleep(0)
     first.cancel()
-    assert await second == UserIdentity("", 5)
+    assert await second == UserIdentity("", 5, flags=UserFlag.AUTH_ON)
 
 
 async def test_a_token_stays_valid_while_other_users_change() -> None:
@@ -121,7 +124,7 @@ async def test_a_token_stays_valid_while_other_users_change() -> None:
     await setup.add_user("ben", "right")
     await other.refresh()  # this reply overtakes the reply about ann
     second.set()
-    assert await call == UserIdentity("ann", 6)
+    assert await call == UserIdentity("ann", 6, flags=UserFlag.AUTH_ON)
 
 
 async def test_a_token_for_a_new_password_is_accepted_by_a_gateway_that_cached_the_old_one() -> (
@@ -195,7 +198,7 @@ async def test_without_a_leader_a_new_gateway_identifies_callers_of_local_reads(
     setup.cluster.has_leader = False
     assert await refused(setup.identity()) == (14, TIMED_OUT)
     found = await setup.authenticator.identity_of(Caller(), ReadLevel.LOCAL)
-    assert found == UserIdentity("", 5)
+    assert found == UserIdentity("", 5, flags=UserFlag.AUTH_ON)
 
 
 async def test_without_a_leader_a_token_of_another_gateway_is_valid_for_local_reads() -> None:
@@ -205,7 +208,9 @@ async def test_without_a_leader_a_token_of_another_gateway_is_valid_for_local_re
     setup.cluster.has_leader = False
     other = setup.another()
     assert await refused(other.identity_of(caller)) == (14, TIMED_OUT)
-    assert await other.identity_of(caller, ReadLevel.LOCAL) == UserIdentity("ann", 6)
+    assert await other.identity_of(caller, ReadLevel.LOCAL) == UserIdentity(
+        "ann", 6, flags=UserFlag.AUTH_ON
+    )
 
 
 async def test_a_token_that_is_invalid_on_the_own_node_is_also_checked_with_the_leader() -> None:
@@ -228,7 +233,7 @@ async def test_without_a_leader_a_refresh_reads_the_auth_revision_of_the_own_nod
     setup.cluster.has_leader = False
     setup.cluster.revision = 8
     await setup.authenticator.refresh(ReadLevel.LOCAL)
-    assert await setup.identity() == UserIdentity("", 8)
+    assert await setup.identity() == UserIdentity("", 8, flags=UserFlag.AUTH_ON)
 
 
 async def test_a_refresh_from_a_lagging_node_does_not_replace_newer_auth_data() -> None:
@@ -236,7 +241,7 @@ async def test_a_refresh_from_a_lagging_node_does_not_replace_newer_auth_data() 
     await setup.identity()
     setup.cluster.lag = 2
     await setup.authenticator.refresh(ReadLevel.LOCAL)
-    assert await setup.identity() == UserIdentity("", 5)
+    assert await setup.identity() == UserIdentity("", 5, flags=UserFlag.AUTH_ON)
 
 
 class RestoredCluster:

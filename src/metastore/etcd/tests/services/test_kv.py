@@ -141,7 +141,7 @@ def test_a_put_of_the_maximum_size_is_accepted_and_one_byte_more_is_refused() ->
 
 def test_the_largest_put_fits_a_request_to_the_node_with_all_its_headers() -> None:
     put = to_put(put_of(translation.MESSAGE_BYTES_MAX))
-    as_somebody = (17, "u" * 1000, 1 << 62)
+    as_somebody = (17, "u" * 1000, 1 << 62, 0)
     assert len(schema.encode_request([as_somebody, put])) + 100 < schema.REQUEST_BYTES_MAX
 
 
