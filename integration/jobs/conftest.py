@@ -6,7 +6,13 @@ import pytest
 from job_runs import WAIT_S
 
 from metastore import Client, ops
+from metastore.client.jobs import periodic
 from metastore.testing import LocalCluster
+
+
+@pytest.fixture(autouse=True)
+def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(periodic, "REPEAT_DELAY_S", 0.02)
 
 
 @pytest.fixture(scope="module")

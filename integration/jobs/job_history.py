@@ -12,6 +12,7 @@ from itertools import combinations, pairwise
 from typing import NamedTuple
 
 TTL_S = 3
+ATTEMPTS_MAX = 3
 # A lease is renewed three times per time to live, so it outlasts the start of an outage by two
 # thirds of this time. The difference allows for a late keep-alive.
 LOSS_S_MIN = TTL_S / 2
@@ -53,9 +54,11 @@ class History:
         for old, new in pairwise(sorted(self.runs)):
             if old.token == new.token:
                 yield f"two runs have one token: {old}, {new}"
+            if new.attempt > ATTEMPTS_MAX:
+                yield f"a tick has too many attempts: {new}"
             if new.tick < old.tick:
                 yield f"the ticks go back: {old}, {new}"
-            if new.tick > old.tick and new.began < old.ended:
+            if new.tick > old.tick and not self._is_settled(old, new.began):
                 yield f"an interrupted run is not repeated: {old}, {new}"
         for old, new in self.repeats():
             if new.attempt <= old.attempt:
@@ -69,6 +72,11 @@ class History:
             # Only a pause can come between the claim of a run and the first line of its function.
             if new.began < old.began and not any(outage.is_pause for outage in outages):
                 yield f"the later run has the lower token: {new}, {old}"
+
+    def _is_settled(self, last: Run, time: float) -> bool:
+        """Returns whether the tick of this run needs no further attempt."""
+        ends = (run.ended for run in self.runs if run.tick == last.tick)
+        return last.attempt == ATTEMPTS_MAX or min(ends) <= time
 
     def _end_of(self, run: Run) -> float:
         return run.ended if run.ended < math.inf else self.kills.get(run.worker, math.inf)

@@ -5,6 +5,8 @@ import time
 from itertools import pairwise
 
 from metastore import Client, JobInfo, Tick
+from metastore.activity.jobs import Record
+from metastore.client.jobs.dispatcher import dispatchers
 from metastore.testing.waiting import eventually
 
 WAIT_S = 30
@@ -36,6 +38,28 @@ def gaps_s(ticks: list[Tick]) -> list[float]:
 def shift_clock(client: Client, seconds: float) -> None:
     """Makes the system clock wrong for this client alone."""
     client._keeper.environment.wall_time = lambda: time.time() + seconds
+
+
+class Clock:
+    """A system clock for some clients, which stands still unless the test moves it."""
+
+    def __init__(self, *clients: Client) -> None:
+        self.time = 1_800_000_060.0  # a minute after a full hour
+        for client in clients:
+            client._keeper.environment.wall_time = lambda: self.time
+
+    def move(self, seconds: float) -> None:
+        """Returns when the jobs have done what is due then."""
+        self.time += seconds
+        for one in dispatchers():
+            one.refresh()
+        eventually("the jobs are idle", lambda: all(one.is_idle for one in dispatchers()))
+
+
+def stored(client: Client, name: str = "job") -> Record:
+    return Record.decode(
+        eventually("it is stored", lambda: client.get(f"_jobs/every/{name}")).value
+    )
 
 
 def job_of(client: Client, name: str = "") -> JobInfo:

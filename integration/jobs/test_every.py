@@ -7,11 +7,21 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
-from functools import partial
+from functools import partial, update_wrapper
 from typing import Any
 
 import pytest
-from job_runs import WAIT_S, Runs, gaps_s, job_of, revoke_leader, shift_clock, wait_for_waiters
+from job_runs import (
+    WAIT_S,
+    Clock,
+    Runs,
+    gaps_s,
+    job_of,
+    revoke_leader,
+    shift_clock,
+    stored,
+    wait_for_waiters,
+)
 from tenants import add_token, client_of
 
 from metastore import (
@@ -25,6 +35,7 @@ from metastore import (
     Tick,
     aio,
 )
+from metastore.client.jobs.runner import RunnerBackend
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 
@@ -49,31 +60,40 @@ def test_one_process_runs_the_ticks_with_two_writes_each(first: Client, second: 
     assert repr(waiting) == "<PeriodicJob 'job' every 0.02 s, waiting>"
 
 
-@pytest.mark.parametrize("skew_s", [0, 300, -300, YEAR_S])
-def test_a_hand_over_neither_repeats_nor_drops_a_tick(
-    first: Client, second: Client, skew_s: int
-) -> None:
+def test_a_hand_over_neither_repeats_nor_drops_a_tick(first: Client, second: Client) -> None:
     mine, others = Runs(), Runs()
-    shift_clock(second, skew_s)
-    job = first.every(0.4, mine, name="job")
+    clock = Clock(first, second)
+    job = first.every(HOUR_S, mine, name="job")
     job_of(first)
-    second.every(0.4, others, name="job")
+    second.every(HOUR_S, others, name="job")
     wait_for_waiters(first)
-    mine.wait_for(len(mine.ticks) + 1)
+    clock.move(HOUR_S)
+    mine.wait_for(1)
     assert job.stop()
-    assert gaps_s([mine.ticks[-1], others.wait_for(1)]) == [0.4]
+    eventually("the other one leads", lambda: job_of(first).leader)
+    clock.move(HOUR_S)
+    assert gaps_s([*mine.ticks, others.wait_for(1)]) == [HOUR_S]
     assert others.ticks[0].fencing_token > mine.ticks[-1].fencing_token
 
 
-def test_a_clock_that_is_behind_repeats_no_tick_after_a_restart(
-    first: Client, second: Client
+def test_a_clock_that_goes_back_repeats_no_tick_and_its_wait_is_logged(
+    first: Client, caplog: pytest.LogCaptureFixture
 ) -> None:
-    mine, others = Runs(), Runs()
-    with first.every(PERIOD_S, mine, name="job"):
-        mine.wait_for(1)
-    shift_clock(second, -5 * HOUR_S)
-    second.every(PERIOD_S, others, name="job")
-    assert others.wait_for(1).time > mine.ticks[-1].time
+    runs, clock = Runs(), Clock(first)
+    first.every(HOUR_S, runs, name="job")
+    job_of(first)
+    for hours in (1, -5, 3, 2, 1):
+        clock.move(hours * HOUR_S)
+    assert gaps_s(runs.ticks) == [HOUR_S]
+    assert sum("waits, and repeats no tick" in text for text in caplog.messages) == 1
+
+
+def test_a_clock_that_is_corrected_applies_at_once(first: Client) -> None:
+    runs, clock = Runs(), Clock(first)
+    first.every(HOUR_S, runs, name="job")
+    job_of(first)
+    clock.move(8 * HOUR_S)
+    assert [clock.time - tick.time.timestamp() < HOUR_S for tick in runs.ticks] == [True]
 
 
 def test_a_tick_from_next_year_does_not_stop_the_job(first: Client, second: Client) -> None:
@@ -132,6 +152,7 @@ def test_a_run_ends_before_its_job_is_handed_over(
             first.put("finished", "yes")
 
     first, mine, others = node.client(timeout_s=WAIT_S), Runs(is_open=False), Runs()
+    update_wrapper(others, work, updated=())  # one function for both clients of this process
     job = first.every(PERIOD_S, work, name="job")
     tick = mine.wait_for(1)
     second.every(PERIOD_S, others, name="job")
@@ -207,20 +228,23 @@ def test_a_leader_that_has_not_noticed_its_loss_begins_no_run(
     assert runs.wait_for(2).time > tick.time, "the finished run was repeated"
 
 
-def test_writes_whose_replies_are_lost_repeat_no_tick(first: Client) -> None:
-    def lose_reply(operations: Any, *arguments: Any) -> Any:
-        results = do(operations, *arguments)
+def test_writes_whose_replies_are_lost_repeat_no_tick(
+    first: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def lose_reply(backend: Any, operations: Any, *arguments: Any, **options: Any) -> Any:
+        results = await do(backend, operations, *arguments, **options)
         record = re.search("{.*}", repr(operations))
         if record and record[0] not in sent:
             sent.append(record[0])
             raise OutcomeUnknown("no reply")
         return results
 
-    runs, sent, do = Runs(), [], first._do
-    first._do = lose_reply
+    runs, sent, do = Runs(), [], RunnerBackend.perform
+    monkeypatch.setattr(RunnerBackend, "perform", lose_reply)
     first.every(PERIOD_S, runs, name="job", at_most_once=True)
     runs.wait_for(2)
     assert len(sent) >= 4
+    assert stored(first).failures_count == 0
     assert min(gaps_s(runs.ticks)) > 0
 
 
@@ -264,6 +288,44 @@ def test_a_name_stands_for_one_function_of_a_client(first: Client) -> None:
     first.close()
     with pytest.raises(ClientClosed):
         first.every(60, north)
+
+
+def test_two_clients_of_a_process_cannot_give_one_name_to_two_functions(
+    first: Client, second: Client
+) -> None:
+    first.every(60, Runs(), name="job")
+    with pytest.raises(InvalidRequest, match=r"another job named 'job' \(job_runs:Runs"):
+        second.every(60, print, name="job")
+    second.namespace("shop/").every(60, print, name="job")
+
+
+def test_a_function_that_is_defined_again_replaces_its_job(first: Client) -> None:
+    cell = "@store.every(0.02)\ndef report(): versions.add({})\n"
+    notebook: dict[str, Any] = {"__name__": "notebook", "store": first, "versions": set()}
+    for version in (1, 2):
+        exec(cell.format(version), notebook)
+        eventually("it runs", lambda version=version: version in notebook["versions"])
+    assert job_of(first).waiters == ()
+    assert notebook["report"]() is None, "the decorator has not returned the function"
+    with pytest.raises(InvalidRequest, match="another job named 'report'"):
+        exec(cell.format(3) + cell.format(4), notebook)
+
+
+def test_fields_of_another_version_are_kept(first: Client) -> None:
+    runs = Runs()
+    first.put(KEY, json={"writer": 1, "priority": [7]})
+    first.every(PERIOD_S, runs, name="job")
+    runs.wait_for(2)
+    assert first.get(KEY).json()["priority"] == [7]
+
+
+def test_idle_jobs_have_no_threads(first: Client) -> None:
+    before = set(threading.enumerate())
+    jobs = [first.every(YEAR_S, print, name=f"job{number}") for number in range(50)]
+    eventually("all lead", lambda: all(job.is_leader for job in jobs))
+    (runner,) = [one for one in set(threading.enumerate()) - before if "leases" not in one.name]
+    assert all(job.stop() for job in jobs)
+    eventually("the runner ends with its last job", lambda: not runner.is_alive())
 
 
 def test_a_job_starts_without_a_cluster_and_survives_an_outage_and_a_full_store() -> None:
@@ -345,7 +407,7 @@ def test_asyncio_lets_a_run_finish_at_close_and_cancels_it_at_a_loss(
     assert (job_of(second).state, job_of(second).last_run.outcome) == ("stopped", "ok")
 
 
-def test_the_end_of_the_event_loop_waits_for_a_plain_function(
+def test_the_end_of_the_event_loop_stops_the_job_and_lets_a_plain_function_finish(
     node: LocalCluster, second: Client
 ) -> None:
     def work(tick: Tick) -> None:
@@ -359,7 +421,8 @@ def test_the_end_of_the_event_loop_waits_for_a_plain_function(
 
     client, runs = node.aio_client(timeout_s=WAIT_S), Runs()
     asyncio.run(main())
-    assert (job_of(second).state, job_of(second).last_run.outcome) == ("stopped", "ok")
+    eventually("the job has stopped", lambda: job_of(second).state == "stopped")
+    assert job_of(second).last_run.outcome == "ok"
     asyncio.run(client.close())
 
 
@@ -368,11 +431,14 @@ def test_asyncio_stops_a_job_that_waits_and_one_that_leads(node: LocalCluster) -
         has_run.set()
         sys.exit("no end of the loop")
 
+    def start() -> object:
+        return leave()
+
     async def main() -> None:
         async with node.aio_client() as one, node.aio_client() as other:
-            async with one.every(PERIOD_S, lambda: leave(), name="job") as leading:
+            async with one.every(PERIOD_S, start, name="job") as leading:
                 await has_run.wait()
-                assert await other.every(PERIOD_S, leave, name="job").stop()
+                assert await other.every(PERIOD_S, start, name="job").stop()
                 assert leading.is_leader
             assert repr(leading).endswith("stopped>")
 

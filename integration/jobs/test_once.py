@@ -78,7 +78,7 @@ def test_a_process_that_was_replaced_waits_for_its_successor(
         eventually("it waits, or has returned", lambda: job_of(second).waiters or replaced.done())
         is_early = replaced.done()
         others.gate.set()
-    assert (is_early, replaced.result()) == (False, is_second_failing)
+    assert (is_early, replaced.result()) == (False, True)
     assert (len(mine.ticks), job_of(second).state) == (1, "done")
 
 
@@ -110,7 +110,7 @@ def test_a_result_is_stored_after_an_outage() -> None:
 
 def test_a_foreign_value_is_not_taken_for_a_record(first: Client) -> None:
     first.put("_jobs/once/migration", "[]")
-    with pytest.raises(RequestRefused, match="delete it"):
+    with pytest.raises(RequestRefused, match="another name"):
         first.once("migration", Runs())
 
 

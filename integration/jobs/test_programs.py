@@ -81,7 +81,9 @@ def test_a_program_that_ends_finishes_its_run_with_an_open_client(
 def work(tick):
     note(tick)
     tick.stop.wait()
-    with store.lock("inner"):
+    from concurrent.futures import ThreadPoolExecutor
+    with store.lock("inner"), ThreadPoolExecutor(1) as pool:
+        pool.submit(print).result()
         raise ValueError("printed without a setup of logging")
 
 store.every(0.02, work)
@@ -94,6 +96,68 @@ sys.stdin.read()
     _, errors = program.communicate(timeout=WAIT_S)
     assert "ValueError: printed without" in errors
     assert runs.wait_for(1).time.timestamp() > begun.tick
+
+
+def test_a_run_that_the_end_of_its_program_breaks_is_repeated(
+    start: Start, first: Client, tmp_path: Path
+) -> None:
+    program = start("""
+from concurrent.futures import ThreadPoolExecutor
+
+def work(tick):
+    note(tick)
+    tick.stop.wait()
+    ThreadPoolExecutor(1).submit(print)
+
+store.every(0.02, work)
+threading.Thread(target=lambda: (threading.main_thread().join(), sys.stdin.read())).start()
+""")
+    (begun,) = eventually("the run begins", lambda: notes_in(tmp_path))
+    program.communicate(timeout=WAIT_S)
+    runs = Runs()
+    first.every(0.02, runs, name="work")
+    assert (runs.wait_for(1).time.timestamp(), runs.ticks[0].attempt) == (begun.tick, 2)
+
+
+@pytest.mark.parametrize(
+    "program",
+    [
+        "with store, store.every(0.02, hang):\n    began.wait()",
+        "store.every(0.02, hang)\nbegan.wait()",
+        "async def main():\n"
+        "    async with aio.Client() as client:\n"
+        "        client.every(0.02, hang)\n"
+        "        await asyncio.to_thread(began.wait)\n"
+        "asyncio.run(main())",
+    ],
+    ids=["closed", "open", "asyncio"],
+)
+def test_a_program_waits_once_for_a_hung_run_and_ends(start: Start, program: str) -> None:
+    process = start(f"""
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from metastore import aio
+from metastore.client.jobs import handles
+
+handles.FINISH_S, handles.QUIET_S, began = 0.2, 0, threading.Event()
+
+def hang():
+    ThreadPoolExecutor(1).submit(lambda: (began.set(), time.sleep(999))).result()
+
+{program}
+""")
+    _, errors = process.communicate(timeout=WAIT_S)
+    assert (process.returncode, errors.count("waiting at most")) == (0, 1), errors
+
+
+def test_another_function_of_another_process_causes_a_warning(
+    start: Start, first: Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    start("store.every(3600, note)\nsys.stdin.read()")
+    job_of(first)
+    first.every(3600, Runs(), name="note")
+    (text,) = eventually("it warns", lambda: caplog.messages)
+    assert "is job_runs:Runs here, but app:note in another process" in text
 
 
 def test_a_waiter_takes_over_when_the_process_of_a_run_is_killed(
@@ -122,7 +186,8 @@ def test_a_program_that_forks_keeps_its_jobs_and_its_children_run_none(
     program = start("""
 def threads(_):
     store.get("key")
-    return [one.name for one in threading.enumerate() if one.name.startswith("metastore-job")]
+    names = {one.name for one in threading.enumerate()}
+    return sorted(names & {"metastore-jobs", "metastore-run"})
 
 def work(tick):
     if (child := os.fork()) == 0:

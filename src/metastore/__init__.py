@@ -79,8 +79,8 @@ if TYPE_CHECKING:
     from metastore.client.errors import Unavailable as Unavailable
     from metastore.client.errors import WrongCluster as WrongCluster
     from metastore.client.errors import WrongVersion as WrongVersion
-    from metastore.client.jobs.function import Tick as Tick
     from metastore.client.jobs.periodic import PeriodicJob as PeriodicJob
+    from metastore.client.jobs.tick import Tick as Tick
     from metastore.client.machines.machine import StateMachine as StateMachine
     from metastore.client.machines.replicated import ReplicatedMachine as ReplicatedMachine
     from metastore.client.pipeline import Future as Future
@@ -164,7 +164,7 @@ _MODULE_OF = {
     "Unavailable": "client.errors",
     "WrongCluster": "client.errors",
     "WrongVersion": "client.errors",
-    "Tick": "client.jobs.function",
+    "Tick": "client.jobs.tick",
     "PeriodicJob": "client.jobs.periodic",
     "StateMachine": "client.machines.machine",
     "ReplicatedMachine": "client.machines.replicated",

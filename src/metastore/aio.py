@@ -7,8 +7,8 @@ from metastore.client.activity.job_control import AsyncJob as Job
 from metastore.client.admin import AsyncAdmin as Admin
 from metastore.client.aio.client import Client
 from metastore.client.aio.watch import Watch
-from metastore.client.jobs.function import AsyncTick as Tick
 from metastore.client.jobs.periodic import AsyncPeriodicJob as PeriodicJob
+from metastore.client.jobs.tick import AsyncTick as Tick
 from metastore.client.machines.replicated import AsyncReplicatedMachine as ReplicatedMachine
 from metastore.client.recipes.barrier import AsyncBarrier as Barrier
 from metastore.client.recipes.counter import AsyncCounter as Counter

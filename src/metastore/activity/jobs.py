@@ -84,8 +84,9 @@ class Record(Stored, frozen=True, kw_only=True):
 
     @property
     def is_done(self) -> bool:
-        """Whether a job of `once` has succeeded."""
-        return not self.schedule and self.last is not None and self.last.outcome == OK
+        """Whether a job of `once` has succeeded, and no process runs its function any more."""
+        has_succeeded = self.last is not None and self.last.outcome == OK
+        return has_succeeded and self.current is None and not self.schedule
 
     @property
     def interrupted(self) -> Run | None:

@@ -9,10 +9,11 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from contextvars import Context
 from dataclasses import dataclass
 from datetime import timedelta, tzinfo
 from functools import partial
-from typing import Any, Self, TypeVar, cast
+from typing import Any, Self, TypeVar, cast, overload
 
 import zmq
 
@@ -41,14 +42,11 @@ from metastore.client.connections.driver import Driver, Predicate
 from metastore.client.connections.routing import HEADER_BYTES_MAX
 from metastore.client.coroutine_runner import SharedIterator, run, run_each
 from metastore.client.errors import InvalidRequest
-from metastore.client.jobs.function import JobFunction
-from metastore.client.jobs.once import ThreadedOnce
-from metastore.client.jobs.periodic import (
-    PeriodicJob,
-    ThreadedScheduler,
-    start,
-    stop_jobs,
-)
+from metastore.client.jobs import periodic
+from metastore.client.jobs.handles import finish_runs, must_close_later
+from metastore.client.jobs.once import Once
+from metastore.client.jobs.periodic import PeriodicJob
+from metastore.client.jobs.tick import GivenFunction, JobFunction
 from metastore.client.leases.background import BackgroundEnvironment
 from metastore.client.leases.keeper import RELEASE_S, Keeper, in_use_except_by
 from metastore.client.machines.replicated import GivenMachine, ReplicatedMachine
@@ -720,6 +718,7 @@ class Client(BaseClient):
         """
         return Leader(ThreadedCampaign(self, name, work, value=value, ttl_s=ttl_s))
 
+    @overload
     def every(
         self,
         schedule: float | timedelta | str,
@@ -727,9 +726,34 @@ class Client(BaseClient):
         *,
         name: str | None = None,
         timezone: str | tzinfo = "UTC",
+        timeout_s: float | None = None,
         at_most_once: bool = False,
         ttl_s: int = TTL_S,
-    ) -> PeriodicJob:
+    ) -> PeriodicJob: ...
+
+    @overload
+    def every(
+        self,
+        schedule: float | timedelta | str,
+        *,
+        name: str | None = None,
+        timezone: str | tzinfo = "UTC",
+        timeout_s: float | None = None,
+        at_most_once: bool = False,
+        ttl_s: int = TTL_S,
+    ) -> Callable[[GivenFunction], GivenFunction]: ...
+
+    def every(
+        self,
+        schedule: float | timedelta | str,
+        function: object = NOT_GIVEN,
+        *,
+        name: str | None = None,
+        timezone: str | tzinfo = "UTC",
+        timeout_s: float | None = None,
+        at_most_once: bool = False,
+        ttl_s: int = TTL_S,
+    ) -> object:
         """Runs `function` at each tick of a schedule, in one of all processes that make this call.
 
         Args:
@@ -737,11 +761,14 @@ class Client(BaseClient):
                 ticks. Or a cron expression such as "30 9 * * MON-FRI". Ticks that were missed in an
                 outage or during a long run cause one run.
             function: A plain function or a coroutine function, without a parameter or with one for
-                the Tick. It runs in a thread of the job. An exception is logged and stored, and
-                ends the tick.
+                the Tick. It runs in a thread. An exception is logged and stored, and ends the tick.
+                Without this argument, `every` is a decorator that leaves the function as it is.
             name: Identifies the job in the cluster. Default: the name of the function.
             timezone: The zone of a cron expression and of `tick.time`, such as "Europe/Berlin".
+            timeout_s: A run fails after this number of seconds: `tick.stop` is set, a coroutine is
+                cancelled, and the next tick runs. None means no limit.
             at_most_once: A run that was interrupted, for example by a crash, is not repeated.
+                Otherwise a tick has three attempts.
             ttl_s: The seconds after which another process takes over if this one fails. Default:
                 10.
 
@@ -749,11 +776,20 @@ class Client(BaseClient):
             The job, with the method `stop`. The call returns at once, also without a cluster.
 
         Raises:
-            InvalidRequest: An argument is wrong, or this client has another job with this name. All
-                other errors go to the logger `metastore.jobs`.
+            InvalidRequest: An argument is wrong, or this process has another job with this name.
+                All other errors go to the logger `metastore.jobs`.
         """
-        scheduler = ThreadedScheduler(self, schedule, function, name, timezone, at_most_once, ttl_s)
-        return start(PeriodicJob(scheduler))
+        return periodic.every(
+            PeriodicJob,
+            self,
+            schedule,
+            function,
+            timezone,
+            name=name,
+            timeout_s=timeout_s,
+            at_most_once=at_most_once,
+            ttl_s=ttl_s,
+        )
 
     def once(
         self,
@@ -782,7 +818,7 @@ class Client(BaseClient):
         Raises:
             TimedOut: `timeout_s` has passed.
         """
-        return run(ThreadedOnce(self, name, function, ttl_s, timeout_s).ensure())
+        return run(Once(self, name, function, ttl_s, timeout_s).ensure())
 
     def counter(self, key: str | bytes) -> Counter:
         """Returns a counter, which several clients can change at the same time."""
@@ -869,26 +905,29 @@ class Client(BaseClient):
         end of the program does the same. In a namespace, `close` does nothing, because other code
         may use the same connections.
 
-        First stops the jobs of `every`, and waits for their runs. Then sets `lost` for the work of
-        `lead`, and waits until it has returned. What is still in use is not released, and ends by
-        its time to live. In use is whatever a `with` block or another thread holds.
+        First stops the jobs and consumers, and waits for their runs. Then sets `lost` for the work
+        of `lead`, and waits until it has returned. What is still in use is not released, and ends
+        by its time to live. In use is whatever a `with` block or another thread holds.
 
         Running calls end with Unavailable or, if a write was already sent, with OutcomeUnknown.
         Emits a ResourceWarning if requests of a pipeline are among them. Any thread and any signal
-        handler can call this method. If it has interrupted this client or the work of `lead`, it
-        returns at once, and the client is closed in the background.
+        handler can call this method. If it has interrupted this client, a run or the work of
+        `lead`, it returns at once, and the client is closed in the background.
 
         Args:
-            timeout_s: The seconds for each of the two waits. Default: 30 for the jobs, and the time
+            timeout_s: The seconds for each of the two waits. Default: 20 for the runs, and the time
                 limit of the client for `lead`.
         """
         if self._origin is not None:
             return
         limit_s, thread = self._limit(timeout_s), threading.current_thread()
         keeper, driver = self._keeper, self._driver
-        if not driver.is_interrupted():
-            for pause_s in stop_jobs(keeper, timeout_s):
-                time.sleep(pause_s)
+        if must_close_later(keeper):
+            later = partial(Context().run, self.close, timeout_s)
+            threading.Thread(target=later, name="metastore-close", daemon=True).start()
+            return
+        for pause_s in finish_runs(keeper, timeout_s):
+            time.sleep(pause_s)
         if driver.is_interrupted() or keeper.has_work_of(thread):
             if keeper.close(in_use_except_by(None), limit_s, driver.close) is not None:
                 return

@@ -91,7 +91,7 @@ class SocketEnvironment:
                 found.driver.wake()
 
         threading.Thread(
-            target=_run, args=(reference, wake_ups), name="metastore-leases", daemon=True
+            target=_run, args=(reference, wake_ups), name=background.name, daemon=True
         ).start()
         return wake
 
@@ -136,7 +136,7 @@ def _run(reference: "weakref.ref[Background]", wake_ups: "queue.SimpleQueue[None
             try:
                 background.driver.wait(background.has_ready, background.driver.now() + pause_s)
             except ClientClosed:
-                pass  # the calls have then ended with an error
+                background.wake_all()  # their requests and watches have ended
             except Exception:  # without this thread, no lease would be renewed or reported lost
                 LOG.exception("the connections of the client have failed")
                 time.sleep(RETRY_S)

@@ -9,9 +9,10 @@ import asyncio
 import weakref
 from collections.abc import AsyncGenerator, Callable, Generator, Sequence
 from contextlib import suppress
+from contextvars import Context
 from datetime import timedelta, tzinfo
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, TypeVar, overload
 
 from metastore.activity.job_listing import JobKind
 from metastore.activity.survey import Activity
@@ -35,14 +36,11 @@ from metastore.client.comparisons import Comparison
 from metastore.client.connections.connection import PendingRequest, decode_call
 from metastore.client.connections.driver import Predicate
 from metastore.client.errors import Unavailable
-from metastore.client.jobs.function import JobFunction
+from metastore.client.jobs import periodic
+from metastore.client.jobs.handles import finish_runs, must_close_later
 from metastore.client.jobs.once import AsyncOnce
-from metastore.client.jobs.periodic import (
-    AsyncPeriodicJob,
-    AsyncScheduler,
-    start,
-    stop_jobs,
-)
+from metastore.client.jobs.periodic import AsyncPeriodicJob
+from metastore.client.jobs.tick import GivenFunction, JobFunction
 from metastore.client.leases.keeper import RELEASE_S, in_use_except_by
 from metastore.client.machines.replicated import AsyncReplicatedMachine, GivenMachine
 from metastore.client.namespace import WHOLE_STORE
@@ -428,6 +426,7 @@ class Client(BaseClient):
         """
         return AsyncLeader(AsyncCampaign(self, name, work, value=value, ttl_s=ttl_s))
 
+    @overload
     def every(
         self,
         schedule: float | timedelta | str,
@@ -435,16 +434,50 @@ class Client(BaseClient):
         *,
         name: str | None = None,
         timezone: str | tzinfo = "UTC",
+        timeout_s: float | None = None,
         at_most_once: bool = False,
         ttl_s: int = TTL_S,
-    ) -> AsyncPeriodicJob:
+    ) -> AsyncPeriodicJob: ...
+
+    @overload
+    def every(
+        self,
+        schedule: float | timedelta | str,
+        *,
+        name: str | None = None,
+        timezone: str | tzinfo = "UTC",
+        timeout_s: float | None = None,
+        at_most_once: bool = False,
+        ttl_s: int = TTL_S,
+    ) -> Callable[[GivenFunction], GivenFunction]: ...
+
+    def every(
+        self,
+        schedule: float | timedelta | str,
+        function: object = NOT_GIVEN,
+        *,
+        name: str | None = None,
+        timezone: str | tzinfo = "UTC",
+        timeout_s: float | None = None,
+        at_most_once: bool = False,
+        ttl_s: int = TTL_S,
+    ) -> object:
         """Runs `function` at each tick of a schedule, in one of all processes that make this call.
 
         A coroutine runs in the running event loop, and is cancelled if its lease is lost. A plain
         function runs in a thread. `metastore.Client.every` has the details.
         """
-        scheduler = AsyncScheduler(self, schedule, function, name, timezone, at_most_once, ttl_s)
-        return start(AsyncPeriodicJob(scheduler))
+        return periodic.every(
+            AsyncPeriodicJob,
+            self,
+            schedule,
+            function,
+            timezone,
+            name=name,
+            timeout_s=timeout_s,
+            at_most_once=at_most_once,
+            ttl_s=ttl_s,
+        )
 
     async def once(
         self,
@@ -531,7 +564,10 @@ class Client(BaseClient):
         if self._origin is not None:
             return
         limit_s = self._limit(timeout_s)
-        for pause_s in stop_jobs(self._keeper, timeout_s):
+        if must_close_later(self._keeper):
+            Context().run(start_task, self.close(timeout_s))
+            return
+        for pause_s in finish_runs(self._keeper, timeout_s):
             await asyncio.sleep(pause_s)
         closed = self._keeper.close(in_use_except_by(self._make_backend().caller()), limit_s)
         try:

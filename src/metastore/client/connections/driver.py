@@ -224,6 +224,11 @@ class Driver(ForkAware):
             text = "the time limit of the request has passed"
             raise Unavailable(text) if call.is_harmless else unknown_of(call, text)
 
+    @property
+    def endpoints(self) -> Sequence[str]:
+        """The endpoints that the program has given."""
+        return self._router.discovery.given
+
     # Histories
 
     def on_new_history(self, method: Callable[[], None]) -> None:

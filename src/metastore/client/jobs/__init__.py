@@ -1,11 +1,15 @@
-"""Jobs that run in one process of a cluster: `every` and `once` of both clients.
+"""Functions that run in the background, or in one process: `every`, `once`, and their runner.
 
-periodic    `every`: the leader of a job runs its ticks, and hands the job over
+periodic    `every`: the leader of a job runs its ticks, and repeats those that were interrupted
 once        `once`: one process runs a function, and the others wait
-runner      the part that both share: writes the record of a job, and runs its function
-schedule    intervals, cron expressions, and the clock of a job
-function    the function of the program: its name, its argument Tick, and one call of it
+record      the election of a job's processes, and the writes of its record
+dispatcher  the part that `every` shares with consumers: begins calls, and limits their time
+runner      the one thread in which all dispatchers of a client run
+handles     starts and stops dispatchers, also at the end of the program
+calls       one call of a function, in a thread or in an event loop
+function    the name of a function; tick has its argument
+schedule    intervals and cron expressions
 servers     starts jobs in the workers of a server that has loaded the program before the fork
 
-docs/decisions/0026-jobs.md has the reasons. The jobs of a queue are in recipes/work_queue.py.
+docs/decisions/0026-jobs.md has the reasons.
 """

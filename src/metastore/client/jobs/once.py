@@ -1,24 +1,36 @@
 """`once`: one process runs a function, and the others wait until it has succeeded."""
 
+import asyncio
+import contextvars
 import math
-from collections.abc import Callable
+import os
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import TypeVar
 
-from metastore.client.arguments import to_name
-from metastore.client.errors import LeaseLost, MetastoreError, TimedOut
+from msgspec.structs import replace
+
+from metastore.activity.jobs import INTERRUPTED, OK, ONCE, Record, Run
+from metastore.client.arguments import check_timeout, to_name
+from metastore.client.errors import LeaseLost, MetastoreError, OutcomeUnknown, TimedOut, Unavailable
+from metastore.client.jobs.calls import Call, Threads
+from metastore.client.jobs.dispatcher import LOG, RETRY_S
 from metastore.client.jobs.function import Function
-from metastore.client.jobs.runner import LOG, ONCE, InLoop, InThread, Record, Run, Runner
+from metastore.client.jobs.record import Election, StoredRecord, result_of, wall_ms
+from metastore.client.jobs.schedule import to_datetime
+from metastore.client.jobs.tick import make_tick
+from metastore.client.leases.background import AsyncSignal
 from metastore.client.leases.lease_state import LeaseEntry
+from metastore.client.process_bound import check_process
 from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.contender import REQUEST_S_MIN
-from metastore.client.recipes.leader import BaseLeadership
+
+T = TypeVar("T")
 
 
-class Once(Runner):
-    """One call of `once`."""
+class Once:
+    """One call of `once` of the threaded client. All of it happens in the calling thread."""
 
     def __init__(
         self,
@@ -28,93 +40,147 @@ class Once(Runner):
         ttl_s: int,
         timeout_s: float | None,
     ) -> None:
-        super().__init__(client, ONCE + to_name(name), Function(function), ttl_s, timeout_s)
+        check_timeout(timeout_s)
+        self._backend = client._make_backend()
+        self._keeper = self._backend.keeper
+        self._election = Election(client, ONCE + to_name(name), ttl_s)
+        self._stored = StoredRecord(self._backend, ONCE, name)
+        self._function = Function(function)
         self._name = name
+        self._timeout_s = timeout_s
         self._deadline = math.inf if timeout_s is None else self._backend.now() + timeout_s
         self._has_warned = False
-        self._success: Record | None = None  # after the function has returned
+        self._run: Run | None = None  # the last one of this call
 
     async def ensure(self) -> bool:
         """Returns when the job is done: True if this call has done it."""
-        while not await self._is_done():
+        await self._persist(self._load)
+        while not self._stored.record.is_done:
             try:
-                await self._win(self._deadline)
-                if await self._work(self._begin_leading()):
-                    return True
+                with suppress(_Replaced):
+                    await self._work(await self._win())
             finally:
-                entry, self._entry = self._entry, None
-                await self._resign(entry)
-            if self._record.is_done:
-                break
-        return False
+                await self._election.resign()
+        return self._run is not None and self._run.is_same(self._stored.record.last)
 
-    async def _is_done(self) -> bool:
-        async def load() -> None:
-            left_s = max(REQUEST_S_MIN, self._deadline - self._backend.now())
-            await self._load(min(left_s, self._keeper.timeout_s))
+    async def _load(self) -> None:
+        left_s = max(REQUEST_S_MIN, self._deadline - self._backend.now())
+        await self._stored.load(min(left_s, self._keeper.timeout_s))
 
-        await self._persist(load, self._check_deadline)
-        return self._record.is_done
+    async def _win(self) -> LeaseEntry:
+        entry = await self._persist(partial(self._election.win, b"", self._deadline))
+        if entry is None:
+            text = f"{self._name!r} was not done within {self._timeout_s:g} s"
+            raise TimedOut(f"{text}; another call runs it")
+        with self._keeper.lock:
+            self._keeper.stoppable.add(entry)
+        return entry
 
-    async def _work(self, leadership: BaseLeadership[Any]) -> bool:
-        """Returns whether this process has done the job. Raises the exception of the function."""
-        entry = leadership._entry
-        if await self._is_done():  # by the process for which this one has waited
-            return False
-        if self._success is not None:  # the process that has taken the job over has failed
-            return await self._store_result(self._success, entry)
-        if (run := await self._claim_or_none(entry)) is None:
-            return False
-        try:
-            outcome, failure = await self._run(leadership, run)
-        except BaseException:  # the task was cancelled
-            await self._store_if_ended(entry)
-            raise
-        if failure is None:
-            self._success = self._record
-            return await self._store_result(self._success, entry)
-        if outcome == "interrupted" and entry.is_lost:
-            return False
-        await self._store_if_ended(entry)
-        raise failure
-
-    async def _claim_or_none(self, entry: LeaseEntry) -> Run | None:
-        before = self._record.current or self._record.last
-        run = self._new_run(self._wall_ms(), before.attempt + 1 if before else 1)
-        # A program can make any number of these records, so they must not fill the reserve.
-        claim = partial(self._store, replace(self._record, current=run), entry, uses_reserve=False)
-        with suppress(LeaseLost):
-            if await self._persist(claim, self._check_deadline):
-                return run
-        return None
-
-    async def _store_if_ended(self, entry: LeaseEntry) -> None:
-        """Tries only once, because the caller waits for an exception."""
-        if self._record.current is None:
-            with suppress(MetastoreError):
-                await self._store(self._record, entry, is_claim=False)
-
-    def _busy_text(self) -> str:
-        return f"{self._name!r} was not done within {self._timeout_s:g} s; another call runs it"
-
-    def _check_may_retry(self, entry: LeaseEntry, error: Exception) -> None:
-        if entry.is_lost and self._backend.now() >= self._deadline:
-            error.add_note(f"the function of {self._name!r} has returned, but may be run again")
+    async def _work(self, entry: LeaseEntry) -> None:
+        """Calls the function, unless the job is done. Raises the exception of the function."""
+        await self._persist(self._load)  # the process for which this one has waited may be done
+        if (run := await self._claim(entry)) is None:
+            return
+        argument = partial(make_tick, to_datetime(run.tick_ms), self._stored.revision, run.attempt)
+        call = self._election.call = Call(self._function, argument, entry)
+        self._keeper.check_open()  # a `close` before this point has found no call to tell
+        process_id = os.getpid()
+        cancellation = await self._make(call)
+        check_process(process_id)  # the function has forked, and returned in the child
+        failure = call.failure if call.has_begun else LeaseLost(entry.lease.id, "it did not begin")
+        result = result_of(run, call, failure)
+        store = partial(self._stored.update, partial(_with_result, result), ended=result)
+        if failure is None and cancellation is None:
+            self._run = run
+            await self._persist(store, entry)
+            return
+        is_replaced = not call.has_begun or (result.outcome == INTERRUPTED and entry.is_lost)
+        if call.has_begun:
+            with suppress(
+                MetastoreError
+            ):  # only one try, because the caller waits for an exception
+                await store()
+        if error := cancellation or (None if is_replaced else failure):
             raise error
 
-    def _check_deadline(self, error: Exception) -> None:
-        self._check_running()
-        if self._backend.now() >= self._deadline:
-            text = f"{self._name!r} was not done within {self._timeout_s:g} s: {error}"
-            raise TimedOut(text) from error
-        if not self._has_warned:
-            self._has_warned = True
-            LOG.warning("a job waits for the cluster name=%r: %s", self._name, error)
+    async def _claim(self, entry: LeaseEntry) -> Run | None:
+        """Returns the run that may begin, or None if the job is done."""
+        before = self._stored.record.current or self._stored.record.last
+        run = self._stored.new_run(wall_ms(self._backend), before.attempt + 1 if before else 1)
+
+        def claim(record: Record) -> Record | None:
+            if _has_succeeded(record):  # perhaps late, while a process that has now ended ran it
+                return replace(record, current=None) if record.current else None
+            own = {"writer": entry.revision, "function": self._function.origin}
+            return replace(record, current=run, runs_count=run.number, **own)
+
+        # A program can make any number of these records, so they must not fill the reserve.
+        await self._persist(partial(self._stored.update, claim, leader=entry, uses_reserve=False))
+        return run if run.is_same(self._stored.record.current) else None
+
+    async def _make(self, call: Call) -> BaseException | None:
+        """Makes the call. Returns the cancellation of the caller, if there was one."""
+        call.run_here()
+        return None
+
+    async def _persist(
+        self, request: Callable[[], Awaitable[T]], succeeded: LeaseEntry | None = None
+    ) -> T:
+        """Repeats a request during an outage, until the time limit. The result of a function that
+        has `succeeded` waits at least as long as its lease."""
+        while True:
+            try:
+                return await request()
+            except (LeaseLost, Unavailable, OutcomeUnknown) as error:
+                self._keeper.check_open()
+                if self._backend.now() >= self._deadline and (not succeeded or succeeded.is_lost):
+                    text = f"{self._name!r} was not done within {self._timeout_s:g} s: {error}"
+                    if succeeded:
+                        text += "; its function has returned, but may be run again"
+                    raise TimedOut(text) from error
+                if not self._has_warned:
+                    self._has_warned = True
+                    LOG.warning("a job waits for the cluster name=%r: %s", self._name, error)
+                await self._backend.sleep(RETRY_S)
+                if isinstance(error, LeaseLost):
+                    raise _Replaced from None
 
 
-class ThreadedOnce(InThread, Once):
-    pass
+class AsyncOnce(Once):
+    """One call of `once` of the asyncio client. A plain function runs in a thread."""
+
+    async def _make(self, call: Call) -> BaseException | None:
+        loop, news, cancellation = asyncio.get_running_loop(), AsyncSignal(), None
+
+        def report() -> None:
+            with suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(news.set)
+
+        call.start(Threads(), loop, contextvars.copy_context(), report)
+        while not call.is_done:  # also after a cancellation: the next run must not begin before
+            try:
+                await news.wait()
+            except asyncio.CancelledError as error:
+                cancellation = error
+                call.interrupt(cancels=True)
+            news.clear()
+        return cancellation
 
 
-class AsyncOnce(InLoop, Once):
-    pass
+class _Replaced(Exception):
+    """This process has lost its place, and must take part in the election again."""
+
+
+def _has_succeeded(record: Record) -> bool:
+    return record.last is not None and record.last.outcome == OK
+
+
+def _with_result(run: Run, record: Record) -> Record | None:
+    """The first success counts, even if its process has lost its lease. If another process is
+    running the function then, the job is done when this run has ended, too."""
+    is_current = run.is_same(record.current)
+    if _has_succeeded(record):
+        return replace(record, current=None) if is_current else None
+    if run.outcome == OK:
+        return replace(record.with_result(run), last=run, failures_in_row=0)
+    return record.with_result(run) if is_current else None

@@ -1,381 +1,384 @@
 """`every`: the processes of a job elect a leader, which runs all ticks until it resigns or fails.
 
-The record contains the next tick and the clock of the job (schedule.py), so the next leader
-continues where the last one has stopped.
+The record contains the last and the next tick, so the next leader continues where the last one has
+stopped. Ticks follow the system clock of the leader.
 """
 
-import asyncio
-import atexit
 import math
 import os
-import threading
-import time
-from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import replace
 from datetime import timedelta, tzinfo
-from typing import Any, Self, TypeVar
+from functools import partial
+from typing import Any
 
-from metastore.client.arguments import check_flag, check_timeout, to_name
-from metastore.client.coroutine_runner import run
-from metastore.client.errors import (
-    ClientClosed,
-    ClientMisused,
-    InvalidRequest,
-    MetastoreError,
-    PermissionDenied,
-)
+from msgspec.structs import replace
+
+from metastore.activity.jobs import EVERY, FAILED, INTERRUPTED, OK, Record, Run
+from metastore.client.arguments import NOT_GIVEN, check_flag, to_name
+from metastore.client.errors import Compacted, InvalidRequest, LeaseLost
+from metastore.client.jobs.calls import Call
+from metastore.client.jobs.dispatcher import LOG, RETRY_S, Dispatcher
 from metastore.client.jobs.function import Function
-from metastore.client.jobs.runner import EVERY, LOG, InLoop, InThread, Record, Run, Runner
-from metastore.client.jobs.schedule import JobClock, to_schedule
-from metastore.client.jobs.servers import start_in_workers, stop_in_future_reloader
-from metastore.client.leases.keeper import RELEASE_S, Keeper
+from metastore.client.jobs.handles import AsyncHandle, BaseHandle, Handle
+from metastore.client.jobs.record import Election, StoredRecord, result_of, wall_ms
+from metastore.client.jobs.runner import RunnerWatch
+from metastore.client.jobs.schedule import Schedule, to_datetime, to_schedule
+from metastore.client.jobs.tick import make_tick
 from metastore.client.leases.lease_state import LeaseEntry
-from metastore.client.process_bound import ProcessBound
 from metastore.client.recipes.backend import HasBackend
-from metastore.client.recipes.leader import AsyncLeadership, BaseLeadership, start_task
 
+ATTEMPTS_MAX = 3  # of one tick
+REPEAT_DELAY_S = 1.0  # before the second attempt; it doubles for each further one
 PAUSE_S_MAX = 10.0  # between two looks at the system clock
-BACKOFF_S_MIN, BACKOFF_S_MAX = 1.0, 60.0  # after the cluster has refused a request
-FINISH_S = 30.0  # the time for a run to end when its client or its program ends
-QUIET_S = 0.5  # a longer wait for such a run is logged
-POLL_INTERVAL_S = 0.01  # between two looks of `close` at a run that must end
+# A clock that was set in the wrong time zone is off by at most 26 hours. A job waits this long for
+# its clock to reach the last tick. A tick that lies further ahead must have had a wrong clock.
+AHEAD_MS_MAX = 26 * 3600 * 1000
+AHEAD_MS_LOGGED = 1000
+# A run is very late if it delays the next tick or takes an hour, unless that is usual for its job.
+LATE_MS_MIN, LATE_MS_MAX, LATE_FACTOR = 10_000, 3_600_000, 3
+NO_RESULT = "its process has ended or lost its lease, without a result"
 
 
-class Scheduler(Runner):
-    """This process as a candidate for one job of `every`."""
+class Scheduler(Dispatcher):
+    """This process as a candidate for one job of `every`. Dispatcher describes the options."""
 
-    is_busy = False  # from before the claim of a run until its result is stored
+    kind = "job"
+    _election: Election | None = None
+    due_ms: float = math.inf  # the next tick, while this process leads
 
     def __init__(
         self,
         client: HasBackend,
-        schedule: float | timedelta | str,
+        schedule: Schedule,
         given: Callable[..., object],
+        *,
         name: str | None,
-        timezone: str | tzinfo,
         at_most_once: bool,
-        ttl_s: int,
+        **options: Any,
     ) -> None:
         check_flag("at_most_once", at_most_once)
-        self.schedule = to_schedule(schedule, timezone)
         function = Function(given)
-        self.is_named = name is not None
-        name = function.default_name() if name is None else name
-        super().__init__(client, EVERY + to_name(name), function, ttl_s)
-        self._name = self.name = os.fsdecode(name)
-        self._zone = self.schedule.zone
-        self._at_most_once = at_most_once
-        self._backoff_s = BACKOFF_S_MIN
+        self._short_name = to_name(function.default_name() if name is None else name)
+        super().__init__(client, os.fsdecode(self._short_name), function, **options)
+        self.key = self.namespace.whole_key(EVERY + self._short_name, "name")
+        self.schedule = schedule
+        self.settings = (schedule.text, at_most_once, self.timeout_s, self.ttl_s, self.loop)
+        self._attempts_max = 1 if at_most_once else ATTEMPTS_MAX
+        self._other_origins: set[str] = set()  # for which a warning was logged
+        self._logged_tick_ms = 0  # the last tick for which a wait for the clock was logged
+        self._repeat: tuple[Run, float] | None = None  # an interrupted run, and its next time
 
-    @abstractmethod
-    async def _pause(self, leadership: Any, seconds: float) -> None:
-        """Waits for this time, or until `lost` is set."""
+    @property
+    def is_leader(self) -> bool:
+        return self._election is not None and self._election.is_leader
 
-    async def lead_until_stopped(self) -> None:
-        with suppress(ClientClosed):
-            while True:
-                await self._lead_or_back_off()
+    def stop(self) -> None:
+        if self._election is not None:
+            self._election.leave()
+        super().stop()
 
-    async def _lead_or_back_off(self) -> None:
+    async def dispatch(self) -> None:
+        election = self._election = Election(self.backend, EVERY + self._short_name, self.ttl_s)
+        election.on_loss, election.before_waiting = self.wake, self._meet_leader
+        self._stored = StoredRecord(self.backend, EVERY, self._short_name)
         try:
-            await self.lead()
-        except Exception as error:
-            self._check_running()
-            text = "a job cannot run, trying again in %g s name=%r: %s"
-            if isinstance(error, PermissionDenied):
-                text += "; permit its keys, or use client.namespace() with a permitted prefix"
-            is_expected = isinstance(error, MetastoreError)
-            LOG.error(text, self._backoff_s, self.name, error, exc_info=not is_expected)
-            await self._backend.sleep(self._backoff_s)
-            self._backoff_s = min(2 * self._backoff_s, BACKOFF_S_MAX)
-
-    async def _work(self, leadership: BaseLeadership[Any]) -> None:
-        """Runs ticks until this process must stop leading, which raises LeaseLost."""
-        entry = leadership._entry
-        while True:
-            clock = await self._take_over(leadership)
-            self._backoff_s = BACKOFF_S_MIN
-            try:
-                while await self._turn(leadership, clock):
-                    pass
-            except BaseException as error:
-                if not entry.is_lost and not isinstance(error, GeneratorExit):
-                    last = replace(self._record, clock_ms=clock.read(), is_handed_over=True)
-                    with suppress(MetastoreError):
-                        await self._store(last, entry, timeout_s=RELEASE_S)
-                raise
-            finally:
-                self.is_busy = False
-
-    async def _take_over(self, leadership: BaseLeadership[Any]) -> JobClock:
-        """Writes the record, so that the former leader can no longer change it."""
-        while True:
-            await self._persist(self._load, lambda _: leadership.check())
-            record = self._record
-            clock = JobClock(
-                self._backend.now, self._keeper.environment.wall_time, self.schedule.slew
-            )
-            # A process that was already waiting is elected directly after the hand-over.
-            has_waited = leadership.fencing_token < self._revision
-            clock.take_over(record.clock_ms, is_current=record.is_handed_over and has_waited)
-            now_ms, is_new = clock.read(), not record.schedule
-            # After a change of the schedule, a tick of the old one runs only if it is overdue.
-            if is_new or (record.schedule != self.schedule.text and record.next_tick_ms > now_ms):
-                record = replace(record, next_tick_ms=self.schedule.after(now_ms))
-            if record.current is not None and self._at_most_once:
-                last = replace(record.current, outcome="interrupted")
-                record = replace(record, current=None, last=last)
-            record = replace(
-                record,
-                schedule=self.schedule.text,
-                leading_since_ms=self._wall_ms(),
-                clock_ms=now_ms,
-                is_handed_over=False,
-            )
-            if await self._claim(leadership, record):
-                return clock
-
-    async def _claim(self, leadership: BaseLeadership[Any], record: Record) -> bool:
-        entry = leadership._entry
-        return await self._persist(lambda: self._store(record, entry), lambda _: leadership.check())
-
-    async def _turn(self, leadership: BaseLeadership[Any], clock: JobClock) -> bool:
-        """Runs the tick that is due, or waits. Returns False if the record was changed from
-        outside."""
-        self.is_busy = True  # before the check, because `stop` does the same in the other order
-        leadership.check()
-        self._check_running()
-        record, now_ms = self._record, clock.read()
-        following_ms = self.schedule.after(now_ms)
-        # The stored tick is later only if the clock was far ahead, and has been corrected.
-        due_ms = min(record.next_tick_ms, following_ms)
-        if record.current is not None:  # an interrupted run
-            run = self._new_run(record.current.tick_ms, record.current.attempt + 1)
-        elif due_ms <= now_ms:  # one run stands for all ticks that were missed
-            run = self._new_run(max(due_ms, self.schedule.latest(now_ms)), 1)
-            due_ms = following_ms
+            win = partial(election.win, self.function.origin.encode(errors="replace"))
+            if entry := await self.persist(win, self._check_running):
+                entry.protects_work, self.idle_after = False, -1
+                while self.can_begin:
+                    with suppress(Compacted):
+                        await self._lead(election, entry)
+        except LeaseLost:
+            await election.resign()
+            await self.rest(RETRY_S)
+        except Exception:
+            await election.resign()
+            raise
         else:
-            self.is_busy = False
-            self._record = replace(record, next_tick_ms=due_ms)
-            await self._pause(leadership, min(clock.seconds_until(due_ms), PAUSE_S_MAX))
-            return True
-        claim = replace(record, current=run, next_tick_ms=due_ms, clock_ms=now_ms)
-        return await self._claim(leadership, claim) and await self._tick(leadership, run)
+            await election.resign()
 
-    async def _tick(self, leadership: BaseLeadership[Any], run: Run) -> bool:
-        outcome, failure = await self._run(leadership, run)
-        if outcome == "interrupted":
-            LOG.warning("a run of a job was interrupted name=%r: %r", self.name, failure)
-            return True  # the next turn ends the leadership
-        if failure is not None:
-            LOG.error("a job has failed name=%r", self.name, exc_info=failure)
-        return await self._store_result(self._record, leadership._entry)
-
-    def _check_may_retry(self, entry: LeaseEntry, error: Exception) -> None:
-        if self._is_stopped or self._keeper.is_closing:
+    def _check_running(self, entry: LeaseEntry | None = None) -> None:
+        if entry is not None:
             entry.check()
+        if self.is_stopped:
+            raise LeaseLost(entry.lease.id if entry else 0, "the job was stopped")
+
+    async def _meet_leader(self, key: bytes) -> None:
+        for item in await self.backend.range(key, b""):
+            self._compare_origin(item.value.decode(errors="replace"))
+        self._check_running()
+        self.idle_after = math.inf
+
+    def _compare_origin(self, origin: str) -> None:
+        if origin and not self.function.has_origin(origin) and origin not in self._other_origins:
+            self._other_origins.add(origin)
+            text = (
+                "the job %r is %s here, but %s in another process, and only one of them runs; "
+                'unless the function has moved, give one of them a name of its own with name="…"'
+            )
+            LOG.warning(text, self.name, self.function.origin, origin)
+
+    async def _lead(self, election: Election, entry: LeaseEntry) -> None:
+        """Runs ticks until this process must stop leading."""
+        stored, check = self._stored, partial(self._check_running, entry)
+        loaded_at = await self.persist(stored.load, check)
+        refreshes = -1
+        async with self.backend.watch(stored.key, b"", loaded_at + 1) as watch:
+            while self.can_begin:
+                entry.check()
+                if _newest_revision(watch) > max(stored.revision, loaded_at) or (
+                    0 <= refreshes < self.refreshes
+                ):
+                    refreshes = self.refreshes
+                    loaded_at = await self.persist(stored.load, check)
+                    continue
+                refreshes = self.refreshes
+                if pause_s := await self._turn(election, entry):
+                    self.idle_after = -1 if self._repeat else refreshes
+                    await self.wait(self.keeper.now() + min(pause_s, PAUSE_S_MAX))
+
+    async def _turn(self, election: Election, entry: LeaseEntry) -> float:
+        """Takes one step, or returns the seconds until the next one is due."""
+        record, now_ms = self._stored.record, wall_ms(self.backend)
+        self.due_ms = math.inf if record.is_paused else self._due_ms(record, now_ms)
+        interrupted = None if record.is_paused else record.interrupted
+        self._repeat = self._repeat if interrupted else None
+        if record.writer != entry.revision:
+            await self._update(entry, partial(self._taken_over, entry, now_ms))
+            self._compare_origin(record.function)
+        elif record.current is not None:
+            await self._store_interruption(entry, replace(record.current, error=NO_RESULT))
+        elif interrupted is not None:
+            if (pause_s := self._repeat_at(interrupted) - self.keeper.now()) > 0:
+                return pause_s
+            await self._tick(election, entry, interrupted.tick_ms, interrupted.attempt + 1)
+        elif self.due_ms <= now_ms:  # one run stands for all ticks that were missed
+            tick_ms = max(int(self.due_ms), self.schedule.latest(now_ms))
+            ticks = {"last_tick_ms": tick_ms, "next_tick_ms": self.schedule.after(now_ms)}
+            await self._tick(election, entry, tick_ms, 1, **ticks)
+        elif record.is_requested:
+            tick_ms = now_ms + (now_ms == record.settled_tick_ms)
+            await self._tick(election, entry, tick_ms, 1, is_requested=False)
+        elif not record.is_paused and record.next_tick_ms != self.due_ms:
+            changed = replace(record, next_tick_ms=self.due_ms)
+            await self._update(entry, lambda found: changed if found == record else None)
+        else:
+            self._report_clock(record, now_ms)
+            return (self.due_ms - now_ms) / 1000
+        return 0
+
+    def _due_ms(self, record: Record, now_ms: int) -> int:
+        """Returns the next tick. It is in the past if ticks were missed."""
+        due_ms = self.schedule.after(now_ms)
+        if 0 < record.next_tick_ms < due_ms:  # a later one comes from a clock that was ahead
+            due_ms = record.next_tick_ms
+        if due_ms <= record.last_tick_ms <= now_ms + AHEAD_MS_MAX:
+            due_ms = self.schedule.after(record.last_tick_ms)
+        return due_ms
+
+    def _report_clock(self, record: Record, now_ms: int) -> None:
+        ahead_ms = record.last_tick_ms - now_ms
+        if ahead_ms > AHEAD_MS_LOGGED and record.last_tick_ms != self._logged_tick_ms:
+            self._logged_tick_ms = record.last_tick_ms
+            effect = (
+                "waits, and repeats no tick" if ahead_ms <= AHEAD_MS_MAX else "ignores this tick"
+            )
+            text = "the clock is %.0f s before the last tick of a job, which therefore %s name=%r"
+            LOG.warning(text, ahead_ms / 1000, effect, self.name)
+
+    def _repeat_at(self, run: Run) -> float:
+        if self._repeat is None or not run.is_same(self._repeat[0]):
+            delay_s = REPEAT_DELAY_S * 2 ** min(run.attempt - 1, ATTEMPTS_MAX)
+            self._repeat = (run, self.keeper.now() + delay_s)
+        return self._repeat[1]
+
+    def _taken_over(self, entry: LeaseEntry, now_ms: int, record: Record) -> Record:
+        # After a change of the schedule, a tick of the old one runs only if it is overdue.
+        is_kept = record.schedule == self.schedule.text or record.next_tick_ms <= now_ms
+        record = replace(record, next_tick_ms=record.next_tick_ms if is_kept else 0)
+        return replace(
+            record,
+            writer=entry.revision,
+            function=self.function.origin,
+            schedule=self.schedule.text,
+            leading_since_ms=now_ms,
+            next_tick_ms=self._due_ms(record, now_ms),
+        )
+
+    async def _update(self, entry: LeaseEntry, change: Callable[[Record], Record | None]) -> bool:
+        update = partial(self._stored.update, change, leader=entry)
+        # After a stop, a claim must still get its answer, or its tick counts as interrupted.
+        check = entry.check if self.is_busy else partial(self._check_running, entry)
+        return await self.persist(update, check)
+
+    async def _tick(
+        self, election: Election, entry: LeaseEntry, tick_ms: int, attempt: int, **changes: Any
+    ) -> None:
+        """Claims a run together with the `changes` of the record, makes it, and stores its end."""
+        before = self._stored.record
+        run = self._stored.new_run(tick_ms, attempt)
+        run = replace(run, late_after_ms=self._late_after_ms(before, run.started_ms))
+
+        def claim(record: Record) -> Record | None:
+            if record == before:
+                return replace(record, current=run, runs_count=run.number, **changes)
+            return record if run.is_same(record.current) else None  # after a lost reply
+
+        def give_back(record: Record) -> Record | None:
+            undone = {name: getattr(before, name) for name in changes}
+            return replace(record, current=None, **undone) if run.is_same(record.current) else None
+
+        # Set before the look at `can_begin`, because `close` does the same in the other order.
+        self.is_busy = entry.protects_work = True
+        try:
+            if self.can_begin and await self._update(entry, claim):
+                call, failure = await self._call(election, entry, run)
+                if not call.has_begun:
+                    await self._store_end(entry, give_back, None)
+                elif (result := result_of(run, call, failure)).outcome == INTERRUPTED:
+                    await self._store_interruption(entry, result)
+                else:
+                    await self._store_result(entry, result, failure)
+        finally:
+            self.is_busy = entry.protects_work = False
+
+    def _late_after_ms(self, record: Record, now_ms: int) -> int:
+        if self.timeout_s != math.inf:
+            return round(self.timeout_s * 1000)
+        until_next_ms = min(self.schedule.after(now_ms) - now_ms, LATE_MS_MAX)
+        return max(LATE_MS_MIN, LATE_FACTOR * record.usual_ms, until_next_ms)
+
+    async def _call(
+        self, election: Election, entry: LeaseEntry, run: Run
+    ) -> tuple[Call, BaseException | None]:
+        time = to_datetime(run.tick_ms, self.schedule.zone)
+        argument = partial(make_tick, time, self._stored.revision, run.attempt)
+        election.call = Call(self.function, argument, entry)
+        self.begin(election.call, (run.late_after_ms or 0) / 1000)
+        while not (ended := self.ended_calls()):
+            await self.wait()
+        election.call = None
+        return ended[0]
+
+    async def _store_result(
+        self, entry: LeaseEntry, run: Run, failure: BaseException | None
+    ) -> None:
+        def change(record: Record) -> Record | None:
+            last = record.last
+            is_stored = run.is_same(last) and last is not None and last.duration_ms is not None
+            return None if is_stored or not record.writer else record.with_result(run)
+
+        if run.outcome != OK:
+            LOG.error("a job has failed name=%r", self.name, exc_info=failure)
+        if entry.is_lost:
+            text = "a job has lost its lease during a run, so runs may have overlapped name=%r: %s"
+            LOG.warning(text, self.name, entry.lost_reason or entry.lease.lost_reason)
+        await self._store_end(entry, change, run)
+
+    async def _store_interruption(self, entry: LeaseEntry, run: Run) -> None:
+        def change(record: Record) -> Record | None:
+            return record.with_result(run) if run.is_same(record.current) else None
+
+        # The result of an earlier attempt may have arrived meanwhile.
+        is_settled = run.tick_ms == self._stored.record.settled_tick_ms
+        is_final = run.attempt >= self._attempts_max and not is_settled
+        text = f"attempt {run.attempt} of {self._attempts_max} was interrupted: {run.error}"
+        run = replace(run, outcome=FAILED if is_final else INTERRUPTED, error=text)
+        if await self._store_end(entry, change, run):
+            where = f"name={self.name!r} process={run.host}:{run.pid}"
+            if is_final:
+                LOG.error("a job has failed %s: %s", where, text)
+            else:
+                LOG.warning("a run of a job was interrupted %s: %s", where, text)
+
+    async def _store_end(
+        self, entry: LeaseEntry, change: Callable[[Record], Record | None], ended: Run | None
+    ) -> bool:
+        def check() -> None:
+            if self.is_stopped:
+                entry.check()
+
+        return await self.persist(partial(self._stored.update, change, ended=ended), check)
 
 
-class ThreadedScheduler(InThread, Scheduler):
-    async def _pause(self, leadership: Any, seconds: float) -> None:
-        leadership.lost.wait(seconds)
+def _newest_revision(watch: RunnerWatch) -> int:
+    return max((event.item.mod_revision for event in iter(watch.take, None)), default=0)
 
 
-class AsyncScheduler(InLoop, Scheduler):
-    async def _pause(self, leadership: AsyncLeadership, seconds: float) -> None:
-        await leadership.lost.wait(seconds)
-
-
-class BasePeriodicJob(ProcessBound, ABC):
-    """The part that the handles of the threaded and the asyncio client share."""
-
-    def __init__(self, scheduler: Scheduler) -> None:
-        self._scheduler = scheduler
-        self.name = scheduler.name
-        """The name of the job."""
+class BasePeriodicJob(BaseHandle[Scheduler]):
+    """The part that the jobs of the threaded and the asyncio client share."""
 
     @property
     def is_leader(self) -> bool:
         """Whether this process runs the ticks now."""
-        return self._scheduler.is_leader
-
-    @abstractmethod
-    def _start(self) -> None: ...
-
-    @abstractmethod
-    def _has_ended(self) -> bool: ...
+        return self._dispatcher.is_leader
 
     def __repr__(self) -> str:
-        scheduler = self._scheduler
-        is_stopped = scheduler._is_stopped or self._has_ended()
-        state = "stopped" if is_stopped else "leading" if self.is_leader else "waiting"
+        scheduler = self._dispatcher
+        state = "stopped" if scheduler.is_stopped else "leading" if self.is_leader else "waiting"
         return f"<PeriodicJob {self.name!r} {scheduler.schedule.text}, {state}>"
 
 
-class PeriodicJob(BasePeriodicJob):
+class PeriodicJob(BasePeriodicJob, Handle[Scheduler]):
     """The result of `every`. The job runs even if the program drops this object. The end of a
     `with` block stops the job in this process, and so does the end of the client or the program."""
 
-    _thread: threading.Thread | None = None
 
-    def _start(self) -> None:
-        if not self._scheduler._keeper.environment.has_threads:
-            raise ClientMisused("a simulated cluster has no threads; use a LocalCluster")
-        start_in_workers(self._start_thread)
-        stop_in_future_reloader(_stop_without_waiting)
-
-    def _start_thread(self) -> None:
-        scheduler = self._scheduler
-        scheduler.process_id = os.getpid()
-        thread = threading.Thread(
-            target=lambda: run(scheduler.lead_until_stopped()),
-            name=f"metastore-job {self.name}",
-            daemon=True,
-        )
-        thread.start()
-        self._thread = thread
-
-    def _has_ended(self) -> bool:
-        return self._thread is not None and not self._thread.is_alive()
-
-    def stop(self, timeout_s: float | None = None) -> bool:
-        """Stops the job in this process, so that another process continues it.
-
-        If the function is running, sets `stop` of its tick, and waits until it has returned. The
-        function itself can call this method, too, which then returns False at once.
-
-        Args:
-            timeout_s: The seconds to wait. None means no limit.
-
-        Returns:
-            False if the function still runs. This process then keeps the job until the function
-            returns.
-        """
-        check_timeout(timeout_s)
-        if not self._scheduler.stop() or self._thread is None:
-            return True
-        if not self._scheduler.is_calling_here():
-            self._thread.join(None if timeout_s == math.inf else timeout_s)
-        return not self._thread.is_alive()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.stop()
+class AsyncPeriodicJob(BasePeriodicJob, AsyncHandle[Scheduler]):
+    """The result of `every`, which also stops with its event loop; see the threaded PeriodicJob."""
 
 
-class AsyncPeriodicJob(BasePeriodicJob):
-    """The result of `every`, which runs in a task of its own; see the threaded PeriodicJob."""
-
-    def _start(self) -> None:
-        try:
-            asyncio.get_running_loop()
-        except RuntimeError:
-            raise ClientMisused(
-                "every() of the asyncio client needs a running event loop; call it in a "
-                "coroutine, for example in the lifespan of the application"
-            ) from None
-        self._task = start_task(self._scheduler.lead_until_stopped())
-
-    def _has_ended(self) -> bool:
-        return self._task.done() or self._task.get_loop().is_closed()
-
-    async def stop(self, timeout_s: float | None = None) -> bool:
-        """Stops the job in this process, so that another process continues it.
-
-        `metastore.PeriodicJob.stop` has the details.
-        """
-        check_timeout(timeout_s)
-        if self._task.get_loop() is not asyncio.get_running_loop():
-            return True  # the task belongs to a closed loop, or to the parent process
-        if not self._scheduler.stop() and not self._scheduler.is_busy:
-            self._task.cancel()
-        if not self._scheduler.is_calling_here():
-            await asyncio.wait((self._task,), timeout=timeout_s)
-        return self._task.done()
-
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        await self.stop()
+_JOBS: dict[bytes, list[BasePeriodicJob]] = {}  # of all clients, by their key
 
 
-Handle = TypeVar("Handle", bound=BasePeriodicJob)
+def every(
+    kind: type[BasePeriodicJob],
+    client: HasBackend,
+    schedule: float | timedelta | str,
+    function: Any,
+    timezone: str | tzinfo,
+    **options: Any,
+) -> object:
+    """Starts a job and returns it. Without a function, returns a decorator that starts it."""
+    ticks, is_async = to_schedule(schedule, timezone), kind is AsyncPeriodicJob
 
-_JOBS: dict[BasePeriodicJob, None] = {}  # of all clients
+    def start(given: Callable[..., object]) -> BasePeriodicJob:
+        return _start(kind, Scheduler(client, ticks, given, is_async=is_async, **options))
+
+    def decorate(given: Callable[..., object]) -> Callable[..., object]:
+        start(given)
+        return given
+
+    return decorate if function is NOT_GIVEN else start(function)
 
 
-def _jobs() -> list[BasePeriodicJob]:
-    """Returns the jobs of this process that have not ended."""
-    own = [job for job in list(_JOBS) if job._scheduler.process_id == os.getpid()]
-    for job in own:
-        if job._has_ended():
-            _JOBS.pop(job, None)
-    return [job for job in own if job in _JOBS]
-
-
-def start(job: Handle) -> Handle:
+def _start(kind: type[BasePeriodicJob], new: Scheduler) -> BasePeriodicJob:
     """Starts the job, or returns the same job if its client already has it. Raises InvalidRequest
-    if the client has another job with this name."""
-    new = job._scheduler
-    new._keeper.check_open()
-    for other in _jobs():
-        old = other._scheduler
-        if old._key != new._key or old._is_stopped or old._keeper.is_closing:
-            continue
-        if old._keeper is new._keeper and isinstance(other, type(job)):
-            if old.function.is_same(new.function) and old.schedule.text == new.schedule.text:
-                return other
-            raise InvalidRequest(
-                f"this client already has another job named {new.name!r}; give one of them a "
-                'name of its own with name="…", or stop the first one'
-            )
-        # No error, because the other client can belong to another cluster.
-        if not new.is_named and old.function.source != new.function.source:
-            LOG.warning("two functions have one name, so only one will run name=%r", new.name)
-    job._start()
-    _JOBS[job] = None
-    return job
+    if this process has another function with this name."""
+    known = _JOBS.get(new.key, [])
+    known = [job for job in known if not (job._dispatcher.is_stopped or job._dispatcher.has_ended)]
+    for job in known:
+        old = job._dispatcher
+        if old.keeper is not new.keeper:
+            shared_nodes = {*old.keeper.driver.endpoints} & {*new.keeper.driver.endpoints}
+            if shared_nodes and not new.function.has_origin(old.function.origin):
+                raise _name_in_use(old)
+        elif old.function.given == new.function.given:
+            if old.settings != new.settings:
+                raise _name_in_use(old)
+            return job
+        elif new.function.replaces(old.function):
+            old.stop()
+        else:
+            raise _name_in_use(old)
+    started = kind(new)
+    _JOBS[new.key] = [*known, started]
+    return started
 
 
-def stop_jobs(keeper: Keeper | None, timeout_s: float | None) -> Iterator[float]:
-    """Stops the jobs of a client, or of all clients. Yields the seconds that the caller must sleep,
-    until their runs have ended. The client stays open meanwhile, because the functions use it."""
-    own = [job._scheduler for job in _jobs() if keeper in (None, job._scheduler._keeper)]
-    for scheduler in own:
-        scheduler.stop()
-    # A function that closes its client cannot wait for itself.
-    awaited = [one for one in own if not one.is_calling_here()]
-    started_at, limit_s = time.monotonic(), FINISH_S if timeout_s is None else timeout_s
-    has_warned = False
-    while busy := [one.name for one in awaited if one.is_busy]:
-        if (waited_s := time.monotonic() - started_at) >= limit_s:
-            return
-        if waited_s >= QUIET_S and not has_warned:
-            has_warned = True
-            text = "waiting at most %g s for the runs of jobs; Ctrl-C ends the wait names=%r"
-            LOG.warning(text, limit_s, busy)
-        yield POLL_INTERVAL_S
-
-
-def _stop_without_waiting() -> None:
-    for job in _jobs():
-        job._scheduler.stop()
-
-
-@atexit.register  # runs before the hook of the keeper, which was registered earlier
-def _finish_at_exit() -> None:
-    for job in _jobs():
-        if not isinstance(job, PeriodicJob):  # its event loop no longer runs
-            _JOBS.pop(job)
-    try:
-        for pause_s in stop_jobs(None, None):
-            time.sleep(pause_s)
-    except KeyboardInterrupt:  # the runs count as interrupted, and the keepers do not wait for them
-        for job in _jobs():
-            with (keeper := job._scheduler._keeper).lock:
-                keeper.stoppable.clear()
+def _name_in_use(old: Scheduler) -> InvalidRequest:
+    return InvalidRequest(
+        f"this process already has another job named {old.name!r} ({old.function.origin}, "
+        f'{old.schedule.text}); give one of them a name of its own with name="…", or stop the first'
+    )

@@ -1,8 +1,7 @@
 """When the ticks of a job are due. Times are whole milliseconds since 1970, in UTC."""
 
-import math
 from bisect import bisect_left
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Protocol
 from zoneinfo import ZoneInfo
@@ -24,16 +23,11 @@ DAY_S = 86400  # more than any offset from UTC, and less than the time between t
 _EPOCH = datetime(1970, 1, 1)
 PERIOD_S_MIN = 0.001
 PERIOD_S_MAX = 100 * 365 * 86400
-# A clock that was set in the wrong time zone is off by at most 26 hours. The clock of a job
-# approaches a smaller difference gradually, and corrects a larger one in one step.
-STEP_MS = 26 * 3600 * 1000
-STEP_AFTER_S = 60.0  # a larger difference must last this long, so that a glitch has no effect
 
 
 class Schedule(Protocol):
     text: str  # for people, and to detect that the schedule of a job has changed
     zone: tzinfo
-    slew: float  # the clock of the job may run faster or slower by this fraction
 
     def after(self, time_ms: int) -> int:
         """Returns the first tick after this time."""
@@ -46,8 +40,6 @@ class Schedule(Protocol):
 
 class Interval:
     """Ticks at the multiples of a period, so all processes compute the same ones."""
-
-    slew = 0.1  # the pace matters more than the time of day
 
     def __init__(self, period_s: float, zone: tzinfo) -> None:
         self._period_ms = round(period_s * 1000)
@@ -65,8 +57,6 @@ class Cron:
     """Ticks at the local times that match. The daylight saving time follows Debian's cron. If hour
     and minute are fixed, a time that occurs twice has one tick, and a time that is left out has its
     tick at the change. If one of them begins with `*`, the ticks follow the local clock."""
-
-    slew = 0.5  # the time of day matters more than the pace
 
     def __init__(self, expression: str, zone: tzinfo) -> None:
         given = " ".join(expression.split())
@@ -163,45 +153,3 @@ def _to_zone(timezone: str | tzinfo) -> tzinfo:
 
 def to_datetime(time_ms: int, zone: tzinfo = UTC) -> datetime:
     return (datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=time_ms)).astimezone(zone)
-
-
-class JobClock:
-    """The time of one job, which its leaders pass on. It advances with the monotonic clock `now`,
-    and approaches the system clock `wall_time` by running a little faster or slower. So a system
-    clock that jumps, or that differs from the one of the last leader, neither repeats nor skips a
-    tick. Both functions return seconds."""
-
-    def __init__(self, now: Callable[[], float], wall_time: Callable[[], float], slew: float):
-        self._now = now
-        self._wall_time = wall_time
-        self._slew = slew
-        self._time_ms = wall_time() * 1000
-        self._read_at = now()
-        self._differs_since = math.inf
-
-    def take_over(self, stored_ms: int, *, is_current: bool) -> None:
-        """Continues at the time that the last leader has stored. Unless this has just happened
-        (`is_current`), only the system clock can show how much time has passed since."""
-        if is_current or 0 < stored_ms - self._time_ms <= STEP_MS:
-            self._time_ms = stored_ms
-
-    def read(self) -> int:
-        now = self._now()
-        elapsed_ms, self._read_at = (now - self._read_at) * 1000, now
-        self._time_ms += elapsed_ms
-        lag_ms = self._lag_ms()
-        is_far = abs(lag_ms) > STEP_MS
-        self._differs_since = min(self._differs_since, now) if is_far else math.inf
-        is_step = now - self._differs_since >= STEP_AFTER_S
-        limit_ms = math.inf if is_step else elapsed_ms * self._slew
-        self._time_ms += max(-limit_ms, min(lag_ms, limit_ms))
-        return int(self._time_ms)
-
-    def seconds_until(self, time_ms: int) -> float:
-        """Returns the real seconds from the last `read` until this time."""
-        remaining_ms = time_ms - self._time_ms
-        fastest, slowest = remaining_ms / (1 + self._slew), remaining_ms / (1 - self._slew)
-        return max(fastest, min(remaining_ms - self._lag_ms(), slowest)) / 1000
-
-    def _lag_ms(self) -> float:
-        return self._wall_time() * 1000 - self._time_ms

@@ -72,9 +72,10 @@ class Background:
 
     running: Work  # the coroutine that runs now
 
-    def __init__(self, driver: Driver, environment: BackgroundEnvironment) -> None:
+    def __init__(self, driver: Driver, environment: BackgroundEnvironment, name: str) -> None:
         self.driver = driver
-        self.calls_count = 0  # in flight; the thread must drive the connections meanwhile
+        self.name = name  # of its thread
+        self.calls_count = 0  # requests and watches; the thread must drive the connections for them
         self.is_stopped = False
         self._environment = environment
         self._wake_thread: Callable[[], None] | None = None
@@ -82,6 +83,7 @@ class Background:
         self._ready: deque[Work] = deque()
         # Each unfinished coroutine with the end of its pause.
         self._paused: dict[Work, tuple[float, Coroutine[Any, Any, None]]] = {}
+        self._next_at = math.inf  # no pause ends before this time
 
     @property
     def is_started(self) -> bool:
@@ -104,14 +106,27 @@ class Background:
         if self._wake_thread is not None:
             self._wake_thread()
 
+    def wake_all(self) -> None:
+        """Ends all pauses. Only the thread of the background can call this method."""
+        self._ready.extend(self._paused)
+
+    def wake_in_driver(self, work: Work) -> None:
+        """Does the same for the driving thread, which then wakes the thread of the background."""
+        self._ready.append(work)
+
     async def perform(
         self, requests: Sequence[Sequence[Operation]], deadline: float
     ) -> list[PendingRequest]:
         """Sends requests that are safe to repeat, and returns them when all have ended. Raises
         ClientClosed."""
         calls = [PendingRequest(one, ReadLevel.LINEARIZABLE, deadline) for one in requests]
+        await self.complete(calls, deadline)
+        return calls
+
+    async def complete(self, calls: Sequence[PendingRequest], deadline: float) -> None:
+        """Sends the requests, and returns when all have ended. Raises ClientClosed."""
         for call in calls:
-            call.on_done = partial(self._ready.append, self.running)
+            call.on_done = partial(self.wake_in_driver, self.running)
         self.driver.submit(calls)
         self.calls_count += len(calls)
         for call in calls:
@@ -120,28 +135,30 @@ class Background:
             if not call.is_done:  # Ctrl-C has struck another thread while it moved this call
                 call.fail(OutcomeUnknown("the time limit of the request has passed"))
         self.calls_count -= len(calls)
-        return calls
 
     def run_ready(self) -> float:
         """Continues each coroutine that can go on. Returns the seconds until the next one can."""
         while self._new:
             work = self._new.popleft()
             if work not in self._paused:
-                self._paused[work] = (-math.inf, work())
-        now = self.driver.now()
-        ready = {work: None for work, (deadline, _) in self._paused.items() if deadline <= now}
+                self._paused[work], self._next_at = (-math.inf, work()), -math.inf
+        now, ready = self.driver.now(), dict[Work, None]()
+        if self._next_at <= now:  # otherwise each reply would cost a look at all coroutines
+            ends = {work: deadline for work, (deadline, _) in self._paused.items()}
+            ready = {work: None for work, deadline in ends.items() if deadline <= now}
+            self._next_at = min((end for end in ends.values() if end > now), default=math.inf)
         while self._ready:
             ready[self._ready.popleft()] = None
         for work in ready:
             if work in self._paused:
                 self._continue(work)
-        next_at = min((deadline for deadline, _ in self._paused.values()), default=math.inf)
-        return 0.0 if self.has_ready() else max(0.0, next_at - self.driver.now())
+        return 0.0 if self.has_ready() else max(0.0, self._next_at - self.driver.now())
 
     def _continue(self, work: Work) -> None:
         self.running, coroutine = work, self._paused.pop(work)[1]
         try:
-            self._paused[work] = (coroutine.send(None), coroutine)
+            deadline = coroutine.send(None)
+            self._paused[work], self._next_at = (deadline, coroutine), min(self._next_at, deadline)
         except StopIteration:
             pass
         except Exception:

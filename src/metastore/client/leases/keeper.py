@@ -74,13 +74,13 @@ class Keeper(ForkAware):
         self.environment = environment
         self.timeout_s = timeout_s
         self.now = driver.now
-        self._driver = driver
+        self.driver = driver
         self._start()
         driver.on_new_history(self._lose_all)
 
     def _start(self) -> None:
         self._lock = threading.RLock()  # reentrant, for `close` in a signal handler
-        self._background = Background(self._driver, self.environment)
+        self._background = Background(self.driver, self.environment, "metastore-leases")
         self._shared: dict[int, LeaseState] = {}  # by the requested time to live
         self._leases: dict[LeaseState, Work] = {}
         # With their owners. By key, so that a registration replaces an earlier one of its name.
@@ -363,7 +363,7 @@ class Keeper(ForkAware):
             _HOLDING.discard(self)
             self._background.is_stopped = True
             closed.set()
-            self._driver.wake()  # the asyncio client waits for the signal in the driver
+            self.driver.wake()  # the asyncio client waits for the signal in the driver
 
 
 def in_use_except_by(caller: object) -> Callable[[LeaseEntry], bool]:

@@ -35,7 +35,7 @@ T = TypeVar("T")
 Lost = TypeVar("Lost")
 RETRY_S = 1.0  # until the next attempt to take part in the election
 
-_RUNNING: "set[asyncio.Task[None]]" = set()  # the event loop has only weak references to its tasks
+_RUNNING: "set[asyncio.Task[Any]]" = set()  # the event loop has only weak references to its tasks
 
 
 class BaseLeadership(Generic[Lost]):
@@ -259,7 +259,7 @@ class Leader(BaseLeader):
         self.stop()
 
 
-def start_task(coroutine: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+def start_task(coroutine: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
     """Starts a task that runs to its end even if the program keeps no reference to it."""
     task = asyncio.get_running_loop().create_task(coroutine)
     _RUNNING.add(task)

@@ -27,7 +27,9 @@ def imported_as(module: str) -> Function:
 def test_a_file_has_the_same_jobs_under_each_of_its_module_names() -> None:
     functions = [imported_as(module) for module in ("__main__", "__mp_main__", "shop.app")]
     assert {function.default_name() for function in functions} == {"send_reports"}
-    assert functions[0].is_same(functions[1])
+    assert imported_as("app").has_origin(functions[2].origin)
+    assert not imported_as("blog.app").has_origin(functions[2].origin)
+    assert not imported_as("webapp").has_origin("app:send_reports")
 
 
 def test_methods_closures_and_partials_have_a_name_but_differ_in_their_data() -> None:
@@ -40,9 +42,8 @@ def test_methods_closures_and_partials_have_a_name_but_differ_in_their_data() ->
     reports = Reports()
     assert make("north").default_name() == "sync"
     assert Function(partial(reports.send, 1)).default_name() == "Reports.send"
-    assert not make("north").is_same(make("south"))
-    assert not Function(reports.send).is_same(Function(Reports().send))
-    assert Function(reports.send).is_same(Function(reports.send))
+    assert not make("north").replaces(make("south"))
+    assert not Function(reports.send).replaces(Function(Reports().send))
 
 
 @pytest.mark.parametrize("function", [lambda: None, partial(lambda _: None, 1), Reports()])

@@ -11,7 +11,7 @@ import pytest
 import pytz
 
 from metastore import InvalidRequest
-from metastore.client.jobs.schedule import JobClock, to_datetime, to_schedule
+from metastore.client.jobs.schedule import to_datetime, to_schedule
 
 YEAR_S = 365 * 86400
 
@@ -111,46 +111,3 @@ def test_a_wrong_schedule_is_refused(given: Any) -> None:
 def test_a_wrong_time_zone_is_refused(zone: Any) -> None:
     with pytest.raises(InvalidRequest, match="timezone must be"):
         to_schedule(60, zone)
-
-
-class Machine:
-    """A machine whose system clock is wrong by `error_s`."""
-
-    def __init__(self) -> None:
-        self.now_s = self.error_s = 0.0
-        self.clock = JobClock(lambda: self.now_s, lambda: self.now_s + self.error_s, slew=0.1)
-
-    def offset_after(self, seconds: float) -> float:
-        """Returns the seconds by which the clock of the job is wrong."""
-        self.now_s += seconds
-        return round(self.clock.read() / 1000 - self.now_s, 2)
-
-
-@pytest.mark.parametrize("sign", [1, -1])
-def test_the_clock_of_a_job_approaches_a_system_clock_that_has_jumped(sign: int) -> None:
-    machine = Machine()
-    machine.error_s = sign * 300
-    offsets = [machine.offset_after(1000) for _ in range(4)]
-    assert offsets == [sign * 100, sign * 200, sign * 300, sign * 300]
-
-
-@pytest.mark.parametrize("error_s", [YEAR_S, -YEAR_S])
-def test_a_large_jump_counts_only_after_a_minute(error_s: int) -> None:
-    machine = Machine()
-    for _ in range(2):
-        machine.error_s = error_s
-        assert abs(machine.offset_after(10)) < 10
-        assert abs(machine.offset_after(40)) < 10
-        machine.error_s = 0
-        assert machine.offset_after(100) == 0
-    machine.error_s = error_s
-    machine.offset_after(1)
-    assert machine.offset_after(60) == error_s
-
-
-@pytest.mark.parametrize("error_s", [0, 0.5, -0.5, 300, -300])
-def test_the_wait_for_a_time_ends_at_this_time(error_s: float) -> None:
-    machine = Machine()
-    machine.error_s = error_s
-    machine.now_s += machine.clock.seconds_until(60_000)
-    assert machine.clock.read() == pytest.approx(60_000, abs=1)

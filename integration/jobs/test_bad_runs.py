@@ -1,0 +1,183 @@
+"""Runs of `every` that hang, block their event loop, are interrupted, or end too late."""
+
+import asyncio
+import threading
+import traceback
+
+import pytest
+from job_runs import WAIT_S, Clock, Runs, job_of, revoke_leader, stored, wait_for_waiters
+
+from metastore import Client, InvalidRequest, Tick, TimedOut, aio
+from metastore.activity.jobs import FAILURES_KEPT, RUNS_KEPT, Run
+from metastore.client.jobs import dispatcher, periodic
+from metastore.testing import LocalCluster
+from metastore.testing.waiting import eventually
+
+PERIOD_S = 0.02
+HOUR_S = 3600
+
+
+def history(client: Client, kind: str) -> list[Run]:
+    found = client.range(f"_jobs/history/every/job/#{kind}/", prefix=True)
+    return sorted((Run.decode(item.value) for item in found), key=lambda run: run.number)
+
+
+def test_an_interrupted_tick_has_three_attempts_and_then_the_next_one_runs(
+    node: LocalCluster, first: Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    runs, clients = Runs(is_open=False), [node.client() for _ in range(4)]
+    for client in clients:
+        client.every(PERIOD_S, runs, name="job", ttl_s=600)
+    for attempt in (1, 2, 3):
+        assert runs.wait_for(attempt).attempt == attempt
+        revoke_leader(first)
+    assert (runs.wait_for(4).attempt, len({tick.time for tick in runs.ticks})) == (1, 2)
+    assert [run.outcome for run in history(first, "runs")] == ["interrupted"] * 2 + ["failed"]
+    assert "attempt 3 of 3 was interrupted" in stored(first).last.error
+    assert [record.levelname for record in caplog.records] == ["WARNING", "WARNING", "ERROR"]
+    runs.gate.set()
+
+
+def test_a_late_result_ends_the_pause_before_the_next_attempt(
+    first: Client, second: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(periodic, "REPEAT_DELAY_S", HOUR_S)
+    mine, others = Runs(is_open=False), Runs()
+    first.every(PERIOD_S, mine, name="job", ttl_s=600)
+    late = mine.wait_for(1)
+    second.every(PERIOD_S, others, name="job")
+    revoke_leader(second)
+    eventually("the tick waits for its next attempt", lambda: stored(second).interrupted)
+    mine.gate.set()
+    assert others.wait_for(1).time > late.time
+    assert history(second, "runs")[0].outcome == "ok"
+
+
+def test_a_late_result_replaces_no_newer_one(first: Client, second: Client) -> None:
+    mine, others, clock = Runs(is_open=False), Runs(), Clock(first, second)
+    job = first.every(HOUR_S, mine, name="job", ttl_s=600)
+    job_of(first)
+    clock.time += HOUR_S
+    job._dispatcher.refresh()
+    mine.wait_for(1)
+    clock.time += HOUR_S
+    second.every(HOUR_S, others, name="job")
+    revoke_leader(second)
+    eventually("the next tick is done", lambda: getattr(stored(second).last, "number", 0) == 3)
+    before = stored(second)
+    mine.gate.set()
+    job.stop()
+    assert stored(second) == before
+
+
+def test_a_run_that_exceeds_its_limit_fails_and_the_threads_are_limited(
+    first: Client, second: Client, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(dispatcher, "BACKOFF_S_MIN", 0.02)
+    mine, others = Runs(is_open=False), Runs()
+    first.every(PERIOD_S, mine, name="job", timeout_s=0.1)
+    mine.wait_for(1)
+    with second.every(PERIOD_S, others, name="job"):
+        others.wait_for(1)
+    assert [(tick.attempt, tick.stop.is_set()) for tick in mine.ticks] == [(1, True)] * 3
+    assert mine.ticks[0].fencing_token < mine.ticks[1].fencing_token
+    failure = history(first, "failures")[0]
+    assert "within its timeout_s of 0.1 s" in failure.error
+    assert "self.gate.wait" in failure.traceback
+    assert caplog.records[0].exc_info[0] is TimedOut
+    eventually("it says why", lambda: "3 runs go on after their timeout_s" in caplog.text)
+    mine.gate.set()
+    mine.wait_for(4)
+
+
+@pytest.mark.parametrize("limit", [0, -1, "5", True, float("nan")])
+def test_a_wrong_limit_is_refused(first: Client, limit: float) -> None:
+    with pytest.raises(InvalidRequest, match="timeout_s"):
+        first.every(60, print, timeout_s=limit)
+
+
+def test_a_coroutine_is_cancelled_at_its_limit(node: LocalCluster, first: Client) -> None:
+    async def hang() -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            ends.put_nowait(None)
+
+    async def main() -> None:
+        async with node.aio_client() as client:
+            client.every(PERIOD_S, hang, name="job", timeout_s=0.05)
+            for _ in range(dispatcher.ABANDONED_MAX + 1):
+                await ends.get()
+
+    ends: asyncio.Queue[None] = asyncio.Queue()
+    asyncio.run(main())
+    assert "await asyncio.Event().wait()" in history(first, "failures")[0].traceback
+
+
+def test_a_very_late_run_is_logged_once_with_its_stack(
+    first: Client, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(periodic, "LATE_MS_MIN", 200)
+    runs = Runs(is_open=False)
+    job = first.every(PERIOD_S, runs, name="job")
+    (record,) = eventually("it is logged", lambda: caplog.records)
+    assert "self.gate.wait" in "".join(traceback.format_tb(record.exc_info[2]))
+    assert not job.stop(timeout_s=0.3)
+    assert (len(caplog.records), len(runs.ticks)) == (1, 1)
+    runs.gate.set()
+
+
+def test_a_process_with_a_blocked_event_loop_loses_the_job_and_no_tick(
+    node: LocalCluster, first: Client
+) -> None:
+    async def work(tick: aio.Tick) -> None:
+        ticks.append(tick)
+        if was_blocked:
+            has_returned.set()
+
+    async def main() -> None:
+        nonlocal was_blocked
+        async with node.aio_client() as client:
+            client.every(PERIOD_S, work, name="job", ttl_s=2, at_most_once=True)
+            job_of(first)  # from here on, the loop is blocked
+            with first.every(PERIOD_S, work, name="job"):
+                wait_for_waiters(first)
+                eventually("the other process runs the job", lambda: ticks)
+            assert stored(first).failures_count == 0
+            was_blocked = True
+            async with asyncio.timeout(WAIT_S):
+                await has_returned.wait()
+
+    ticks: list[aio.Tick] = []
+    was_blocked, has_returned = False, asyncio.Event()
+    asyncio.run(main())
+
+
+def test_the_history_keeps_the_last_runs_and_the_last_tracebacks(first: Client) -> None:
+    def work(tick: Tick) -> None:
+        runs(tick)
+        if len(runs.ticks) <= FAILURES_KEPT + 1:
+            raise ValueError(f"number {len(runs.ticks)} \udc80")
+
+    runs = Runs()
+    with first.every(0.001, work, name="job"):
+        runs.wait_for(RUNS_KEPT + FAILURES_KEPT + 2)
+    assert [run.outcome for run in history(first, "runs")] == ["ok"] * RUNS_KEPT
+    failures = history(first, "failures")
+    assert [run.number for run in failures] == list(range(2, FAILURES_KEPT + 2))
+    assert "raise ValueError" in failures[0].traceback
+    assert "calls.py" not in failures[0].traceback
+    assert (stored(first).failures_in_row, stored(first).failures_count) == (0, FAILURES_KEPT + 1)
+
+
+def test_a_run_that_outlasts_close_keeps_its_job_until_its_lease_ends(
+    node: LocalCluster, second: Client
+) -> None:
+    client, runs, before = node.client(), Runs(is_open=False), set(threading.enumerate())
+    client.every(PERIOD_S, runs, name="job", ttl_s=600)
+    runs.wait_for(1)
+    (runner,) = [one for one in set(threading.enumerate()) - before if "jobs" in one.name]
+    client.close(timeout_s=0.05)
+    eventually("the runner ends", lambda: not runner.is_alive())
+    assert job_of(second).state == "running"
+    runs.gate.set()

@@ -1,0 +1,325 @@
+"""One call of a function of the program, in a thread or in an event loop.
+
+A coroutine is cancelled when its lease is lost or its time is over, but not when its job is
+stopped: a run that can finish does not have to be repeated.
+"""
+
+import asyncio
+import contextvars
+import inspect
+import os
+import queue
+import sys
+import threading
+import traceback
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, ExitStack, suppress
+from functools import partial
+from types import FrameType, TracebackType
+from typing import Any, ClassVar, Protocol
+
+from metastore.client.errors import ClientClosed, LeaseLost
+from metastore.client.jobs.function import Function
+from metastore.client.leases.background import AsyncSignal
+from metastore.client.leases.lease_state import LeaseEntry
+from metastore.client.recipes.leader import start_task
+
+REASON_CHARACTERS_MAX = 1000
+TRACEBACK_CHARACTERS_MAX = 4000
+LINGER_S = 2.0  # an idle thread waits this long for the next call
+
+# Each is entered around every plain function, in its thread.
+RUN_CONTEXTS: list[Callable[[], AbstractContextManager[object]]] = []
+
+_CALLING: contextvars.ContextVar[tuple["Call", ...]] = contextvars.ContextVar("calling", default=())
+
+
+class AwaitableSignal(Protocol):
+    def is_set(self) -> bool: ...
+    async def wait(self, timeout: float | None = None) -> bool: ...
+
+
+class Call:
+    """One call. Any thread can look at it and interrupt it.
+
+    Args:
+        function: What to call.
+        make_argument: Returns the argument of the function. Gets this call and the signal `stop`,
+            which is a threading.Event for a plain function, and an AsyncSignal for a coroutine.
+        entry: The right of this process to make the call.
+    """
+
+    def __init__(
+        self, function: Function, make_argument: Callable[["Call", Any], object], entry: LeaseEntry
+    ) -> None:
+        self.entry = entry
+        self.stop = threading.Event()
+        self.started_at = entry.lease.now()  # set again when it begins
+        self.duration_s: float | None = None  # until it has ended
+        self.failure: BaseException | None = None
+        self.has_begun = False  # False after `withdraw`, too
+        self.is_cancelled = False
+        self._function = function
+        self._make_argument = make_argument
+        self._gate = threading.Lock()  # taken by the begin, or by `withdraw`
+        self._on_end: Callable[[], object] = bool
+        self._on_interrupt: Callable[[], object] = bool
+        self._thread_id = 0
+        self._greenlet: Any = None
+        self._coroutine: object = None
+
+    @property
+    def is_done(self) -> bool:
+        return self.duration_s is not None
+
+    @property
+    def is_calling_here(self) -> bool:
+        """Whether the current thread or task is inside this call."""
+        return self in _CALLING.get()
+
+    @property
+    def was_interrupted(self) -> bool:
+        """Whether the function has given up because of its process, and not because of its work."""
+        failure = self.failure
+        if failure is None:
+            return False
+        is_reaction = isinstance(failure, LeaseLost | ClientClosed) or not isinstance(
+            failure, Exception | SystemExit
+        )
+        is_stopped = self.stop.is_set() or self.entry.is_lost
+        return (is_stopped and is_reaction) or _is_caused_by_exit(failure)
+
+    def check(self) -> None:
+        """Raises LeaseLost if the function must end."""
+        self.entry.check()
+        if self.stop.is_set():
+            raise LeaseLost(self.entry.lease.id, "the run was asked to stop")
+
+    def interrupt(self, *, cancels: bool = False) -> None:
+        """Asks the function to end. With `cancels`, also cancels a coroutine."""
+        self.is_cancelled |= cancels
+        self.stop.set()
+        self._on_interrupt()
+
+    def withdraw(self) -> bool:
+        """Returns True if the function has not begun. It then never begins."""
+        return self._gate.acquire(blocking=False)
+
+    def start(
+        self,
+        threads: "Threads",
+        loop: asyncio.AbstractEventLoop | None,
+        context: contextvars.Context,
+        on_end: Callable[[], object],
+    ) -> None:
+        """Begins the call in the background. Without `loop`, a coroutine gets a new one. Any thread
+        can call `on_end`. Raises RuntimeError if the loop is closed, or no thread can start."""
+        self._on_end = on_end
+        if loop is not None and self._function.is_coroutine:
+            loop.call_soon_threadsafe(self._start_task, None, context=context)
+        else:
+            threads.run(partial(context.run, self._run_in_thread, loop), on_end)
+
+    def run_here(self) -> None:
+        """Makes the call in this thread."""
+        outer = _CALLING.get()
+        try:
+            self._run_in_thread(None)
+        finally:
+            _CALLING.set(outer)
+
+    def stack(self) -> TracebackType | None:
+        """Returns the place at which the function is now, as the traceback of an exception."""
+        found = None
+        for frame in self._frames():
+            if frame.f_globals is globals():
+                break
+            found = TracebackType(found, frame, frame.f_lasti, frame.f_lineno or 0)
+        return found
+
+    def _frames(self) -> list[FrameType]:
+        """Returns the frames of the function, the innermost first."""
+        if self._coroutine is not None and not getattr(self._coroutine, "cr_running", False):
+            return [*_awaiting_frames(self._coroutine)][::-1]
+        innermost = getattr(self._greenlet, "gr_frame", None)
+        innermost = innermost or sys._current_frames().get(self._thread_id)
+        return [frame for frame, _ in traceback.walk_stack(innermost)] if innermost else []
+
+    def _begin(self) -> bool:
+        if self.stop.is_set() or self.entry.is_lost or not self._gate.acquire(blocking=False):
+            return False
+        self.started_at = self.entry.lease.now()
+        self.has_begun = True
+        _CALLING.set((*_CALLING.get(), self))
+        return True
+
+    def _end(self, failure: BaseException | None) -> None:
+        self.failure, self._on_interrupt = failure, bool
+        if os.getpid() != self.entry.process_id and failure is not None:
+            raise failure  # the function has forked, and this is the child
+        self.duration_s = self.entry.lease.now() - self.started_at
+
+    def _run_in_thread(self, loop: asyncio.AbstractEventLoop | None) -> None:
+        self._thread_id = threading.get_ident()
+        if (greenlet := sys.modules.get("greenlet")) is not None:  # a thread of gevent has no id
+            self._greenlet = greenlet.getcurrent()
+        try:
+            if self._begin():
+                with ExitStack() as contexts:
+                    for context in RUN_CONTEXTS:
+                        contexts.enter_context(context())
+                    if self._call_or_hand_over(loop):
+                        return
+        except BaseException as error:
+            self._end(error)
+        else:
+            self._end(None)
+
+    def _call_or_hand_over(self, loop: asyncio.AbstractEventLoop | None) -> bool:
+        """Returns True if the function has returned an awaitable, and `loop` ends the call."""
+        made: Any = None
+        if not self._function.is_coroutine:
+            made = self._function(self._make_argument(self, self.stop))
+            if not inspect.isawaitable(made):
+                return False
+        if loop is not None:
+            loop.call_soon_threadsafe(self._start_task, made)
+        elif (failure := _run_in_new_loop(partial(self._await, made))) is not None:
+            raise failure
+        return loop is not None
+
+    def _start_task(self, made: Awaitable[object] | None) -> None:
+        def end(task: "asyncio.Task[Any]") -> None:
+            if task.cancelled() and task.cancelling():  # perhaps by the end of the loop
+                self.stop.set()
+            self._end(asyncio.CancelledError() if task.cancelled() else task.result())
+            self._on_end()
+
+        async def run() -> BaseException | None:
+            # Only now, because other tasks of this turn of the loop may have blocked it.
+            return await self._await(made) if made is not None or self._begin() else None
+
+        start_task(run()).add_done_callback(end)
+
+    async def _await(self, made: Awaitable[object] | None) -> BaseException | None:
+        """Awaits the coroutine function, or the awaitable that a plain function has `made`. Returns
+        its exception."""
+        loop, task, stop = asyncio.get_running_loop(), asyncio.current_task(), AsyncSignal()
+
+        def pass_on() -> None:
+            stop.set()
+            if self.is_cancelled and task is not None and not task.cancelling():
+                task.cancel()
+
+        def pass_on_soon() -> None:
+            with suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(pass_on)
+
+        self._thread_id, self._greenlet = threading.get_ident(), None
+        self._on_interrupt = pass_on_soon
+        if self.stop.is_set():
+            pass_on_soon()
+        try:
+            self._coroutine = made or self._function(self._make_argument(self, stop))
+            await self._coroutine  # type: ignore[misc]
+        except (Exception, SystemExit) as error:  # SystemExit would end the event loop
+            return error
+        return None
+
+
+class Threads:
+    """The threads for plain functions. They exist only while there is work. Unlike those of a
+    ThreadPoolExecutor, they are daemons, so a function that hangs does not keep the program alive.
+    """
+
+    busy: ClassVar[set[object]] = set()  # has one element for each thread of any object that works
+
+    def __init__(self) -> None:
+        self._idle: deque[queue.SimpleQueue[tuple[Callable[[], object], ...]]] = deque()
+
+    def run(self, work: Callable[[], object], then: Callable[[], object]) -> None:
+        """Calls both functions in a thread, which is free again during `then`."""
+        try:
+            inbox = self._idle.pop()
+        except IndexError:
+            inbox = queue.SimpleQueue()
+            threading.Thread(
+                target=self._serve, args=(inbox,), name="metastore-run", daemon=True
+            ).start()
+        inbox.put((work, then))
+
+    def _serve(self, inbox: "queue.SimpleQueue[tuple[Callable[[], object], ...]]") -> None:
+        process_id = os.getpid()
+        while True:
+            try:
+                work, then = inbox.get(timeout=LINGER_S)
+            except queue.Empty:
+                with suppress(ValueError):  # `run` has just taken this thread
+                    self._idle.remove(inbox)
+                    return
+                continue
+            self.busy.add(inbox)
+            work()
+            self.busy.discard(inbox)
+            if os.getpid() != process_id:  # the function has forked, and returned in the child
+                return
+            self._idle.append(inbox)
+            then()
+            del work, then
+
+
+def reason_of(failure: BaseException | None) -> str:
+    """Returns the exception as a short text for the store."""
+    lines = [] if failure is None else traceback.format_exception_only(failure)
+    return _storable(lines)[:REASON_CHARACTERS_MAX]
+
+
+def traceback_of(failure: BaseException | None) -> str:
+    """Returns the end of the exception's traceback, as a text for the store."""
+    if failure is None:
+        return ""
+    frames = failure.__traceback__
+    while frames is not None and frames.tb_frame.f_globals is globals():
+        frames = frames.tb_next
+    # A long message must not displace the frames.
+    parts = traceback.format_exception(type(failure), failure, frames)
+    return _storable([part[:REASON_CHARACTERS_MAX] for part in parts])[-TRACEBACK_CHARACTERS_MAX:]
+
+
+def _storable(lines: list[str]) -> str:
+    return "".join(lines).strip().encode(errors="backslashreplace").decode()
+
+
+def _is_caused_by_exit(failure: BaseException | None) -> bool:
+    """At the end of a program, Python refuses new threads, and new work for executors."""
+    for _ in range(20):  # a chain of causes can be a circle
+        if failure is None:
+            break
+        texts = ("interpreter shutdown", "atexit after shutdown")
+        if type(failure).__module__ == "builtins" and any(one in str(failure) for one in texts):
+            return isinstance(failure, RuntimeError)
+        failure = failure.__cause__ or failure.__context__
+    return False
+
+
+def _awaiting_frames(coroutine: object) -> Iterator[FrameType]:
+    while (frame := getattr(coroutine, "cr_frame", None)) is not None:
+        yield frame
+        coroutine = getattr(coroutine, "cr_await", None)
+
+
+def _run_in_new_loop(make: Callable[[], Any]) -> BaseException | None:
+    def run() -> BaseException | None:
+        failure: BaseException | None = asyncio.run(make())
+        return failure
+
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        pass
+    else:  # a coroutine has called `once` of the threaded client, and a thread has only one loop
+        with ThreadPoolExecutor(1, "metastore-run") as executor:
+            return executor.submit(contextvars.copy_context().run, run).result()
+    return run()

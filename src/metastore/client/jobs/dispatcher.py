@@ -1,0 +1,333 @@
+"""What a job of `every` and the consumer of a queue share: both call a function again and again.
+
+A subclass of Dispatcher decides when to call it, and stores the results. The base begins the calls,
+ends those that take too long, reports errors, and stops with its client or its program.
+"""
+
+import asyncio
+import contextvars
+import logging
+import math
+import os
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import TypeVar
+
+from metastore.client.arguments import check_ttl
+from metastore.client.errors import (
+    ClientClosed,
+    ClientMisused,
+    InvalidRequest,
+    MetastoreError,
+    OutcomeUnknown,
+    PermissionDenied,
+    TimedOut,
+    Unavailable,
+)
+from metastore.client.jobs.calls import Call
+from metastore.client.jobs.function import Function
+from metastore.client.jobs.runner import Runner, RunnerBackend
+from metastore.client.leases.background import pause
+from metastore.client.recipes.backend import HasBackend
+
+# This logger has no handler, so Python prints its warnings if the program has not set up logging.
+LOG = logging.getLogger("metastore.jobs")
+RETRY_S = 0.2  # after a request without a result
+BACKOFF_S_MIN, BACKOFF_S_MAX = 1.0, 60.0  # after the cluster has refused a request
+ABANDONED_MAX = 3  # calls that go on after their time limit, because a thread cannot be killed
+T = TypeVar("T")
+
+_DISPATCHERS: dict["Dispatcher", None] = {}  # of all clients, from the declaration to the end
+
+
+def dispatchers() -> list["Dispatcher"]:
+    """Returns the jobs and consumers of this process that have not ended."""
+    return [one for one in list(_DISPATCHERS) if one.process_id == os.getpid()]
+
+
+class Dispatcher(ABC):
+    """One job or consumer in this process. Only the thread of the runner uses the coroutines and
+    the methods for calls. Any thread can use the rest.
+
+    Args:
+        client: The client of the program.
+        name: For messages.
+        function: What to call.
+        timeout_s: The time limit of a call, or None.
+        ttl_s: The time to live of its lease, which is also the time in which a call must begin.
+        is_async: Whether coroutines run in the event loop that is running now.
+    """
+
+    kind: str  # for messages
+    backend: RunnerBackend  # from the start on
+    abandoned_max = ABANDONED_MAX
+
+    def __init__(
+        self,
+        client: HasBackend,
+        name: str,
+        function: Function,
+        *,
+        timeout_s: float | None,
+        ttl_s: int,
+        is_async: bool,
+    ) -> None:
+        check_ttl(ttl_s)
+        is_number = isinstance(timeout_s, int | float) and not isinstance(timeout_s, bool)
+        if timeout_s is not None and not (is_number and timeout_s > 0):
+            raise InvalidRequest(f"timeout_s must be seconds above 0, or None, not {timeout_s!r}")
+        self._program = client._make_backend()  # also keeps the client in memory
+        self.keeper, self.namespace = self._program.keeper, self._program.namespace
+        self.keeper.check_open()
+        if not self.keeper.environment.has_threads:
+            raise ClientMisused("a simulated cluster has no threads; use a LocalCluster")
+        self.name = name
+        self.function = function
+        self.timeout_s = math.inf if timeout_s is None else timeout_s
+        self.ttl_s = ttl_s
+        self.loop = _running_loop(self.kind) if is_async else None
+        # A new thread has an empty context, and a new task a copy.
+        self._context = contextvars.copy_context() if is_async else contextvars.Context()
+        self.process_id = os.getpid()
+        self.is_stopped = False
+        self.is_busy = False  # from before a claim until the result is stored; `close` waits for it
+        self.awaited_until = math.inf  # when the program stops waiting for the calls
+        self.on_end: Callable[[], object] = bool
+        self.refreshes = 0  # counts the calls of `refresh`
+        self.idle_after: float = -1  # `refreshes` before the last look that has found no work
+        self._runner: Runner | None = None
+        self._is_woken = False
+        self._is_blocked = False  # whether the last call has not begun in time
+        self._backoff_s = BACKOFF_S_MIN
+        self._calls: dict[Call, float] = {}  # with the time at which each is reported as late
+        self._abandoned: list[Call] = []
+
+    @abstractmethod
+    async def dispatch(self) -> None:
+        """Makes calls while `can_begin`, and returns when all have ended. It is called again after
+        its end or its error, unless the dispatcher is stopped."""
+
+    # Start and end
+
+    def declare(self) -> None:
+        _DISPATCHERS[self] = None
+
+    def start(self) -> None:
+        """Starts in this process, which can be a child of the one that has declared it."""
+        if not self.is_stopped:
+            self.process_id = os.getpid()
+            runner = Runner.join(self.keeper)
+            self.backend, self._runner = RunnerBackend(runner, self.namespace), runner
+            runner.start(self._run)
+
+    def stop(self) -> None:
+        """Asks the calls to end, and begins no others. Does not wait."""
+        if self.process_id != os.getpid() and self._runner is not None:
+            return  # it runs in the parent process
+        self.is_stopped = True
+        for call in list(self._calls):
+            call.interrupt()
+        if self._runner is None:
+            self._end()
+        else:
+            self._runner.background.wake(self._run)
+
+    @property
+    def has_ended(self) -> bool:
+        return self not in _DISPATCHERS or self.process_id != os.getpid()
+
+    @property
+    def is_calling_here(self) -> bool:
+        """Whether the current thread or task is inside the function, and cannot wait for it."""
+        return any(call.is_calling_here for call in list(self._calls))
+
+    async def _run(self) -> None:
+        while not (self.is_stopped or self.keeper.is_closing):
+            try:
+                await self._wait_until_fit()
+                if self.can_begin:
+                    await self.dispatch()
+            except ClientClosed:
+                break
+            except Exception as error:
+                await self._back_off(error)
+        for call in self._calls:  # the client has not waited for them any longer
+            call.interrupt(cancels=True)
+        if self._runner is not None:
+            self._runner.leave()
+        self._end()
+
+    def _end(self) -> None:
+        self.is_stopped, self.is_busy = True, False
+        _DISPATCHERS.pop(self, None)
+        self.on_end()
+
+    async def _back_off(self, error: Exception) -> None:
+        if self.is_stopped or self.keeper.is_closing:
+            return
+        self.is_busy, self.idle_after = bool(self._calls), math.inf
+        text = "a %s cannot run, trying again in %g s name=%r: %s"
+        if isinstance(error, PermissionDenied):
+            text += "; permit its keys, or use client.namespace() with a permitted prefix"
+        details = not isinstance(error, MetastoreError) and error
+        LOG.error(text, self.kind, self._backoff_s, self.name, error, exc_info=details)
+        await self.rest(self._backoff_s)
+        self._backoff_s, self.idle_after = min(2 * self._backoff_s, BACKOFF_S_MAX), -1
+
+    # Waiting
+
+    def wake(self) -> None:
+        """Ends `wait`, even if it has not begun. Never blocks."""
+        if not self._is_woken and self._runner is not None:
+            self._is_woken = True
+            self._runner.background.wake(self._run)
+
+    def refresh(self) -> None:
+        """Makes the dispatcher look at the store and the clock again. For tests of programs."""
+        self.refreshes += 1
+        self.wake()
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether all work that was due at the last `refresh` has been done."""
+        return self.has_ended or (self.idle_after >= self.refreshes and not self.is_busy)
+
+    async def wait(self, deadline: float = math.inf) -> None:
+        """Waits at most until the deadline. Returns earlier after `wake`, after an event of an open
+        watch, and whenever `ended_calls` may have work. Raises ClientClosed."""
+        self.keeper.check_open()
+        for call, late_at in self._calls.items():
+            if call.has_begun:
+                deadline = min(deadline, late_at, call.started_at + self.timeout_s)
+            else:
+                begun_by = call.started_at + self.ttl_s
+                deadline = min(deadline, late_at, begun_by, self.keeper.now() + self.timeout_s)
+        if not self._is_woken:
+            await pause(deadline)
+        self._is_woken = False
+
+    async def rest(self, seconds: float) -> None:
+        """Waits for this time, or until the dispatcher is stopped."""
+        deadline = self.keeper.now() + seconds
+        while self.keeper.now() < deadline and not self.is_stopped:
+            await pause(deadline)
+
+    async def persist(
+        self, request: Callable[[], Awaitable[T]], check: Callable[[], object] = bool
+    ) -> T:
+        """Repeats a request during an outage, until `check` raises an error."""
+        has_warned = False
+        while True:
+            try:
+                return await request()
+            except (Unavailable, OutcomeUnknown) as error:
+                check()
+                self.keeper.check_open()
+                if not has_warned:
+                    has_warned = True
+                    LOG.warning(
+                        "a %s waits for the cluster name=%r: %s", self.kind, self.name, error
+                    )
+                await self.backend.sleep(RETRY_S)
+
+    # Calls
+
+    @property
+    def can_begin(self) -> bool:
+        """False if this process must leave the work to others, for now or for good."""
+        if self._abandoned:
+            self._abandoned = [call for call in self._abandoned if not call.is_done]
+        is_fit = not self._is_blocked and len(self._abandoned) < self.abandoned_max
+        return is_fit and not (self.is_stopped or self.keeper.is_closing)
+
+    def begin(self, call: Call, late_after_s: float) -> None:
+        """Begins a call, which `ended_calls` returns later. Without a time limit, a call that takes
+        longer than `late_after_s` is logged once."""
+        self._backoff_s = BACKOFF_S_MIN
+        self._calls[call] = (
+            call.started_at + late_after_s if self.timeout_s == math.inf else math.inf
+        )
+        if self.is_stopped:  # looked at after the entry, because `stop` does it in the other order
+            call.interrupt()
+        try:
+            if self._runner is not None:
+                call.start(self._runner.threads, self.loop, self._context.copy(), self.wake)
+        except RuntimeError as error:
+            call.interrupt()
+            if self.loop is not None and self.loop.is_closed():
+                self.stop()
+            else:
+                self._give_way(f"it cannot start a thread: {error}")
+
+    def ended_calls(self) -> list[tuple[Call, BaseException | None]]:
+        """Returns the calls that are over, each with its exception. A call that has exceeded its
+        time limit has TimedOut, and is not `is_done`. One without `has_begun` is no attempt."""
+        now, ended = self.keeper.now(), list[tuple[Call, BaseException | None]]()
+        for call, late_at in self._calls.items():
+            age_s = now - call.started_at
+            if call.is_done:
+                ended.append((call, call.failure))
+            elif not call.has_begun and call.stop.is_set() and call.withdraw():
+                ended.append((call, None))
+            elif age_s >= self.ttl_s and call.withdraw():
+                ended.append((call, None))
+                self._give_way(f"a run has not begun for {age_s:.3g} s; is its event loop blocked?")
+            elif call.has_begun and now - call.started_at >= self.timeout_s:
+                ended.append((call, self._abandon(call)))
+            elif now >= late_at:
+                self._calls[call] = math.inf
+                late = TimedOut(f"it has been running for {age_s:.0f} s, and is here now")
+                text = "a run of a %s is very late name=%r; if it hangs, give it a timeout_s"
+                LOG.error(text, self.kind, self.name, exc_info=late.with_traceback(call.stack()))
+        for call, _ in ended:
+            del self._calls[call]
+        return ended
+
+    def _abandon(self, call: Call) -> TimedOut:
+        error = TimedOut(f"the run has not ended within its timeout_s of {self.timeout_s:g} s")
+        error = error.with_traceback(call.stack())
+        call.interrupt(cancels=True)
+        self._abandoned.append(call)
+        return error
+
+    def _give_way(self, reason: str) -> None:
+        if not self._is_blocked:
+            LOG.error(
+                "this process leaves a %s to others name=%r: %s", self.kind, self.name, reason
+            )
+        self._is_blocked = True
+
+    async def _wait_until_fit(self) -> None:
+        def unblock() -> None:
+            self._is_blocked = False
+            self.wake()
+
+        if self.can_begin:
+            return
+        await self.rest(BACKOFF_S_MIN)  # also lets calls end that were cancelled just now
+        if not self.can_begin and len(self._abandoned) >= self.abandoned_max:
+            text = (
+                "this process leaves a %s to others name=%r: %d runs go on after their timeout_s; "
+                "let the function end when `stop` is set, or restart the process"
+            )
+            LOG.error(text, self.kind, self.name, len(self._abandoned))
+        if self.loop is None:
+            unblock()
+        else:
+            with suppress(RuntimeError):  # the loop is closed
+                self.loop.call_soon_threadsafe(unblock)
+        while not (self.can_begin or self.is_stopped or self.keeper.is_closing):
+            if self.loop is not None and self.loop.is_closed():
+                self.stop()
+            await self.wait(self.keeper.now() + BACKOFF_S_MIN)
+
+
+def _running_loop(kind: str) -> asyncio.AbstractEventLoop:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        raise ClientMisused(
+            f"a {kind} of the asyncio client needs a running event loop; start it in a coroutine, "
+            "for example in the lifespan of the application"
+        ) from None

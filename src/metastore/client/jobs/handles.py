@@ -1,0 +1,195 @@
+"""Starts jobs and consumers, and stops them with their handle, their client or their program."""
+
+import asyncio
+import atexit
+import functools
+import math
+import threading
+import time
+from collections.abc import Iterable, Iterator
+from concurrent.futures import thread as executors
+from contextlib import suppress
+from typing import Generic, Self, TypeVar
+
+from metastore.client.arguments import check_timeout
+from metastore.client.jobs.calls import Threads
+from metastore.client.jobs.dispatcher import LOG, Dispatcher, dispatchers
+from metastore.client.jobs.servers import start_in_workers, stop_in_future_reloader
+from metastore.client.leases.background import AsyncSignal
+from metastore.client.leases.keeper import Keeper
+from metastore.client.process_bound import ProcessBound
+from metastore.client.recipes.leader import start_task
+
+# The time for a run to end when its client or its program ends. gunicorn and Kubernetes kill a
+# process after 30 s, and it has other things to do before.
+FINISH_S = 20.0
+QUIET_S = 0.5  # a longer wait for such a run is logged
+POLL_INTERVAL_S = 0.005  # between two looks at a run that must end
+
+Started = TypeVar("Started", bound=Dispatcher)
+
+
+class BaseHandle(ProcessBound, Generic[Started]):
+    """The part that the handles of the threaded and the asyncio client share."""
+
+    def __init__(self, dispatcher: Started) -> None:
+        self._dispatcher = dispatcher
+        self.name = dispatcher.name
+        """The name of the job or the queue."""
+        _finish_before_executors()
+        dispatcher.declare()
+
+    def _stop(self, timeout_s: float | None) -> Iterator[float]:
+        """Yields the seconds that the caller must sleep, until the dispatcher has ended."""
+        check_timeout(timeout_s)
+        dispatcher = self._dispatcher
+        dispatcher.stop()
+        deadline = math.inf if timeout_s is None else time.monotonic() + timeout_s
+        while not dispatcher.has_ended and time.monotonic() < deadline:
+            if dispatcher.is_calling_here:
+                return
+            yield POLL_INTERVAL_S
+
+    def _end_block(self) -> Iterator[float]:
+        yield from _finish([self._dispatcher], None)
+        if not self._dispatcher.is_busy:
+            yield from self._stop(None)
+
+
+class Handle(BaseHandle[Started]):
+    """A job or a consumer of the threaded client."""
+
+    def __init__(self, dispatcher: Started) -> None:
+        super().__init__(dispatcher)
+        start_in_workers(dispatcher.start)
+        stop_in_future_reloader(_stop_without_waiting)
+
+    def stop(self, timeout_s: float | None = None) -> bool:
+        """Stops the work in this process, so that other processes continue it.
+
+        If the function is running, sets `stop` of its argument, and waits until it has returned.
+        The function itself can call this method, too, which then returns False at once.
+
+        Args:
+            timeout_s: The seconds to wait. None means no limit.
+
+        Returns:
+            False if the function still runs. This process then keeps its tick or its messages until
+            the function returns.
+        """
+        for pause_s in self._stop(timeout_s):
+            time.sleep(pause_s)
+        return not self._dispatcher.is_busy
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for pause_s in self._end_block():
+            time.sleep(pause_s)
+
+
+class AsyncHandle(BaseHandle[Started]):
+    """A job or a consumer of the asyncio client."""
+
+    def __init__(self, dispatcher: Started) -> None:
+        super().__init__(dispatcher)
+        loop, ended = asyncio.get_running_loop(), AsyncSignal()
+
+        def report_end() -> None:
+            with suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(ended.set)
+
+        async def wait() -> None:
+            await ended.wait()
+
+        dispatcher.on_end = report_end
+        # `asyncio.run` cancels this task at its end.
+        start_task(wait()).add_done_callback(lambda _: dispatcher.stop())
+        dispatcher.start()
+
+    async def stop(self, timeout_s: float | None = None) -> bool:
+        """Stops the work in this process, so that other processes continue it.
+
+        `metastore.PeriodicJob.stop` has the details.
+        """
+        for pause_s in self._stop(timeout_s):
+            await asyncio.sleep(pause_s)
+        return not self._dispatcher.is_busy
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        for pause_s in self._end_block():
+            await asyncio.sleep(pause_s)
+
+
+def must_close_later(keeper: Keeper) -> bool:
+    """Returns whether `close` must wait for runs, but cannot do so here: in one of these runs, or
+    in a signal handler that has interrupted the client."""
+    own = [one for one in dispatchers() if one.keeper is keeper]
+    is_in_run = any(one.is_calling_here for one in own)
+    return is_in_run or (bool(own) and keeper.driver.is_interrupted())
+
+
+def finish_runs(keeper: Keeper, timeout_s: float | None) -> Iterator[float]:
+    """Stops the jobs and consumers of a client. Yields the seconds that the caller must sleep,
+    until their runs have ended. The client stays open meanwhile, because the functions use it."""
+    return _finish([one for one in dispatchers() if one.keeper is keeper], timeout_s)
+
+
+def _finish(stopped: Iterable[Dispatcher], timeout_s: float | None) -> Iterator[float]:
+    started_at, limit_s = time.monotonic(), FINISH_S if timeout_s is None else timeout_s
+    awaited = []
+    for one in stopped:
+        one.stop()
+        if not one.is_calling_here:
+            # A `with` block, `close` and the end of the program share one limit.
+            one.awaited_until = min(one.awaited_until, started_at + limit_s)
+            awaited.append(one)
+    has_warned = False
+    try:
+        while awaited := [
+            one for one in awaited if one.is_busy and time.monotonic() < one.awaited_until
+        ]:
+            if time.monotonic() - started_at >= QUIET_S and not has_warned:
+                has_warned = True
+                text = "waiting at most %g s for runs to end; Ctrl-C ends the wait names=%r"
+                LOG.warning(text, limit_s, [one.name for one in awaited])
+            yield POLL_INTERVAL_S
+    finally:
+        for one in awaited:  # after Ctrl-C
+            one.awaited_until = -math.inf
+
+
+def _stop_without_waiting() -> None:
+    for one in dispatchers():
+        one.stop()
+
+
+@atexit.register  # runs before the hook of the keeper, which was registered earlier
+def _finish_at_exit() -> None:
+    with suppress(KeyboardInterrupt):  # the runs then count as interrupted
+        for pause_s in _finish(dispatchers(), None):
+            time.sleep(pause_s)
+
+
+@functools.cache
+def _finish_before_executors() -> None:
+    """Python shuts its executors down before `atexit`, but a run may need one. Only a private hook
+    comes earlier. Without it, such a run is interrupted, and repeated by the next process."""
+    pool_threads = getattr(executors, "_threads_queues", {})
+
+    def finish() -> None:
+        ending = {threading.main_thread(), threading.current_thread(), *list(pool_threads)}
+        if any(not one.daemon and one not in ending for one in threading.enumerate()):
+            return  # the program goes on in another thread
+        _finish_at_exit()
+        if Threads.busy:
+            # Python would wait for the executor of a hung run, whose threads are daemons, too.
+            for one in [one for one in list(pool_threads) if one.daemon]:
+                del pool_threads[one]
+
+    with suppress(AttributeError, RuntimeError):
+        threading._register_atexit(finish)  # type: ignore[attr-defined]

@@ -1,0 +1,171 @@
+"""The election of a job's processes, and the writes of its record (activity/jobs.py).
+
+A run has two writes. The claim stores that it begins, and succeeds only while this process is the
+first of the job's queue. The revision of the claim is the fencing token. The second write stores
+the result, and needs no lease, because a run that has finished should not be repeated.
+
+Operators and former leaders change the record, too. So each write is a function of the stored
+record, and is made again if the record has changed.
+"""
+
+import math
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from metastore.activity.jobs import (
+    FAILED,
+    INTERRUPTED,
+    OK,
+    Record,
+    Run,
+    history_items,
+    history_prefix,
+)
+from metastore.client import ops
+from metastore.client.arguments import to_name
+from metastore.client.comparisons import mod_revision
+from metastore.client.errors import MetastoreError, RequestRefused
+from metastore.client.jobs.calls import Call, reason_of, traceback_of
+from metastore.client.leases.lease_state import LeaseEntry
+from metastore.client.recipes.backend import Backend, HasBackend
+from metastore.client.recipes.contender import Contender
+from metastore.client.recipes.holder import from_reserve
+from metastore.client.recipes.lock_queue import QueueView
+from metastore.client.results import RangeResult, TxnResult, decode_only
+
+NO_RECORD = Record(writer=0)
+
+
+class Election(Contender):
+    """This process as a candidate for a job. `key` is that of the record, within the namespace."""
+
+    _kind = _role = "job"
+    call: Call | None = None  # is interrupted at a loss
+
+    def __init__(self, client: HasBackend, key: bytes, ttl_s: int) -> None:
+        super().__init__(client, key, ttl_s=ttl_s)
+        self.on_loss: Callable[[], object] = bool  # called by the keeper, and must not block
+        # Gets the key of the leader's entry before this process waits.
+        self.before_waiting: Callable[[bytes], Awaitable[None]] | None = None
+
+    @property
+    def is_leader(self) -> bool:
+        return self._is_valid
+
+    async def win(self, value: bytes, deadline: float = math.inf) -> LeaseEntry | None:
+        """Returns the entry of this process when it leads, or None at the deadline. Raises
+        LeaseLost and the errors of requests."""
+        if await self._obtain(value, deadline - self._backend.now(), is_in_block=True):
+            return self._held
+        return None
+
+    def leave(self) -> None:
+        """Ends a wait in `win` at its next look. Any thread can call this method."""
+        if (entry := self._own(self._entry)) is not None and not entry.is_held:
+            entry.lose("the job was stopped")
+
+    async def resign(self) -> None:
+        if self.call is not None and self.call.has_begun and not self.call.is_done:
+            return  # the next run must not begin before the lease has ended
+        entry, self._entry = self._own(self._entry), None
+        if entry is not None:
+            with suppress(MetastoreError):  # the keeper repeats the request
+                await self._release(entry)
+
+    async def _wait(self, entry: LeaseEntry, view: QueueView, deadline: float) -> bool:
+        if self.before_waiting and view.entries and view.entries[0].key != entry.key:
+            await self.before_waiting(view.entries[0].key)
+        return await super()._wait(entry, view, deadline)
+
+    def _on_loss(self, entry: LeaseEntry) -> None:
+        if (call := self.call) is not None and call.entry is entry:
+            call.interrupt(cancels=entry.is_lost)
+        self.on_loss()
+
+
+class StoredRecord:
+    """The record of one job, as it was last read or written. `kind` is EVERY or ONCE."""
+
+    def __init__(self, backend: Backend, kind: bytes, name: str | bytes) -> None:
+        self._backend = backend
+        self.key = backend.namespace.whole_key(kind + to_name(name), "name")
+        self._history = history_prefix(backend.namespace.prefix, kind, to_name(name))
+        self.record = NO_RECORD
+        self.revision = 0  # of the record, or 0 if there is none
+
+    async def load(self, timeout_s: float | None = None) -> int:
+        """Returns the revision of the store."""
+        found = decode_only(
+            await self._backend.perform([ops.get(self.key)], timeout_s), RangeResult
+        )
+        self._take_in(found)
+        return found.revision
+
+    async def update(
+        self,
+        change: Callable[[Record], Record | None],
+        *,
+        leader: LeaseEntry | None = None,
+        ended: Run | None = None,
+        uses_reserve: bool = True,
+    ) -> bool:
+        """Stores `change` of the record. Returns False if `change` returns None.
+
+        Args:
+            change: It can get a record that contains its own change, if a reply was lost.
+            leader: Raises LeaseLost unless this entry is still in the queue.
+            ended: The run to add to the history.
+            uses_reserve: Whether a full store accepts the write.
+        """
+        while (record := change(self.record)) is not None:
+            items = [(self.key, record.encode())]
+            items += history_items(self._history, record, ended) if ended else []
+            puts = [ops.put(key, value) for key, value in items]
+            puts = [from_reserve(put) for put in puts] if uses_reserve else puts
+            write = ops.txn(mod_revision(self.key) == self.revision, puts, [ops.get(self.key)])
+            fenced = await self._backend.txn(leader.ownership if leader else [], [write])
+            if leader and not fenced:
+                leader.lose()
+                leader.check()
+            if written := decode_only([*fenced.results], TxnResult):
+                self.record, self.revision = record, fenced.revision
+                return True
+            self._take_in(decode_only([*written.results], RangeResult))
+        return False
+
+    def new_run(self, tick_ms: int, attempt: int) -> Run:
+        host, pid = self._backend.keeper.environment.process()
+        number, now_ms = self.record.runs_count + 1, wall_ms(self._backend)
+        return Run(
+            number=number, tick_ms=tick_ms, attempt=attempt, host=host, pid=pid, started_ms=now_ms
+        )
+
+    def _take_in(self, found: RangeResult) -> None:
+        try:
+            self.record = Record.decode(found.items[0].value) if found.items else NO_RECORD
+        except ValueError as error:
+            raise RequestRefused(
+                f"the key {self.key!r} contains no record of a job ({error}); another program "
+                "seems to use it, so give the job another name"
+            ) from None
+        self.revision = found.items[0].mod_revision if found.items else 0
+
+
+def wall_ms(backend: Backend) -> int:
+    return max(0, int(backend.keeper.environment.wall_time() * 1000))
+
+
+def result_of(run: Run, call: Call, failure: BaseException | None) -> Run:
+    """Returns the run with the result of its call."""
+    is_interrupted = failure is call.failure and call.was_interrupted
+    outcome = OK if failure is None else INTERRUPTED if is_interrupted else FAILED
+    duration_s = call.duration_s or call.entry.lease.now() - call.started_at
+    return replace(
+        run,
+        duration_ms=round(duration_s * 1000),
+        outcome=outcome,
+        error=reason_of(failure),
+        traceback=traceback_of(failure),
+    )
