@@ -178,8 +178,8 @@ def _has_succeeded(record: Record) -> bool:
 def _with_result(run: Run, record: Record) -> Record | None:
     """The first success counts, even if its process has lost its lease. If another process is
     running the function then, the job is done when this run has ended, too."""
-    is_current = run.is_same(record.current)
-    if _has_succeeded(record):
+    is_current, is_decided = run.is_same(record.current), _has_succeeded(record)
+    if is_decided:
         return replace(record, current=None) if is_current else None
     if run.outcome == OK:
         return replace(record.with_result(run), last=run, failures_in_row=0)
