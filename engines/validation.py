@@ -1,6 +1,7 @@
 """The error results of key operations, and the checks that do not depend on the state.
 
-These are the checks of fields, of the size of a transaction, and of keys that are written twice.
+These are the checks of fields, and of keys that are written twice. The size of a transaction is
+limited by a setting, so the node checks it before the log (requests/request_handler.py).
 """
 
 from collections import Counter
@@ -28,7 +29,6 @@ from metastore.transport.protocol.schema import (
     FUTURE_REVISION,
     LEASE_NOT_FOUND,
     LEASE_TTL_TOO_LARGE,
-    TXN_OPERATIONS_MAX,
 )
 
 LEASE_TTL_MAX_S = 9_000_000_000  # the maximum of etcd
@@ -53,7 +53,6 @@ NO_SUCH_KEY = invalid(schema.KEY_NOT_FOUND)
 NEEDLESS_VALUE = invalid(schema.VALUE_PROVIDED)
 NEEDLESS_LEASE = invalid(schema.LEASE_PROVIDED)
 KEY_TWICE = invalid(schema.DUPLICATE_KEY)
-TOO_MANY = invalid(schema.TOO_MANY_OPERATIONS)
 NOT_A_NUMBER = invalid("the value of the key is no whole number")
 NUMBER_TOO_LARGE = invalid("the sum does not fit into 64 bits")
 PREFIXES_OVERLAP = invalid("no prefix of a claim may begin with another one")
@@ -72,34 +71,29 @@ def put_refusal(operation: Put) -> Failure | None:
 
 def txn_refusal(operation: Txn) -> Failure | None:
     """Returns the error result for an invalid Txn operation, or None if the operation is valid."""
-    refusal = _fields_refusal(operation, TXN_OPERATIONS_MAX)
+    refusal = _fields_refusal(operation)
     if refusal is None and _writes_or_none(operation) is None:
         return KEY_TWICE
     return refusal
 
 
-def _fields_refusal(operation: Txn, operations_max: int) -> Failure | None:
-    """Returns the first error in the fields of a transaction, or None. The limit of nested
-    transactions is `operations_max` minus the length of the longest list, as in etcd."""
-    longest = max(len(operation.compares), len(operation.success), len(operation.failure))
-    left = operations_max - longest
-    if left < 0:
-        return TOO_MANY
+def _fields_refusal(operation: Txn) -> Failure | None:
+    """Returns the first error in the fields of a transaction, or None."""
     if not all(compare.key for compare in operation.compares):
         return NO_KEY
     for step in operation.steps:
-        refusal = _field_refusal(step, left)
+        refusal = _field_refusal(step)
         if refusal is not None:
             return refusal
     return None
 
 
-def _field_refusal(operation: TxnStep, operations_max: int) -> Failure | None:
+def _field_refusal(operation: TxnStep) -> Failure | None:
     match operation:
         case Put():
             return put_refusal(operation)
         case Txn():
-            return _fields_refusal(operation, operations_max)
+            return _fields_refusal(operation)
         case Range() | DeleteRange():
             return None if operation.key else NO_KEY
     return atomic_refusal(operation)

@@ -87,6 +87,7 @@ class ClientSocket:
         curve: CurveServer | None = None,
         watch: MonitorHook = None,
         private_id: bytes = b"",
+        frame_bytes_max: int = limits.DEFAULT_LIMITS.frame_bytes,
     ) -> None:
         self.private_id = private_id
         self._has_keys = curve is not None
@@ -100,7 +101,7 @@ class ClientSocket:
         self._router, self.address = open_router(
             context,
             bind,
-            frame_bytes_max=limits.CLIENT_FRAME_BYTES_MAX,
+            frame_bytes_max=frame_bytes_max,
             send_max=limits.CLIENT_SEND_QUEUE_MAX,
             receive_max=limits.CLIENT_RECEIVE_QUEUE_MAX,
             curve=curve,

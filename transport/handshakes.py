@@ -145,12 +145,18 @@ class WatchedSocket:
     """The monitor events of one listening socket, and the state of its connections."""
 
     def __init__(
-        self, monitor: Socket, domain: str, refusals: Refusals, *, has_keys: bool = True
+        self,
+        monitor: Socket,
+        domain: str,
+        refusals: Refusals,
+        *,
+        has_keys: bool = True,
+        frame_bytes: int = 1,
     ) -> None:
         self.monitor = monitor
-        handshakes_max = (
-            limits.PEER_HANDSHAKES_MAX if domain == PEER_DOMAIN else limits.HANDSHAKES_MAX
-        )
+        is_peer = domain == PEER_DOMAIN
+        bytes_max = limits.PEER_HANDSHAKES_BYTES_MAX if is_peer else limits.HANDSHAKES_BYTES_MAX
+        handshakes_max = min(limits.HANDSHAKES_MAX, bytes_max // frame_bytes)
         self.guard = ConnectionGuard(handshakes_max, partial(refusals.note, domain))
         self._has_keys = has_keys
         self._domain = domain
@@ -220,9 +226,14 @@ class HandshakeMonitor:
 
         Must be called before `start`, by the thread that opens the socket."""
         has_keys = bool(socket.getsockopt(zmq.CURVE_SERVER))
+        frame_bytes = socket.getsockopt(zmq.MAXMSGSIZE)
         monitor = open_monitor(self._context, socket, _EVENTS)
         try:
-            self._watched.append(WatchedSocket(monitor, domain, self._refusals, has_keys=has_keys))
+            self._watched.append(
+                WatchedSocket(
+                    monitor, domain, self._refusals, has_keys=has_keys, frame_bytes=frame_bytes
+                )
+            )
         except OSError as error:  # no free descriptors
             close_monitor(monitor)
             raise zmq.ZMQError(error.errno) from None

@@ -4,6 +4,8 @@ Sizes in bytes apply to one frame, unless the name or a comment names something 
 are ZeroMQ messages per connection. Times are in milliseconds, unless the name contains "seconds".
 """
 
+from typing import NamedTuple
+
 from metastore.transport.errors import invariant
 
 # Peers. A message contains everything that one turn of the loop sends to one peer: entries of at
@@ -11,15 +13,18 @@ from metastore.transport.errors import invariant
 # the message is dropped and counted, and Raft's progress falls back to probing. A long queue would
 # only deliver outdated messages (libzmq#2037).
 APPEND_BYTES_MAX = 1 << 20
-PEER_PAYLOAD_BYTES_MAX = 8 << 20
+# Does not depend on a setting, because every member must receive what any other one has accepted.
+PEER_PAYLOAD_BYTES_MAX = (10 << 20) + (512 << 10)
 PEER_SEND_QUEUE_MAX = 128
 PEER_RECEIVE_QUEUE_MAX = 256
 PEER_DRAIN_BYTES_MAX = 16 << 20  # of all messages that one drain() returns
 VERDICT_QUEUE_MAX = 16  # refusals that a node sends back to a peer
 
-# Clients.
-# The size limit of one request: etcd's default limit, plus room for headers and the encoding.
-REQUEST_BYTES_MAX = (1536 + 16) * 1024
+# Clients. The limits of a request are settings of each node, see RequestLimits.
+SETTING_BYTES_MIN, SETTING_BYTES_MAX = 1 << 10, 10 << 20  # etcd recommends at most 10 MiB
+SETTING_OPERATIONS_MAX = 16_384
+REQUEST_HEADROOM_BYTES = 16 << 10  # for headers and the encoding
+REQUEST_BYTES_MAX = SETTING_BYTES_MAX + REQUEST_HEADROOM_BYTES  # with the highest setting
 CLIENT_FRAME_OVERHEAD_BYTES = 64
 CLIENT_FRAME_BYTES_MAX = REQUEST_BYTES_MAX + CLIENT_FRAME_OVERHEAD_BYTES
 ANSWER_FRAME_BYTES_MAX = 64 << 20  # the largest reply to a client; larger ranges are read in pages
@@ -65,9 +70,10 @@ CURVE_OVERHEAD_BYTES = 33  # added to an encrypted frame: name, number, authenti
 DESCRIPTORS_RESERVED = 384
 CONNECTIONS_GUARANTEED = 32  # for each of the four listening sockets
 # Unfinished handshakes of one socket. libzmq has one frame limit before and after the handshake, so
-# each of them can hold a frame of the largest size.
-PEER_HANDSHAKES_MAX = 8
+# each of them can hold a frame of the largest size. A socket with larger frames allows fewer.
 HANDSHAKES_MAX = 128
+HANDSHAKES_BYTES_MAX = 195 << 20
+PEER_HANDSHAKES_BYTES_MAX = 64 << 20
 
 # Limits of the listening socket for clients. The node refuses a client that exceeds them, so that
 # the other clients are not affected.
@@ -83,15 +89,57 @@ REFUSAL_REASONS_MAX = 64  # refusal reasons with a counter of their own
 ZAP_QUESTIONS_PER_TURN = 64
 HANDSHAKE_EVENTS_PER_TURN = 250_000  # all events of a flood within HANDSHAKE_TIMEOUT_MS
 
+
+class RequestLimits(NamedTuple):
+    """What one node accepts from clients, with the defaults of etcd.
+
+    A node checks these limits before a request reaches the log. Nothing after that point may depend
+    on them, because the members can have different values."""
+
+    size_bytes: int = 1536 << 10  # the setting request_bytes_max
+    txn_operations: int = 128  # the setting txn_operations_max
+
+    @property
+    def encoded_bytes(self) -> int:
+        """The limit for an encoded request with its headers."""
+        return self.size_bytes + REQUEST_HEADROOM_BYTES
+
+    @property
+    def frame_bytes(self) -> int:
+        """The node closes a connection on which a larger frame arrives."""
+        return self.encoded_bytes + CLIENT_FRAME_OVERHEAD_BYTES
+
+    def too_large(self, size_bytes: int) -> str:
+        """Returns the error text for a request of this size."""
+        return (
+            f"the request has {size_bytes} bytes, and the node accepts {self.size_bytes}; store a "
+            "large value in several keys, or raise the setting request_bytes_max on all nodes"
+        )
+
+    def too_many_steps(self) -> str:
+        return (
+            f"a transaction has too many operations; the node accepts {self.txn_operations} "
+            "(setting txn_operations_max)"
+        )
+
+
+DEFAULT_LIMITS = RequestLimits()
+
 invariant(APPEND_BYTES_MAX * 2 <= PEER_PAYLOAD_BYTES_MAX, "an append fits with room to spare")
-invariant(REQUEST_BYTES_MAX * 2 <= PEER_PAYLOAD_BYTES_MAX, "a request always fits a peer message")
+invariant(
+    REQUEST_BYTES_MAX + (256 << 10) <= PEER_PAYLOAD_BYTES_MAX,
+    "a request always fits a peer message, together with the small messages of its turn",
+)
 invariant(PEER_PAYLOAD_BYTES_MAX <= PEER_DRAIN_BYTES_MAX, "one drain can take the largest message")
 invariant(CLIENT_FRAME_BYTES_MAX <= CLIENT_DRAIN_BYTES_MAX, "one drain can take the largest frame")
 invariant(
     CLIENT_FRAMES_MAX <= REQUESTS_IN_FLIGHT_MAX, "one full message is not too much for a connection"
 )
 invariant(RECONNECT_MS <= RECONNECT_MS_MAX, "the first reconnect is the fastest")
-invariant(REQUEST_BYTES_MAX < LARGE_ANSWER_BYTES, "any single key is read by a small answer")
+invariant(
+    DEFAULT_LIMITS.encoded_bytes < LARGE_ANSWER_BYTES, "by default, one key is a small answer"
+)
+invariant(REQUEST_BYTES_MAX * 3 < ANSWER_FRAME_BYTES_MAX, "an event with its previous value fits")
 invariant(
     SNAPSHOT_SILENCE_MS * 3 <= SNAPSHOT_STALL_MS, "a transfer is offered again before it fails"
 )

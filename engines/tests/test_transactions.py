@@ -23,7 +23,6 @@ from metastore.transport.protocol.schema import (
     KEY_NOT_PROVIDED,
     LEASE_NOT_FOUND,
     LEASE_PROVIDED,
-    TOO_MANY_OPERATIONS,
     VALUE_PROVIDED,
     compare,
     delete_range,
@@ -238,24 +237,9 @@ def puts(count: int, prefix: bytes = b"k") -> list[Operation]:
     return [put(b"%s%d" % (prefix, place), b"") for place in range(count)]
 
 
-def test_128_operations_are_allowed_in_each_list(keys: KeySpace) -> None:
-    yes = compare(VERSION, EQUAL, b"a", 2)
-    assert isinstance(at_once(keys.txn(txn([yes] * 128, puts(128), puts(128)))), TxnOk)
-    for too_many in (
-        txn([yes] * 129),
-        txn((), puts(129)),
-        txn((), (), [put(b"", b""), *puts(128)]),
-    ):
-        assert refused(keys, too_many) == invalid(TOO_MANY_OPERATIONS)
-
-
-def test_a_nested_transaction_shares_the_operation_limit_of_the_outer_one(keys: KeySpace) -> None:
-    def nested(outer: int, inner: int) -> Operation:
-        return txn((), [*puts(outer - 1), txn((), puts(inner, b"n"))])
-
-    assert isinstance(at_once(keys.txn(nested(64, 64))), TxnOk)
-    assert refused(keys, nested(64, 65)) == invalid(TOO_MANY_OPERATIONS)
-    assert refused(keys, nested(128, 1)) == invalid(TOO_MANY_OPERATIONS)
+def test_a_transaction_of_any_size_is_applied(keys: KeySpace) -> None:
+    """The limit is a setting of the leader, and replicas with another value must not differ."""
+    assert isinstance(at_once(keys.txn(txn((), puts(1000)))), TxnOk)
 
 
 A, DELETE_A, DELETE_ALL = put(b"a", b""), delete_range(b"a"), delete_range(b"\x00", b"\x00")

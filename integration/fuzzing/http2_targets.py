@@ -14,7 +14,7 @@ from metastore.etcd.http2.connection import DataReceived, Failed, Opened, Server
 from metastore.etcd.http2.fields import FieldsInvalid, HpackDecoder, write_fields
 from metastore.etcd.http2.frames import HEADER_BYTES, PREFACE, FrameType, encode_frame, read_header
 from metastore.etcd.http2.requests import RequestMalformed
-from metastore.etcd.limits import METADATA_BYTES_MAX
+from metastore.etcd.limits import METADATA_BYTES_MAX, message_bytes_max
 
 FIELDS = (
     (b":method", b"POST"),
@@ -124,7 +124,7 @@ def _read_head(block: bytes) -> None:
 
 
 def _read_messages(parts: Parts) -> None:
-    reader = MessageReader(b"gzip")
+    reader = MessageReader(b"gzip", message_bytes_max())
     for part in parts:
         reader.take(part)
         if reader.missing_bytes < 0:

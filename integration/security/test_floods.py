@@ -63,11 +63,11 @@ def test_every_socket_limits_its_unfinished_handshakes(
     make_cluster: Callable[..., NodeProcesses],
 ) -> None:
     """Each of them can hold a frame of the largest size."""
-    cluster = make_cluster(1)
+    cluster = make_cluster(1, ("--request-bytes-max", str(10 << 20)))
     cluster.start()
 
     def is_limited(name: str, stack: ExitStack) -> bool:
-        count = limits.PEER_HANDSHAKES_MAX if name == "peer" else limits.HANDSHAKES_MAX
+        count = {"peer": 6, "client": 19}.get(name, limits.HANDSHAKES_MAX)
         for _ in range(count + 8):
             connect(stack, cluster.address(1, name), GREETING)
         return f"{name} socket from {LOOPBACK}: too many connections" in cluster.log(1)

@@ -22,7 +22,7 @@ from metastore.node.raft.node import RaftCore
 from metastore.node.read_barrier import ReadBarrier, Ticket
 from metastore.node.replies import FORWARDED, Replies
 from metastore.transport.client_socket import OWN_GATEWAY, ClientMessage
-from metastore.transport.limits import REQUESTS_IN_FLIGHT_MAX
+from metastore.transport.limits import REQUESTS_IN_FLIGHT_MAX, RequestLimits
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import UNKNOWN_TOKEN, Need, PermissionCheck, TokenHeader
 from metastore.transport.protocol.envelope import (
@@ -58,6 +58,7 @@ _CODES = {
     "permission": ErrorCode.PERMISSION_DENIED,
     "key": ErrorCode.PERMISSION_DENIED,
     "malformed": ErrorCode.INVALID,
+    "size": ErrorCode.INVALID,
     "unconfirmed": ErrorCode.UNAVAILABLE,
     "connections": ErrorCode.UNAVAILABLE,
     "in_flight": ErrorCode.UNAVAILABLE,
@@ -164,6 +165,7 @@ class RequestAdmission:
         replies: Replies,
         *,
         connections_max: int,
+        limits: RequestLimits,
         tick_ms: int,
         has_watches: Callable[[bytes], bool],
         logger: Logger,
@@ -179,6 +181,8 @@ class RequestAdmission:
         self._store = store
         self.held = held
         self._connections_max = connections_max
+        self._limits = limits
+        self._request_bytes_max = limits.encoded_bytes
         self._idle_ticks_max = max(1, IDLE_MS_MAX // tick_ms)
         # Enough to check all connections within the idle time.
         self._checks_per_tick = max(IDLE_CHECKS_MIN, connections_max // self._idle_ticks_max + 1)
@@ -196,6 +200,10 @@ class RequestAdmission:
         the client gets an error. `is_confirmed` is None unless HeldFrames.take has returned it.
         """
         identity, frame, key = message
+        # The socket limits the frames of clients, but not what other members forward.
+        if type(frame) is Request and len(frame.request) > self._request_bytes_max:
+            self._refuse(message, "size", self._limits.too_large(len(frame.request)))
+            return None
         is_token = self._is_node is not None and not self._is_node(key)
         try:
             admitted = self._of_token(message, is_confirmed) if is_token else frame

@@ -7,6 +7,8 @@ recover.py takes the same steps, with a surviving disk as the source.
 
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
+from itertools import groupby
+from operator import itemgetter
 from pathlib import Path
 from typing import NamedTuple
 
@@ -20,6 +22,7 @@ from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.engines.meta_rows import MetaRow
+from metastore.engines.records import KEY, VALUE, KeyValue
 from metastore.engines.rocksdb.store import RocksStore
 from metastore.engines.sessions import REPLY_ROW, SESSION_ROW
 from metastore.engines.snapshots.snapshot_format import (
@@ -64,6 +67,7 @@ class Restored(NamedTuple):
     revision: int
     compacted_revision: int
     key_count: int
+    largest_bytes: int  # the size of the largest existing key with its value
     keys_without_lease: int = 0  # keys of an etcd snapshot whose lease is not in the snapshot
 
 
@@ -130,10 +134,12 @@ def _fill(
 ) -> Restored:
     restored = data_dir / _RESTORED
     with SnapshotReader(backup, ReadingFiles(progress)) as reader:
-        write_new_history(reader, restored, Files(), start)
+        largest_bytes = write_new_history(reader, restored, Files(), start)
     with opened_engine(data_dir, identity) as (store, log):
         install_state(store, log, start.meta, restored)
-        return Restored(start.meta, store.revision, store.compacted_revision, store.key_count)
+        return Restored(
+            start.meta, store.revision, store.compacted_revision, store.key_count, largest_bytes
+        )
 
 
 def _check_listed(node_id: int, members: Sequence[MemberRecord]) -> None:
@@ -181,8 +187,9 @@ def restored_meta(
     return SnapshotMeta(index, old.term + 1, membership.encode())
 
 
-def write_new_history(reader: SnapshotReader, target: Path, files: Files, start: NewStart) -> None:
-    """Copies a snapshot as a stream, and makes it the first state of a new history."""
+def write_new_history(reader: SnapshotReader, target: Path, files: Files, start: NewStart) -> int:
+    """Copies a snapshot as a stream, and makes it the first state of a new history. Returns the
+    size in bytes of the largest existing key with its value."""
     old = reader.header
     revision = old.revision + start.bump_revision
     compacted_revision = old.compacted_revision if start.keeps_revision else revision
@@ -191,7 +198,17 @@ def write_new_history(reader: SnapshotReader, target: Path, files: Files, start:
     # A snapshot of etcd has no origin.
     origin = membership_of(old.meta).bootstrap.origin or membership_of(start.meta).bootstrap.origin
     meta_rows = _restored_rows(reader.meta_rows(), header, origin, start.keeps_revision)
-    write_snapshot(target, files, header, reader.versions(), order, meta_rows)
+    largest_bytes = 0
+
+    def measured_versions() -> Iterator[KeyValue]:
+        nonlocal largest_bytes
+        for key, versions in groupby(reader.versions(), itemgetter(KEY)):
+            for version in versions:
+                yield version
+            largest_bytes = max(largest_bytes, len(key) + len(version[VALUE]))
+
+    write_snapshot(target, files, header, measured_versions(), order, meta_rows)
+    return largest_bytes
 
 
 def _restored_rows(

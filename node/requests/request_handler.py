@@ -18,6 +18,7 @@ from metastore.node.replies import STOPPING, DecodedRequest, Replies, RequestTim
 from metastore.node.requests.read_requests import ReadRequests
 from metastore.node.requests.write_requests import WriteRequests
 from metastore.transport.addresses import NodeAddress
+from metastore.transport.limits import RequestLimits
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.auth_ops import CallerHeader
 from metastore.transport.protocol.envelope import (
@@ -60,7 +61,9 @@ class RequestHandler:
         times: RequestTimes,
         split_guard: SplitGuard,
         own_addresses: NodeAddress,
+        limits: RequestLimits,
     ) -> None:
+        self._limits = limits
         self._core = core
         self._reads = reads
         self._writes = writes
@@ -107,6 +110,7 @@ class RequestHandler:
             tuple(members),
             self._split_guard.history,
             self._split_guard.refusal if self._address_book.has_data else NO_DATA,
+            self._limits,
         ).encode()
         self._replies.add(identity, frame)
 
@@ -149,6 +153,8 @@ class RequestHandler:
         is_member_change = isinstance(single, NodeOperation) and not single.is_read
         if not self._address_book.has_data and not is_member_change:
             self._replies.refuse_not_leader([waiter])  # a read would find no keys
+        elif schema.has_too_many_steps(operations, self._limits.txn_operations):
+            self._replies.refuse([waiter], ErrorCode.INVALID, self._limits.too_many_steps())
         elif is_read_only(operations):
             self._reads.add(request, frame.read_level)
         elif self.is_stopping:

@@ -191,6 +191,7 @@ def bind_sockets(
             handshakes.curve(CLIENT_DOMAIN),
             handshakes.watch(CLIENT_DOMAIN),
             token_hex(16).encode() if settings.serves_only_gateway else b"",
+            settings.request_limits.frame_bytes,
         )
         undo.callback(clients.close)
         status_server = _status_server(

@@ -35,7 +35,14 @@ from metastore.transport.addresses import (
     socket_path_or_none,
 )
 from metastore.transport.encryption.tokens import without_tokens
-from metastore.transport.limits import CONNECTIONS_MAX
+from metastore.transport.limits import (
+    CONNECTIONS_MAX,
+    DEFAULT_LIMITS,
+    SETTING_BYTES_MAX,
+    SETTING_BYTES_MIN,
+    SETTING_OPERATIONS_MAX,
+    RequestLimits,
+)
 from metastore.transport.protocol.member_ops import Role
 
 WEEK_MS = 7 * 24 * 60 * 60 * 1000
@@ -224,6 +231,23 @@ class Settings(EtcdSettings):
         "If the value is too small, clients are refused. If it is too large, the node can run out "
         "of descriptors or memory.",
         CONNECTIONS_MAX,
+    )
+    request_bytes_max: int = setting(
+        number_from(SETTING_BYTES_MIN, SETTING_BYTES_MAX),
+        "The maximum size of a request, and so of a value; at most 10 MiB. A write must fit the "
+        "value of the leader, and that of a node or gateway through which it passes. Every member "
+        "stores and serves what the leader has accepted.",
+        "If the members have different values, a large write succeeds only with some leaders. "
+        "Large requests delay all others, and on a slow network they can cause elections.",
+        DEFAULT_LIMITS.size_bytes,
+    )
+    txn_operations_max: int = setting(
+        number_from(1, SETTING_OPERATIONS_MAX),
+        "The maximum number of comparisons of a transaction, and of operations in each branch. It "
+        "applies in the same way as `request_bytes_max`.",
+        "All other requests wait while a transaction is applied. Below the default, the queues and "
+        "other recipes of the client can fail.",
+        DEFAULT_LIMITS.txn_operations,
     )
     heartbeat_ms: int = setting(
         number_from(1, 60_000),
@@ -417,6 +441,10 @@ class Settings(EtcdSettings):
     def has_open_gateway(self) -> bool:
         """Whether the gateway serves anonymous callers although the cluster has a secret."""
         return bool(self.etcd) and self.etcd_insecure_anonymous and self.secret_file is not None
+
+    @property
+    def request_limits(self) -> RequestLimits:
+        return RequestLimits(self.request_bytes_max, self.txn_operations_max)
 
     @property
     def heartbeat_ticks(self) -> int:

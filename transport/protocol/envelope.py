@@ -113,6 +113,7 @@ class Welcome(Frame, frozen=True):
     members: tuple[MemberAddresses, ...]
     history: HistoryId = NO_HISTORY  # valid only without `refusal`
     refusal: str = ""  # why the node serves only requests about members and alarms for now
+    request_limits: limits.RequestLimits = limits.DEFAULT_LIMITS
 
 
 class Results(Frame, frozen=True):

@@ -49,9 +49,6 @@ from metastore.transport.protocol.results import Failure, Result, StoreOk, TxnOk
 OPERATIONS_MAX = 4096  # per request, without the header that a node adds for a token
 NESTING_MAX = 16  # levels of transactions inside transactions
 PROBLEM_CHARACTERS_MAX = 200  # of the reason in an error, which can quote a value
-# The limit of a transaction, for its comparisons and for the operations of each branch. The limit
-# of a nested transaction is lower by the length of the longest list around it.
-TXN_OPERATIONS_MAX = 128
 
 KEY_NOT_PROVIDED = "etcdserver: key is not provided"
 FUTURE_REVISION = "etcdserver: mvcc: required revision is a future revision"
@@ -291,6 +288,17 @@ def _check_depth(transaction: Txn, levels_left: int) -> None:
     for step in transaction.steps:
         if type(step) is Txn:
             _check_depth(step, levels_left - 1)
+
+
+def has_too_many_steps(operations: Sequence[Operation], count_max: int) -> bool:
+    """Returns whether a transaction has more than `count_max` comparisons, or operations in a
+    branch. As in etcd, the limit of a nested one is lower by the longest list around it."""
+    for one in operations:
+        if type(one) is Txn:
+            left = count_max - max(len(one.compares), len(one.success), len(one.failure))
+            if left < 0 or has_too_many_steps(one.steps, left):
+                return True
+    return False
 
 
 def _check_header(operations: Sequence[Operation], position: int) -> None:

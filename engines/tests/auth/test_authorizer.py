@@ -381,7 +381,6 @@ def test_the_cache_of_user_permissions_is_limited(
         (put(b"z", b"v", ignore_value=True), structs.astuple(validation.NEEDLESS_VALUE)),
         (put(b"z", b"v", ignore_lease=True, lease=1), structs.astuple(validation.NEEDLESS_LEASE)),
         (txn([], [put(b"z", b"1"), put(b"z", b"2")]), structs.astuple(validation.KEY_TWICE)),
-        (txn([], [range_(b"z")] * 129), structs.astuple(validation.TOO_MANY)),
     ],
 )
 @pytest.mark.parametrize("user", ["", "u"])

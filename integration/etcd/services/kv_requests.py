@@ -11,7 +11,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from metastore.etcd.protocol.messages import rpc
-from metastore.etcd.services.translation import MESSAGE_BYTES_MAX
+from metastore.etcd.services.translation import ENVELOPE_BYTES
+from metastore.transport.limits import DEFAULT_LIMITS
 
 KEYS = (b"a", b"ab", b"abc", b"b", b"b\x00", b"c", b"\xfe", b"\xff")
 NEVER_PUT_IN_TXN = b"bb"
@@ -174,7 +175,8 @@ def limits() -> Iterator[Request]:
     """Yields the largest requests that are accepted and the smallest that are refused. etcd's size
     limit is up to three bytes higher, depending on the member's id.
     """
-    for total in (MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX + 4):
+    largest = DEFAULT_LIMITS.size_bytes - ENVELOPE_BYTES
+    for total in (largest, largest + 4):
         put = rpc.PutRequest(key=b"large", value=bytes(total - 100), lease=0)
         put.value += bytes(total - put.ByteSize())
         yield "put", put

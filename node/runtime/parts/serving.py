@@ -68,6 +68,7 @@ class ServingParts:
             times=self.times,
             split_guard=cluster.split_guard,
             own_addresses=cluster.own_addresses,
+            limits=resources.settings.request_limits,
         )
         self.backups = Backups(
             store,
@@ -119,6 +120,7 @@ def _make_admission(
         ),
         replies,
         connections_max=settings.connections_max,
+        limits=settings.request_limits,
         tick_ms=resources.check_ms,
         has_watches=services.watches.has_watches,
         logger=resources.log,

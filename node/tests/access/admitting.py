@@ -12,6 +12,7 @@ from metastore.node.access.admission import HeldFrames, RequestAdmission
 from metastore.node.replies import Replies
 from metastore.node.tests.scripted_barrier import ScriptedBarrier
 from metastore.transport.client_socket import ClientMessage
+from metastore.transport.limits import SETTING_BYTES_MAX, RequestLimits
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import TokenAdd
 from metastore.transport.protocol.envelope import (
@@ -65,6 +66,7 @@ class Admitter:
             self.held,
             self.replies,
             connections_max=connections_max,
+            limits=RequestLimits(SETTING_BYTES_MAX),
             tick_ms=TICK_MS,
             has_watches=self.watching.__contains__,
             logger=logs.get_logger(),

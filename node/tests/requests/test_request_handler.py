@@ -1,6 +1,8 @@
 """Every write gets one reply: its results, a refusal, or the error "outcome unknown"."""
 
 from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -19,6 +21,7 @@ from metastore.node.requests.write_requests import (
 from metastore.node.settings.schema import Settings
 from metastore.node.tests.driven_node import CLIENT, Runtime, ask, errors, put, results
 from metastore.node.tests.leader_messages import append, normal
+from metastore.transport.client_socket import ClientMessage
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ErrorCode, Hello, Results
 
@@ -50,6 +53,36 @@ def test_a_write_at_a_follower_is_refused_with_the_leaders_id(make_runtime: Make
     [hint] = errors(node)
     assert (hint.request_id, hint.code, hint.leader_id) == (2, ErrorCode.NOT_LEADER, 3)
     assert "node 3 leads" in hint.message
+
+
+@pytest.mark.parametrize(
+    ("outer", "inner", "is_accepted"),
+    [(200, 0, True), (201, 0, False), (100, 100, True), (100, 101, False)],
+)
+def test_a_transaction_above_the_setting_does_not_reach_the_log(
+    settings: Settings, tmp_path: Path, outer: int, inner: int, is_accepted: bool
+) -> None:
+    node = Runtime(replace(settings, txn_operations_max=200), tmp_path)
+    node.lead()
+    before = node.core.last_index
+    nested = schema.txn([], [], [schema.range_(b"k")] * inner)
+    puts = [schema.put(b"%d" % number, b"") for number in range(outer - 1)]
+    ask(node, 1, schema.encode_request([schema.txn([], [*puts, nested])]))
+    node.settle()
+    if is_accepted:
+        assert (results(node), node.store.key_count) == ([1], outer - 1)
+    else:
+        assert "accepts 200 (setting txn_operations_max)" in errors(node)[0].message
+        assert node.core.last_index == before
+
+
+def test_a_request_that_a_member_with_a_higher_limit_forwards_is_refused(alone: Runtime) -> None:
+    large = schema.encode_request([schema.put(b"k", bytes(2 << 20))])
+    assert (
+        alone.serving.admission.admit(ClientMessage(CLIENT, envelope.Request(1, 0, large))) is None
+    )
+    (refused,) = errors(alone)
+    assert (refused.code, "request_bytes_max" in refused.message) == (ErrorCode.INVALID, True)
 
 
 def test_a_stopping_node_takes_no_new_write(alone: Runtime) -> None:

@@ -979,8 +979,8 @@ def make_call(
         raise InvalidRequest(f"{len(operations)} operations are too many; at most {OPERATIONS_MAX}")
     call = PendingRequest(operations, level, deadline, use_sessions=use_sessions)
     if len(call.request) > REQUEST_BYTES_MAX:
-        text = f"the request has {len(call.request)} bytes, and at most {REQUEST_BYTES_MAX} are "
-        raise InvalidRequest(text + "allowed; store a large value in several keys")
+        text = f"the request has {len(call.request)} bytes, and no node accepts more than "
+        raise InvalidRequest(text + "10 MiB; store a large value in several keys")
     return call
 
 

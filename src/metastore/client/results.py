@@ -531,8 +531,6 @@ def plain_words(message: str) -> str:
     """Returns the message without the prefixes that only clients of etcd expect."""
     if message == schema.NO_SPACE:
         return "database space exceeded; delete keys, or raise the setting quota_bytes"
-    if message == schema.TOO_MANY_OPERATIONS:
-        return f"a transaction has too many operations; at most {schema.TXN_OPERATIONS_MAX}"
     return message.removeprefix("etcdserver: ").removeprefix("mvcc: ")
 
 

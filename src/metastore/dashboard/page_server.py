@@ -141,8 +141,9 @@ class PageServer:
                 return answer(await reply(caller, await _read_json(request, SMALL_BODY_BYTES)))
             # Only users may send large bodies, and one at a time. This limits the memory.
             await self._check_user(caller)
+            bytes_max = limits.BODY_FACTOR * limits.message_bytes_max(self._link.limits)
             async with self._large_body_lock:
-                return answer(await reply(caller, await _read_json(request, limits.BODY_BYTES_MAX)))
+                return answer(await reply(caller, await _read_json(request, bytes_max)))
         except ApiError as error:
             return refusal(error)
         except MetastoreError as error:

@@ -1,6 +1,8 @@
 """The limits of the gRPC server and of the HTTP server."""
 
-MESSAGE_BYTES_MAX = 2 << 20  # of a request, as in etcd: 1.5 MiB plus 512 KiB of overhead
+from metastore.transport.limits import DEFAULT_LIMITS, RequestLimits
+
+MESSAGE_OVERHEAD_BYTES = 512 << 10  # that a message may have above request_bytes_max, as in etcd
 METADATA_BYTES_MAX = 64 << 10  # of a call; tokens that were signed with long keys need this size
 STREAMS_MAX = 16_384  # open at a time per connection; etcd has no limit that matters in practice
 CALLS_MAX = 65_536  # open at a time on all connections
@@ -16,9 +18,9 @@ FLUSH_S = 10.0  # for a client to read the last bytes; then the server aborts th
 
 # HTTP
 
-# For a body, or for one message in it. Sufficient for the largest gRPC request as base64, with the
-# names of its fields.
-BODY_BYTES_MAX = 2 * MESSAGE_BYTES_MAX
+# A body, or one message in it, may be so many times as large as a message of gRPC. This is enough
+# for base64 and the names of the fields.
+BODY_FACTOR = 2
 # For the bodies of all running calls, as received. Each body needs several times its size in memory
 # until the call ends. Above this limit, only small bodies are accepted.
 BODIES_BYTES_MAX = 128 << 20
@@ -29,3 +31,8 @@ KEEPALIVE_S = 3600.0  # clients keep pools of idle connections
 LINGER_S = 10.0  # for the rest of a body that is too large; then the connection is closed
 STOP_S = 1.0  # for running calls when the server stops
 CHECK_S = 3.0  # for one request of a health check
+
+
+def message_bytes_max(limits: RequestLimits = DEFAULT_LIMITS) -> int:
+    """Returns the size limit of a message to the gateway of a node with these limits."""
+    return limits.size_bytes + MESSAGE_OVERHEAD_BYTES

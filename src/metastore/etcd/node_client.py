@@ -29,6 +29,7 @@ from metastore.etcd.failures import TIMED_OUT, TOO_LARGE, translated
 from metastore.etcd.followed_watch import FollowedWatch
 from metastore.etcd.own_node import LocalReads, OwnNode
 from metastore.etcd.shared_requests import SharedRequests
+from metastore.transport.limits import DEFAULT_LIMITS, RequestLimits
 from metastore.transport.protocol import auth_ops
 from metastore.transport.protocol.auth_ops import PermissionCheck, UserHeader
 from metastore.transport.protocol.envelope import HistoryId, MemberAddresses, ReadLevel
@@ -42,13 +43,11 @@ from metastore.transport.protocol.operations import (
     Txn,
 )
 from metastore.transport.protocol.results import Failure, Ok, Result, StoreOk
-from metastore.transport.protocol.schema import REQUEST_BYTES_MAX, range_
+from metastore.transport.protocol.schema import range_
 
 REQUEST_TIMEOUT_S = 7.0  # as in etcd: 5 s plus twice the election timeout
 DELETE_TIMEOUT_S = 600.0  # for a request that can delete many keys, while there is a leader
 STALE_ATTEMPTS_MAX = 8  # of one call, while users and roles keep changing
-# The limit for the keys of a watch. The rest of the frame contains numbers.
-WATCH_BYTES_MAX = REQUEST_BYTES_MAX - 1024
 # The seconds before the first log line about an unreachable node. Normally a node recovers faster.
 FIRST_REPORT_S = 5.0
 LISTED_S = 5.0  # the time limit of `wait_until_listed`, as in etcd
@@ -99,6 +98,11 @@ class NodeClient:
         self._next_look_at = 0.0  # clock.now() of the next check for the own node
         # By user, read level, and whether the operations write.
         self._shared: dict[tuple[UserIdentity, ReadLevel, bool], SharedRequests] = {}
+
+    @property
+    def limits(self) -> RequestLimits:
+        """The limits that the own node has last reported."""
+        return self._discovery.limits.get(self.client_address, DEFAULT_LIMITS)
 
     async def start(self, timeout_s: float) -> None:
         """Waits until the own node has sent its identity. Raises ApiError with the reason if this
@@ -381,8 +385,7 @@ class NodeClient:
     ) -> FollowedWatch:
         """Opens a watch that calls `on_news` when it has news, so that no task has to wait for it.
         `flags` is a combination of WatchFlag. Raises ApiError."""
-        if len(key) + len(range_end) > WATCH_BYTES_MAX:
-            # The node would close the connection, and with it all other watches.
+        if len(key) + len(range_end) > self.limits.size_bytes:
             raise ApiError(Status.INVALID_ARGUMENT, TOO_LARGE)
         stream = WatchState(key, range_end, start_revision, flags)
         try:
@@ -420,8 +423,7 @@ class NodeClient:
         may_take_long = timeout_s is None and _may_delete_many(operations[-1])
         deadline = now + (DELETE_TIMEOUT_S if may_take_long else limit_s)
         call = PendingRequest(operations, level, deadline, use_sessions=True)
-        if len(call.request) > REQUEST_BYTES_MAX - HEADER_BYTES_MAX:
-            # The node would close the connection, and all calls on it would have to start again.
+        if len(call.request) > self.limits.encoded_bytes - HEADER_BYTES_MAX:
             raise ApiError(Status.INVALID_ARGUMENT, TOO_LARGE)
         if not self._discovery.is_reached and now >= self._next_look_at:
             self._look_for_own_node(now)

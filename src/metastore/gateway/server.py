@@ -15,6 +15,7 @@ from metastore.etcd.access.guard import Guard
 from metastore.etcd.access.passwords import Passwords
 from metastore.etcd.calls import ApiError
 from metastore.etcd.grpc.server import GrpcServer
+from metastore.etcd.limits import message_bytes_max
 from metastore.etcd.method_table import methods
 from metastore.etcd.metrics import Metrics
 from metastore.etcd.node_client import NodeClient
@@ -68,7 +69,9 @@ async def start_gateway(settings: GatewaySettings, stack: AsyncExitStack) -> Seq
         _log.warning("callers need no credential, although the cluster has a secret")
     dashboard = DASHBOARD_PATH, PageServer(link, rules, is_open=is_open).serve
     web = WebApp(table, link, metrics, rules=rules, dashboard=dashboard, admit=guard.admit)
-    grpc = GrpcServer(table, metrics=metrics)
+    grpc = GrpcServer(
+        table, metrics=metrics, message_bytes_max=lambda: message_bytes_max(link.limits)
+    )
     await link.start(REACH_S)
     if settings.etcd_advertise:
         await link.wait_until_listed(",".join(settings.etcd_advertise))

@@ -64,7 +64,17 @@ FROM_CLIENTS = {
     Fetch(7, LARGEST_ID, 0, BACKUP_PIECE_BYTES_MAX): (8, 7, LARGEST_ID, 0, BACKUP_PIECE_BYTES_MAX),
 }
 FROM_NODES = {
-    Welcome(7, 99, 1, 2, MEMBERS, HistoryId(3, 4), "no"): (1, 7, 99, 1, 2, MEMBERS, (3, 4), "no"),
+    Welcome(7, 99, 1, 2, MEMBERS, HistoryId(3, 4), "no"): (
+        1,
+        7,
+        99,
+        1,
+        2,
+        MEMBERS,
+        (3, 4),
+        "no",
+        (1536 << 10, 128),
+    ),
     Results(7, term=LARGEST_ID, log_index=5, results=b"r"): (2, 7, LARGEST_ID, 5, b"r"),
     Watched(7, INT_64_MAX): (3, 7, INT_64_MAX),
     Events(7, 8, b"e", is_fragment=True): (4, 7, 8, b"e", True),

@@ -23,6 +23,7 @@ from metastore.node.settings.checks import placed
 from metastore.node.settings.schema import NodeSettingsInvalid, Settings, parse_cluster_id
 from metastore.node.settings.sources import parse_sources, stored
 from metastore.node.settings.values import DEFAULT_CLUSTER
+from metastore.transport.limits import DEFAULT_LIMITS, SETTING_BYTES_MAX
 
 _OF_ETCD = ("name", "initial_cluster", "initial_cluster_token", "initial_advertise_peer_urls")
 _OF_SERVE = ("cluster_id", "node_id", "members")
@@ -38,6 +39,7 @@ class _Target(NamedTuple):
     node_id: int
     members: Sequence[str]
     etcd_name: str | None = None
+    request_bytes_max: int = DEFAULT_LIMITS.size_bytes
 
 
 class _Command(click.Command):
@@ -160,6 +162,16 @@ def restore(
     click.echo(_members_line([member.node_id for member in initial_members]))
     if count := result.keys_without_lease:
         warn(f"{count} keys name leases that are not in {file}; they stay, without a lease")
+    if result.largest_bytes > target.request_bytes_max:
+        warn(_too_large_line(result.largest_bytes, target))
+
+
+def _too_large_line(size_bytes: int, target: _Target) -> str:
+    found = f"the largest key has {size_bytes} bytes with its value, and can be read and deleted"
+    if size_bytes > SETTING_BYTES_MAX:
+        return f"{found}; it cannot be written again, because no node accepts more than 10 MiB"
+    setting = "the setting request_bytes_max" if target.etcd_name is None else "--max-request-bytes"
+    return f"{found}; to write it again, all members need {setting} above this size"
 
 
 def _target(ctx: click.Context, flags: Mapping[str, Any]) -> _Target:
@@ -170,9 +182,12 @@ def _target(ctx: click.Context, flags: Mapping[str, Any]) -> _Target:
         values, origins = parse_sources(sources)
         written = {key: raw for _, source in sources for key, raw in source.items()} | dict(flags)
         engine = written.get("engine", "memory")
+        size_max = values.get("request_bytes_max", DEFAULT_LIMITS.size_bytes)
         data_dir = flags.get("data_dir", values.get("data_dir"))
         if flags.keys() & _OF_ETCD or not written.keys() & _OF_SERVE:
-            return _target_for_etcd(ctx, flags, data_dir, engine)
+            return _target_for_etcd(ctx, flags, data_dir, engine)._replace(
+                request_bytes_max=size_max
+            )
         if data_dir is None:
             ctx.fail("--data-dir is needed, as a flag or as a setting")
         members, node_id = written.get("members", ()), flags.get("node_id", values.get("node_id"))
@@ -183,9 +198,8 @@ def _target(ctx: click.Context, flags: Mapping[str, Any]) -> _Target:
         raise click.UsageError(str(error), ctx) from None
     if not node_id:
         ctx.fail("--node-id is needed for a node with the setting `join`")
-    return _Target(
-        data_dir, engine, str(written.get("cluster_id", DEFAULT_CLUSTER)), node_id, members
-    )
+    cluster_id = str(written.get("cluster_id", DEFAULT_CLUSTER))
+    return _Target(data_dir, engine, cluster_id, node_id, members, request_bytes_max=size_max)
 
 
 def _target_for_etcd(

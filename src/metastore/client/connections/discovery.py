@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 
 from metastore.client.errors import MetastoreError, WrongCluster
 from metastore.transport.addresses import address_for_client
+from metastore.transport.limits import RequestLimits
 from metastore.transport.protocol.envelope import HistoryId, MemberAddresses
 
 LOG = logging.getLogger("metastore.client")
@@ -57,6 +58,7 @@ class Discovery:
         self.leader_id = 0  # 0: no leader was reported
         self.known_revision = 0  # the highest revision in any reply so far
         self.members: dict[int, MemberAddresses] = {}
+        self.limits: dict[str, RequestLimits] = {}  # endpoint -> what its node accepts
         self._members_source_id = 0  # the node that reported `members`
         self.reason = "no node has been reached yet"  # why there is no leader to send requests to
         # The error of a node that refused this client permanently.

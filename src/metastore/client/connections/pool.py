@@ -233,6 +233,7 @@ class ConnectionPool:
                 connection.is_broken, connection.is_ready = True, False
                 return
         connection.not_serving = welcome.refusal
+        self.discovery.limits[connection.endpoint] = welcome.request_limits
         try:
             self.discovery.on_welcome(
                 connection.endpoint,

@@ -301,6 +301,11 @@ class Router:
                 self._queue(leader, opening)
 
     def _queue(self, connection: Connection, call: PendingRequest) -> None:
+        limits = self.discovery.limits[connection.endpoint]
+        if len(call.request) > limits.encoded_bytes:
+            # The node would close the connection, and all calls on it would have to start again.
+            self._refuse(call, InvalidRequest(limits.too_large(len(call.plain_request))))
+            return
         # Every node can serve reads without forwarding them.
         is_forwarded = self.nodes.is_detour(connection) and not call.is_read
         connection.queue(self.nodes.next_id(), call, is_forwarded=is_forwarded)

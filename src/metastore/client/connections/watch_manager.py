@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from metastore.client.connections.connection import Connection, PendingRequest, refusal_error
 from metastore.client.connections.pool import ConnectionPool
 from metastore.client.connections.watch_state import EventBatch, WatchState
-from metastore.client.errors import Compacted, MetastoreError, Unavailable
+from metastore.client.errors import Compacted, InvalidRequest, MetastoreError, Unavailable
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import Canceled, ErrorCode, Events, Watched, WatchEvent
 
@@ -138,6 +138,10 @@ class WatchManager:
                 continue
             request_id = self._nodes.next_id()
             frame = stream.opening_frame(request_id, connection.endpoint, now)
+            limits = self._nodes.discovery.limits[connection.endpoint]
+            if len(frame) > limits.frame_bytes:  # the node would close the connection
+                self._fail(stream, InvalidRequest(limits.too_large(len(frame))))
+                continue
             connection.queue_watch(request_id, stream, frame)
             del self.unsettled[stream]
 

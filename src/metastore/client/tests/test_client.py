@@ -197,6 +197,16 @@ def test_a_request_beyond_the_limits_is_refused_before_it_is_sent(
     assert cluster.leader.hellos_count == 0
 
 
+def test_a_request_above_the_limit_of_the_node_is_not_sent(cluster: Any) -> None:
+    """The node would close the connection, and the client would try again until its time limit."""
+    with client_of(cluster.leader) as client:
+        with pytest.raises(InvalidRequest, match="request_bytes_max"):
+            client.put("a", bytes(2 << 20))
+        with pytest.raises(InvalidRequest, match="request_bytes_max"):
+            client.watch(bytes(2 << 20))
+        client.put("a", "the session continues")
+
+
 @pytest.mark.parametrize("endpoints", ["", "7001", "http://127.0.0.1", []])
 def test_endpoints_that_are_no_addresses_are_refused(endpoints: Any) -> None:
     with pytest.raises(InvalidRequest):

@@ -51,6 +51,7 @@ class Call:
     response, with `fail`, or when the client cancels it."""
 
     __slots__ = (
+        "_bytes_max",
         "_connection",
         "_counts",
         "_has_headers",
@@ -79,6 +80,7 @@ class Call:
         self._id = stream_id
         self._head = head
         self._running = running
+        self._bytes_max = running.message_bytes_max()
         self._metrics = metrics
         self.is_stream = head.method.is_stream
         self.requires_leader = head.caller.requires_leader
@@ -202,7 +204,7 @@ class UnaryCall(Call):
         """Adds bytes and returns the message if it is complete. Raises ApiError."""
         reader = self._reader
         if reader is None:
-            reader = self._reader = MessageReader(self._head.encoding)
+            reader = self._reader = MessageReader(self._head.encoding, self._bytes_max)
         if messages := reader.take(data):
             return messages[0]
         if reader.missing_bytes:
@@ -214,7 +216,7 @@ class UnaryCall(Call):
         self._metrics.received_bytes += len(message)
         self._running.hold(self, len(message))
         method, caller = self._head.method, self._head.caller
-        request = decoded(method, message)
+        request = decoded(method, message, self._bytes_max)
         if method.start is None or not method.start(request, caller, self):
             self._start_task(self._ask, request)
 
@@ -250,7 +252,7 @@ class StreamCall(Call):
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
         self._method = self._head.method
-        self._reader = MessageReader(self._head.encoding)
+        self._reader = MessageReader(self._head.encoding, self._bytes_max)
         self._messages: deque[bytes] = deque()  # not read by the service yet
         self._is_complete = False  # the request
         self._arrived: asyncio.Future[None] | None = None  # done when a message has arrived
@@ -272,7 +274,7 @@ class StreamCall(Call):
                 self._wake_reader()
             elif messages and self._task is None:
                 self._running.hold(self, len(messages[0]))
-                self._start_task(self._serve, decoded(self._method, messages[0]))
+                self._start_task(self._serve, decoded(self._method, messages[0], self._bytes_max))
             elif is_complete and self._task is None:
                 raise ApiError(Status.UNKNOWN, NO_MESSAGE)
             if not self._method.takes_stream and (missing := self._reader.missing_bytes):
@@ -325,7 +327,7 @@ class StreamCall(Call):
                 if count % MESSAGES_AT_ONCE == 0:
                     await asyncio.sleep(0)  # one stream must not stop all others
                 try:
-                    request = decoded(self._method, self._messages.popleft())
+                    request = decoded(self._method, self._messages.popleft(), self._bytes_max)
                 except ApiError as fault:
                     self.fail(fault)
                     raise

@@ -12,7 +12,6 @@ from typing import Any
 from google.protobuf.message import DecodeError
 
 from metastore.etcd.calls import ApiError, Method, Status
-from metastore.etcd.limits import MESSAGE_BYTES_MAX
 
 IDENTITY = b"identity"
 # The window bits for zlib. "deflate" of gRPC is the zlib format, with a header.
@@ -49,9 +48,10 @@ def whole_message_or_none(data: bytes) -> bytes | None:
 class MessageReader:
     """Reads the messages of one request. `encoding` is the format of compressed messages."""
 
-    __slots__ = ("_encoding", "_needed", "_parts", "_size")
+    __slots__ = ("_bytes_max", "_encoding", "_needed", "_parts", "_size")
 
-    def __init__(self, encoding: bytes) -> None:
+    def __init__(self, encoding: bytes, bytes_max: int) -> None:
+        self._bytes_max = bytes_max
         self._encoding = encoding
         self._parts: list[bytes] = []  # of an incomplete message
         self._size = 0
@@ -79,8 +79,8 @@ class MessageReader:
         place, end, needed = 0, len(data), _PREFIX_BYTES
         while end - place >= _PREFIX_BYTES:
             flag, size = _PREFIX.unpack_from(data, place)
-            if size > MESSAGE_BYTES_MAX:
-                raise too_large(size)
+            if size > self._bytes_max:
+                raise too_large(size, self._bytes_max)
             needed = _PREFIX_BYTES + size
             if place + needed > end:
                 break
@@ -99,25 +99,25 @@ class MessageReader:
             raise ApiError(Status.INTERNAL, text)
         unpacking = zlib.decompressobj(bits)
         try:
-            found = unpacking.decompress(message, MESSAGE_BYTES_MAX + 1)
+            found = unpacking.decompress(message, self._bytes_max + 1)
         except zlib.error as error:
             text = f"grpc: failed to decompress the received message: {error}"
             raise ApiError(Status.INTERNAL, text) from None
-        if len(found) > MESSAGE_BYTES_MAX:
-            raise too_large(len(found), "after decompression ")
+        if len(found) > self._bytes_max:
+            raise too_large(len(found), self._bytes_max, "after decompression ")
         return found
 
 
-def too_large(size: int, stage: str = "") -> ApiError:
-    text = f"grpc: received message {stage}larger than max ({size} vs. {MESSAGE_BYTES_MAX})"
+def too_large(size: int, bytes_max: int, stage: str = "") -> ApiError:
+    text = f"grpc: received message {stage}larger than max ({size} vs. {bytes_max})"
     return ApiError(Status.RESOURCE_EXHAUSTED, text)
 
 
-def decoded(method: Method, data: bytes) -> Any:
+def decoded(method: Method, data: bytes, bytes_max: int) -> Any:
     """Returns the decoded request. Raises ApiError with RESOURCE_EXHAUSTED if the message is too
     large, and with INTERNAL if the message is malformed."""
-    if len(data) > MESSAGE_BYTES_MAX:
-        raise too_large(len(data))
+    if len(data) > bytes_max:
+        raise too_large(len(data), bytes_max)
     try:
         return method.request_class.FromString(data)
     except DecodeError:

@@ -4,6 +4,7 @@ For one event loop.
 """
 
 import asyncio
+from collections.abc import Callable
 from typing import Protocol
 
 from metastore.etcd.calls import ApiError, Status
@@ -24,9 +25,13 @@ class RunningCall(Protocol):
 
 
 class RunningCalls:
-    """All running calls. `has_leader` is the last state that the node reported."""
+    """All running calls. `has_leader` is the last state that the node reported.
 
-    def __init__(self, request_bytes_max: int) -> None:
+    `request_bytes_max` limits all requests together. `message_bytes_max` returns the limit of one
+    message, which changes if the node is restarted with another setting."""
+
+    def __init__(self, request_bytes_max: int, message_bytes_max: Callable[[], int]) -> None:
+        self.message_bytes_max = message_bytes_max
         self.has_leader = True
         self._is_stopping = False
         self._bytes_free = request_bytes_max

@@ -253,13 +253,19 @@ class GrpcConnection(asyncio.Protocol):
 class GrpcServer:
     """For the event loop in which it is created."""
 
-    def __init__(self, methods: Iterable[Method], *, metrics: Metrics | None = None) -> None:
+    def __init__(
+        self,
+        methods: Iterable[Method],
+        *,
+        metrics: Metrics | None = None,
+        message_bytes_max: Callable[[], int] = limits.message_bytes_max,
+    ) -> None:
         table = tuple(methods)
         services = {method.service for method in table}
         self._health = HealthService(services)
         reflection = Reflection({*services, HEALTH, *REFLECTIONS})
         for_tools = [(HEALTH, self._health), *((name, reflection) for name in REFLECTIONS)]
-        self._running = RunningCalls(limits.REQUEST_BYTES_MAX)
+        self._running = RunningCalls(limits.REQUEST_BYTES_MAX, message_bytes_max)
         self._metrics = metrics or Metrics()
         self._methods = Methods((*table, *methods_of(for_tools)))
         self._connections: set[GrpcConnection] = set()

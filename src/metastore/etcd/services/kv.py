@@ -125,7 +125,7 @@ class KvService:
 
     def start_put(self, request: Any, caller: Caller, call: DirectCall) -> bool:
         """Starts a small put that returns no previous value."""
-        operation = to_put(request)
+        operation = to_put(request, self._link.limits)
         if operation.flags or len(operation.key) + len(operation.value) > SHARED_BYTES_MAX:
             return False
 
@@ -140,24 +140,24 @@ class KvService:
         return self._link.ask_shared(caller, operation, take, call.has_ended, writes=True)
 
     async def put(self, request: Any, caller: Caller) -> Any:
-        result = await self._link.ask(caller, to_put(request))
+        result = await self._link.ask(caller, to_put(request, self._link.limits))
         reply = rpc.PutResponse()
         self._link.fill_header(reply.header, result.revision)
         fill_put(reply, result)
         return reply
 
     async def delete_range(self, request: Any, caller: Caller) -> Any:
-        result = await self._link.ask(caller, to_delete_range(request))
+        result = await self._link.ask(caller, to_delete_range(request, self._link.limits))
         reply = rpc.DeleteRangeResponse()
         self._link.fill_header(reply.header, result.revision)
         fill_delete_range(reply, result)
         return reply
 
     async def txn(self, request: Any, caller: Caller) -> Any:
-        operation = to_txn(request)
+        operation = to_txn(request, self._link.limits)
         level = ReadLevel.LINEARIZABLE
         if not operation.is_read:
-            check_size(request)
+            check_size(request, self._link.limits)
         elif is_serializable(request):
             level = ReadLevel.LOCAL
         result = await self._link.ask(caller, operation, level=level)

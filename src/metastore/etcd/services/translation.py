@@ -10,6 +10,7 @@ from typing import Any
 
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.failures import TOO_LARGE
+from metastore.transport.limits import RequestLimits
 from metastore.transport.protocol.operations import (
     Compare,
     CompareResult,
@@ -29,7 +30,6 @@ from metastore.transport.protocol.schema import (
     KEY_NOT_PROVIDED,
     LEASE_PROVIDED,
     TOO_MANY_OPERATIONS,
-    TXN_OPERATIONS_MAX,
     VALUE_PROVIDED,
     compare,
     delete_range,
@@ -40,8 +40,8 @@ from metastore.transport.protocol.schema import (
 
 # etcd limits the size that a request has in its log. There it has an envelope of 18 bytes, or up to
 # three bytes less, because one of the ids in the envelope can be shorter.
-MESSAGE_BYTES_MAX = 1536 * 1024 - 18
-SMALL_BYTES = 64  # more than a put or a delete needs besides its key and value
+ENVELOPE_BYTES = 18
+SMALL_BYTES = 128  # more than a put or a delete needs besides its key and value, with the envelope
 
 _ORDER_MAX, _TARGET_MAX = max(SortOrder), max(SortTarget)
 _RESULT_MAX, _COMPARED_MAX = max(CompareResult), max(CompareTarget)
@@ -53,17 +53,17 @@ def _refusal(message: str) -> ApiError:
     return ApiError(Status.INVALID_ARGUMENT, message)
 
 
-def check_size(request: Any) -> None:
+def check_size(request: Any, limits: RequestLimits) -> None:
     """Checks the size of a request that will be written to the log. Raises ApiError if it is too
     large."""
-    if request.ByteSize() > MESSAGE_BYTES_MAX:
+    if request.ByteSize() + ENVELOPE_BYTES > limits.size_bytes:
         raise _refusal(TOO_LARGE)
 
 
 # Requests
 
 
-def to_put(request: Any) -> Put:
+def to_put(request: Any, limits: RequestLimits) -> Put:
     key, value, lease = request.key, request.value, request.lease
     ignore_value, ignore_lease = request.ignore_value, request.ignore_lease
     if not key:
@@ -74,8 +74,8 @@ def to_put(request: Any) -> Put:
         raise _refusal(LEASE_PROVIDED)
     # Computing the exact size costs as much as encoding the request. So this is done only if it
     # matters.
-    if len(key) + len(value) > MESSAGE_BYTES_MAX - SMALL_BYTES:
-        check_size(request)
+    if len(key) + len(value) > limits.size_bytes - SMALL_BYTES:
+        check_size(request, limits)
     return put(
         key,
         value,
@@ -86,12 +86,12 @@ def to_put(request: Any) -> Put:
     )
 
 
-def to_delete_range(request: Any) -> DeleteRange:
+def to_delete_range(request: Any, limits: RequestLimits) -> DeleteRange:
     key, range_end = request.key, request.range_end
     if not key:
         raise _refusal(KEY_NOT_PROVIDED)
-    if len(key) + len(range_end) > MESSAGE_BYTES_MAX - SMALL_BYTES:
-        check_size(request)
+    if len(key) + len(range_end) > limits.size_bytes - SMALL_BYTES:
+        check_size(request, limits)
     return delete_range(key, range_end, prev_kv=request.prev_kv)
 
 
@@ -130,17 +130,18 @@ def to_range(request: Any) -> Range:
     )
 
 
-def to_txn(request: Any, operations_max: int = TXN_OPERATIONS_MAX) -> Txn:
+def to_txn(request: Any, limits: RequestLimits) -> Txn:
     """Converts a transaction. As in etcd, the length of its longest list is subtracted from the
     limit for nested transactions."""
     compares, success, failure = request.compare, request.success, request.failure
-    left = operations_max - max(len(compares), len(success), len(failure))
+    left = limits.txn_operations - max(len(compares), len(success), len(failure))
     if left < 0:
         raise _refusal(TOO_MANY_OPERATIONS)
+    inner = RequestLimits(limits.size_bytes, left)
     return Txn(
         tuple(map(_to_compare, compares)),
-        tuple([_to_part(part, left) for part in success]),
-        tuple([_to_part(part, left) for part in failure]),
+        tuple([_to_part(part, inner) for part in success]),
+        tuple([_to_part(part, inner) for part in failure]),
     )
 
 
@@ -151,16 +152,16 @@ def is_serializable(request: Any) -> bool:
     return bool(parts) and all(part.request_range.serializable for part in parts)
 
 
-def _to_part(part: Any, operations_max: int) -> TxnStep:
+def _to_part(part: Any, limits: RequestLimits) -> TxnStep:
     kind = part.WhichOneof("request")
     if kind == "request_put":
-        return to_put(part.request_put)
+        return to_put(part.request_put, limits)
     if kind == "request_range":
         return to_range(part.request_range)
     if kind == "request_delete_range":
-        return to_delete_range(part.request_delete_range)
+        return to_delete_range(part.request_delete_range, limits)
     if kind == "request_txn":
-        return to_txn(part.request_txn, operations_max)
+        return to_txn(part.request_txn, limits)
     raise _refusal(KEY_NOT_FOUND)  # etcd's text for an empty operation
 
 

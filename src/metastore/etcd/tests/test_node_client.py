@@ -214,12 +214,12 @@ async def test_a_too_large_request_is_refused_without_being_sent(
     cluster: FakeCluster, link: NodeClient
 ) -> None:
     with pytest.raises(ApiError) as caught:
-        await link.ask(CALLER, schema.put(b"k", bytes(schema.REQUEST_BYTES_MAX)))
+        await link.ask(CALLER, schema.put(b"k", bytes(link.limits.encoded_bytes)))
     assert (caught.value.code, caught.value.message) == (
         Status.INVALID_ARGUMENT,
         failures.TOO_LARGE,
     )
-    largest = schema.REQUEST_BYTES_MAX - 100
+    largest = link.limits.encoded_bytes - 100
     assert isinstance(await link.ask(CALLER, schema.put(b"k", bytes(largest))), StoreOk)
     assert len(cluster[1].requests) == 1
 

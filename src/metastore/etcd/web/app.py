@@ -50,7 +50,8 @@ def handler_of(method: Method, metrics: Metrics, running: RunningCalls) -> Page:
     counts = metrics.of(method)
 
     async def handle(request: web.BaseRequest) -> web.StreamResponse:
-        socket = None if request.method == "POST" else WebSocket(request, metrics)
+        bytes_max = running.message_bytes_max()
+        socket = None if request.method == "POST" else WebSocket(request, metrics, bytes_max)
         if socket is not None and not (method.takes_stream and socket.is_valid):
             return plain(WRONG_METHOD + "\n", 405)
         outgoing = (
@@ -65,7 +66,8 @@ def handler_of(method: Method, metrics: Metrics, running: RunningCalls) -> Page:
             running.begin(call)
             try:
                 read = None if socket is None else socket.read
-                incoming = Incoming(method, request, metrics, partial(running.hold, call), read)
+                hold = partial(running.hold, call)
+                incoming = Incoming(method, request, metrics, hold, bytes_max, read)
                 response = await _in_time(timeout_s, _call(method, incoming, outgoing, caller))
             finally:
                 running.ended(call)
@@ -150,7 +152,9 @@ class WebApp:
         """`dashboard` is a path, and the handler for this path and all paths below it. `admit`
         raises ApiError if a caller may not read the metrics."""
         self._admit = admit
-        self._running = RunningCalls(limits.BODIES_BYTES_MAX)
+        self._running = RunningCalls(
+            limits.BODIES_BYTES_MAX, lambda: limits.message_bytes_max(link.limits)
+        )
         self._calls: dict[str, Page] = {}
         for method in methods:
             handler = handler_of(method, metrics, self._running)

@@ -14,7 +14,6 @@ from metastore.etcd.calls import ApiError, Method, Status
 from metastore.etcd.grpc.call import UNFINISHED
 from metastore.etcd.grpc.framing import too_large
 from metastore.etcd.grpc.heads import timeout_of
-from metastore.etcd.limits import BODY_BYTES_MAX, MESSAGE_BYTES_MAX
 from metastore.etcd.metrics import Metrics
 from metastore.etcd.web.json_messages import (
     JsonInvalid,
@@ -41,10 +40,13 @@ class Incoming:
         request: web.BaseRequest,
         metrics: Metrics,
         hold: Callable[[int], None],
+        bytes_max: int,
         read: Callable[[], Awaitable[bytes]] | None = None,
     ) -> None:
         """`hold` is called with the size of the body that is in memory. `hold` raises ApiError if
-        this is too much. With `read`, a stream of messages comes from there, not from the body."""
+        this is too much. `bytes_max` limits a decoded message. With `read`, a stream of messages
+        comes from there, not from the body."""
+        self._bytes_max = bytes_max
         self._read = read
         self._method = method
         self._hold = hold
@@ -54,7 +56,7 @@ class Incoming:
     async def message(self) -> Any:
         """Returns the only message of the body. Raises BadRequest."""
         try:
-            return self._decoded(await _read_json(self._request, self._hold))
+            return self._decoded(await _read_json(self._request, self._hold, self._bytes_max))
         except JsonInvalid as error:
             raise BadRequest(Status.INVALID_ARGUMENT, str(error)) from None
 
@@ -90,31 +92,31 @@ class Incoming:
                 yield value
             if stream.size and deadline is None:
                 deadline = _deadline()
-            if stream.size > BODY_BYTES_MAX:
-                raise _too_large(stream.size)
+            if stream.size > limits.BODY_FACTOR * self._bytes_max:
+                raise _too_large(stream.size, self._bytes_max)
             self._hold(stream.size)
         stream.finish()
 
     def _decoded(self, value: Any) -> Any:
         message = to_message(self._method.request_class, value)
         size = message.ByteSize()
-        if size > MESSAGE_BYTES_MAX:
-            raise _too_large(size)
+        if size > self._bytes_max:
+            raise _too_large(size, self._bytes_max)
         self._metrics.received_bytes += size
         return message
 
 
-async def _read_json(request: web.BaseRequest, hold: Callable[[int], None]) -> Any:
-    """Returns the first JSON value of the body, or None if the body is empty. `hold` is described
-    in Incoming. Raises BadRequest."""
-    if (request.content_length or 0) > BODY_BYTES_MAX:
-        raise _too_large(request.content_length or 0)
+async def _read_json(request: web.BaseRequest, hold: Callable[[int], None], bytes_max: int) -> Any:
+    """Returns the first JSON value of the body, or None if the body is empty. `hold` and
+    `bytes_max` are described in Incoming. Raises BadRequest."""
+    if (request.content_length or 0) > limits.BODY_FACTOR * bytes_max:
+        raise _too_large(request.content_length or 0, bytes_max)
     pieces, size, deadline = [], 0, _deadline()
     try:
         while piece := await _next_piece(request, deadline):
             size += len(piece)
-            if size > BODY_BYTES_MAX:
-                raise _too_large(size)
+            if size > limits.BODY_FACTOR * bytes_max:
+                raise _too_large(size, bytes_max)
             hold(size)
             pieces.append(piece)
         return first_value(b"".join(pieces).decode(errors="replace"))  # as Go decodes it
@@ -141,10 +143,10 @@ async def _next_piece(
         raise BadRequest(Status.DEADLINE_EXCEEDED, UNFINISHED) from None
 
 
-def _too_large(size: int) -> BadRequest:
+def _too_large(size: int, bytes_max: int) -> BadRequest:
     """Returns the error for a message that is too large. `size` is the size of the message, or of
     the body if the body was not read to the end of a message."""
-    return BadRequest(Status.RESOURCE_EXHAUSTED, too_large(size).message)
+    return BadRequest(Status.RESOURCE_EXHAUSTED, too_large(size, bytes_max).message)
 
 
 def timeout_s_of(headers: Mapping[str, str]) -> float | None:

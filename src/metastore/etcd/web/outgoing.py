@@ -6,7 +6,7 @@ from typing import Any
 from aiohttp import HttpVersion11, WSMsgType, web
 
 from metastore.etcd.calls import ApiError
-from metastore.etcd.limits import BODY_BYTES_MAX
+from metastore.etcd.limits import BODY_FACTOR
 from metastore.etcd.metrics import Metrics
 from metastore.etcd.web.http_server import (
     HEADERS,
@@ -78,9 +78,9 @@ class WebSocket(Outgoing):
     """A stream over a WebSocket, as in etcd. Each message of the client is a part of the body. Each
     line of the response is one message of the server."""
 
-    def __init__(self, request: web.BaseRequest, metrics: Metrics) -> None:
+    def __init__(self, request: web.BaseRequest, metrics: Metrics, bytes_max: int) -> None:
         super().__init__(request, metrics, is_stream=True)
-        self._socket = web.WebSocketResponse(max_msg_size=BODY_BYTES_MAX, compress=False)
+        self._socket = web.WebSocketResponse(max_msg_size=BODY_FACTOR * bytes_max, compress=False)
 
     @property
     def is_valid(self) -> bool:

@@ -7,7 +7,7 @@ from typing import Any
 import grpc
 import pytest
 
-from metastore.etcd.limits import MESSAGE_BYTES_MAX
+from metastore.etcd.limits import message_bytes_max
 from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.tests.grpc.grpc_serving import (
     LIMIT_S,
@@ -101,7 +101,7 @@ def test_a_call_without_a_request_message_fails_with_eof() -> None:
     assert asyncio.run(ask(STREAM)) == ("UNKNOWN", "EOF")
 
 
-@pytest.mark.parametrize("size", [MESSAGE_BYTES_MAX + 1, 10 << 20])
+@pytest.mark.parametrize("size", [message_bytes_max() + 1, 10 << 20])
 def test_a_too_large_request_is_refused_with_the_etcd_message(size: int) -> None:
     text = f"grpc: received message larger than max ({size} vs. 2097152)"
     assert statuses_of(PUT, bytes(size), put(b"k")) == [("RESOURCE_EXHAUSTED", text), ("OK", "")]
@@ -109,8 +109,8 @@ def test_a_too_large_request_is_refused_with_the_etcd_message(size: int) -> None
 
 def test_a_request_of_the_maximum_size_is_accepted() -> None:
     overhead = len(put(b"k", bytes(1 << 20))) - (1 << 20)
-    data = put(b"k", bytes(MESSAGE_BYTES_MAX - overhead))
-    assert len(data) == MESSAGE_BYTES_MAX
+    data = put(b"k", bytes(message_bytes_max() - overhead))
+    assert len(data) == message_bytes_max()
     assert statuses_of(PUT, data) == [("OK", "")]
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.grpc.framing import MessageReader, framed
-from metastore.etcd.limits import MESSAGE_BYTES_MAX
+from metastore.etcd.limits import message_bytes_max
 
 
 def packed(message: bytes) -> bytes:
@@ -20,7 +20,7 @@ def packed(message: bytes) -> bytes:
 def test_messages_are_reassembled_from_pieces_of_any_size(size: int) -> None:
     messages = [b"", b"a", b"b" * 300, b"c"]
     data = b"".join(map(framed, messages))
-    reader, found = MessageReader(b"identity"), list[bytes]()
+    reader, found = MessageReader(b"identity", message_bytes_max()), list[bytes]()
     for place in range(0, len(data), size):
         found += reader.take(data[place : place + size])
     assert found == messages
@@ -33,7 +33,9 @@ def test_messages_are_reassembled_from_pieces_of_any_size(size: int) -> None:
 def test_compressed_messages_are_decompressed(
     encoding: bytes, pack: Callable[[bytes], bytes]
 ) -> None:
-    assert MessageReader(encoding).take(packed(pack(b"k" * 1000))) == [b"k" * 1000]
+    assert MessageReader(encoding, message_bytes_max()).take(packed(pack(b"k" * 1000))) == [
+        b"k" * 1000
+    ]
 
 
 @pytest.mark.parametrize(
@@ -41,7 +43,7 @@ def test_compressed_messages_are_decompressed(
     [
         (b"identity", b"k", Status.INTERNAL),
         (b"gzip", b"no gzip", Status.INTERNAL),
-        (b"gzip", gzip.compress(bytes(2 * MESSAGE_BYTES_MAX)), Status.RESOURCE_EXHAUSTED),
+        (b"gzip", gzip.compress(bytes(2 * message_bytes_max())), Status.RESOURCE_EXHAUSTED),
     ],
     ids=["packed without an encoding", "rubbish", "a bomb"],
 )
@@ -49,20 +51,20 @@ def test_invalid_or_too_large_compressed_messages_are_refused(
     encoding: bytes, message: bytes, code: Status
 ) -> None:
     with pytest.raises(ApiError) as caught:
-        MessageReader(encoding).take(packed(message))
+        MessageReader(encoding, message_bytes_max()).take(packed(message))
     assert caught.value.code == code
 
 
 def test_a_decompression_bomb_uses_only_a_limited_amount_of_memory() -> None:
-    bomb = packed(gzip.compress(bytes(50 * MESSAGE_BYTES_MAX)))
+    bomb = packed(gzip.compress(bytes(50 * message_bytes_max())))
     tracemalloc.start()
     with pytest.raises(ApiError):
-        MessageReader(b"gzip").take(bomb)
+        MessageReader(b"gzip", message_bytes_max()).take(bomb)
     _, peak_bytes = tracemalloc.get_traced_memory()
     tracemalloc.stop()
-    assert peak_bytes < 5 * MESSAGE_BYTES_MAX
+    assert peak_bytes < 5 * message_bytes_max()
 
 
 def test_a_too_large_message_is_refused_before_its_data_arrive() -> None:
     with pytest.raises(ApiError, match=r"larger than max \(4294967295 vs"):
-        MessageReader(b"identity").take(b"\0\xff\xff\xff\xff")
+        MessageReader(b"identity", message_bytes_max()).take(b"\0\xff\xff\xff\xff")

@@ -15,6 +15,7 @@ from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.failures import ResultTooLarge
 from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.tests.services.watch_link import LinkedWatch
+from metastore.transport.limits import DEFAULT_LIMITS
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel, WatchFlag
 from metastore.transport.protocol.operations import (
@@ -31,6 +32,8 @@ CALLER = Caller()
 
 class EngineLink:
     """Replaces NodeClient for the services of keys, leases, locks and elections."""
+
+    limits = DEFAULT_LIMITS
 
     def __init__(self) -> None:
         self.state = State(MemoryRecords())

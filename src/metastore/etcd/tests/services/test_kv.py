@@ -1,5 +1,6 @@
 """The KV service with the real state machine, but without a network connection."""
 
+from functools import partial
 from typing import Any
 
 import pytest
@@ -9,8 +10,9 @@ from metastore.etcd.failures import TOO_LARGE
 from metastore.etcd.protocol.messages import mvcc, rpc
 from metastore.etcd.services import translation
 from metastore.etcd.services.kv import SHARED_BYTES_MAX, KvService
-from metastore.etcd.services.translation import MESSAGE_BYTES_MAX, to_put, to_range, to_txn
+from metastore.etcd.services.translation import to_put, to_range, to_txn
 from metastore.etcd.tests.services.engine_link import CALLER, EngineLink, header
+from metastore.transport.limits import DEFAULT_LIMITS, RequestLimits
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel
 
@@ -41,7 +43,7 @@ async def test_only_serializable_reads_use_the_local_read_level(
 async def test_the_size_limit_of_transactions_applies_to_writes_but_not_to_reads(
     service: KvService,
 ) -> None:
-    half = bytes(MESSAGE_BYTES_MAX // 2)
+    half = bytes(DEFAULT_LIMITS.size_bytes // 2)
     writes = [rpc.RequestOp(request_put=put(key, half)) for key in (b"a", b"b")]
     with pytest.raises(ApiError) as caught:
         await service.txn(rpc.TxnRequest(success=writes), CALLER)
@@ -127,22 +129,28 @@ def test_an_unknown_sort_option_is_refused(option: str, value: int) -> None:
     request = rpc.RangeRequest(key=b"k", **{option: value})
     assert refused(to_range, request) == schema.INVALID_SORT_OPTION
     inside = rpc.TxnRequest(failure=[rpc.RequestOp(request_range=request)])
-    assert refused(to_txn, inside) == schema.INVALID_SORT_OPTION
+    assert refused(partial(to_txn, limits=DEFAULT_LIMITS), inside) == schema.INVALID_SORT_OPTION
 
 
-def test_a_put_of_the_maximum_size_is_accepted_and_one_byte_more_is_refused() -> None:
+@pytest.mark.parametrize("limits", [DEFAULT_LIMITS, RequestLimits(size_bytes=4000)])
+def test_a_put_of_the_maximum_size_is_accepted_and_one_byte_more_is_refused(
+    limits: RequestLimits,
+) -> None:
     # A real etcd has the same limit (see integration/etcd/services/test_etcd_kv.py).
-    largest = translation.MESSAGE_BYTES_MAX
-    assert to_put(put_of(largest)).key == b"k"
-    assert to_put(put_of(largest, lease=1 << 60, prev_kv=True)).lease == 1 << 60
-    assert refused(to_put, put_of(largest + 1)) == TOO_LARGE
-    assert refused(to_put, put_of(largest + 1, lease=1 << 60, prev_kv=True)) == TOO_LARGE
+    largest, translate = (
+        limits.size_bytes - translation.ENVELOPE_BYTES,
+        partial(to_put, limits=limits),
+    )
+    assert translate(put_of(largest)).key == b"k"
+    assert translate(put_of(largest, lease=1 << 60, prev_kv=True)).lease == 1 << 60
+    assert refused(translate, put_of(largest + 1)) == TOO_LARGE
+    assert refused(translate, put_of(largest + 1, lease=1 << 60, prev_kv=True)) == TOO_LARGE
 
 
 def test_the_largest_put_fits_a_request_to_the_node_with_all_its_headers() -> None:
-    put = to_put(put_of(translation.MESSAGE_BYTES_MAX))
+    put = to_put(put_of(DEFAULT_LIMITS.size_bytes - translation.ENVELOPE_BYTES), DEFAULT_LIMITS)
     as_somebody = (17, "u" * 1000, 1 << 62, 0)
-    assert len(schema.encode_request([as_somebody, put])) + 100 < schema.REQUEST_BYTES_MAX
+    assert len(schema.encode_request([as_somebody, put])) + 100 < DEFAULT_LIMITS.encoded_bytes
 
 
 def test_a_transaction_is_serializable_only_if_it_has_only_serializable_reads() -> None:

@@ -8,7 +8,7 @@ from aiohttp.web_protocol import RequestPayloadError
 
 from metastore.etcd.failures import STOPPED
 from metastore.etcd.grpc.call import FAILED
-from metastore.etcd.limits import BODY_BYTES_MAX
+from metastore.etcd.limits import BODY_FACTOR, message_bytes_max
 from metastore.etcd.metrics import Metrics
 from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.tests.web.web_serving import LIMIT_S, Fakes, Served
@@ -36,13 +36,13 @@ async def test_a_body_above_the_size_limit_is_refused_with_and_without_a_content
     announced = await one.connect()
     announced.send(
         b"POST %s HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n"
-        % (PUT.encode(), BODY_BYTES_MAX + 1)
+        % (PUT.encode(), BODY_FACTOR * message_bytes_max() + 1)
     )
     assert (await announced.answer()).status == 429
     in_pieces = await one.connect()
     in_pieces.begin(PUT)
     for _ in range(5):
-        in_pieces.piece(b" " * (BODY_BYTES_MAX // 4))
+        in_pieces.piece(b" " * (BODY_FACTOR * message_bytes_max() // 4))
     assert (await in_pieces.answer()).value["code"] == 8
     assert one.fakes.seen == []
 
@@ -104,7 +104,7 @@ async def test_a_body_with_a_broken_chunk_is_refused(is_stream: bool) -> None:
             raise RequestPayloadError("not a chunk")
 
     method = Fakes().methods()[0]
-    incoming = Incoming(method, Broken(), Metrics(), print)  # type: ignore[arg-type]
+    incoming = Incoming(method, Broken(), Metrics(), print, 100)  # type: ignore[arg-type]
     with pytest.raises(BadRequest, match="not a chunk"):
         await (incoming.messages() if is_stream else incoming.message())
 

@@ -7,7 +7,7 @@ import pytest
 
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.failures import STOPPED
-from metastore.etcd.limits import BODY_BYTES_MAX, MESSAGE_BYTES_MAX
+from metastore.etcd.limits import BODY_FACTOR, message_bytes_max
 from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.tests.web.web_serving import LIMIT_S, Served
 
@@ -63,7 +63,7 @@ async def test_a_request_with_invalid_utf_8_across_two_pieces_is_accepted(one: S
 
 
 async def test_a_stream_with_a_request_above_the_size_limit_is_refused(one: Served) -> None:
-    value = "A" * (MESSAGE_BYTES_MAX // 3 * 4 + 8)
+    value = "A" * (message_bytes_max() // 3 * 4 + 8)
     large = f'{{"create_request":{{"key":"{value}"}}}}'
     answer = await one.ask(WATCH, large)
     assert (answer.status, answer.value["code"]) == (429, 8)
@@ -77,14 +77,14 @@ async def test_an_endless_request_in_a_stream_is_refused_at_the_size_limit(one: 
     await client.head()
     await client.chunk()
     for _ in range(5):
-        client.piece("x" * (BODY_BYTES_MAX // 4))
+        client.piece("x" * (BODY_FACTOR * message_bytes_max() // 4))
     assert (await client.chunk())["error"]["grpc_code"] == 8
 
 
 async def test_a_body_may_be_longer_than_the_limit_of_one_message(one: Served) -> None:
     client = await one.connect()
     client.begin(KEEP_ALIVE)
-    room = " " * (BODY_BYTES_MAX // 2)
+    room = " " * (BODY_FACTOR * message_bytes_max() // 2)
     for number in range(4):
         client.piece(room + '{"ID":"7"}')
         if not number:

@@ -12,6 +12,7 @@ from metastore.etcd.calls import ApiError, Caller, Method, Status
 from metastore.etcd.metrics import Metrics
 from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.web.app import WebApp
+from metastore.transport.limits import DEFAULT_LIMITS
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.results import StoreOk
 
@@ -116,6 +117,8 @@ class Fakes:
 class ScriptedNode:
     """Replaces the link for health checks. If `scripted_status` is None, the node does not
     answer."""
+
+    limits = DEFAULT_LIMITS
 
     def __init__(self) -> None:
         self.reads: list[Any] = []
