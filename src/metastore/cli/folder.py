@@ -4,6 +4,7 @@ import os
 import shlex
 import socket
 import time
+from contextlib import suppress
 from pathlib import Path
 
 import click
@@ -12,6 +13,7 @@ from metastore.base import file_locks
 from metastore.cli.exit_codes import fail, warn
 from metastore.cli.options import global_options
 from metastore.client.errors import NodeStopped
+from metastore.client.target import URL_VARIABLE
 from metastore.embedded import files
 
 STOP_S_MAX = 60.0
@@ -38,6 +40,19 @@ def refuse_folder(ctx: click.Context, path: Path) -> None:
     if os.path.exists(path / files.LAST_START):
         command = f"metastore --dir {shlex.quote(str(path))} {ctx.info_name} …"
         ctx.fail(f"{path} is a folder of metastore.open, not a data directory; run `{command}`")
+
+
+def folder_hint(ctx: click.Context) -> str:
+    """Returns an addition to the error of a command that has found no node at the default address,
+    if the current directory has a folder of `metastore.open`. Otherwise returns ""."""
+    options = global_options(ctx)
+    is_named = options.endpoints or options.cluster or options.folder or os.getenv(URL_VARIABLE)
+    with suppress(OSError):
+        for path in () if is_named else (Path(), *sorted(Path().iterdir())):
+            if os.path.exists(path / files.LAST_START):
+                command = f"metastore --dir {shlex.quote(str(path))} …"
+                return f"; for the store in the folder {path}, run `{command}`"
+    return ""
 
 
 def last_start(folder: Path) -> files.LastStart:

@@ -5,6 +5,7 @@ does not import the node.
 """
 
 import contextlib
+import logging
 import math
 import os
 import sys
@@ -20,9 +21,9 @@ from metastore import __version__
 from metastore.base.private_files import make_new_files_private
 from metastore.base.standard_streams import open_missing_streams
 from metastore.cli.exit_codes import ExitCode, exit_code_of
-from metastore.cli.folder import use_folder
+from metastore.cli.folder import folder_hint, use_folder
 from metastore.cli.options import GlobalOptions
-from metastore.client.errors import MetastoreError
+from metastore.client.errors import MetastoreError, Unavailable
 from metastore.transport.encryption.tokens import without_secrets, without_tokens
 
 # The sections of --help. For each command: its module and function, and its summary.
@@ -146,7 +147,8 @@ class LazyGroup(click.Group):
             raise
         except MetastoreError as error:
             # Messages of a node can already begin with this prefix.
-            _complain(str(error).removeprefix("metastore: "))
+            hint = folder_hint(ctx) if isinstance(error, Unavailable) else ""
+            _complain(str(error).removeprefix("metastore: ") + hint)
             ctx.exit(exit_code_of(error))
         except OSError as error:
             _complain(f"cannot read or write: {error}")
@@ -216,6 +218,10 @@ def cli(
     timeout_s: float,
 ) -> None:
     """A replicated metadata store: run nodes, and read and write keys."""
+    # A command reports each problem itself, so Python must not print the log of the library.
+    library, silence = logging.getLogger("metastore.client"), logging.NullHandler()
+    library.addHandler(silence)
+    ctx.call_on_close(lambda: library.removeHandler(silence))
     path = None if folder is None else Path(folder).absolute()
     ctx.obj = GlobalOptions(endpoints, cluster, path, secret_file, timeout_s)
     if path is not None:

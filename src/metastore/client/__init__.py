@@ -20,8 +20,3 @@
 
 Programs import the public names from `metastore` and `metastore.aio`.
 """
-
-import logging
-
-# Without this handler, Python prints warnings to stderr. The program decides where log messages go.
-logging.getLogger("metastore.client").addHandler(logging.NullHandler())

@@ -22,6 +22,7 @@ from metastore.cli.addresses import (
     read_cluster_or_none,
 )
 from metastore.cli.exit_codes import ExitCode
+from metastore.cli.folder import folder_hint
 from metastore.cli.terminal.interrupts import until_interrupted, while_read
 from metastore.cli.terminal.printing import (
     TABLE,
@@ -68,7 +69,7 @@ def view_cluster(ctx: click.Context, previous: ClusterView | None = None) -> Clu
         else:
             addresses, answers = _ask(ctx, previous.addresses)
     except Unavailable as error:
-        advice = f"asked at {', '.join(find_endpoints(ctx))}"
+        advice = f"asked at {', '.join(find_endpoints(ctx))}{folder_hint(ctx)}"
         finding = Finding(ERROR, str(error), advice, rule="no_answer")
         return ClusterView(datetime.now(UTC), {}, {}, Verdict.of([finding]))
     now = datetime.now(UTC)

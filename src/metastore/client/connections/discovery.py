@@ -222,9 +222,10 @@ class Discovery:
             self.suspect_leader(endpoint, now)
         if pauses:
             if endpoint not in self._pauses:  # once for each outage, not for each attempt
-                LOG.warning(
-                    "node lost: endpoint=%s reason=%s", address_for_client(endpoint), reason
-                )
+                # A failover is routine, but only a person can end a refusal.
+                level = logging.WARNING if is_refusal else logging.INFO
+                text = "node lost: endpoint=%s reason=%s"
+                LOG.log(level, text, address_for_client(endpoint), reason)
             self._pauses.setdefault(endpoint, Pause()).extend(now)
         if endpoint == self.leader_endpoint_or_none() and not self.is_detouring:
             self.leader_id = self._logged_leader_id = 0
@@ -243,7 +244,7 @@ class Discovery:
             self.reason = f"{address_for_client(endpoint)}: {reason}"
         if is_leader:
             if endpoint not in self._silent_leaders:  # once, although other nodes still report it
-                LOG.warning("leader does not answer: endpoint=%s", address_for_client(endpoint))
+                LOG.info("leader does not answer: endpoint=%s", address_for_client(endpoint))
                 self._silent_leaders.add(endpoint)
             self.leader_id = self._logged_leader_id = 0
 

@@ -9,6 +9,7 @@ Any thread can use these objects. keeper.py sends the requests.
 """
 
 import itertools
+import logging
 import math
 import os
 import threading
@@ -21,6 +22,7 @@ from metastore.client.comparisons import Comparison, create_revision, lease_of
 from metastore.client.errors import LeaseLost
 from metastore.transport.protocol.operations import Operation
 
+LOG = logging.getLogger("metastore.client")
 KEEP_ALIVES_PER_TTL = 3
 ENDED = "it expired or was revoked"
 NEW_HISTORY = "the store was restored or replaced"
@@ -122,6 +124,7 @@ class LeaseEntry:
         self.protects_work = True  # after an early release, two processes could do the same work
         self.unwanted_since = math.inf
         self.lost_reason = ""  # of the key; the lease has its own
+        self.shown_as = ""  # names the entry in the log; if it is empty, a loss is not logged
 
     @property
     def is_wanted(self) -> bool:
@@ -142,6 +145,7 @@ class LeaseEntry:
     def check(self) -> None:
         """Raises LeaseLost if the program can no longer rely on the entry."""
         if reason := self.lease.lost_reason or self.lost_reason:
+            self._log_loss()
             raise LeaseLost(self.lease.id, reason)
 
     def confirm(self, key: bytes, revision: int) -> None:
@@ -175,3 +179,13 @@ class LeaseEntry:
         owner = self.owner()
         if owner is not None and owner._entry is self and self.is_held:
             owner._on_loss(self)
+            self._log_loss()
+
+    def _log_loss(self) -> None:
+        """Logs once, whether the program or the keeper finds the loss first."""
+        reason = self.lease.lost_reason or self.lost_reason
+        if self.is_held and reason not in ("", CLOSED) and self.process_id == os.getpid():
+            shown_as, self.shown_as = self.shown_as, ""
+            if shown_as:
+                error = LeaseLost(self.lease.id, reason)
+                LOG.error("this process has lost %s", shown_as, exc_info=error)

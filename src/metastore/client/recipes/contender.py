@@ -17,7 +17,6 @@ from metastore.client.errors import (
     ClientClosed,
     Compacted,
     InvalidRequest,
-    LeaseLost,
     OperationalError,
     OutcomeUnknown,
     TimedOut,
@@ -76,6 +75,12 @@ class Contender(Holder):
         self._ttl_s = ttl_s
         self._lease = lease
         self._timeout_s = timeout_s
+
+    @property
+    def _shown_as(self) -> str:
+        # A job reports the run that a loss interrupts, and a barrier raises an error.
+        is_logged = self._role in ("lock", "semaphore", "election")
+        return f"the {self._role} {self._name!r}" if is_logged else ""
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._name!r} {self._state_text}>"
@@ -239,7 +244,8 @@ class Contender(Holder):
             if was_lost:
                 entry.check()
         if not decode_only([deletion], DeleteResult).deleted:
-            raise LeaseLost(entry.lease.id, f"its key {entry.key!r} was deleted")
+            entry.lose()
+            entry.check()
 
     async def _begin_block(self, value: bytes) -> None:
         if not await self._obtain(value, None, is_in_block=True):

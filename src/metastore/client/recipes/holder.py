@@ -62,6 +62,11 @@ class Holder(ProcessBound):
         return entry
 
     @property
+    def _shown_as(self) -> str:
+        """Names the entry in the log when it is lost. Empty if the owner reports its losses."""
+        return ""
+
+    @property
     def _is_valid(self) -> bool:
         entry = self._entry
         return entry is not None and entry.is_held and not entry.is_lost
@@ -91,6 +96,7 @@ class Holder(ProcessBound):
         self._keeper.check_open()
         entry, is_taken = LeaseEntry(self, lease, self._backend.caller()), False
         entry.is_in_block, entry.protects_work = is_in_block, self._protects_work
+        entry.shown_as = self._shown_as
         try:
             with self._keeper.lock:
                 if self._own(self._entry) is not None:

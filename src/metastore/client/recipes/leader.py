@@ -115,7 +115,7 @@ class BaseCampaign(BaseElection, ABC):
                     await self._backend.sleep(RETRY_S)
 
     async def _win(self, deadline: float) -> None:
-        limit_s = self._timeout_s
+        limit_s, log = self._timeout_s, LOG.warning
         while True:
             self._check_running()
             try:
@@ -130,7 +130,8 @@ class BaseCampaign(BaseElection, ABC):
                     text = f"no election for {self._name!r} within {limit_s:g} s: {error}"
                     raise TimedOut(text) from error
                 text = "waiting for the election failed, trying again name=%r: %s"
-                LOG.warning(text, self._name, error)
+                log(text, self._name, error)
+                log = LOG.debug  # an outage is reported once
                 await self._backend.sleep(RETRY_S)
 
     def _busy_text(self) -> str:

@@ -134,7 +134,7 @@ def test_the_client_logs_a_failover(make_cluster: Any, caplog: pytest.LogCapture
         client.put("a", "2")
     assert [(r.levelname, r.getMessage().partition(" reason=")[0]) for r in caplog.records] == [
         ("INFO", f"leader found: node=1 endpoint={old.address}"),
-        ("WARNING", f"node lost: endpoint={old.address}"),
+        ("INFO", f"node lost: endpoint={old.address}"),
         ("INFO", f"leader found: node=2 endpoint={new.address}"),
     ]
 

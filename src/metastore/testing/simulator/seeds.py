@@ -73,7 +73,7 @@ def _begin_worker() -> None:
 
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     os.nice(1)
-    logging.getLogger("metastore.client").setLevel(logging.ERROR)  # faults cause many warnings
+    logging.getLogger("metastore.client").setLevel(logging.CRITICAL)  # faults lose many locks
 
 
 def failures(outcomes: Iterable[RunResult]) -> Iterator[str]:
