@@ -29,6 +29,17 @@ groups:
           description: "Clients are served, but the next failure can end that. docs/operations/monitoring.md describes the rules."
           action: "Run `metastore status`. It shows each finding and what to do."
 
+      # Every node counts the same jobs and queues. `min` ignores one that is behind, and the five
+      # minutes allow for a deployment, in which a job has no process.
+      - alert: MetaStoreJobsNeedAttention
+        expr: min by (job, rule) (metastore_activity_findings{job=~"metastore.*"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: {{ $value }} jobs or queues need attention: {{ $labels.rule }}"
+          description: "The cluster is not affected, but the work of a program is not done."
+          action: "Run `metastore jobs` and `metastore queues`. They show each finding and what to do."
+
       # The remaining alerts need what a node cannot know: that it is gone, or its history.
       - alert: MetaStoreMajorityDown
         expr: >

@@ -18,6 +18,11 @@ def available(*values: int) -> Series:
     return {("metastore_available", node, ""): f"{value}x300" for node, value in pairs}
 
 
+def failing_jobs(*values: int) -> Series:
+    pairs, name = zip("abc", values, strict=True), "metastore_activity_findings"
+    return {(name, node, 'rule="job_failing"'): f"{value}x300" for node, value in pairs}
+
+
 # The series, the time between their values, the time of the check, and the alerts that fire.
 CASES: list[tuple[Series, str, str, list[str]]] = [
     (UP | available(1, 1, 1), "15s", "30m", []),
@@ -34,6 +39,8 @@ CASES: list[tuple[Series, str, str, list[str]]] = [
         ["MetaStoreNeedsAttention"],
     ),
     (dict.fromkeys(UP, "1x10 stale"), "15s", "4m", ["MetaStoreJobVanished"]),
+    (UP | failing_jobs(1, 1, 2), "15s", "6m", ["MetaStoreJobsNeedAttention"]),
+    (UP | failing_jobs(0, 0, 1), "15s", "6m", []),
     ({}, "15s", "1m", ["MetaStoreJobVanished"]),
     (UP | {("metastore_backups_total", "a", ""): "1x300"}, "5m", "25h", ["MetaStoreNoBackup"]),
     (UP | {("metastore_backups_total", "a", ""): "1x100 2x200"}, "5m", "25h", []),

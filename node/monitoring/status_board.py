@@ -40,6 +40,7 @@ STARTING: Mapping[str, Any] = {
     "engine_limits": [],
     "sync_latency_ms": {"count": 0, "p50": 0.0, "p99": 0.0, "max": 0.0},
     "symptoms": {},
+    "activity": {},
     "counters": {},
     **{name: [] for name in _LISTS},
 }

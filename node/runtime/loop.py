@@ -147,6 +147,7 @@ class NodeLoop:
         self._send()  # 9. Send
         is_idle = not (had_input or has_more)
         has_more |= node.services.continue_work(is_idle=is_idle)  # 10. Long tasks
+        has_more |= node.monitoring.activity.continue_work()
         self._status.on_turn()  # 11. Status
         self._plan_next_turn(began_s, ticks, had_input, has_more)
 

@@ -190,6 +190,7 @@ def details_of(node: Node) -> dict[str, Any]:
         "quarantined": sorted({node_id for node_id, _ in store.quarantined}),
         "alarms": list(map(alarm_name, store.alarms)),
         "symptoms": _symptoms(node, need_snapshot).as_dict(),
+        "activity": node.monitoring.activity.summary(),
         "counters": _counters(node),
     }
 

@@ -1,5 +1,6 @@
 """The components that observe this node and its links. runtime/status.py publishes the results."""
 
+from metastore.node.monitoring.activity import ActivityMonitor
 from metastore.node.monitoring.health import HealthMonitor, WriteProbe
 from metastore.node.monitoring.readiness import Readiness
 from metastore.node.monitoring.round_trips import RoundTrips
@@ -37,6 +38,14 @@ class MonitoringParts:
             without_address=cluster.address_book.without_address,
         )
         self.probe = WriteProbe(core, store, disk, resources.status_board)
+        self.activity = ActivityMonitor(
+            store,
+            resources.status_board,
+            resources.log,
+            clock=environment.clock,
+            wall_ms=lambda: environment.stamp().wall_ms,
+            is_current=lambda: core.hears_leader and not self.readiness.waits_for(),
+        )
         self.round_trips = RoundTrips(environment.clock)
         self.links = Links(cluster.address_book, sockets)
 

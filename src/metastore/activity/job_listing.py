@@ -1,5 +1,6 @@
 """Reads the jobs of a namespace, and the history of one job."""
 
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -8,7 +9,13 @@ from typing import Literal, TypeAlias
 
 from msgspec import structs
 
-from metastore.activity.entries import Participant, entries_by_name, participant_of, utc_time
+from metastore.activity.entries import (
+    Participant,
+    entries_by_name,
+    name_or_none,
+    participant_of,
+    utc_time,
+)
 from metastore.activity.jobs import EVERY, HISTORY, INTERRUPTED, ONCE, Record, Run, history_prefix
 from metastore.activity.reader import Item, Reader, first_keys, read_prefix
 from metastore.transport.protocol import schema
@@ -93,15 +100,20 @@ async def read_jobs(
     `once` that have failed are found behind this limit, too."""
     folder = namespace + FOLDER_OF[kind]
     items, has_more = await read_prefix(reader, folder, keys_max)
-    entries = entries_by_name(items)
-    if has_more:  # a job whose entries were cut off would seem to have no process
-        items = [item for item in items if item.key + b"/g" <= items[-1].key]
-    found = (
-        _info_or_none(namespace, kind, item, entries.get(item.key, ()))
-        for item in items
-        if not item.lease
-    )
-    jobs = list(filter(None, found))
+    entries: dict[bytes, list[Item]] = defaultdict(list)
+    for item in items:
+        await reader.pause()
+        if name := name_or_none(item.key, item.lease):
+            entries[name].append(item)
+    jobs = []
+    for item in items:
+        await reader.pause()
+        # A job whose entries were cut off would seem to have no process.
+        is_whole = not has_more or item.key + b"/g" <= items[-1].key
+        if is_whole and not item.lease:
+            ordered = sorted(entries.get(item.key, ()), key=lambda entry: entry.create_revision)
+            if job := _info_or_none(namespace, kind, item, ordered):
+                jobs.append(job)
     if has_more and kind == "once":
         names = await _failed_once(reader, namespace) - {job.name for job in jobs}
         jobs += await read_named_jobs(reader, namespace, kind, sorted(names))
@@ -116,12 +128,14 @@ async def read_named_jobs(
     pages = await reader.read(
         [one for key in keys for one in (schema.range_(key), entries_of(key))]
     )
-    found = (
-        _info_or_none(namespace, kind, item, entries_by_name(entries.items).get(item.key, ()))
-        for record, entries in zip(pages[::2], pages[1::2], strict=True)
-        for item in record.items
-    )
-    return list(filter(None, found))
+    jobs = []
+    for record, entries in zip(pages[::2], pages[1::2], strict=True):
+        await reader.pause()
+        for item in record.items:
+            ordered = entries_by_name(entries.items).get(item.key, ())
+            if job := _info_or_none(namespace, kind, item, ordered):
+                jobs.append(job)
+    return jobs
 
 
 def entries_of(key: bytes) -> Range:
@@ -179,7 +193,8 @@ def _info(
     if entries and entries[0].create_revision == record.writer:
         since_ms = record.leading_since_ms or (current.started_ms if current else 0)
     elif current is not None:  # the process of this run has gone
-        current, last = None, structs.replace(current, outcome=INTERRUPTED)
+        last = structs.replace(current, outcome=INTERRUPTED)
+        current = None
     return JobInfo(
         namespace=namespace,
         name=name,

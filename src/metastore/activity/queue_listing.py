@@ -141,6 +141,7 @@ async def read_queues(
         )
     pages, queues = await reader.read(ranges), []
     for position, (name, prefix, taken) in enumerate(zip(names, prefixes, claims, strict=True)):
+        await reader.pause()
         size = len(pages) // len(names)
         ready, timed, *counted = pages[position * size : (position + 1) * size]
         keys = (item.key for page in (taken, ready, timed) for item in page.items)
@@ -176,7 +177,7 @@ async def _messages(
     by_id = {_id_of(item.key.removeprefix(prefix)): item for item in items}
     ids = [one for one in by_id if one.isdigit() and len(one) == 20]
     bodies = await reader.read([schema.range_(prefix + BODIES + one) for one in ids])
-    messages = []
+    messages: list[MessageInfo] = []
     for message_id, page in zip(ids, bodies, strict=True):
         history = history_of(prefix, by_id[message_id].key, by_id[message_id].value)
         messages += (

@@ -33,6 +33,10 @@ class Reader(Protocol):
         """Returns one page for each range. Two pages can be of different revisions."""
         ...
 
+    async def pause(self) -> None:
+        """Is called often during a long computation, so that a node can do other work."""
+        ...
+
 
 def first_keys(start: bytes, end: bytes, limit: int, *, keys_only: bool = False) -> Range:
     """Returns a range whose cost does not depend on the keys after the limit."""

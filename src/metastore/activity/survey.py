@@ -55,7 +55,10 @@ async def survey(
         queues += await read_queues(reader, namespace, sorted(names), now, is_exact=is_exact)
         if has_more:
             omissions.append("there are too many queues to read all of them")
-    findings = [finding for job in jobs for finding in judge_job(job, now)]
+    findings: list[ActivityFinding] = []
+    for job in jobs:
+        await reader.pause()
+        findings += judge_job(job, now)
     findings += [finding for queue in queues for finding in judge_queue(queue, now)]
     return Activity(tuple(jobs), tuple(queues), tuple(findings), tuple(dict.fromkeys(omissions)))
 

@@ -118,6 +118,17 @@ OF_NODES = (
         ["rule", "severity", "nodes"],
     ),
     Description(
+        "metastore_activity_findings",
+        "gauge",
+        "Number of jobs or queues with this finding of `metastore jobs` or `metastore queues`.",
+        ["rule"],
+    ),
+    Description(
+        "metastore_activity_partial",
+        "gauge",
+        "1 if the node has not read all jobs and queues, because the store is too large, else 0.",
+    ),
+    Description(
         "metastore_certificate_end_timestamp_seconds",
         "gauge",
         "End of the certificate in the file of this setting, in Unix seconds.",

@@ -64,6 +64,10 @@ def of_status(status: Mapping[str, Any] | None) -> Iterator[Metric]:
     yield from _of_store(status["store"])
     yield from _of_problems(status)
     yield from _of_counters(status["counters"])
+    if activity := status.get("activity"):
+        counts = (((rule,), count) for rule, count in activity["findings"].items())
+        yield metric("metastore_activity_findings", *counts)
+        yield metric("metastore_activity_partial", ((), activity["is_partial"]))
     for name, found in status.get("histograms", {}).items():
         if name in BY_NAME:
             yield _histogram(name, found)

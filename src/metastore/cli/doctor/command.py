@@ -8,14 +8,16 @@ from typing import Any
 
 import click
 
+from metastore.cli.addresses import open_client
 from metastore.cli.cluster.status import EXIT_CODES, limit_s, view_cluster
 from metastore.cli.doctor.before_start import check_start
 from metastore.cli.doctor.data_directory import check_backups, check_directory
 from metastore.cli.options import UnlistedOption
-from metastore.cli.terminal.printing import TABLE, output_option, write_document
+from metastore.cli.terminal.printing import TABLE, output_option, printable, write_document
 from metastore.client.cluster.certificates import served_ends
-from metastore.health.findings import Finding
-from metastore.health.verdict import Verdict, judge
+from metastore.client.errors import OperationalError
+from metastore.health.findings import NOTE, WARNING, Finding
+from metastore.health.verdict import Health, Verdict, judge
 from metastore.node.settings.sources import given_flags, options
 
 HOUR_S = 3600
@@ -49,8 +51,8 @@ def doctor(
     output: str,
     **flags: Any,
 ) -> None:
-    """Find problems, and show what to do: in a running cluster, in the settings of a node before
-    its start, or in the data directory of a stopped node.
+    """Find problems, and show what to do: in a running cluster with its jobs and queues, in the
+    settings of a node before its start, or in the data directory of a stopped node.
 
     \b
     metastore doctor                            # the running cluster
@@ -95,8 +97,25 @@ def _check_cluster(ctx: click.Context) -> tuple[str, list[Finding]]:
                 served = served_ends(member["client_urls"].split(","), limit_s(ctx))
                 ends |= {url: end.timestamp() for url, end in served.items()}
     verdict = judge(view.answers, view.time) if view.answers else view.verdict
+    findings = list(verdict.findings)
+    if verdict.health is not Health.UNAVAILABLE:
+        findings += _check_activity(ctx)
     count = len(view.addresses)
-    return f"the cluster with {count} member{'s' if count != 1 else ''}", list(verdict.findings)
+    return f"the cluster with {count} member{'s' if count != 1 else ''}", findings
+
+
+def _check_activity(ctx: click.Context) -> list[Finding]:
+    """Returns the findings of `metastore jobs` and `metastore queues`."""
+    try:
+        with open_client(ctx) as client:
+            activity = client.activity()
+    except OperationalError as error:
+        return [Finding(NOTE, f"the jobs and queues were not checked: {error}", rule="activity")]
+    findings = [
+        Finding(WARNING, printable(one.text), printable(one.advice), rule=one.rule)
+        for one in activity.findings
+    ]
+    return findings + [Finding(NOTE, text, rule="activity") for text in activity.omissions]
 
 
 def _lines(findings: Sequence[Finding], subject: str) -> Iterator[str]:

@@ -65,6 +65,7 @@ class StatusReply(TypedDict):
     log: dict[str, int]
     store: dict[str, int]
     engine_limits: list[str]
+    activity: dict[str, dict[str, int] | bool]
     sync_latency_ms: dict[str, float]
     secrets: list[str]
     quarantined: list[int]

@@ -1,0 +1,130 @@
+"""Counts the findings about jobs and queues for the metrics (metastore/activity/findings.py).
+
+The survey is a coroutine that reads the node's own store. The loop runs a short slice of it in each
+turn. A survey begins only after somebody has read the status, so an idle node stays idle. The
+result contains no names, because the status and the metrics need no permission.
+"""
+
+import math
+from collections import Counter
+from collections.abc import Callable, Coroutine, Generator, Sequence
+from types import coroutine
+from typing import Any, get_args
+
+from metastore.activity.entries import utc_time
+from metastore.activity.findings import Rule
+from metastore.activity.reader import Item, Page
+from metastore.activity.search import Namespaces, find_namespaces
+from metastore.activity.survey import survey
+from metastore.engines.contract import StorageDamaged, StorageFailed
+from metastore.engines.reading.response_budget import ResponseBudget
+from metastore.engines.store import Store
+from metastore.node.logs import Logger
+from metastore.node.monitoring.status_board import StatusBoard
+from metastore.transport.protocol import schema
+from metastore.transport.protocol.operations import Range
+from metastore.transport.protocol.results import RangeOk
+
+SURVEY_S = 15  # the shortest time from the end of a survey to the next one
+SEARCH_S = 300  # between two searches for namespaces, which can read 40,000 keys
+VALID_S = 600  # an older result is not shown
+SLICE_KEYS = 500  # the work of one turn, which takes some milliseconds
+STEP_KEYS = 10  # a read, or the work between two pauses, counts as this many keys
+READ_BYTES_MAX = 4 << 20
+
+
+class ActivityMonitor:
+    """The loop calls `continue_work` in each turn."""
+
+    def __init__(
+        self,
+        store: Store,
+        board: StatusBoard,
+        log: Logger,
+        *,
+        clock: Callable[[], float],
+        wall_ms: Callable[[], int],
+        is_current: Callable[[], bool],
+    ) -> None:
+        """`is_current` returns whether the store has the recent changes of the cluster."""
+        self._store, self._board, self._log = store, board, log
+        self._clock, self._wall_ms = clock, wall_ms
+        self._is_current = is_current
+        self._reader = _SlicedReader(store)
+        self._work: Coroutine[None, None, None] | None = None
+        self._namespaces = Namespaces(frozenset())
+        self._summary: dict[str, Any] = {}
+        self._read_count = 0  # of the status, at the end of the last survey
+        self._surveyed_s = self._searched_s = -math.inf
+
+    def summary(self) -> dict[str, Any]:
+        """Returns the number of findings for each rule, and whether something was left out. Returns
+        an empty map if there is no current result."""
+        is_valid = self._clock() - self._surveyed_s < VALID_S
+        return self._summary if is_valid and self._is_current() else {}
+
+    def continue_work(self) -> bool:
+        """Returns whether work is left for the next turn."""
+        if self._work is None:
+            if self._board.read_count == self._read_count or not self._is_due():
+                return False
+            self._work = self._survey()
+        if self._store.is_busy:  # in the middle of a delete
+            return False
+        try:
+            self._work.send(None)
+        except StopIteration:
+            self._work = None
+        return self._work is not None
+
+    def _is_due(self) -> bool:
+        is_rested = self._clock() - self._surveyed_s >= SURVEY_S
+        return is_rested and not self._store.is_busy and self._is_current()
+
+    async def _survey(self) -> None:
+        clock = self._clock
+        try:
+            if clock() - self._searched_s >= SEARCH_S:
+                self._namespaces, self._searched_s = await find_namespaces(self._reader), clock()
+            now = utc_time(self._wall_ms())
+            found = await survey(self._reader, self._namespaces, now, is_exact=False)
+            counts = Counter(finding.rule for finding in found.findings)
+            findings = {rule: counts[rule] for rule in get_args(Rule)}
+            self._summary = {"findings": findings, "is_partial": bool(found.omissions)}
+        except (StorageDamaged, StorageFailed):
+            raise
+        except Exception as error:  # clients write these keys, and must not be able to stop a node
+            self._log.warning("cannot read the jobs and queues", error=repr(error))
+            self._summary = {"findings": {}, "is_partial": True}
+        self._surveyed_s, self._read_count = clock(), self._board.read_count
+
+
+class _SlicedReader:
+    """Implements Reader of activity/reader.py, and suspends its caller after each slice."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._keys_count = 0  # in this slice
+
+    async def read(self, ranges: Sequence[Range]) -> list[Page]:
+        pages = []
+        for one in ranges:
+            await self.pause()
+            reply = self._store.read([one], ResponseBudget(READ_BYTES_MAX, 2 * one.limit + 2))
+            (result,) = schema.decode_results([one], reply)
+            if not isinstance(result, RangeOk):
+                raise ValueError(f"a read was refused: {result}")
+            pages.append(Page(list(map(Item._make, result.rows)), result.more, result.count))
+            self._keys_count += len(result.rows)
+        return pages
+
+    async def pause(self) -> None:
+        self._keys_count += STEP_KEYS
+        if self._keys_count >= SLICE_KEYS:
+            self._keys_count = 0
+            await _next_turn()
+
+
+@coroutine
+def _next_turn() -> Generator[None, None, None]:
+    yield

@@ -1,0 +1,147 @@
+"""What `client.activity()` finds in stored keys, and what that costs."""
+
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from typing import Any
+
+import pytest
+
+from metastore import Activity, Client, ops
+from metastore.activity import search, survey
+from metastore.activity.jobs import Record, Run
+from metastore.client.activity.reading import read_activity
+from metastore.client.coroutine_runner import run
+from metastore.testing import SimulatedCluster
+from metastore.transport.protocol.queue_keys import ready_place, timed_place
+
+NOW_MS, MINUTE_MS = 1_800_000_000_000, 60_000
+ID = b"%020d" % 7
+
+
+class Counting:
+    """Counts the keys that the reads of a client return."""
+
+    def __init__(self, client: Client) -> None:
+        self._backend, self.keys_count = client._make_backend(), 0
+
+    async def perform(self, operations: Sequence[Any]) -> list[Any]:
+        results: list[Any] = await self._backend.perform(operations)
+        self.keys_count += sum(len(result.items) for result in results)
+        return results
+
+    def activity(self) -> Activity:
+        return run(read_activity(self, now=datetime.fromtimestamp(NOW_MS / 1000, UTC)))
+
+
+def a_run(minutes_ago: int, **fields: Any) -> Run:
+    started_ms = NOW_MS - minutes_ago * MINUTE_MS
+    return Run(number=1, tick_ms=0, attempt=1, host="web", pid=7, started_ms=started_ms, **fields)
+
+
+def put_job(client: Client, key: str, *, has_process: bool = True, **fields: Any) -> None:
+    writer = 1
+    if has_process:
+        lease = client.lease(600)
+        writer = client.put(f"{key}/{lease.id:x}-1@job,web,7,1", "", lease=lease).revision
+    usual = {"schedule": "every 60 s", "next_tick_ms": NOW_MS} if "/every/" in key else {}
+    client.put(key, Record(writer=writer, **usual | fields).encode())
+
+
+def put_many(client: Client, pattern: str, count: int, value: bytes = b"") -> None:
+    client.batch([ops.put(pattern % number, value) for number in range(count)])
+
+
+def test_each_problem_of_a_job_has_its_finding(simulated: SimulatedCluster) -> None:
+    client, past_ms = simulated.client(), NOW_MS - 5 * MINUTE_MS
+    failed = {"failures_in_row": 2, "last": a_run(1, outcome="failed", error="KeyError: 1\nmore")}
+    for name, fields in {
+        "every/a little late": {"next_tick_ms": NOW_MS - 1000},
+        "every/failing": failed,
+        "every/hanging": {"current": a_run(5, late_after_ms=MINUTE_MS), "next_tick_ms": past_ms},
+        "every/long": {"current": a_run(5, late_after_ms=9 * MINUTE_MS), "next_tick_ms": past_ms},
+        "every/overdue": {"next_tick_ms": past_ms},
+        "every/paused": failed | {"is_paused": True, "has_process": False},
+        "every/resumed": {"next_tick_ms": 0},
+        "every/stopped": {"has_process": False, "current": a_run(5, late_after_ms=1)},
+        "once/crashed": {"has_process": False, "current": a_run(5)},
+        "once/done": {"has_process": False, "last": a_run(5, outcome="ok")},
+        "once/raised": failed | {"has_process": False},
+    }.items():
+        put_job(client, f"_jobs/{name}", **fields)
+    client.put("_jobs/every/foreign", "[]")
+    put_job(client, "_jobs/every/year 10000", next_tick_ms=10**18)
+    findings = Counting(client).activity().findings
+    assert [(one.name, one.rule) for one in findings] == [
+        (b"crashed", "job_without_process"),
+        (b"failing", "job_failing"),
+        (b"hanging", "job_hanging"),
+        (b"overdue", "job_overdue"),
+        (b"raised", "job_failing"),
+        (b"stopped", "job_without_process"),
+    ]
+    assert findings[1].text == "the job 'failing' has failed 2 times in a row (KeyError: 1)"
+
+
+def test_a_queue_has_a_backlog_only_if_a_due_message_waits(simulated: SimulatedCluster) -> None:
+    client, old_ms = simulated.client(), NOW_MS - 20 * MINUTE_MS
+    for name, keys in {
+        b"dead": [b"dead/" + ID],
+        b"delayed": [timed_place(ID, NOW_MS + MINUTE_MS)],
+        b"due": [timed_place(ID, old_ms)],
+        b"fresh": [ready_place(ID, NOW_MS - MINUTE_MS)],
+        b"old": [ready_place(ID, old_ms)],
+        b"taken": [ready_place(ID, old_ms), b"taken/" + ready_place(ID, old_ms)],
+    }.items():
+        client.batch([ops.put(b"_queues/%s/#%s" % (name, key), "0") for key in keys])
+    assert [(one.name, one.rule) for one in Counting(client).activity().findings] == [
+        (b"dead", "queue_dead_messages"),
+        (b"due", "queue_backlog"),
+        (b"old", "queue_backlog"),
+    ]
+
+
+def test_namespaces_are_found_between_large_folders(
+    simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(search, "PAGE_KEYS", 3)
+    monkeypatch.setattr(search, "READS_MAX", 100)
+    client, namespaces = simulated.client(), ["", "b/", "c-", "shop/eu/", "z:"]
+    for namespace in namespaces:
+        put_job(client, f"{namespace}_jobs/every/job", has_process=False)
+    small = Counting(client).activity()
+    for pattern in ("/registry/pods/%d/x", "a:%d", "b/%d", "shop/eu/%d", "y/%d/y"):
+        put_many(client, pattern, 500)
+    reads = Counting(client)
+    large = reads.activity()
+    assert [job.namespace.decode() for job in large.jobs] == namespaces
+    assert (large.jobs, small.omissions, len(large.omissions)) == (small.jobs, (), 1)
+    assert reads.keys_count < 400
+
+
+def test_many_messages_and_finished_jobs_are_skipped(
+    simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(survey, "ONCE_KEYS_MAX", 50)
+    client = simulated.client()
+    put_many(client, "_jobs/once/%d", 1000, Record(writer=1, last=a_run(1, outcome="ok")).encode())
+    put_job(client, "_jobs/once/z", has_process=False, failures_in_row=1)
+    client.put("_jobs/history/once/z/#failures/1", a_run(1, outcome="failed").encode())
+    put_many(client, f"_queues/a/#ready/%020d-{NOW_MS:015}", 1000, b"0")
+    client.put(b"_queues/b/#dead/" + ID, "")
+    reads = Counting(client)
+    found = reads.activity()
+    assert [one.name for one in found.findings] == [b"z", b"b"]
+    assert (found.queues[0].ready_count, len(found.omissions)) == (1000, 1)
+    assert reads.keys_count < 400
+
+
+def test_a_job_whose_processes_were_not_read_is_left_out(
+    simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(survey, "EVERY_KEYS_MAX", 5)
+    client = simulated.client()
+    for name in "abc":
+        put_job(client, f"_jobs/every/{name}")
+    found = Counting(client).activity()
+    assert ([job.name for job in found.jobs], found.findings) == ([b"a", b"b"], ())
+    assert found.omissions
