@@ -41,7 +41,7 @@ def join(replies: Mapping[int, Reply], now_s: float) -> dict[str, Any]:
     `series` has one value per step, and the last one is `age_s` old. The steps are at multiples of
     STEP_S on the clock of `now_s`, so a plot keeps its shape between two calls. `periods` contains
     the times with a leader, without one, with stalled writes, a silent node, or an alarm. A
-    period "alone" means that a node had no leader, while no record shows the state of a majority."""
+    period "alone" means that a node had no leader, while a majority has no record of the time."""
     known_s = min(SPAN_S, max((reply["uptime_s"] for reply in replies.values()), default=0))
     age_s = now_s % STEP_S
     ages = [age_s + STEP_S * step for step in reversed(range(int(known_s // STEP_S)))]

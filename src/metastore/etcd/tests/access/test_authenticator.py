@@ -28,12 +28,10 @@ from metastore.transport.protocol.results import StoreOk
 async def test_with_auth_disabled_callers_cause_no_requests_and_tokens_are_refused() -> None:
     setup = Setup()
     setup.cluster.is_enabled = False
-    assert await setup.identity() == UserIdentity("", 5, flags=UserFlag.AUTH_ON)
+    assert await setup.identity() == UserIdentity("", 5)
     asked = len(setup.cluster.questions)
     for _ in range(3):
-        assert await setup.identity(certificate="ann") == UserIdentity(
-            "ann", 5, flags=UserFlag.AUTH_ON
-        )
+        assert await setup.identity(certificate="ann") == UserIdentity("ann", 5)
     assert len(setup.cluster.questions) == asked
     assert await refused(setup.authenticator.log_in("ann", "x")) == (9, AUTH_NOT_ENABLED)
     assert await refused(setup.identity("some token")) == (16, INVALID_TOKEN)
