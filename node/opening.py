@@ -26,7 +26,12 @@ from metastore.node.runtime.node import Node
 from metastore.node.runtime.system_environment import Sockets, SystemEnvironment
 from metastore.node.settings.checks import with_node_id
 from metastore.node.settings.schema import NodeSettingsInvalid, PackageMissing, Settings
-from metastore.node.storage.identity import IDENTITY_FILE, DataDirectory, open_data_directory
+from metastore.node.storage.identity import (
+    IDENTITY_FILE,
+    DataDirectory,
+    Identity,
+    open_data_directory,
+)
 from metastore.node.storage.rocksdb_log_check import check_database
 from metastore.transport.addresses import check_listening
 
@@ -122,6 +127,8 @@ def open_loops(
 
     The first loop of a node without data only asks for its place in a cluster. Its id and the
     beginning of its log follow from the answer, so the node is then opened a second time."""
+    check_secret(settings, directory.identity)
+    directory.note_secret(has_secret=settings.secret_file is not None)
     enrolled = alone_or_none(settings, directory.identity)
     while True:
         if enrolled is not None:
@@ -134,6 +141,18 @@ def open_loops(
             return
         event = "bootstraps a new cluster" if enrolled.initial_members else "joins the cluster"
         logs.get_logger(node_id=enrolled.node_id).info(event)
+
+
+def check_secret(settings: Settings, identity: Identity) -> None:
+    """Raises NodeSettingsInvalid if the node has lost the setting for its secret. The other nodes
+    would refuse it, but it would serve its data to every client."""
+    is_allowed = settings.secret_file is not None or settings.insecure
+    if identity.has_secret and identity.has_place and not is_allowed:
+        expected = (
+            f"the file of the secret with which {settings.data_dir} last ran, or insecure = true "
+            "in order to serve its data to everybody"
+        )
+        raise NodeSettingsInvalid("settings", "secret_file", None, expected)
 
 
 def _open_loop(

@@ -154,7 +154,8 @@ class Identity(Struct, frozen=True, array_like=True):
     `joined` identifies the existing cluster that has accepted the directory, so the node never
     bootstraps or joins another one. `node_id` can be 0 until the node has its place in a cluster.
     `confirmed_list` is a digest of the setting `members` of which the store has had a majority, or
-    of the setting `join` that it has followed (membership/split_guard.py).
+    of the setting `join` that it has followed (membership/split_guard.py). `has_secret` is True if
+    the node last ran with a secret.
     """
 
     cluster_id: int
@@ -165,6 +166,7 @@ class Identity(Struct, frozen=True, array_like=True):
     directory_id: int = 0  # 0 if not drawn yet; never 0 in a file
     joined: BootstrapId | None = None
     confirmed_list: int = 0
+    has_secret: bool = False
 
     @property
     def has_place(self) -> bool:
@@ -197,6 +199,10 @@ class DataDirectory:
     def note_confirmed(self, digest: int) -> None:
         """Durably records `Identity.confirmed_list`. Raises DataDirectoryUnusable."""
         self._change(replace(self.identity, confirmed_list=digest))
+
+    def note_secret(self, *, has_secret: bool) -> None:
+        """Durably records `Identity.has_secret`. Raises DataDirectoryUnusable."""
+        self._change(replace(self.identity, has_secret=has_secret))
 
     def note_log(self) -> None:
         """Durably records that the directory contains a log from now on. Raises

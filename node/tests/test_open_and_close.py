@@ -1,5 +1,6 @@
 """Opening and closing a node again and again in one process leaves nothing open (H5)."""
 
+import gc
 import os
 import socket
 import threading
@@ -7,18 +8,19 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.memory.wal import WriteAheadLog
-from metastore.node import logs
+from metastore.node import gc_tuning, logs, opening
 from metastore.node.access.node_keys import read_security
 from metastore.node.raft.model import RaftRole
 from metastore.node.runtime.loop import NodeLoop
 from metastore.node.runtime.node import Node
 from metastore.node.runtime.system_environment import SystemEnvironment
-from metastore.node.settings.schema import Settings
+from metastore.node.settings.schema import NodeSettingsInvalid, Settings
 from metastore.node.settings.sources import load
 from metastore.node.storage.identity import open_data_directory
 from metastore.node.tests.bootstrap import listed_in
@@ -109,3 +111,21 @@ def test_a_start_that_fails_at_a_used_port_leaks_no_descriptors_or_threads(
             pytest.fail("the node started")
     assert open_descriptors() <= descriptors
     assert set(threading.enumerate()) <= threads
+
+
+def test_a_node_that_has_run_with_a_secret_starts_without_one_only_if_it_is_insecure(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def start(**changes: Any) -> None:
+        own = replace(settings, **changes)
+        with opening.open_directory(own) as directory:
+            next(opening.open_loops(own, directory, read_security(own))).end()
+
+    monkeypatch.setattr(gc_tuning, "freeze_and_enable", gc.enable)
+    create_secret_file(tmp_path / "secret")
+    settings = load([f"--data-dir={tmp_path / 'data'}", "--address=127.0.0.1:0"], {})
+    start(secret_file=tmp_path / "secret")
+    with pytest.raises(NodeSettingsInvalid, match="secret_file"):
+        start()
+    start(insecure=True)
+    start()

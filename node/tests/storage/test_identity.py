@@ -61,6 +61,7 @@ def test_the_identity_file_contains_the_cluster_the_node_and_the_engine(tmp_path
         "has_log": False,
         "joined": None,
         "confirmed_list": 0,
+        "has_secret": False,
     }
     assert sorted(entry.name for entry in tmp_path.iterdir()) == ["identity", "lock"]
 

@@ -11,7 +11,8 @@ from metastore.node.offline.contents import ReadingFiles
 from metastore.node.offline.directory import NOT_READ, identity_of, text_of
 from metastore.node.offline.etcd.bolt import is_etcd_snapshot
 from metastore.node.offline.verify import Integrity, verify_directory
-from metastore.node.settings.schema import Settings
+from metastore.node.opening import check_secret
+from metastore.node.settings.schema import NodeSettingsInvalid, Settings
 from metastore.node.storage.identity import IDENTITY_FILE, DataDirectoryForeign, DataDirectoryLocked
 
 _SEVERITIES = {Integrity.WARNING: NOTE, Integrity.UNREAD: ERROR, Integrity.DAMAGED: ERROR}
@@ -64,6 +65,10 @@ def _check_owner(path: Path, settings: Settings) -> Iterator[Finding]:
                 f"{path} belongs to {name} {stored}, but the settings have {expected}",
                 f"correct {name}, or choose another data_dir",
             )
+    try:
+        check_secret(settings, identity)
+    except NodeSettingsInvalid as error:
+        yield Finding(ERROR, str(error))
 
 
 def _no_progress(_: str, __: int, ___: int) -> None:
