@@ -248,7 +248,8 @@ class AuthOperations:
             return _failed("a token with this key exists; create another one")
         if not grants and name not in tables.users:
             return _failed(f"there is no user {name!r}; name the prefixes that it may use")
-        changes: list[Any] = [(TOKEN_ROW, key, StoredToken(name, tables.revision + 1))]
+        token = StoredToken(name, tables.revision + 1, operation.fingerprints)
+        changes: list[Any] = [(TOKEN_ROW, key, token)]
         if grants:
             by_range = {(start, end): permission.value for permission, start, end in grants}
             role = tuple((by_range[keys], *keys) for keys in sorted(by_range))
@@ -298,7 +299,9 @@ class AuthOperations:
         for token, key in sorted((tables.tokens[key], key) for key in keys):
             user = tables.users[token.user]
             grants = tuple(tables.grants_of(user))
-            rows.append(TokenRecord(token.user, token.id, key, user.roles, grants))
+            rows.append(
+                TokenRecord(token.user, token.id, key, user.roles, grants, token.fingerprints)
+            )
         return TokensOk(self._keys.revision, tuple(rows))
 
     # Results

@@ -44,6 +44,7 @@ class StoredToken(NamedTuple):
 
     user: str
     id: int
+    fingerprints: tuple[str, ...] = ()  # as in TokenAdd
 
 
 class AuthTables:

@@ -62,7 +62,7 @@ def key_of(name: str) -> str:
 
 def token_add(user: str, *grants: tuple[int, bytes, bytes], key: str = "") -> Operation:
     plain = tuple((int(permission), *keys) for permission, *keys in grants)
-    return TokenAdd(user, key_of(key or user), plain)
+    return TokenAdd(user, key_of(key or user), plain, ())
 
 
 def guarded() -> Machine:

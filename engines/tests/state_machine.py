@@ -229,7 +229,7 @@ def _of_auth(rng: random.Random) -> Operation:
             AuthDisable(),
             CredentialsGet(user),
             RoleGet(role),
-            TokenAdd(user, rng.choice("abc") * 40, ((2, key, b"30"),)),
+            TokenAdd(user, rng.choice("abc") * 40, ((2, key, b"30"),), ()),
             TokenRevoke(user, 0),
         )
     )

@@ -74,7 +74,7 @@ _MEMBER = (2, "tcp://127.0.0.1:12001", "tcp://127.0.0.1:12002")
 _PLACES = ("tcp://a:1", "tcp://a:2", "tcp://a:3", "tcp://a:4")
 
 _TOKEN = "k" * auth_ops.KEY_CHARACTERS
-_TOKEN_ADD = TokenAdd("web", _TOKEN, ((2, b"a", b"b"),))
+_TOKEN_ADD = TokenAdd("web", _TOKEN, ((2, b"a", b"b"),), ())
 _ROOT = (UserHeader("root", 99, 0),)
 AUTH_OPERATIONS: tuple[tuple[Operation, ...], ...] = (
     (

@@ -145,7 +145,7 @@ OPERATIONS: dict[type[Operation], Rule] = {
     ListRoles: Rule(ListRoles(), NOBODY),
     CredentialsGet: Rule(CredentialsGet("owner"), NOBODY),
     PermissionCheck: Rule(PermissionCheck(Need.READ, KEY, b""), READERS),
-    TokenAdd: Rule(TokenAdd("owner", "k" * 40, ()), NOBODY),
+    TokenAdd: Rule(TokenAdd("owner", "k" * 40, (), ()), NOBODY),
     TokenRevoke: Rule(TokenRevoke("owner", 0), NOBODY),
     ListTokens: Rule(ListTokens(), NOBODY),
     TokenGet: Rule(TokenGet("k" * 40), NOBODY),

@@ -100,6 +100,7 @@ def test_a_url_of_the_rotation_works_at_once_and_an_older_one_until_the_end(
         shutil.copy(own_copy, ring.file)
         eventually("the node has both", lambda: "secret file read again" in cluster.log(1))
         old.put("jobs/1", "during the rotation")
+        assert "ends with the rotation" in run("token", "list")
         run("secret", "finish", own_copy)
         shutil.copy(own_copy, ring.file)
         eventually("the node has finished", lambda: "secret replaced" in cluster.log(1))
@@ -109,9 +110,10 @@ def test_a_url_of_the_rotation_works_at_once_and_an_older_one_until_the_end(
 
         first, second = json.loads(run("token", "list", "-o", "json"))
         assert (first["read"], first["write"]) == (["config/*", "jobs/*"], ["jobs/*"])
+        assert (first["state"], second["state"]) == ("ended by a rotation", "valid")
         run("token", "revoke", "web", str(first["id"]))
         _, row = run("token", "list").splitlines()
-        assert row.split() == ["web", str(second["id"]), "config/*", "jobs/*", "jobs/*"]
+        assert row.split() == ["web", str(second["id"]), "config/*", "jobs/*", "jobs/*", "valid"]
         assert run("token", "revoke", "web") == f"revoked token {second['id']} of web\n"
         with pytest.raises(PermissionDenied):
             new.get("jobs/1")

@@ -135,6 +135,7 @@ class TokenRecord(NamedTuple):
     key: str
     roles: tuple[str, ...]
     grants: tuple[tuple[int, bytes, bytes], ...]
+    fingerprints: tuple[str, ...]
 
 
 class TokensOk(StoreOk, frozen=True):
@@ -278,11 +279,13 @@ class ListRoles(AuthRead, frozen=True, tag=80):
 
 class TokenAdd(AuthChange, frozen=True, tag=83):
     """Adds a token. `grants` become the permissions of the user and of its role of the same name,
-    which are created if necessary. Without grants, the user must exist."""
+    which are created if necessary. Without grants, the user must exist. `fingerprints` name the
+    secrets with which its URL works, and are only shown."""
 
     user: Name
     key: PublicKey
     grants: tuple[Grant, ...]
+    fingerprints: Annotated[tuple[Annotated[str, Meta(max_length=16)], ...], Meta(max_length=2)]
 
     result_type = TokensOk
 

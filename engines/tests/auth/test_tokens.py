@@ -61,7 +61,7 @@ def listed(machine: Machine) -> list[tuple[str, int]]:
 def test_a_token_with_permissions_creates_an_ordinary_user_and_role() -> None:
     machine = Machine()
     added = machine.one(token_add("web", JOBS, CONFIG))
-    assert added == (0, 1, (("web", 2, key_of("web"), ("web",), (CONFIG, JOBS)),))
+    assert added == (0, 1, (("web", 2, key_of("web"), ("web",), (CONFIG, JOBS), ()),))
     assert machine.read(UserGet("web"))[2] == ("web",)
     assert machine.read(RoleGet("web"))[2] == (CONFIG, JOBS)
     machine.run(RoleRevoke("web", *JOBS[1:]))
@@ -102,7 +102,7 @@ REFUSED: dict[str, Operation] = {
     "the user 'operator' has other roles": token_add("operator", JOBS),
     "other users have the role 'web'": token_add("web", CONFIG, key="second"),
     "exceed the size limit": token_add("new", JOBS),
-    "key of TokenAdd": TokenAdd("web", "short", ()),
+    "key of TokenAdd": TokenAdd("web", "short", (), ()),
     "grants of TokenAdd": token_add("new", (3, b"a", b"b")),
 }
 

@@ -42,7 +42,7 @@ BUSY = (
 
 
 def token_add(user: str, key: str, permission: int) -> Operation:
-    return TokenAdd(user, key, ((permission, b"app/", b"app0"),))
+    return TokenAdd(user, key, ((permission, b"app/", b"app0"),), ())
 
 
 class Admitter:

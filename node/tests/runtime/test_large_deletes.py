@@ -150,7 +150,7 @@ def test_only_the_keep_alive_of_a_token_that_will_be_allowed_gets_an_early_reply
 ) -> None:
     node = one_key_per_turn(leader)
     owner, other = "a" * 40, "b" * 40
-    added = [TokenAdd(key, key, ((2, b"k", b"l"),)) for key in (owner, other)]
+    added = [TokenAdd(key, key, ((2, b"k", b"l"),), ()) for key in (owner, other)]
     ask(node, 0, schema.encode_request(added))
     ask(node, 0, schema.encode_request([TokenHeader(owner), LeaseGrant(7, 10)]))
     ask(node, 0, FILL)

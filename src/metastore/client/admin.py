@@ -269,6 +269,7 @@ class Admin(BaseAdmin):
         *,
         read: Prefixes = (),
         write: Prefixes = (),
+        fingerprints: Sequence[str] = (),
         timeout_s: float | None = None,
     ) -> TokenInfo:
         """Adds a token for a user. The token works at once, on every node.
@@ -282,13 +283,15 @@ class Admin(BaseAdmin):
             public_key: The public half of the token, in Z85.
             read: One or several prefixes of the keys that the user may read. "" means all keys.
             write: The same for the keys that the user may read and write.
+            fingerprints: Of the secrets in the URL, so that `metastore token list` can show whether
+                the URL still works after a rotation.
             timeout_s: The time limit in seconds. Default: that of the client.
 
         Raises:
             RequestRefused: There are prefixes, and the user has other roles or shares its role with
                 other users.
         """
-        operation = tokens.add(user, public_key, read, write)
+        operation = tokens.add(user, public_key, read, write, fingerprints)
         return run(self._call(operation, TokenList, timeout_s)).tokens[0]
 
     def tokens(self, *, timeout_s: float | None = None) -> tuple[TokenInfo, ...]:
@@ -481,13 +484,14 @@ class AsyncAdmin(BaseAdmin):
         *,
         read: Prefixes = (),
         write: Prefixes = (),
+        fingerprints: Sequence[str] = (),
         timeout_s: float | None = None,
     ) -> TokenInfo:
         """Adds a token for a user. The token works at once, on every node.
 
         `metastore.Admin.token_add` has the details.
         """
-        operation = tokens.add(user, public_key, read, write)
+        operation = tokens.add(user, public_key, read, write, fingerprints)
         return (await self._call(operation, TokenList, timeout_s)).tokens[0]
 
     async def tokens(self, *, timeout_s: float | None = None) -> tuple[TokenInfo, ...]:

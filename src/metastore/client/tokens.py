@@ -45,6 +45,7 @@ class TokenInfo:
         roles: The roles of the user.
         read: The keys that these roles may read.
         write: The keys that these roles may write.
+        fingerprints: The secrets with which the URL of the token works, as in the status of a node.
     """
 
     user: str
@@ -53,6 +54,7 @@ class TokenInfo:
     roles: tuple[str, ...]
     read: tuple[KeyRange, ...]
     write: tuple[KeyRange, ...]
+    fingerprints: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +63,9 @@ class TokenList:
     tokens: tuple[TokenInfo, ...]
 
 
-def add(user: str, public_key: str, read: Prefixes, write: Prefixes) -> Operation:
+def add(
+    user: str, public_key: str, read: Prefixes, write: Prefixes, fingerprints: Iterable[str]
+) -> Operation:
     """Returns the operation of `admin.token_add`. Raises InvalidRequest."""
     if not isinstance(user, str) or not isinstance(public_key, str):
         raise InvalidRequest("the user and the public key of a token must be text")
@@ -70,7 +74,7 @@ def add(user: str, public_key: str, read: Prefixes, write: Prefixes) -> Operatio
     grants = tuple(
         (permission, keys.key, keys.range_end) for keys, permission in permissions.items()
     )
-    return TokenAdd(user, public_key, grants)
+    return TokenAdd(user, public_key, grants, tuple(fingerprints))
 
 
 def revoke(user: str, token_id: int | None) -> Operation:
@@ -94,7 +98,7 @@ def _token(token: TokenRecord) -> TokenInfo:
     grants = ((Permission.READWRITE, *ALL_KEYS),) if ROOT in token.roles else token.grants
     read = tuple(KeyRange(key, end) for kind, key, end in grants if kind != Permission.WRITE)
     write = tuple(KeyRange(key, end) for kind, key, end in grants if kind != Permission.READ)
-    return TokenInfo(token.user, token.id, token.key, token.roles, read, write)
+    return TokenInfo(token.user, token.id, token.key, token.roles, read, write, token.fingerprints)
 
 
 def _ranges(prefixes: Prefixes) -> list[KeyRange]:

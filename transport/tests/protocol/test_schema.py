@@ -313,7 +313,7 @@ CHANGING: list[Operation] = [
     RoleDelete("r"),
     RoleGrant("r", 2, b"\x00", b"\x00"),
     RoleRevoke("r", b"", b""),
-    TokenAdd("u", "k" * 40, ((2, b"a", b"b"),)),
+    TokenAdd("u", "k" * 40, ((2, b"a", b"b"),), ()),
     TokenRevoke("u", 0),
 ]
 

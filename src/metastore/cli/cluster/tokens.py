@@ -4,8 +4,7 @@ The command creates the key pair of a token, and sends only the public half to t
 """
 
 import os
-from collections.abc import Iterable, Mapping
-from typing import Any
+from collections.abc import Collection, Sequence
 
 import click
 import zmq
@@ -20,6 +19,7 @@ from metastore.cli.terminal.printing import (
 )
 from metastore.client.client import Client
 from metastore.client.cluster.status_client import ANSWER_S, ask_statuses
+from metastore.client.connections.client_keys import ClientSecurity
 from metastore.client.errors import MetastoreError
 from metastore.transport.addresses import address_for_client
 from metastore.transport.encryption.curve_keys import new_keys
@@ -32,7 +32,8 @@ OUTDATED = (
     "the nodes are rotating the secret, and a URL from this older secret would soon stop working; "
     "use a copy of their secret file"
 )
-_COLUMNS = ("name", "id", "read", "write")
+_VALID, _ENDING, _ENDED, _UNKNOWN = "valid", "ends with the rotation", "ended by a rotation", "-"
+_COLUMNS = ("name", "id", "read", "write", "state")
 
 
 @click.group()
@@ -81,23 +82,35 @@ def create(
     with open_client(ctx) as client:
         nodes = client.admin.known_nodes()
         addresses = [address_for_client(node.client) for node in nodes if node.client]
-        places = [node.status for node in nodes]
-        _check_newest(
-            cluster_keys, ask_statuses(zmq.Context.instance(), places, ANSWER_S, security)
-        )
+        fingerprints = [*map(fingerprint_of, cluster_keys)]
+        if _state_of(fingerprints, _secrets_of_nodes(client, security)) in (_ENDING, _ENDED):
+            raise MetastoreError(OUTDATED)
         if admin:
             _make_admin(client, name)
         client.admin.token_add(
-            name, keys.public, read=map(os.fsencode, read), write=map(os.fsencode, write)
+            name,
+            keys.public,
+            read=map(os.fsencode, read),
+            write=map(os.fsencode, write),
+            fingerprints=fingerprints,
         )
     click.echo(format_url(Token(keys, cluster_keys), addresses or find_endpoints(ctx)))
 
 
-def _check_newest(cluster_keys: Iterable[str], statuses: Mapping[str, Mapping[str, Any]]) -> None:
-    """Raises MetastoreError if a URL with these keys would stop working when a rotation ends."""
-    known = set(map(fingerprint_of, cluster_keys))
-    if any(not known.issuperset(status.get("secrets", ())[-1:]) for status in statuses.values()):
-        raise MetastoreError(OUTDATED)
+def _secrets_of_nodes(client: Client, security: ClientSecurity | None) -> list[Sequence[str]]:
+    """Returns the fingerprints in the secret file of each node that answers, the newest last."""
+    places = [node.status for node in client.admin.known_nodes()]
+    statuses = ask_statuses(zmq.Context.instance(), places, ANSWER_S, security)
+    return [status["secrets"] for status in statuses.values() if status.get("secrets")]
+
+
+def _state_of(fingerprints: Collection[str], files: Collection[Sequence[str]]) -> str:
+    """Returns whether a URL with these secrets works with the secret files of the nodes."""
+    if not fingerprints or not files:
+        return _UNKNOWN
+    if any(set(fingerprints).isdisjoint(file) for file in files):
+        return _ENDED
+    return _VALID if all(file[-1] in fingerprints for file in files) else _ENDING
 
 
 def _make_admin(client: Client, name: str) -> None:
@@ -112,14 +125,20 @@ def _make_admin(client: Client, name: str) -> None:
 def list_(ctx: click.Context, output: str) -> None:
     """Show the user, the id and the permissions of each token. A later token has a higher id.
 
+    The state shows the tokens from before a rotation of the secret. Revoke them.
+
     \b
     metastore token list
     """
     with open_client(ctx) as client:
         found = client.admin.tokens()
-    rows = [(t.user, t.id, [*map(str, t.read)], [*map(str, t.write)]) for t in found]
+        files = _secrets_of_nodes(client, find_security(ctx))
+    rows = [
+        (t.user, t.id, [*map(str, t.read)], [*map(str, t.write)], _state_of(t.fingerprints, files))
+        for t in found
+    ]
     if output == TABLE:
-        cells = [(*row[:2], *(" ".join(keys) or "-" for keys in row[2:])) for row in rows]
+        cells = [(*row[:2], *(" ".join(keys) or "-" for keys in row[2:4]), row[4]) for row in rows]
         click.echo(table_text(make_table(_COLUMNS, cells, wraps=True)))
         return
     write_document([dict(zip(_COLUMNS, row, strict=True)) for row in rows], output)

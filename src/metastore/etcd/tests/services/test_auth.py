@@ -181,7 +181,7 @@ async def test_an_invalid_role_grant_by_an_unprivileged_user_returns_permission_
 
 KEYS = new_keys()
 CALLER = Caller(format_url(Token(KEYS, (new_keys().public,)), ["a"]))
-ADD = TokenAdd("web", KEYS.public, ((int(Permission.READWRITE), b"k", b""),))
+ADD = TokenAdd("web", KEYS.public, ((int(Permission.READWRITE), b"k", b""),), ())
 
 
 class LaggingLink(AuthLink):
