@@ -28,7 +28,6 @@ from metastore.engines.records import (
     record_bytes,
     total_bytes,
 )
-from metastore.engines.transactions import Cursors
 from metastore.engines.validation import (
     COMPACTED_AWAY,
     IGNORES,
@@ -95,7 +94,7 @@ class KeySpace:
         # The limit of the request that is being applied; None while reads are served.
         self.write_budget: WriteBudget | None = None
         self.replaceable_bytes = REPLACED_BYTES_MAX  # if negative, the caller must call `release`
-        self.cursors: Cursors = {}
+        self.now_ms = 0  # the time in the entry that is being applied, if it has one
         self._physically_compacted = 0
         self._is_compaction_urgent = False
         self._slice_keys = self._left_in_slice = DELETED_AT_ONCE
@@ -200,7 +199,7 @@ class KeySpace:
         count = 0
         previous: list[KeyValue] = []
         for deleted in pages(self.records, operation.key, operation.range_end, 0, self._slice_keys):
-            yield from self._delete(deleted, revision)
+            yield from self.delete_at(deleted, revision)
             count += len(deleted)
             if operation.flags & Flag.PREV_KV:
                 previous += deleted
@@ -220,9 +219,9 @@ class KeySpace:
                 if (size := size + record_bytes(record)) > PAGE_BYTES:
                     break
             self.delete_count += len(deleted)  # etcd deletes them one by one
-            yield from self._delete(deleted, revision)
+            yield from self.delete_at(deleted, revision)
 
-    def _delete(self, deleted: list[KeyValue], revision: int) -> Sliced[None]:
+    def delete_at(self, deleted: list[KeyValue], revision: int) -> Sliced[None]:
         """Deletes the keys of the given records, and pauses if the slice is then full.
 
         All other requests wait meanwhile, so the work for each key is as small as possible."""

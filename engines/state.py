@@ -22,6 +22,7 @@ from metastore.engines.contract import SKIPPED, EntryUnreadable, LogEntry, Stora
 from metastore.engines.leases import LEASE_ROW, LEASED_ROW, LeaseOperations, Leases
 from metastore.engines.meta_rows import SCALARS_ROW, MetaRow, Scalars, decode_scalars
 from metastore.engines.mvcc import KeySpace
+from metastore.engines.queues import QueueOperations
 from metastore.engines.reading.ranges import encode_read_results
 from metastore.engines.reading.response_budget import BudgetExceeded
 from metastore.engines.reading.write_costs import (
@@ -39,6 +40,7 @@ from metastore.transport.protocol.operations import (
     Compact,
     ComputeDigest,
     DeleteRange,
+    Enqueue,
     ExtendedPut,
     FilteredRange,
     Hash,
@@ -61,6 +63,7 @@ from metastore.transport.protocol.operations import (
     SessionClose,
     SessionHeader,
     SessionOpen,
+    Settle,
     SharedLeaseGrant,
     Txn,
     Unquarantine,
@@ -74,6 +77,7 @@ from metastore.transport.protocol.schema import (
     decode_request,
     decode_requests,
     encode_results,
+    split_time,
 )
 
 # The handler of each class of operations. It returns a Result, or Sliced[Result] if its operation
@@ -106,6 +110,7 @@ class State:
         self.history = scalars.history
         self.leases.salt = self.history.began_us
         self.keys = KeySpace(records, self.leases, scalars)
+        self.queues = QueueOperations(self.keys, self.leases)
         self._lease_operations = LeaseOperations(self.leases, self.keys)
         self._auth_operations = AuthOperations(self.auth, self.keys)
         self.authorizer = Authorizer(self.auth, self.leases, self.sessions)
@@ -154,7 +159,7 @@ class State:
         self._index = entry.index
         self._place = 0
         try:
-            batch = decode_batch(entry.data)
+            batch, self.keys.now_ms = split_time(decode_batch(entry.data))
             internal = decode_internal_or_none(batch)
             requests = decode_requests(batch) if internal is None else ()
         except MalformedRequest as error:
@@ -273,7 +278,9 @@ class State:
             Txn: keys.txn,
             ExtendedPut: keys.atomic,
             Add: keys.atomic,
-            Claim: keys.atomic,
+            Enqueue: keys.atomic,
+            Claim: self.queues.claim,
+            Settle: self.queues.settle,
             Compact: keys.compact,
             LeaseGrant: self._grant,
             SharedLeaseGrant: self._grant,

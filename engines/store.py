@@ -43,9 +43,11 @@ from metastore.transport.protocol.operations import (
     Operation,
     Put,
     Range,
+    Settle,
     Txn,
     prefix_end,
 )
+from metastore.transport.protocol.queue_keys import BODIES
 from metastore.transport.protocol.results import Failure
 
 WRITER, HASHER, DIGESTER = "snapshot-writer", "hasher", "digester"  # names of background work
@@ -490,8 +492,12 @@ def _read(state: State, operations: Sequence[Operation], budget: ResponseBudget)
                 _read(state, operation.success, budget)
                 _read(state, operation.failure, other)
                 budget.reduce_to(other)
-            case Claim(prefix=prefix):  # the first key stands for the first free one
-                select_within(budget, records, prefix, prefix_end(prefix), 0, 1, False)
+            case Claim(queue=queue):  # the first body stands for those that it will return
+                select_within(
+                    budget, records, queue + BODIES, prefix_end(queue + BODIES), 0, 1, False
+                )
+            case Settle(queue=queue, place=place):
+                select_within(budget, records, queue + place, b"", 0, 1, False)
             case Put(key=key) | ExtendedPut(key=key):
                 record = records.get(key)
                 if record is not None:

@@ -10,7 +10,7 @@ Used by mvcc.py. A transaction is executed in three steps, as in etcd:
 
 After these steps, no write can fail.
 
-The *atomic operations* ExtendedPut, Add and Claim read and write in one step. Without them, a
+The *atomic operations* ExtendedPut, Add and Enqueue read and write in one step. Without them, a
 client would have to repeat a transaction until no other client comes between its read and write.
 """
 
@@ -36,7 +36,6 @@ from metastore.engines.records import (
     KeyValue,
     Records,
     Sliced,
-    is_tombstone,
     tombstone,
 )
 from metastore.engines.validation import (
@@ -56,22 +55,21 @@ from metastore.engines.validation import (
 from metastore.transport.protocol.operations import (
     Add,
     AtomicOperation,
-    Claim,
     Compare,
     CompareResult,
     CompareTarget,
     DeleteRange,
+    Enqueue,
     ExtendedPut,
     Flag,
     Operation,
     Put,
     Range,
     Txn,
-    prefix_end,
 )
+from metastore.transport.protocol.queue_keys import BODIES, join_value, ready_place, timed_place
 from metastore.transport.protocol.results import (
     AddOk,
-    ClaimOk,
     DeleteOk,
     ExtendedPutOk,
     Failure,
@@ -85,10 +83,6 @@ from metastore.transport.protocol.schema import put
 
 NUMBERS = range(-(1 << 63), 1 << 63)
 KEYS_PER_REVISION = 10_000  # of a sequence, so that its numbers grow with the revision
-CURSOR_SKIPS_MIN = 8  # a search that skips fewer keys is cheaper than a cursor
-CURSOR_CHANGES_MAX = 1_000
-CURSORS_MAX = 1_000
-CURSOR_BYTES_MAX = 4_096
 
 _NUMBER = re.compile(rb"-?[0-9]{1,19}")
 
@@ -124,38 +118,17 @@ class OperationRefused(Exception):
         self.result = result
 
 
-class Cursor(NamedTuple):
-    """At `revision`, all keys before `key` were claimed. There were about `skipped` of them."""
-
-    revision: int
-    key: bytes
-    skipped: int
-
-
-# By (prefix of the keys, prefix of their claims). Cursors only save time, and never change a
-# result. So they are not part of the replicated state.
-Cursors = dict[tuple[bytes, bytes], Cursor]
-
-
 class Resolver:
     """Resolves the operations of one transaction. `revision` is the one before the transaction."""
 
     def __init__(
-        self,
-        records: Records,
-        cursors: Cursors,
-        revision: int,
-        compacted_revision: int,
-        budget: WriteBudget | None,
+        self, records: Records, revision: int, now_ms: int, budget: WriteBudget | None
     ) -> None:
         self._budget = budget
         self.is_used = False
         self._records = records
-        self._cursors = cursors
-        self._revision = revision
-        self._compacted_revision = compacted_revision
+        self._now_ms = now_ms
         self._number = (revision + 1) * KEYS_PER_REVISION
-        self._claimed: dict[tuple[bytes, bytes], bytes] = {}  # the last key, by the two prefixes
 
     def resolve(self, operation: AtomicOperation) -> Resolved:
         """Raises OperationRefused or BudgetExceeded."""
@@ -166,8 +139,8 @@ class Resolver:
             case Add():
                 write, number = self._add(operation.key, operation.amount)
                 return Resolved((write,), AddOk(_NO_REVISION, number))
-            case Claim():
-                return self._claim(operation)
+            case Enqueue():
+                return self._enqueue(operation)
 
     def _put(self, operation: ExtendedPut) -> Resolved:
         key, flags = operation.key, operation.flags
@@ -200,68 +173,14 @@ class Resolver:
         lease = 0 if record is None else record[LEASE]
         return put(key, b"%d" % number, lease=lease), number
 
-    def _claim(self, operation: Claim) -> Resolved:
-        prefix, claims = operation.prefix, operation.claims
-        if self._budget is not None:
-            self._budget.check()
-        record = self._free_or_none(prefix, claims)
-        if record is None:
-            return Resolved((), ClaimOk(_NO_REVISION, None, 0))
-        if self._budget is not None:
-            self._budget.take_one(record)
-        self._claimed[prefix, claims] = record[KEY]
-        name = record[KEY][len(prefix) :]
-        claim = put(claims + name, b"", lease=operation.lease)
-        if not operation.counts:
-            return Resolved((claim,), ClaimOk(_NO_REVISION, record, 0))
-        write, count = self._add(operation.counts + name, 1)
-        return Resolved((claim, write), ClaimOk(_NO_REVISION, record, count))
-
-    def _free_or_none(self, prefix: bytes, claims: bytes) -> KeyValue | None:
-        """Returns the first key with the prefix that has no claim, not even of this transaction."""
-        last = self._claimed.get((prefix, claims))
-        key, skipped = self._take_cursor(prefix, claims) if last is None else (last + b"\0", 0)
-        end, limit = prefix_end(prefix), 1
-        while page := self._records.select(key, None if end == b"\0" else end, limit):
-            for record in page:
-                if self._records.get(claims + record[KEY][len(prefix) :]) is None:
-                    if last is None:
-                        self._keep_cursor(prefix, claims, record[KEY], skipped)
-                    return record
-                skipped += 1
-            key, limit = page[-1][KEY] + b"\0", min(2 * limit, 64)
-        if last is None:
-            self._keep_cursor(prefix, claims, key, skipped)
-        return None
-
-    def _keep_cursor(self, prefix: bytes, claims: bytes, key: bytes, skipped: int) -> None:
-        if skipped >= CURSOR_SKIPS_MIN and len(key) + len(claims) <= CURSOR_BYTES_MAX:
-            if len(self._cursors) >= CURSORS_MAX:
-                self._cursors.clear()
-            self._cursors[prefix, claims] = Cursor(self._revision, key, skipped)
-
-    def _take_cursor(self, prefix: bytes, claims: bytes) -> tuple[bytes, int]:
-        """Returns a key before which all keys are claimed, and about how many these are. Otherwise
-        each of N workers would have to skip the claims of all others."""
-        cursor = self._cursors.pop((prefix, claims), None)
-        if cursor is None or cursor.revision < self._compacted_revision:
-            return prefix, 0
-        key, skipped = cursor.key, cursor.skipped
-        changes_max = min(skipped, CURSOR_CHANGES_MAX)  # more would cost more than a new search
-        changes = self._records.changes(cursor.revision + 1, self._revision)
-        for number, change in enumerate(changes):
-            if number >= changes_max:
-                return prefix, 0
-            changed = change[KEY]
-            if not is_tombstone(change):
-                if changed.startswith(prefix):
-                    key = min(key, changed)
-            elif changed.startswith(claims):
-                skipped -= 1
-                freed = prefix + changed[len(claims) :]
-                if freed < key and self._records.get(freed) is not None:
-                    key = freed
-        return key, skipped
+    def _enqueue(self, operation: Enqueue) -> Resolved:
+        queue, now_ms = operation.queue, self._now_ms
+        key = self._next_key(queue + BODIES)
+        message_id = key.removeprefix(queue + BODIES)
+        due_ms = max(now_ms + operation.delay_ms, operation.at_ms)
+        place = (timed_place if due_ms > now_ms else ready_place)(message_id, due_ms)
+        puts = (Put(key, operation.value, 0, 0), Put(queue + place, join_value(0, b""), 0, 0))
+        return Resolved(puts, ExtendedPutOk(_NO_REVISION, None, key))
 
 
 _Step: TypeAlias = "PlainOperation | Resolved | _Branch"
@@ -276,7 +195,7 @@ class TxnKeys(Protocol):
     replaceable_bytes: int
     revision: int
     compacted_revision: int
-    cursors: Cursors
+    now_ms: int
 
     def charge(self, operations: Sequence[PlainOperation]) -> None: ...
     def release(self) -> Sliced[None]: ...
@@ -307,9 +226,7 @@ def execute_atomic(keys: TxnKeys, leases: Leases, operation: AtomicOperation) ->
 
 
 def _execute(keys: TxnKeys, leases: Leases, operation: Txn) -> Sliced[TxnOk | Failure]:
-    resolver = Resolver(
-        keys.records, keys.cursors, keys.revision, keys.compacted_revision, keys.write_budget
-    )
+    resolver = Resolver(keys.records, keys.revision, keys.now_ms, keys.write_budget)
     try:
         plan = _plan(keys, resolver, operation)
         operations = list(_flat(plan, leases))

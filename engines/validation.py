@@ -6,15 +6,14 @@ limited by a setting, so the node checks it before the log (requests/request_han
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from itertools import permutations
 from typing import NamedTuple
 
 from metastore.engines.reading.ranges import NO_END
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import (
     AtomicOperation,
-    Claim,
     DeleteRange,
+    Enqueue,
     ExtendedPut,
     Flag,
     Operation,
@@ -55,7 +54,6 @@ NEEDLESS_LEASE = invalid(schema.LEASE_PROVIDED)
 KEY_TWICE = invalid(schema.DUPLICATE_KEY)
 NOT_A_NUMBER = invalid("the value of the key is no whole number")
 NUMBER_TOO_LARGE = invalid("the sum does not fit into 64 bits")
-PREFIXES_OVERLAP = invalid("no prefix of a claim may begin with another one")
 
 
 def put_refusal(operation: Put) -> Failure | None:
@@ -101,25 +99,14 @@ def _field_refusal(operation: TxnStep) -> Failure | None:
 
 def atomic_refusal(operation: AtomicOperation) -> Failure | None:
     """Returns an error if the operation is not well-formed, else None."""
-    if isinstance(operation, Claim):
-        return _claim_refusal(operation)
+    if isinstance(operation, Enqueue):
+        return None if operation.queue else NO_KEY
     if not operation.key:
         return NO_KEY
     if isinstance(operation, ExtendedPut):
         if operation.lease and operation.ttl_s:
             return NEEDLESS_LEASE
         return TTL_TOO_LARGE if operation.ttl_s > LEASE_TTL_MAX_S else None
-    return None
-
-
-def _claim_refusal(operation: Claim) -> Failure | None:
-    if not operation.prefix:
-        return NO_KEY
-    prefixes = [operation.prefix, operation.claims]
-    if operation.counts:
-        prefixes.append(operation.counts)
-    if any(one.startswith(other) for one, other in permutations(prefixes, 2)):
-        return PREFIXES_OVERLAP
     return None
 
 

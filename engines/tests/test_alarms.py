@@ -17,6 +17,7 @@ from metastore.transport.protocol.operations import (
     Compact,
     ComputeDigest,
     DeleteRange,
+    Ending,
     ExtendedPut,
     FilteredRange,
     Flag,
@@ -40,9 +41,11 @@ from metastore.transport.protocol.operations import (
     SessionClose,
     SessionHeader,
     SessionOpen,
+    Settle,
     SharedLeaseGrant,
     Unquarantine,
 )
+from metastore.transport.protocol.queue_keys import ready_place
 from metastore.transport.protocol.results import Code
 from metastore.transport.protocol.schema import StoreOperation
 
@@ -89,7 +92,9 @@ def test_the_nospace_alarm_refuses_puts_and_lease_grants(full: Machine, operatio
         Compact(2, False),
         SharedLeaseGrant(8, 30),
         ExtendedPut(b"k", b"", 7, Flag.RESERVE, 0),
-        schema.txn([], [Add(b"n", 1, Flag.RESERVE), Claim(b"k", b"taken/", b"", 0)]),
+        schema.txn([], [Add(b"n", 1, Flag.RESERVE)]),
+        Claim(b"q", 1, 0),
+        Settle(b"q", ready_place(b"0" * 20, 0), 0, 0, Ending.DEAD, 0, b"a note"),
         LeaseKeepAlive(7),
         LeaseRevoke(7),
         ListLeases(),
@@ -190,7 +195,7 @@ def test_an_operation_that_an_alarm_allows_is_listed_here() -> None:
         NewHistory, *get_args(AuthOperation),
     }  # fmt: skip
     freeing_space = {DeleteRange, Compact, LeaseRevoke, LeaseExpire}
-    freeing_space |= {Claim, SharedLeaseGrant, LeaseResume}
+    freeing_space |= {Claim, Settle, SharedLeaseGrant, LeaseResume}
     kinds = {*get_args(StoreOperation), *get_args(InternalOperation)}
     during_alarm = allowed(dict.fromkeys(kinds, repr), Alarms([Alarm.CORRUPT]))
     assert {kind for kind in kinds if during_alarm[kind] is repr} == harmless

@@ -1,33 +1,26 @@
-"""Add, claim and the extended put: their results, alone and in transactions."""
+"""Add and the extended put: their results, alone and in transactions."""
 
-import random
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 from msgspec import structs
 
 from metastore.client import ops
-from metastore.engines import leases, transactions
-from metastore.engines.contract import LogRecord
+from metastore.engines import leases
 from metastore.engines.tests.state_machine import SEEN, Machine
 from metastore.engines.validation import (
     KEY_TWICE,
     NO_SUCH_LEASE,
     NOT_A_NUMBER,
     NUMBER_TOO_LARGE,
-    PREFIXES_OVERLAP,
     TOO_MANY_LEASES,
 )
-from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import (
     LeaseExpire,
     SessionHeader,
     SessionOpen,
     SharedLeaseGrant,
 )
-
-CLAIM = ops.claim("jobs/", "taken/", counts="counts/")
 
 
 @pytest.fixture
@@ -48,8 +41,8 @@ def test_add_begins_at_zero_and_keeps_the_lease(machine: Machine) -> None:
 
 
 def test_a_repeated_request_of_a_session_is_applied_once(machine: Machine) -> None:
-    machine.run(SessionOpen(1), ops.put("jobs/a", ""), ops.put("jobs/b", ""))
-    request = (SessionHeader(1, 1, 1), ops.add("n"), ops.put_next("s/", ""), CLAIM)
+    machine.run(SessionOpen(1))
+    request = (SessionHeader(1, 1, 1), ops.add("n"), ops.put_next("s/", ""), ops.enqueue("q", ""))
     first, keys = machine.run(*request), machine.keys()
     assert (machine.run(*request), machine.keys()) == (first, keys)
 
@@ -61,9 +54,7 @@ def test_a_repeated_request_of_a_session_is_applied_once(machine: Machine) -> No
         (ops.add("large"), NUMBER_TOO_LARGE),
         (ops.add("first"), KEY_TWICE),
         (ops.put("first", "", ttl_s=5), KEY_TWICE),
-        (ops.claim("text", "first"), KEY_TWICE),
-        (ops.claim("t", "claims/", lease=9), NO_SUCH_LEASE),
-        (ops.claim("t", "taken"), PREFIXES_OVERLAP),
+        (ops.put_next("s/", "", lease=9), NO_SUCH_LEASE),
     ],
 )
 def test_a_refused_operation_leaves_its_whole_transaction_without_effect(
@@ -118,45 +109,6 @@ def test_keys_with_a_ttl_leave_leases_for_locks(
         TOO_MANY_LEASES
     )
     assert machine.one(SharedLeaseGrant(7, 10))[0] == 0
-
-
-def test_a_claim_takes_the_first_free_key_and_counts(machine: Machine) -> None:
-    machine.run(ops.lease_grant(60, 7), *(ops.put(f"jobs/{name}", name) for name in "abc"))
-    leased = ops.claim("jobs/", "taken/", counts="counts/", lease=7)
-    both = machine.one(ops.txn([], [leased, CLAIM]))[3]
-    assert [(result[2][1], result[3]) for result in both] == [(b"a", 1), (b"b", 1)]
-    machine.run(ops.lease_revoke(7))
-    found = [(result[2] and result[2][1], result[3]) for result in machine.run(*[CLAIM] * 3)]
-    assert found == [(b"a", 2), (b"c", 1), (None, 0)]
-
-
-def test_a_claim_does_not_visit_the_claims_of_all_other_workers(
-    machine: Machine, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    machine.run(*[ops.put_next("jobs/", "")] * 500)
-    records = machine.state.keys.records
-    get = Mock(wraps=records.get)
-    monkeypatch.setattr(records, "get", get)
-    machine.run(*[CLAIM] * 500)
-    assert get.call_count < 5 * 500
-
-
-@pytest.mark.parametrize("seed", range(3))
-def test_cursors_never_change_the_result_of_a_claim(
-    store: Any, seed: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A replica that has just started has no cursors, and must still agree with the others."""
-    monkeypatch.setattr(transactions, "CURSOR_SKIPS_MIN", 0)
-    rng, restarted = random.Random(seed), Machine()
-    for index in range(1, 600):
-        name = rng.randrange(40)
-        job, claim = ops.delete(f"jobs/{name}"), ops.delete(f"taken/{name}")
-        choices = [CLAIM, CLAIM, CLAIM, ops.put(f"jobs/{name}", ""), job, claim]
-        choices += [ops.txn([], [job, claim]), ops.txn([], [CLAIM, CLAIM, ops.add("jobs/1")])]
-        choices += [ops.compact(restarted.state.keys.revision, physical=True)]
-        data = schema.encode_batch([schema.encode_request([rng.choice(choices)])])
-        restarted.state.keys.cursors.clear()
-        assert store.apply([LogRecord(1, index, 0, data)])[0].replies == restarted.apply(data)
 
 
 def test_the_leases_of_many_deleted_keys_with_a_ttl_end_over_several_entries(

@@ -193,7 +193,7 @@ def test_a_batch_with_an_element_that_is_no_request_raises_entry_unreadable(
     element: object,
 ) -> None:
     with pytest.raises(EntryUnreadable):
-        Machine().apply(schema.encode_batch([element]))  # type: ignore[list-item]
+        Machine().apply(schema.encode_batch([element], 1))  # type: ignore[list-item]
 
 
 @pytest.mark.parametrize("data", [b"", schema.encode_batch([]), schema.encode_internal(TERM, [])])

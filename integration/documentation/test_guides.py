@@ -104,7 +104,7 @@ def test_the_status_script_prints_what_the_readme_shows(shared_cluster: SharedCl
     assert form(run(command, os.environ | {"METASTORE_PYTHON": sys.executable})) == form(shown)
 
 
-@pytest.mark.parametrize("page", ["open", "client", "recipes", "jobs", "state-machines"])
+@pytest.mark.parametrize("page", ["open", "client", "recipes", "jobs", "queues", "state-machines"])
 def test_the_examples_of_the_python_guides_run_without_an_error(
     page: str, shared_cluster: SharedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -217,14 +217,13 @@ class MachineUser(Worker):
 def check_recipes(history: Path, client: Client) -> list[str]:
     """Returns the problems that the records of all workers show. The load must have ended."""
     leaderships = [Holding(*line) for line in notes(history, "leaderships")]
-    left = client.range(f"{MESSAGES}/#messages/", prefix=True).items
-    dead = client.queue(MESSAGES).dead_messages()
+    left = client.range(f"_queues/{MESSAGES}/#bodies/", prefix=True).items  # also the dead ones
     with client.state_machine(MACHINE, Tally()) as replica:
         tally = replica.read(lambda machine: machine)
     return [
         *check_commands(notes(history, "commands"), tally),
         *check_holdings(leaderships),
-        *check_messages(notes(history, "messages"), {message.text for message in (*left, *dead)}),
+        *check_messages(notes(history, "messages"), {message.text for message in left}),
         *check_numbers([n for (n,) in notes(history, "numbers")], client.counter(NUMBERS).value()),
     ]
 

@@ -25,6 +25,7 @@ from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import (
     Claim,
     Compact,
+    Ending,
     ExtendedPut,
     Flag,
     LeaseGrant,
@@ -33,13 +34,16 @@ from metastore.transport.protocol.operations import (
     Operation,
     SessionHeader,
     SessionOpen,
+    Settle,
     SortOrder,
 )
+from metastore.transport.protocol.queue_keys import BODIES, ready_place
 
 MEMORY_BYTES_MAX = 256 << 20  # that Python allocates for one group of entries
 REPLY_BYTES_MAX = 17 << 20
 ENTRIES = 10  # of one round
-KEYS = (b"k/a", b"k/b", b"k/c", b"k/d" + bytes(100_000))
+PLACE = ready_place(b"0" * 20, 0)
+KEYS = (b"k/a", b"k/" + BODIES + b"0" * 20, b"k/" + PLACE, b"k/d" + bytes(100_000))
 LEASE = SESSION = 7
 
 
@@ -58,7 +62,7 @@ def _use(rng: random.Random, revision: int) -> Callable[[int], Operation]:
     """Returns a function that makes the nth of many small operations, which can each read much."""
     key, end = rng.choice(KEYS[:3]), rng.choice((b"", b"l"))
     plain = schema.range_(key, end, limit=rng.randrange(3))
-    flags = Flag.PREV_KV | Flag.IF_ABSENT
+    flags, claim = Flag.PREV_KV | Flag.IF_ABSENT, Claim(b"k/", 2, LEASE)
     uses: list[Callable[[int], Operation]] = [
         lambda _: plain,
         lambda _: schema.filtered_range(plain, sort_order=SortOrder.DESCEND),
@@ -66,7 +70,7 @@ def _use(rng: random.Random, revision: int) -> Callable[[int], Operation]:
         lambda n: schema.put(key, b"", ignore_value=True, prev_kv=n % 2 == 0),
         lambda n: plain if n else schema.delete_range(key, prev_kv=True),
         lambda _: ExtendedPut(key, b"", 0, flags, 0),
-        lambda n: Claim(b"k/", b"c/%d/" % n, b"", LEASE),
+        lambda n: Settle(b"k/", PLACE, LEASE, 1 << 62, Ending.RELEASE, 0, b"") if n % 2 else claim,
         lambda _: schema.txn([schema.compare(0, 0, key, 1, end)], [plain], [plain]),
     ]
     return rng.choice(uses)
@@ -77,7 +81,7 @@ def _requests(rng: random.Random, index: int) -> Iterator[list[Operation]]:
     write, use = _write(rng), _use(rng, rng.randint(1, 3 * index))
     uses = [use(number) for number in range(rng.choice((1, 10, 500)))]
     shape = rng.randrange(6)
-    if shape == 0:
+    if shape == 0 or (shape == 1 and isinstance(uses[0], Claim)):
         yield [write, *uses]
     elif shape == 1:
         nested = [schema.txn((), uses[start : start + 50]) for start in range(0, len(uses), 50)]

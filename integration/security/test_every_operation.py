@@ -59,6 +59,8 @@ from metastore.transport.protocol.operations import (
     Claim,
     Compact,
     DeleteRange,
+    Ending,
+    Enqueue,
     ExtendedPut,
     FilteredRange,
     Hash,
@@ -76,11 +78,13 @@ from metastore.transport.protocol.operations import (
     SessionClose,
     SessionHeader,
     SessionOpen,
+    Settle,
     SharedLeaseGrant,
     Txn,
     Unquarantine,
     is_read_only,
 )
+from metastore.transport.protocol.queue_keys import ready_place
 from metastore.transport.protocol.schema import StoreOperation, put, range_
 
 KEY, LEASE, SESSION = b"a/k", 7, 9
@@ -106,7 +110,9 @@ OPERATIONS: dict[type[Operation], Rule] = {
     Txn: Rule(schema.txn([], [range_(KEY)], [put(KEY, b"1")]), OWNER),
     ExtendedPut: Rule(ExtendedPut(KEY, b"1", 0, 0, 60), OWNER),
     Add: Rule(Add(KEY, 1, 0), OWNER),
-    Claim: Rule(Claim(b"a/jobs/", b"a/claims/", b"", 0), OWNER),
+    Claim: Rule(Claim(b"a/q/", 1, 0), OWNER),
+    Enqueue: Rule(Enqueue(b"a/q/", b"", 0, 0), OWNER),
+    Settle: Rule(Settle(b"a/q/", ready_place(b"0" * 20, 0), 0, 0, Ending.DONE, 0, b""), OWNER),
     Compact: Rule(Compact(1, False), NOBODY),
     LeaseGrant: Rule(LeaseGrant(0, 60), WRITERS),
     SharedLeaseGrant: Rule(SharedLeaseGrant(0, 60), WRITERS),

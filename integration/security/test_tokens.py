@@ -71,8 +71,9 @@ def _semaphore(client: Client, name: str) -> None:
 
 
 def _job(client: Client, name: str) -> None:
-    client.queue(name).put("work")
-    taken = client.queue(name).take(timeout_s=WAIT_S)
+    queue = client.namespace(name).queue("q")
+    queue.put("work")
+    taken = queue.take(timeout_s=WAIT_S)
     assert taken is not None
     taken.done()
 

@@ -47,6 +47,7 @@ from metastore.transport.protocol.operations import (
     CompareTarget,
     ComputeDigest,
     DeleteRange,
+    Enqueue,
     ExtendedPut,
     Flag,
     Hash,
@@ -66,6 +67,7 @@ from metastore.transport.protocol.operations import (
     SessionClose,
     SessionHeader,
     SessionOpen,
+    Settle,
     Stamp,
     Txn,
     Unquarantine,
@@ -74,6 +76,7 @@ from metastore.transport.protocol.schema import (
     decode_batch,
     decode_internal_or_none,
     decode_request,
+    split_time,
 )
 
 
@@ -256,7 +259,7 @@ def requests_of(entry: LogRecord) -> list[list[str]]:
     if internal is not None:
         term, operations = internal
         return [[f"the leader of term {term}: " + "; ".join(map(in_words, operations))]]
-    return [_request(request) for request in batch]
+    return [_request(request) for request in split_time(batch)[0]]
 
 
 def _request(data: Any) -> list[str]:
@@ -338,9 +341,12 @@ def _of_keys(operation: Operation) -> str:
             return _txn(operation)
         case Add(key=key, amount=amount):
             return f"add {amount} to {shown(key)}"
-        case Claim(prefix=prefix, claims=claims, lease=lease):
-            where = f"{shown(prefix)} in {shown(claims)}"
-            return f"claim the first free key of {where} under lease {lease:x}"
+        case Enqueue(queue=queue, value=value):
+            return f"add the message {shown(value)} to {shown(queue)}"
+        case Claim(queue=queue, limit=limit, lease=lease):
+            return f"claim at most {limit} messages of {shown(queue)} under lease {lease:x}"
+        case Settle(queue=queue, place=place, ending=ending):
+            return f"settle the message at {shown(queue + place)}: {ending.name.lower()}"
         case Compact(revision=revision):
             return f"compact at revision {revision}"
         case Hash(revision=revision):

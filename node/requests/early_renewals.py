@@ -59,7 +59,7 @@ class EarlyRenewals:
         if (internal := schema.decode_internal_or_none(batch)) is not None:
             self._note_ends(internal[1])
             return
-        for place, request in enumerate(batch):
+        for place, request in enumerate(schema.split_time(batch)[0]):
             operations = schema.decode_request(request)
             self._note_ends(operations)
             if isinstance(header := operations[0], CallerHeader):

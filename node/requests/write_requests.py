@@ -20,9 +20,11 @@ from metastore.transport.protocol import schema, versions
 from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.operations import (
     AtomicOperation,
+    Claim,
     Flag,
     Operation,
     Put,
+    Settle,
     with_nested,
 )
 
@@ -161,8 +163,10 @@ class WriteRequests:
         if self._core.role is not RaftRole.LEADER:
             self._replies.refuse_not_leader(waiters)
             return
+        needs_time = any(one.needs_time for request in group for one in request.operations)
+        now_ms = self._downtime.stamp().wall_ms if needs_time else None
         try:
-            self._core.propose(schema.encode_batch([request.data for request in group]))
+            self._core.propose(schema.encode_batch([request.data for request in group], now_ms))
         except ProposalDropped:
             self.failed_count += len(waiters)
             self._replies.refuse(waiters, ErrorCode.UNAVAILABLE, NO_PROPOSALS)
@@ -220,7 +224,10 @@ class WriteRequests:
 
 
 def _may_use_reserve(operations: Sequence[Operation]) -> bool:
-    return any(isinstance(operation, AtomicOperation) for operation in with_nested(operations))
+    return any(
+        isinstance(one, AtomicOperation | Claim) or (isinstance(one, Settle) and bool(one.note))
+        for one in with_nested(operations)
+    )
 
 
 def _copies_values(operations: Sequence[Operation]) -> bool:

@@ -204,7 +204,7 @@ class Downtime:
     def __init__(self, core: RaftCore, store: Store, stamp: Callable[[], Stamp]) -> None:
         self._core = core
         self._store = store
-        self._stamp = stamp
+        self.stamp = stamp
         self._must_stamp = False
         # With the entry at this index, the stop is counted. None until the old log is applied.
         self._counted_at: int | None = None
@@ -247,7 +247,7 @@ class Downtime:
         core = self._core
         if core.role is RaftRole.LEADER:
             with suppress(ProposalDropped):
-                core.propose(schema.encode_internal(core.term, [kind(*self._stamp())]))
+                core.propose(schema.encode_internal(core.term, [kind(*self.stamp())]))
                 return True
         return False
 

@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from metastore.activity.job_listing import JobInfo as JobInfo
     from metastore.activity.job_listing import RunInfo as RunInfo
     from metastore.activity.queue_listing import QueueInfo as QueueInfo
+    from metastore.activity.queues import FailedAttempt as FailedAttempt
     from metastore.activity.survey import Activity as Activity
     from metastore.client.activity.job_control import Job as Job
     from metastore.client.admin import Admin as Admin
@@ -85,6 +86,9 @@ if TYPE_CHECKING:
     from metastore.client.machines.replicated import ReplicatedMachine as ReplicatedMachine
     from metastore.client.pipeline import Future as Future
     from metastore.client.pipeline import Pipeline as Pipeline
+    from metastore.client.queues.message import DeadMessage as DeadMessage
+    from metastore.client.queues.message import QueueMessage as QueueMessage
+    from metastore.client.queues.queue import Queue as Queue
     from metastore.client.recipes.barrier import Barrier as Barrier
     from metastore.client.recipes.counter import Counter as Counter
     from metastore.client.recipes.election import Election as Election
@@ -97,12 +101,8 @@ if TYPE_CHECKING:
     from metastore.client.recipes.mirror import MirrorEvent as MirrorEvent
     from metastore.client.recipes.registry import Registration as Registration
     from metastore.client.recipes.registry import Registry as Registry
-    from metastore.client.recipes.work_queue import DeadMessage as DeadMessage
-    from metastore.client.recipes.work_queue import Queue as Queue
-    from metastore.client.recipes.work_queue import QueueMessage as QueueMessage
     from metastore.client.results import AddResult as AddResult
     from metastore.client.results import AlarmList as AlarmList
-    from metastore.client.results import ClaimResult as ClaimResult
     from metastore.client.results import DeleteResult as DeleteResult
     from metastore.client.results import ErrorResult as ErrorResult
     from metastore.client.results import HashResult as HashResult
@@ -182,12 +182,12 @@ _MODULE_OF = {
     "MirrorEvent": "client.recipes.mirror",
     "Registration": "client.recipes.registry",
     "Registry": "client.recipes.registry",
-    "DeadMessage": "client.recipes.work_queue",
-    "Queue": "client.recipes.work_queue",
-    "QueueMessage": "client.recipes.work_queue",
+    "DeadMessage": "client.queues.message",
+    "FailedAttempt": "activity.queues",
+    "Queue": "client.queues.queue",
+    "QueueMessage": "client.queues.message",
     "AddResult": "client.results",
     "AlarmList": "client.results",
-    "ClaimResult": "client.results",
     "DeleteResult": "client.results",
     "ErrorResult": "client.results",
     "HashResult": "client.results",

@@ -10,6 +10,8 @@ from metastore.client.aio.watch import Watch
 from metastore.client.jobs.periodic import AsyncPeriodicJob as PeriodicJob
 from metastore.client.jobs.tick import AsyncTick as Tick
 from metastore.client.machines.replicated import AsyncReplicatedMachine as ReplicatedMachine
+from metastore.client.queues.message import AsyncQueueMessage as QueueMessage
+from metastore.client.queues.queue import AsyncQueue as Queue
 from metastore.client.recipes.barrier import AsyncBarrier as Barrier
 from metastore.client.recipes.counter import AsyncCounter as Counter
 from metastore.client.recipes.election import AsyncElection as Election
@@ -21,8 +23,6 @@ from metastore.client.recipes.lock import AsyncSemaphore as Semaphore
 from metastore.client.recipes.mirror import AsyncMirror as Mirror
 from metastore.client.recipes.registry import AsyncRegistration as Registration
 from metastore.client.recipes.registry import AsyncRegistry as Registry
-from metastore.client.recipes.work_queue import AsyncQueue as Queue
-from metastore.client.recipes.work_queue import AsyncQueueMessage as QueueMessage
 from metastore.embedded.aio import open
 
 __all__ = [

@@ -15,6 +15,7 @@ from typing import Annotated, ClassVar, Final, NamedTuple, Protocol, TypeAlias, 
 from msgspec import Meta, Struct
 
 from metastore.base.decoding import Unsigned
+from metastore.transport.protocol.queue_keys import TIME_MS_MAX
 from metastore.transport.protocol.results import (
     AddOk,
     AlarmsOk,
@@ -28,6 +29,7 @@ from metastore.transport.protocol.results import (
     Ok,
     PutOk,
     RangeOk,
+    SettleOk,
     StoreOk,
     TimeToLiveOk,
     TxnOk,
@@ -36,6 +38,9 @@ from metastore.transport.protocol.results import (
 FIRST_VERSION = 1  # of a cluster, see versions.py
 
 Int64: TypeAlias = Annotated[int, Meta(ge=-(1 << 63), le=(1 << 63) - 1)]
+Milliseconds: TypeAlias = Annotated[int, Meta(ge=0, le=TIME_MS_MAX)]
+
+CLAIMED_MAX = 250  # messages in one Claim
 
 
 class Flag:
@@ -156,6 +161,11 @@ class Operation(Struct, array_like=True, frozen=True, forbid_unknown_fields=True
     def has_read_cost(self) -> bool:
         """Whether the operation can read stored data of any size. In the log, such reads are
         limited (engines/reading/write_costs.py)."""
+        return False
+
+    @property
+    def needs_time(self) -> bool:
+        """Whether the leader must write its time into the entry, because replicas read no clock."""
         return False
 
     def missing_permission(self, rights: Rights) -> str:
@@ -337,6 +347,10 @@ class Txn(Operation, frozen=True, tag=5):
     def grows_store(self) -> bool:
         return any(step.grows_store for step in self.steps)
 
+    @property
+    def needs_time(self) -> bool:
+        return any(step.needs_time for step in self.steps)
+
     def missing_permission(self, rights: Rights) -> str:
         for compare in self.compares:
             if missing := rights.read(compare.key, compare.range_end):
@@ -392,32 +406,90 @@ class Add(Operation, frozen=True, tag=22):
         return rights.write(self.key) or rights.read(self.key)
 
 
+# Queues. `queue` is the prefix of the keys of one queue, which queue_keys.py describes.
+
+
+class Enqueue(Operation, frozen=True, tag=27):
+    """Adds a message. It is due after `delay_ms`, and not before `at_ms`."""
+
+    queue: bytes
+    value: bytes
+    delay_ms: Milliseconds
+    at_ms: Milliseconds  # since 1970
+
+    result_type = ExtendedPutOk
+    changes_data = True
+    grows_store = True
+    needs_time = True
+    metric_label = "put"
+
+    def missing_permission(self, rights: Rights) -> str:
+        return rights.write(self.queue, prefix_end(self.queue))
+
+
 class Claim(Operation, frozen=True, tag=23):
-    """Finds the first key `prefix + name` for which there is no key `claims + name`, and creates
-    the latter with the lease. Unless `counts` is empty, also adds 1 to `counts + name`.
+    """Claims at most `limit` messages that are due, and counts an attempt for each.
 
     It works in a full store, so that consumers can empty the store."""
 
-    prefix: bytes
-    claims: bytes
-    counts: bytes
+    queue: bytes
+    limit: Annotated[int, Meta(ge=0, le=CLAIMED_MAX)]
     lease: Int64
 
     result_type = ClaimOk
     changes_data = True
     has_read_cost = True
+    needs_time = True
     metric_label = "txn"
 
     def missing_permission(self, rights: Rights) -> str:
-        for prefix in filter(None, (self.prefix, self.claims, self.counts)):
-            end = prefix_end(prefix)
-            if missing := rights.write(prefix, end) or rights.read(prefix, end):
-                return missing
-        return rights.use_lease(self.lease)
+        return _missing_for_worker(self.queue, rights) or rights.use_lease(self.lease)
+
+
+class Ending(IntEnum):
+    """What becomes of a message when its claim ends."""
+
+    DONE = 0  # it is deleted
+    RELEASE = 1  # it keeps its place, and the claim does not count as an attempt
+    RETRY = 2  # it gets the note, and waits for the delay; without a delay, it keeps its place
+    DEAD = 3  # it gets the note, and has no place any more
+
+
+class Settle(Operation, frozen=True, tag=28):
+    """Ends a claim, if it has this lease and was made up to the revision `token`. So a repetition
+    does no harm. It works in a full store."""
+
+    queue: bytes
+    place: bytes
+    lease: Int64
+    token: Int64
+    ending: Ending
+    delay_ms: Milliseconds
+    note: bytes
+
+    result_type = SettleOk
+    changes_data = True
+    metric_label = "txn"
+
+    @property
+    def has_read_cost(self) -> bool:
+        return self.ending == Ending.RELEASE  # stores a copy of the last note
+
+    @property
+    def needs_time(self) -> bool:
+        return self.delay_ms > 0
+
+    def missing_permission(self, rights: Rights) -> str:
+        return _missing_for_worker(self.queue, rights)
+
+
+def _missing_for_worker(queue: bytes, rights: Rights) -> str:
+    end = prefix_end(queue)
+    return rights.write(queue, end) or rights.read(queue, end)
 
 
 # The operations that etcd does not have, and that read and write in one step.
-AtomicOperation: TypeAlias = ExtendedPut | Add | Claim
+AtomicOperation: TypeAlias = ExtendedPut | Add | Enqueue
 # The operations that are allowed in a transaction.
 TxnStep: TypeAlias = Put | DeleteRange | Range | FilteredRange | Txn | AtomicOperation
 
@@ -632,6 +704,8 @@ class NewHistory(Operation, frozen=True, tag=39):
 # What a client can send to the store, apart from the operations of auth_ops.py.
 DataOperation: TypeAlias = (
     TxnStep
+    | Claim
+    | Settle
     | Compact
     | Hash
     | LeaseGrant

@@ -64,8 +64,13 @@ class AddOk(StoreOk, frozen=True):
 
 
 class ClaimOk(StoreOk, frozen=True):
-    claimed: Row | None  # None if no key is free
-    count: int
+    now_ms: int  # by the clock of the leader
+    due_ms: int | None  # of the next free message, if there is one
+    messages: Sequence[tuple[bytes, int, bytes, bytes]]  # (place, claims with this one, note, body)
+
+
+class SettleOk(StoreOk, frozen=True):
+    is_settled: bool  # False if the claim had already ended
 
 
 class DeleteOk(StoreOk, frozen=True):

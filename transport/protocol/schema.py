@@ -445,9 +445,15 @@ def _convert_result(array: Any, kind: type[Success]) -> Success | Failure:
 # Entries of the log
 
 
-def encode_batch(requests: Sequence[bytes]) -> bytes:
-    """Returns the data of one log entry: an array with the encoded requests of many clients."""
-    return pack(requests)
+def encode_batch(requests: Sequence[bytes], now_ms: int | None = None) -> bytes:
+    """Returns the data of one log entry: an array with the encoded requests of many clients. The
+    time of the leader follows them if an operation needs it."""
+    return pack(requests if now_ms is None else (*requests, now_ms))
+
+
+def split_time(batch: Sequence[Any]) -> tuple[Sequence[bytes], int]:
+    """Returns the requests in the result of `decode_batch`, and the time of the leader or 0."""
+    return (batch[:-1], batch[-1]) if len(batch) > 1 and type(batch[-1]) is int else (batch, 0)
 
 
 def decode_batch(data: bytes) -> Sequence[bytes]:

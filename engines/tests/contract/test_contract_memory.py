@@ -11,7 +11,6 @@ from metastore.engines.reading import write_costs
 from metastore.engines.records import at_once
 from metastore.engines.tests.engines_under_test import ALL, TERM, apply_data, run
 from metastore.transport.protocol.operations import (
-    Claim,
     ExtendedPut,
     Flag,
     LeaseGrant,
@@ -58,7 +57,6 @@ TOO_MUCH = {
     "extended puts": [ExtendedPut(key, b"", 0, Flag.PREV_KV, 0) for key in KEYS],
     "deletes": [delete_range(key, prev_kv=True) for key in KEYS],
     "values behind a deleted key": [delete_range(b"a"), *[range_(*ALL, limit=1)] * 3],
-    "claims": [Claim(b"k", b"c/", b"", 0)] * 3,
     "comparisons": [txn([compare(0, 0, b"z", 1, b"\0")])] * 3,
 }
 

@@ -27,7 +27,7 @@ RUNNING, OK, FAILED, INTERRUPTED = "running", "ok", "failed", "interrupted"
 class Stored(msgspec.Struct, frozen=True, kw_only=True):
     """Keeps the fields that it does not know, so that two versions can run side by side."""
 
-    unknown: dict[str, Any] = {}
+    unknown: dict[str, object] = {}
 
     @classmethod
     def decode(cls, value: bytes) -> Self:
@@ -38,6 +38,7 @@ class Stored(msgspec.Struct, frozen=True, kw_only=True):
             raise ValueError("it is nested too deeply") from None
 
     def encode(self) -> bytes:
+        """Returns the JSON that the store has."""
         return json.dumps(self, default=_all_fields, separators=(",", ":")).encode()
 
 

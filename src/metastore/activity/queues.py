@@ -41,11 +41,10 @@ CONSUMER_ROLE = "consumer"  # in the Label of a consumer
 REASONS_KEPT = 50
 TRACEBACKS_KEPT = 3
 REASON_CHARACTERS_MAX = 1000
-TRACEBACK_CHARACTERS_MAX = 8000
 NO_RESULT = "its worker has ended or lost its lease, without a result"
 
 
-class FailedAttempt(Stored, frozen=True, kw_only=True):
+class FailedAttempt(Stored, frozen=True, kw_only=True, repr_omit_defaults=True):
     """One failure of a message.
 
     Attributes:
@@ -93,8 +92,7 @@ class History(Stored, frozen=True, kw_only=True):
     def with_failure(self, failure: FailedAttempt) -> Self:
         """Returns the history after this failure, without what is too old or too long."""
         reason = failure.reason[:REASON_CHARACTERS_MAX]
-        traceback = failure.traceback[-TRACEBACK_CHARACTERS_MAX:]
-        failures = [*self.failures, replace(failure, reason=reason, traceback=traceback)]
+        failures = [*self.failures, replace(failure, reason=reason)]
         traced = [position for position, one in enumerate(failures) if one.traceback]
         for position in traced[:-TRACEBACKS_KEPT]:
             failures[position] = replace(failures[position], traceback="")

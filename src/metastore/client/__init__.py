@@ -4,8 +4,9 @@
     admin, pipeline     the calls of `client.admin`, and many requests in flight
     jobs/               `every` and `once`: jobs that run in one process
     activity/           lists jobs, queues and locks, and acts on them
+    queues/             queues of messages, and their consumers
     machines/           replicated state machines
-    recipes/            locks, queues and more; leases/ renews their leases
+    recipes/            locks, elections and more; leases/ renews their leases
     watch               delivers every change of a key or a range once and in order
     cluster/            status and backups of a whole cluster
     connections/        sends the requests and decides about retries

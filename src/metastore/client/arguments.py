@@ -8,8 +8,10 @@ import enum
 import inspect
 import json
 import math
+from datetime import timedelta
 from typing import Literal, TypeAlias
 
+from metastore.activity.queues import NAME_END, queue_prefix
 from metastore.client.errors import InvalidRequest
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.operations import Operation, prefix_end
@@ -66,6 +68,22 @@ def to_name(name: str | bytes, argument: str = "name") -> bytes:
     if not name:
         raise InvalidRequest(f"{argument} must not be empty")
     return to_bytes(name, argument)
+
+
+def to_queue_prefix(name: str | bytes) -> bytes:
+    """Returns the prefix of the keys of a queue, without the namespace."""
+    if NAME_END in (data := to_name(name)):
+        raise InvalidRequest(f"the name of a queue must not contain '/#', as {name!r:.60} does")
+    return queue_prefix(b"", data)
+
+
+def to_delay_s(name: str, delay_s: float | timedelta) -> float:
+    """Returns a delay in seconds, from 0 on."""
+    seconds = delay_s.total_seconds() if isinstance(delay_s, timedelta) else delay_s
+    if not _is_number(seconds) or not 0 <= seconds <= TTL_MAX_S:
+        text = f"{name} must be a number of seconds from 0 to {TTL_MAX_S}, not {_as_text(delay_s)}"
+        raise InvalidRequest(text)
+    return seconds
 
 
 def check_numbers(**numbers: int) -> None:

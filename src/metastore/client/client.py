@@ -55,6 +55,7 @@ from metastore.client.ops import Operation
 from metastore.client.paging import scan_pages
 from metastore.client.pipeline import WINDOW_COUNT, Pipeline
 from metastore.client.process_bound import ProcessBound
+from metastore.client.queues.queue import ATTEMPTS_MAX, RETRY_DELAY_S, Queue
 from metastore.client.recipes.backend import Backend
 from metastore.client.recipes.barrier import Barrier
 from metastore.client.recipes.contender import TTL_S
@@ -65,7 +66,6 @@ from metastore.client.recipes.lease import BaseLease, Lease
 from metastore.client.recipes.lock import Lock, Semaphore
 from metastore.client.recipes.mirror import Mirror
 from metastore.client.recipes.registry import Registry
-from metastore.client.recipes.work_queue import ATTEMPTS_MAX, RETRY_DELAY_S, Queue
 from metastore.client.results import (
     BatchResult,
     DeleteResult,
@@ -830,18 +830,18 @@ class Client(BaseClient):
         *,
         ttl_s: int = TTL_S,
         max_attempts: int | None = ATTEMPTS_MAX,
-        retry_delay_s: int = RETRY_DELAY_S,
+        retry_delay_s: float = RETRY_DELAY_S,
     ) -> Queue:
         """Returns a queue of messages. The options apply to the messages that this object takes.
 
         Args:
-            name: The name of the queue, which is the prefix of its keys.
+            name: The name of the queue. Its keys begin with `_queues/<name>/#`.
             ttl_s: The seconds after which the message of a failed process returns to the queue.
                 Default: 10.
             max_attempts: A message that has failed so often becomes a dead message. None means no
                 limit. Default: 10.
-            retry_delay_s: The seconds between the first failure and the next attempt, 0 or at least
-                2. The delay doubles with each failure, up to an hour. Default: 2.
+            retry_delay_s: The seconds between the first failure and the next attempt. The delay
+                doubles with each failure, up to an hour. Default: 2.
         """
         return Queue(
             self, name, ttl_s=ttl_s, max_attempts=max_attempts, retry_delay_s=retry_delay_s

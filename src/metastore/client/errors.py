@@ -34,7 +34,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from metastore.transport.protocol.operations import Claim, Operation
+from metastore.transport.protocol.operations import Operation
 
 
 class MetastoreError(Exception):
@@ -109,10 +109,7 @@ class FailedItem:
     error: MetastoreError
 
     def __str__(self) -> str:
-        operation = self.operations[0]
-        subject = (
-            operation.prefix if isinstance(operation, Claim) else getattr(operation, "key", None)
-        )
+        subject = getattr(self.operations[0], "key", getattr(self.operations[0], "queue", None))
         key = ""
         if type(subject) is bytes:
             key = f" (key {subject.decode(errors='backslashreplace')})"

@@ -14,7 +14,6 @@ from metastore.client.arguments import to_bytes, to_name
 from metastore.client.errors import InvalidRequest
 from metastore.client.results import (
     BatchResult,
-    ClaimResult,
     DeleteResult,
     KeyValue,
     PutResult,
@@ -26,9 +25,9 @@ from metastore.client.results import (
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import (
     Add,
-    Claim,
     Compare,
     DeleteRange,
+    Enqueue,
     ExtendedPut,
     LeaseGrant,
     LeaseKeepAlive,
@@ -78,9 +77,8 @@ class Namespace:
                 return structs.replace(operation, key=self.whole_key(operation.key))
             case Range() | DeleteRange():
                 return self._with_whole_range(operation)
-            case Claim(prefix=prefix, claims=claims, counts=counts, lease=lease):
-                counts = counts and self.whole_key(counts)
-                return Claim(self.whole_key(prefix), self.whole_key(claims), counts, lease)
+            case Enqueue():
+                return structs.replace(operation, queue=self.whole_key(operation.queue))
             case Txn():
                 return schema.txn(
                     map(self._with_whole_range, operation.compares),
@@ -128,8 +126,6 @@ class Namespace:
                 return replace(result, items=self._short_items(result.items))
             case DeleteResult():
                 return replace(result, previous=self._short_items(result.previous))
-            case ClaimResult():
-                return replace(result, item=self.short_item(result.item))
             case TxnResult():
                 steps = cast("list[TxnStepResult]", self.short_results(result.results))
                 return replace(result, results=tuple(steps))

@@ -5,7 +5,9 @@ describe what the created operation does. Every function raises InvalidRequest i
 valid.
 """
 
+import math
 from collections.abc import Sequence
+from datetime import datetime, timedelta
 from enum import IntEnum
 from typing import Literal, Protocol, TypeAlias, TypeVar
 
@@ -18,7 +20,8 @@ from metastore.client.arguments import (
     check_ttl,
     key_range,
     to_bytes,
-    to_name,
+    to_delay_s,
+    to_queue_prefix,
     to_value,
 )
 from metastore.client.comparisons import Comparison
@@ -28,8 +31,8 @@ from metastore.transport.protocol.operations import (
     Add,
     Alarm,
     AlarmChange,
-    Claim,
     Compact,
+    Enqueue,
     ExtendedPut,
     Flag,
     Hash,
@@ -147,21 +150,23 @@ def add(key: str | bytes, amount: int = 1) -> Operation:
     return Add(to_bytes(key, "key"), amount, 0)
 
 
-def claim(
-    prefix: str | bytes, claims: str | bytes, *, lease: LeaseLike = None, counts: str | bytes = b""
+def enqueue(
+    queue: str | bytes,
+    value: str | bytes | None = None,
+    *,
+    json: object = NOT_GIVEN,
+    delay_s: float | timedelta | None = None,
+    at: datetime | None = None,
 ) -> Operation:
-    """Claims the first free key that starts with `prefix`. The result contains this key.
-
-    The key `prefix + name` is free if there is no key `claims + name`. The operation creates the
-    latter, so the key becomes free again when its claim is deleted or `lease` ends. With `counts`,
-    the operation also adds 1 to the key `counts + name`. It works in a full store, too.
-    """
-    return Claim(
-        to_name(prefix, "prefix"),
-        to_name(claims, "claims"),
-        to_bytes(counts, "counts"),
-        lease_id_of(lease),
-    )
+    """Adds a message to the queue with this name. The result contains the key of the message.
+    `Queue.put` describes the other arguments."""
+    if delay_s is not None and at is not None:
+        raise InvalidRequest("delay_s and at exclude each other; give one of them")
+    if at is not None and (not isinstance(at, datetime) or at.utcoffset() is None):
+        raise InvalidRequest(f"at must be a datetime with a time zone, not {at!r:.60}")
+    delay_ms = 0 if delay_s is None else math.ceil(to_delay_s("delay_s", delay_s) * 1000)
+    at_ms = 0 if at is None else max(0, math.ceil(at.timestamp() * 1000))
+    return Enqueue(to_queue_prefix(queue), to_value(value, json), delay_ms, at_ms)
 
 
 def get(key: str | bytes, *, revision: int = 0) -> Operation:

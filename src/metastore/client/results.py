@@ -49,6 +49,7 @@ from metastore.transport.protocol.results import (
     RangeOk,
     Result,
     Row,
+    SettleOk,
     StoreOk,
     TimeToLiveOk,
     TxnOk,
@@ -136,16 +137,23 @@ class AddResult:
 
 @dataclass(frozen=True, slots=True)
 class ClaimResult:
-    """The result of `ops.claim`. `item` is the claimed key, or None if no key was free. `count` is
-    how often the key has been claimed, or 0 if the claims are not counted. The result is false if
-    no key was free."""
+    """The messages that a queue has claimed; the fields are those of ClaimOk."""
 
     revision: int
-    item: KeyValue | None
-    count: int
+    now_ms: int
+    due_ms: int | None
+    messages: Sequence[tuple[bytes, int, bytes, bytes]]
+
+
+@dataclass(frozen=True, slots=True)
+class SettleResult:
+    """The end of a claim. The result is false if the claim had already ended."""
+
+    revision: int
+    is_settled: bool
 
     def __bool__(self) -> bool:
-        return self.item is not None
+        return self.is_settled
 
 
 @dataclass(frozen=True, slots=True)
@@ -216,9 +224,7 @@ class TxnResult:
 
 
 # The results of the operations that a transaction can contain.
-TxnStepResult: TypeAlias = (
-    PutResult | AddResult | ClaimResult | DeleteResult | RangeResult | TxnResult
-)
+TxnStepResult: TypeAlias = PutResult | AddResult | DeleteResult | RangeResult | TxnResult
 
 
 @dataclass(frozen=True, slots=True)
@@ -395,6 +401,8 @@ class ReplicaCheck:
 
 BatchResult: TypeAlias = (
     TxnStepResult
+    | ClaimResult
+    | SettleResult
     | RevisionResult
     | LeaseGrant
     | KeepAlive
@@ -427,8 +435,6 @@ def _of_keys(operation: Operation, result: Result) -> TxnStepResult | None:
             return DeleteResult(result.revision, result.deleted, _items(result.previous))
         case AddOk():
             return AddResult(result.revision, result.number)
-        case ClaimOk():
-            return ClaimResult(result.revision, _item_or_none(result.claimed), result.count)
     return None
 
 
@@ -443,6 +449,10 @@ def _items(rows: Sequence[Row]) -> tuple[KeyValue, ...]:
 def _of_store(result: StoreOk) -> BatchResult:
     revision = result.revision
     match result:
+        case SettleOk():
+            return SettleResult(revision, result.is_settled)
+        case ClaimOk():
+            return ClaimResult(revision, result.now_ms, result.due_ms, result.messages)
         case GrantOk():
             return LeaseGrant(revision, result.lease, result.ttl_s)
         case KeepAliveOk():

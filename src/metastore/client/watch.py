@@ -179,6 +179,9 @@ class Feed:
     def is_current(self) -> bool:
         return self._reader._stream.is_current
 
+    def has_news(self) -> bool:
+        return self._reader._stream.has_news()
+
 
 class Watch(BaseWatch):
     """An iterator over events. Closing the watch ends the iteration, and the end of a `with` block

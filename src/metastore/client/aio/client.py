@@ -46,6 +46,7 @@ from metastore.client.machines.replicated import AsyncReplicatedMachine, GivenMa
 from metastore.client.namespace import WHOLE_STORE
 from metastore.client.ops import Operation
 from metastore.client.paging import scan_pages
+from metastore.client.queues.queue import ATTEMPTS_MAX, RETRY_DELAY_S, AsyncQueue
 from metastore.client.recipes.backend import Backend
 from metastore.client.recipes.barrier import AsyncBarrier
 from metastore.client.recipes.contender import TTL_S
@@ -57,7 +58,6 @@ from metastore.client.recipes.lease import AsyncLease, BaseLease
 from metastore.client.recipes.lock import AsyncLock, AsyncSemaphore
 from metastore.client.recipes.mirror import AsyncMirror
 from metastore.client.recipes.registry import AsyncRegistry
-from metastore.client.recipes.work_queue import ATTEMPTS_MAX, RETRY_DELAY_S, AsyncQueue
 from metastore.client.results import (
     BatchResult,
     DeleteResult,
@@ -503,7 +503,7 @@ class Client(BaseClient):
         *,
         ttl_s: int = TTL_S,
         max_attempts: int | None = ATTEMPTS_MAX,
-        retry_delay_s: int = RETRY_DELAY_S,
+        retry_delay_s: float = RETRY_DELAY_S,
     ) -> AsyncQueue:
         """Returns a queue of messages. The options apply to the messages that this object takes.
 

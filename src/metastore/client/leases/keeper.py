@@ -46,7 +46,8 @@ from metastore.client.results import (
     decode_only,
     raise_if_refused,
 )
-from metastore.transport.protocol.operations import Add, Flag, Operation, SharedLeaseGrant
+from metastore.transport.protocol.operations import Ending, Operation, Settle, SharedLeaseGrant
+from metastore.transport.protocol.queue_keys import TAKEN, parse_place
 from metastore.transport.protocol.results import Code
 
 LOG = logging.getLogger("metastore.client")
@@ -411,19 +412,16 @@ def _compare(lease: LeaseState, listed: TimeToLive) -> list[Operation]:
         strays.discard(entry.key)
     if not lease.is_shared:  # the other keys belong to the program
         strays = set(filter(re.compile(rb"/%x-[0-9a-f]+(@[^/]*)?\Z" % lease.id).search, strays))
-    return [
-        ops.txn([lease_of(key) == lease.id, mod_revision(key) <= int(settled)], undoing(lease, key))
-        for key in sorted(strays)
-    ]
+    return [_undoing(lease, key, int(settled)) for key in sorted(strays)]
 
 
-def undoing(lease: LeaseState, key: bytes) -> list[Operation]:
-    """Returns the operations that delete a key. If it is a claim, they also take its count back."""
-    for claims, counts in list(lease.counts.items()):
-        if key.startswith(claims):
-            uncount = Add(counts + key.removeprefix(claims), -1, Flag.RESERVE)
-            return [uncount, ops.delete(key)]
-    return [ops.delete(key)]
+def _undoing(lease: LeaseState, key: bytes, revision: int) -> Operation:
+    """Returns the operation that deletes a key of the lease, unless it is newer than `revision`. A
+    claim that no worker has received does not count as an attempt."""
+    for queue in list(lease.queues):
+        if key.startswith(queue + TAKEN) and parse_place(place := key.removeprefix(queue + TAKEN)):
+            return Settle(queue, place, lease.id, revision, Ending.RELEASE, 0, b"")
+    return ops.txn([lease_of(key) == lease.id, mod_revision(key) <= revision], [ops.delete(key)])
 
 
 def _end(lease: LeaseState, is_in_use: Callable[[LeaseEntry], bool]) -> list[Operation]:

@@ -46,8 +46,7 @@ class LeaseState:
         self.entries: dict[LeaseEntry, None] = {}
         self.entry_of_key: dict[bytes, LeaseEntry] = {}
         self.numbers = itertools.count(1)  # for the keys of locks
-        # By the prefix of claims, the prefix of their counts; see `ops.claim`.
-        self.counts: dict[bytes, bytes] = {}
+        self.queues: set[bytes] = set()  # the prefixes of those in which it can have claims
         self.has_keys = False  # whether an entry has ever tried to write a key
         self.endings: deque[Operation] = deque()  # releases that the cluster has not confirmed
         self.kept_object: object = None  # a Lease that must live without the program's reference

@@ -2,7 +2,6 @@
 
 lease, lock, election   the objects that a program uses; lock.py also has the semaphore
 leader                  runs a function while this process leads
-work_queue              a queue of messages for several workers
 registry                workers that announce themselves
 mirror                  a dict of all keys with a prefix, which follows the cluster
 counter, barrier        a shared number, and a common start

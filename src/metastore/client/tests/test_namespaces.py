@@ -46,9 +46,8 @@ def ranges(client: Client) -> object:
 def transactions(client: Client) -> object:
     inner = ops.txn(value("a") == "outside", [ops.delete("a")], [ops.put("b", "2"), ops.get("a")])
     first = client.txn(version(*ALL_KEYS) == 0, [ops.put("a", "1")], [ops.delete("b")])
-    atomic = [ops.add("n", 2), ops.put_next("jobs/", "x"), ops.claim("jobs/", "taken/")]
-    counted = [ops.claim("jobs/", "other/", counts="counts/"), ops.range("", prefix=True)]
-    return first, client.txn([], [inner]), client.batch([*atomic, *counted])
+    atomic = [ops.add("n", 2), ops.put_next("jobs/", "x"), ops.range("", prefix=True)]
+    return first, client.txn([], [inner]), client.batch([*atomic, ops.enqueue("mails", "x")])
 
 
 def pipelines(client: Client) -> object:
@@ -83,7 +82,7 @@ def queues(client: Client) -> object:
     queue.take(1).fail("why")
     with queue.take(1) as message:
         dead = queue.dead_messages()
-    return keys, message.key, dead, queue.requeue(dead[0]), queue.count(), client.range(*ALL_KEYS)
+    return keys, message.key, dead[0].key, queue.requeue(dead[0]), queue.count(), queue.purge()
 
 
 def registries(client: Client) -> object:

@@ -61,12 +61,12 @@ def test_a_result_is_false_if_the_call_has_found_nothing(simulated: SimulatedClu
 
     def truth() -> list[bool]:
         reads = [ops.get("a"), ops.range("a", count_only=True), ops.lease_time_to_live(7)]
-        return list(map(bool, client.batch([*reads, ops.claim("a", "taken/"), ops.delete("a")])))
+        return list(map(bool, client.batch([*reads, ops.delete("a")])))
 
-    assert truth() == [False] * 5
+    assert truth() == [False] * 4
     client.put("a", "", lease=client.lease(60, 7))
     assert not client.range("a", min_mod_revision=100), "although `count` includes the key"
-    assert truth() == [True] * 5
+    assert truth() == [True] * 4
     assert not client.admin.alarms()
 
 

@@ -30,7 +30,7 @@ RECIPES: dict[str, Callable[[Client], Any]] = {
     "lock": lambda client: client.lock("r"),
     "election": lambda client: client.election("r"),
     "lock with a given lease": lambda client: client.lock("r", lease=lease_of(client)),
-    "message": lambda client: client.queue("q", max_attempts=None, retry_delay_s=0).take(),
+    "message": lambda client: client.queue("q", max_attempts=None, retry_delay_s=0).take(0),
     "registration": lambda client: client.registry("r").register("a"),
 }
 EACH_RECIPE = pytest.mark.parametrize("recipe", RECIPES.values(), ids=list(RECIPES))
@@ -126,7 +126,7 @@ def test_a_write_that_arrives_after_its_caller_has_given_up_is_deleted(
         client.put(b"r/%x-99" % lease_id, "", lease=lease_id)
         client.put("of the program", "", lease=lease)
         simulated.run_for(4)
-        assert keys_of(client) == [b"of the program", other.key, *keys_of(client)[-1:]]
+        assert keys_of(client)[2:] == [b"of the program", other.key]  # after those of the queue
 
 
 def test_the_key_of_a_claim_in_flight_is_no_stray() -> None:
@@ -152,7 +152,7 @@ def test_ctrl_c_at_any_point_leaves_nothing_held(
 ) -> None:
     """Python runs signal handlers at the start of a function. The tracebacks keep all objects."""
     errors: list[BaseException] = []
-    search = cache(re.compile("/recipes/|/leases/|/coroutine_runner").search)
+    search = cache(re.compile("/recipes/|/queues/|/leases/|/coroutine_runner").search)
     lease_of(client)
     for number in itertools.count():
         calls = itertools.count()

@@ -21,6 +21,7 @@ from metastore.client.connections.environment import Channel
 from metastore.client.connections.watch_state import WatchState
 from metastore.client.errors import ClientClosed, ClientMisused
 from metastore.client.leases.background import Background
+from metastore.testing.simulator.machine.environment import WALL_START_MS
 from metastore.testing.simulator.network import ClientChannel
 from metastore.testing.simulator.simulation import Event, Simulation
 from metastore.transport.addresses import address_for_client
@@ -211,7 +212,7 @@ class ClientEnvironment:
         return SimulatedChannel(wire, lambda: self.on_news())
 
     def wall_time(self) -> float:
-        return self.simulation.now
+        return WALL_START_MS / 1000 + self.simulation.now
 
     def process(self) -> tuple[str, int]:
         return self.name, 1

@@ -11,7 +11,9 @@ from contextlib import suppress
 from itertools import count
 from typing import Any
 
+from metastore.activity.queues import queue_prefix
 from metastore.client import ops
+from metastore.client.arguments import prefix_range
 from metastore.client.errors import (
     LeaseLost,
     MachineStopped,
@@ -21,12 +23,12 @@ from metastore.client.errors import (
     Unavailable,
 )
 from metastore.client.machines.replicated import AsyncReplicatedMachine
+from metastore.client.queues.queue import AsyncQueue
 from metastore.client.recipes.barrier import AsyncBarrier
 from metastore.client.recipes.counter import AsyncCounter
 from metastore.client.recipes.leader import AsyncCampaign, AsyncLeadership
 from metastore.client.recipes.lock import AsyncLock, AsyncSemaphore
 from metastore.client.recipes.registry import AsyncRegistration, AsyncRegistry
-from metastore.client.recipes.work_queue import AsyncQueue
 from metastore.client.results import TimeToLive, decode_only
 from metastore.testing.simulator.clients.agent import Agent
 from metastore.testing.simulator.cluster import SimulatedNodes
@@ -34,6 +36,7 @@ from metastore.testing.simulator.network import ClientChannel
 from metastore.testing.simulator.recipes.backend import SimulatedBackend, SimulatedLoop
 from metastore.testing.simulator.recipes.ledger import Attempt, Commands, Ledger
 from metastore.testing.simulator.simulation import Violation
+from metastore.transport.protocol.queue_keys import BODIES, DEAD, parse_place
 from metastore.transport.protocol.results import Code
 
 PROCESSES = 3
@@ -204,7 +207,7 @@ class RecipeUser(Agent):
     async def _producer(self) -> None:
         await self._pause(1.0)  # so that workers often wait
         name = str(next(self._ids))
-        await self._messages.put(name)
+        await self._messages.put(name, delay_s=self.rng.choice((0, 0, 0.05, 1.5)))
         self._ledger.added_messages.add(name)
 
     async def _queue(self) -> None:
@@ -277,12 +280,11 @@ class RecipeUser(Agent):
 
         async def check() -> None:
             # One read, because a message can become a dead message at any time.
-            found = await self._backend.range(b"queue/", b"queue0")
-            messages = [
-                one.text
-                for one in found.items
-                if one.key.split(b"/")[1] in (b"#messages", b"#dead")
-            ]
+            found = await self._backend.range(*prefix_range(prefix := queue_prefix(b"", b"queue")))
+            values = {one.key.removeprefix(prefix): one.text for one in found.items}
+            ids = [place[0] for place in map(parse_place, values) if place]
+            ids += [key.removeprefix(DEAD) for key in values if key.startswith(DEAD)]
+            messages = [values[BODIES + message_id] for message_id in ids]
             self._ledger.check_messages(messages, ATTEMPTS_MAX)
             if "replica" in self.rounds:
                 async with AsyncReplicatedMachine(self._backend, "machine", Commands()) as new:

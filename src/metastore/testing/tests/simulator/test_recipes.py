@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from metastore.client.machines.follower import Follower
+from metastore.client.queues.message import BaseMessage
 from metastore.client.recipes.lock_queue import QueueView
-from metastore.client.recipes.work_queue import BaseMessage
 from metastore.testing.simulator.options import Options
 from metastore.testing.simulator.run import Run
 
@@ -30,7 +30,7 @@ def test_cancelled_workers_leave_no_claim_under_their_shared_lease() -> None:
 
 
 async def _drop(message: BaseMessage, entry: Any, *_: object) -> None:
-    await message._finish(entry, message._removal())
+    await message._finish(entry)
 
 
 @pytest.mark.parametrize(

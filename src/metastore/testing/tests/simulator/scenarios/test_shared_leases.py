@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from metastore.client.errors import Unavailable
+from metastore.client.queues.queue import AsyncQueue
 from metastore.client.recipes.barrier import AsyncBarrier
 from metastore.client.recipes.lock import AsyncLock
 from metastore.client.recipes.registry import AsyncRegistry
-from metastore.client.recipes.work_queue import AsyncQueue
 from metastore.testing.simulator.clients.agent import Agent
 from metastore.testing.simulator.cluster import SimulatedNodes
 from metastore.testing.simulator.network import OUTSIDE

@@ -1,0 +1,247 @@
+"""A message that a worker has taken, and the operations that end its claim."""
+
+import os
+import sys
+import warnings
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Self
+
+from metastore.activity.queues import FailedAttempt, History
+from metastore.client.coroutine_runner import run
+from metastore.client.errors import ClientClosed, OperationalError
+from metastore.client.jobs.calls import reason_of, traceback_of
+from metastore.client.jobs.dispatcher import LOG
+from metastore.client.leases.lease_state import LeaseEntry
+from metastore.client.recipes.backend import Backend
+from metastore.client.recipes.holder import Holder
+from metastore.client.results import HasValue
+from metastore.transport.protocol.operations import Ending, Settle
+from metastore.transport.protocol.queue_keys import BODIES, parse_place
+
+RETRY_DELAY_S_MAX = 3600  # the delay stops growing here
+_NO_HISTORY = History()
+
+
+@dataclass(frozen=True, slots=True)
+class QueueRules:
+    """The options of one queue. `prefix` is the whole prefix of its keys."""
+
+    name: str
+    prefix: bytes
+    ttl_s: int
+    max_attempts: int | None
+    retry_delay_s: float
+
+    def delay_s(self, attempts: int) -> float:
+        grown_s = self.retry_delay_s * (1 << min(attempts - 1, 32))
+        return max(self.retry_delay_s, min(grown_s, RETRY_DELAY_S_MAX))
+
+    def is_last(self, attempt: int) -> bool:
+        return self.max_attempts is not None and attempt >= self.max_attempts
+
+
+@dataclass(frozen=True, slots=True)
+class DeadMessage(HasValue):
+    """A message that has used up its attempts.
+
+    Attributes:
+        key: The key that `put` has returned.
+        value: The content of the message.
+        attempts: How often the message was taken.
+        reason: Describes the last failure.
+        failures: The last 50 failures, oldest first.
+    """
+
+    key: bytes
+    value: bytes
+    attempts: int
+    reason: str
+    failures: tuple[FailedAttempt, ...] = ()
+
+
+class BaseMessage(Holder, HasValue):
+    """The part that the messages of the threaded and the asyncio client share."""
+
+    _kind = "message"
+    _not_held = "this message has ended, or was taken before a fork; take the next one"
+
+    queue: str
+    """The name of the queue."""
+    key: bytes
+    """The key that `put` has returned."""
+    value: bytes
+    attempts: int
+    """How often the message has been taken, this time included."""
+    fencing_token: int
+    """Greater than the tokens of all earlier workers of this message."""
+
+    def __init__(
+        self, backend: Backend, rules: QueueRules, row: tuple[bytes, int, bytes, bytes], token: int
+    ) -> None:
+        """`row` is one of the messages of a ClaimResult."""
+        super().__init__(backend)
+        self._rules = rules
+        self._place, claims, note, self.value = row
+        self._history = History.from_note(note) if note else _NO_HISTORY
+        # Whether the worker of the last attempt has ended without a result.
+        self._was_interrupted = claims > 1
+        if self._was_interrupted:
+            self._history = self._history.with_interruptions(claims - 1, self._wall_ms())
+        message_id, _ = parse_place(self._place) or (b"", 0)
+        self.key = backend.namespace.short_key(rules.prefix + BODIES + message_id)
+        self.queue, self.attempts = rules.name, self._history.attempts + 1
+        self.fencing_token = token
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.key!r} attempts={self.attempts} {self._state_text}>"
+
+    @property
+    def failures(self) -> tuple[FailedAttempt, ...]:
+        """The last 50 failures of earlier attempts, oldest first."""
+        return self._history.failures
+
+    @property
+    def is_held(self) -> bool:
+        """False when the message has ended, or when another worker may have taken it."""
+        return self._is_valid
+
+    def check(self) -> None:
+        """Checks that this worker still holds the message.
+
+        Raises:
+            LeaseLost: Another worker may have taken the message.
+        """
+        self._held.check()
+
+    def _wall_ms(self) -> int:
+        return round(self._keeper.environment.wall_time() * 1000)
+
+    def _ending(
+        self, entry: LeaseEntry, ending: Ending, delay_s: float = 0, note: bytes = b""
+    ) -> Settle:
+        prefix, delay_ms = self._rules.prefix, round(delay_s * 1000)
+        return Settle(prefix, self._place, entry.lease.id, entry.revision, ending, delay_ms, note)
+
+    def _failure(self, entry: LeaseEntry, cause: BaseException | str) -> Settle:
+        """Returns the ending of this attempt after an exception, or for a reason."""
+        host, pid = self._keeper.environment.process()
+        failure = FailedAttempt(
+            attempt=self.attempts,
+            reason=cause if isinstance(cause, str) else reason_of(cause),
+            traceback="" if isinstance(cause, str) else traceback_of(cause),
+            at_ms=self._wall_ms(),
+            host=host,
+            pid=pid,
+        )
+        self._history = self._history.with_failure(failure)
+        return self._postponement(entry)
+
+    def _postponement(self, entry: LeaseEntry) -> Settle:
+        """Returns the ending that stores the history, and lets the message wait or die."""
+        attempts, note = self._history.attempts, self._history.encode()
+        if self._rules.is_last(attempts):
+            return self._ending(entry, Ending.DEAD, note=note)
+        return self._ending(entry, Ending.RETRY, self._rules.delay_s(attempts), note)
+
+    def _on_settled(self, ending: Settle) -> None:
+        if ending.ending == Ending.DEAD:
+            text, history = "a message is dead queue=%r key=%r attempts=%d: %.200s", self._history
+            LOG.error(text, self.queue, os.fsdecode(self.key), history.attempts, history.reason)
+
+    async def _settle(self, entry: LeaseEntry, ending: Settle) -> None:
+        if not await self._end(entry, ending):
+            entry.lose()
+            entry.check()
+        self._on_settled(ending)
+
+    async def _finish(self, entry: LeaseEntry, ending: Ending = Ending.DONE) -> None:
+        await self._settle(entry, self._ending(entry, ending))
+
+    async def _fail(self, entry: LeaseEntry, cause: object) -> None:
+        cause = cause if isinstance(cause, BaseException) else str(cause)
+        await self._settle(entry, self._failure(entry, cause))
+
+    def _begin_block(self) -> None:
+        self._held.is_in_block = True
+
+    async def _end_block(self, entry: LeaseEntry | None, error: BaseException | None) -> None:
+        if (entry := self._own(entry)) is None:  # the block has ended the message itself
+            return
+        if error is None:
+            await self._finish(entry)
+            return
+        with suppress(OperationalError, ClientClosed):  # the caller gets the error of the block
+            await self._fail(entry, error)
+
+    def __del__(self) -> None:
+        entry = self._own(self._entry)
+        if entry is None or entry not in entry.lease.entries or sys.is_finalizing():
+            return
+        entry.abandon()
+        text = f"the {self._kind} {self.key!r} was dropped while it was held, which releases it"
+        LOG.warning("%s", text)
+        warnings.warn(f"{text}; keep the object, or use `with`", ResourceWarning, stacklevel=2)
+
+
+class QueueMessage(BaseMessage):
+    """A message that this client has taken. The end of a `with` block calls `done`, or `fail` if
+    the block has raised an exception.
+
+    Each of the three endings raises LeaseLost if another worker may have taken the message in the
+    meantime. After Unavailable or OutcomeUnknown, the client repeats the request in the background
+    as long as it holds the message.
+    """
+
+    def done(self) -> None:
+        """Removes the message from the queue."""
+        run(self._finish(self._detach()))
+
+    def fail(self, reason: str | BaseException = "") -> None:
+        """Returns the message to the queue after a delay.
+
+        After the last attempt, moves it to the dead messages.
+
+        Args:
+            reason: A text or an exception, which is stored with the message.
+        """
+        run(self._fail(self._detach(), reason))
+
+    def release(self) -> None:
+        """Returns the message to the queue at once. This attempt does not count."""
+        run(self._finish(self._detach(), Ending.RELEASE))
+
+    def __enter__(self) -> Self:
+        self._begin_block()
+        return self
+
+    def __exit__(self, _: object, error: BaseException | None, *__: object) -> None:
+        entry, self._entry = self._entry, None
+        run(self._end_block(entry, error))
+
+
+class AsyncQueueMessage(BaseMessage):
+    """The message of the asyncio client, which has the methods of QueueMessage as coroutines."""
+
+    async def done(self) -> None:
+        """Removes the message from the queue."""
+        await self._finish(self._detach())
+
+    async def fail(self, reason: str | BaseException = "") -> None:
+        """Returns the message to the queue after a delay.
+
+        `metastore.QueueMessage.fail` has the details.
+        """
+        await self._fail(self._detach(), reason)
+
+    async def release(self) -> None:
+        """Returns the message to the queue at once. This attempt does not count."""
+        await self._finish(self._detach(), Ending.RELEASE)
+
+    async def __aenter__(self) -> Self:
+        self._begin_block()
+        return self
+
+    async def __aexit__(self, _: object, error: BaseException | None, *__: object) -> None:
+        entry, self._entry = self._entry, None
+        await self._end_block(entry, error)

@@ -1,0 +1,450 @@
+"""The calls of a queue. Adding, taking and ending messages are one request each, however many
+clients do so at the same time."""
+
+import asyncio
+import math
+import os
+from collections.abc import Sequence
+from contextlib import suppress
+from datetime import datetime, timedelta
+from typing import Any, Generic, Self
+
+from metastore.activity.queues import History
+from metastore.client import ops
+from metastore.client.activity.dead_messages import end_dead_messages
+from metastore.client.arguments import (
+    NOT_GIVEN,
+    check_number,
+    check_timeout,
+    check_ttl,
+    prefix_range,
+    to_delay_s,
+    to_name,
+    to_queue_prefix,
+)
+from metastore.client.comparisons import create_revision
+from metastore.client.coroutine_runner import run
+from metastore.client.errors import (
+    Compacted,
+    InvalidRequest,
+    LeaseLost,
+    OutcomeUnknown,
+    ResponseTooLarge,
+    Unavailable,
+)
+from metastore.client.jobs.dispatcher import LOG, RETRY_S
+from metastore.client.paging import read_all, scan_pages
+from metastore.client.process_bound import ProcessBound
+from metastore.client.queues.claims import (
+    AnyMessage,
+    Ended,
+    Exchange,
+    end,
+    first_request,
+    give_back,
+)
+from metastore.client.queues.message import (
+    AsyncQueueMessage,
+    BaseMessage,
+    DeadMessage,
+    QueueMessage,
+    QueueRules,
+)
+from metastore.client.queues.waiting import Outlook
+from metastore.client.recipes.backend import HasBackend
+from metastore.client.recipes.contender import TTL_S
+from metastore.client.recipes.holder import deletion_of
+from metastore.client.results import KeyValue, PutResult, RangeResult, TxnResult, decode_only
+from metastore.client.watch import Feed
+from metastore.transport.protocol.operations import Ending, Operation
+from metastore.transport.protocol.queue_keys import BODIES, DEAD, READY, TAKEN, TIMED, parse_place
+
+ATTEMPTS_MAX = 10
+RETRY_DELAY_S = 2
+MESSAGES_PER_REQUEST = 200  # that are purged, or whose bodies are read
+
+
+class BaseQueue(ProcessBound, Generic[AnyMessage]):
+    """The part that the queues of the threaded and the asyncio client share."""
+
+    _message_class: type[AnyMessage]
+
+    def __init__(
+        self,
+        client: HasBackend,
+        name: str | bytes,
+        *,
+        ttl_s: int = TTL_S,
+        max_attempts: int | None = ATTEMPTS_MAX,
+        retry_delay_s: float = RETRY_DELAY_S,
+    ) -> None:
+        check_ttl(ttl_s)
+        retry_delay_s = to_delay_s("retry_delay_s", retry_delay_s)
+        if max_attempts is not None:
+            check_number("max_attempts", max_attempts, minimum=1)
+        self._client = client
+        self._backend = client._make_backend()
+        self._name = name
+        self._prefix = self._backend.namespace.whole_key(to_queue_prefix(name))
+        text = os.fsdecode(to_name(name))
+        self._rules = QueueRules(text, self._prefix, ttl_s, max_attempts, retry_delay_s)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self._name!r}>"
+
+    async def _wait_for_one_of(self, feeds: Sequence[Feed], deadline: float) -> None:
+        """Waits until one of several watches may have something to read."""
+        raise NotImplementedError
+
+    async def _put(self, operation: Operation) -> bytes:
+        namespace = self._backend.namespace
+        results = await self._backend.perform(namespace.whole_operations([operation]))
+        return namespace.short_key(decode_only(results, PutResult).key or b"")
+
+    async def _take(
+        self, count: int, timeout_s: float | None, others: Sequence[Self] = ()
+    ) -> list[AnyMessage]:
+        check_number("count", count, minimum=1)
+        check_timeout(timeout_s)
+        self._check_own("others", others, type(self))
+        backend, has_warned = self._backend, False
+        deadline = math.inf if timeout_s is None else backend.now() + timeout_s
+        outlooks = [Outlook(queue._backend, queue._rules) for queue in (self, *others)]
+        while True:
+            try:
+                return await self._take_until(count, outlooks, deadline)
+            except (Unavailable, OutcomeUnknown, LeaseLost) as error:
+                if backend.keeper.is_closing or backend.now() + RETRY_S >= deadline:
+                    raise
+                if not has_warned:
+                    has_warned = True
+                    LOG.warning("waiting for the cluster queue=%r: %s", self._rules.name, error)
+            await backend.sleep(RETRY_S)
+
+    async def _take_until(
+        self, count: int, outlooks: Sequence[Outlook], deadline: float
+    ) -> list[AnyMessage]:
+        backend, taken = self._backend, list[AnyMessage]()
+        try:
+            while not taken and (due := await self._next_due(outlooks, deadline)):
+                # A random choice, so that a busy queue does not starve the others.
+                chosen = due.pop(backend.keeper.environment.randbelow(len(due)))
+                exchange = Exchange[AnyMessage](chosen.backend)
+                taken = exchange.taken
+                await exchange.claim(self._message_class, count, chosen, due)
+                await self._bury_exhausted(taken)
+            for outlook in outlooks:
+                outlook.reset()
+            for message in taken:  # from now on, the attempt counts
+                message._held.ending = deletion_of(message._held)
+        except BaseException:
+            give_back(taken)
+            for outlook in outlooks:
+                outlook.reset()
+            raise
+        return taken
+
+    async def _next_due(self, outlooks: Sequence[Outlook], deadline: float) -> list[Outlook]:
+        """Waits until a claim is due in one of the queues. Returns [] at the deadline."""
+        now = self._backend.now
+        while not (due := [one for one in outlooks if one.claim_at <= now()]) and now() < deadline:
+            try:
+                feeds = [await outlook.watch() for outlook in outlooks]
+                until = min(deadline, *(outlook.claim_at for outlook in outlooks))
+                await (self._wait_for_one_of(feeds, until) if feeds[1:] else feeds[0].wait(until))
+                for outlook in outlooks:
+                    outlook.read()
+            except Compacted:
+                for outlook in outlooks:
+                    outlook.reset()
+        return due
+
+    async def _bury_exhausted(self, taken: list[AnyMessage]) -> None:
+        """Removes the messages whose last attempt has ended without a result, as dead ones."""
+        exhausted = [one for one in taken if one._rules.is_last(one.attempts - 1)]
+        ended = [end(one, one._held, one._postponement(one._held)) for one in exhausted]
+        taken[:] = [one for one in taken if one._entry is not None]
+        await self._settle(ended)
+
+    async def _done_many(self, messages: Sequence[AnyMessage]) -> list[AnyMessage]:
+        self._check_own("messages", messages, self._message_class)
+        with self._backend.keeper.lock:
+            entries = {message: message._held for message in messages}
+            ended = [
+                end(one, held, one._ending(held, Ending.DONE)) for one, held in entries.items()
+            ]
+        lost = await self._settle(ended)
+        return [message for message in entries if message in lost]
+
+    async def _settle(self, ended: Sequence[Ended]) -> set[BaseMessage]:
+        """Returns the messages that another worker may have taken."""
+        lost: set[BaseMessage] = set()
+        while count := first_request(ended):
+            exchange, ended = Exchange[AnyMessage](self._backend, ended[:count]), ended[count:]
+            await exchange.settle()
+            lost.update(exchange.lost)
+        return lost
+
+    def _check_own(self, argument: str, objects: Sequence[Any], kind: type[Any]) -> None:
+        if not isinstance(objects, list | tuple) or not all(
+            isinstance(one, kind) and one._backend.keeper is self._backend.keeper for one in objects
+        ):
+            raise InvalidRequest(f"{argument} must be a list of {kind.__name__}s of this client")
+
+    async def _count(self) -> int:
+        counts = [
+            ops.range(self._prefix + kind, prefix=True, count_only=True) for kind in (READY, TIMED)
+        ]
+        results = await self._backend.perform(counts)
+        return sum(decode_only([result], RangeResult).count for result in results)
+
+    async def _purge(self) -> int:
+        count = 0
+        for kind in (READY, TIMED):
+            while True:
+                with suppress(Compacted):  # between two pages: begin with what is left
+                    keys = prefix_range(self._prefix + kind)
+                    async for page in scan_pages(self._backend.range, *keys, keys_only=True):
+                        count += await self._delete_free(page.items)
+                    break
+        return count
+
+    async def _delete_free(self, places: Sequence[KeyValue]) -> int:
+        prefix, deletions, count = self._prefix, [], 0
+        for item in places:
+            if parsed := parse_place(place := item.key.removeprefix(prefix)):
+                is_free = [
+                    create_revision(item.key) > 0,
+                    create_revision(prefix + TAKEN + place) == 0,
+                ]
+                keys = (item.key, prefix + BODIES + parsed[0])
+                deletions.append(ops.txn(is_free, [ops.delete(key) for key in keys]))
+        for start in range(0, len(deletions), MESSAGES_PER_REQUEST):
+            results = await self._backend.perform(deletions[start : start + MESSAGES_PER_REQUEST])
+            count += sum(decode_only([result], TxnResult).succeeded for result in results)
+        return count
+
+    async def _dead_messages(self) -> list[DeadMessage]:
+        dead, bodies = self._prefix + DEAD, self._prefix + BODIES
+        _, items = await read_all(self._backend.range, *prefix_range(dead))
+        notes = {bodies + item.key.removeprefix(dead): item.value for item in items}
+        keys, found = list(notes), []
+        for start in range(0, len(keys), MESSAGES_PER_REQUEST):
+            # A message without a body was requeued or discarded in between.
+            for body in await self._get_all(keys[start : start + MESSAGES_PER_REQUEST]):
+                past, key = (
+                    History.from_note(notes[body.key]),
+                    self._backend.namespace.short_key(body.key),
+                )
+                found.append(
+                    DeadMessage(key, body.value, past.attempts, past.reason, past.failures)
+                )
+        return found
+
+    async def _get_all(self, keys: Sequence[bytes]) -> list[KeyValue]:
+        try:
+            results = await self._backend.perform([ops.get(key) for key in keys])
+            return [item for result in results for item in decode_only([result], RangeResult)]
+        except ResponseTooLarge:
+            if not (half := len(keys) // 2):
+                raise
+        return await self._get_all(keys[:half]) + await self._get_all(keys[half:])
+
+    async def _end_dead(self, message: DeadMessage, *, is_requeued: bool) -> bool:
+        namespace, bodies = self._backend.namespace, self._prefix + BODIES
+        key = namespace.whole_key(message.key) if isinstance(message, DeadMessage) else b""
+        if not (message_id := key.removeprefix(bodies)).isdigit():
+            raise InvalidRequest(
+                f"message must be one of dead_messages() of this queue, not {message!r:.60}"
+            )
+        name, ids = to_name(self._name), [int(message_id)]
+        return bool(
+            await end_dead_messages(
+                self._backend, namespace.prefix, name, ids, is_requeued=is_requeued
+            )
+        )
+
+
+class Queue(BaseQueue[QueueMessage]):
+    """A queue of messages. Each message is a value of this store, with at most 1.5 MiB by default.
+
+        mails = client.queue("mails")
+        mails.put("to: ann", delay_s=30)
+        mails.consume(send, concurrency=8)
+
+    Any thread can use a queue. docs/python/queues.md describes when a message is processed twice.
+    """
+
+    _message_class = QueueMessage
+
+    def put(
+        self,
+        value: str | bytes | None = None,
+        *,
+        json: object = NOT_GIVEN,
+        delay_s: float | timedelta | None = None,
+        at: datetime | None = None,
+    ) -> bytes:
+        """Adds a message at the end of the queue, and returns its key.
+
+        `metastore.ops.enqueue` does the same in a transaction or a batch.
+
+        Args:
+            value: The content of the message.
+            json: An object to store as JSON in place of `value`.
+            delay_s: No worker gets the message for this number of seconds.
+            at: No worker gets the message before this time, by the clock of the leader. It must
+                have a time zone.
+
+        Raises:
+            InvalidRequest: The message is larger than the setting `request_bytes_max` allows.
+        """
+        return run(self._put(ops.enqueue(self._name, value, json=json, delay_s=delay_s, at=at)))
+
+    def take(self, timeout_s: float | None = None) -> QueueMessage | None:
+        """Waits for a message and takes it. Returns None if there is no message in time.
+
+        Args:
+            timeout_s: The seconds to wait. None means no limit, also for an outage.
+
+        Raises:
+            Unavailable: The cluster does not answer at the end of `timeout_s`.
+        """
+        taken = run(self._take(1, timeout_s))
+        return taken[0] if taken else None
+
+    def take_many(
+        self, count: int, timeout_s: float | None = None, *, others: Sequence[Self] = ()
+    ) -> list[QueueMessage]:
+        """Waits like `take`, and takes up to `count` messages with one request.
+
+        One call returns at most 250 messages, and stops after 1 MiB. Any thread can end each of
+        them later. All of them lose an attempt if this process ends before that.
+
+        Args:
+            count: The largest number of messages. The call does not wait for more than one.
+            timeout_s: The seconds to wait. None means no limit.
+            others: Further queues of this client. The messages then come from a random one of the
+                queues that have any, and `message.queue` names it.
+        """
+        return run(self._take(count, timeout_s, others))
+
+    def done_many(self, messages: Sequence[QueueMessage]) -> list[QueueMessage]:
+        """Calls `done` for messages of any queues of this client, with one request.
+
+        Returns:
+            The messages for which `done` would have raised LeaseLost.
+        """
+        return run(self._done_many(messages))
+
+    def count(self) -> int:
+        """Returns the number of messages that wait, are taken or are delayed."""
+        return run(self._count())
+
+    def purge(self) -> int:
+        """Deletes the messages that wait or are delayed, and returns their number.
+
+        Taken and dead messages stay.
+        """
+        return run(self._purge())
+
+    def dead_messages(self) -> list[DeadMessage]:
+        """Returns the messages that have used up their attempts, in the order of their addition."""
+        return run(self._dead_messages())
+
+    def requeue(self, message: DeadMessage) -> bool:
+        """Returns a dead message to the queue, with all its attempts.
+
+        Returns:
+            False if another client has already requeued or discarded it.
+        """
+        return run(self._end_dead(message, is_requeued=True))
+
+    def discard(self, message: DeadMessage) -> bool:
+        """Deletes a dead message. Returns False if it does not exist any more."""
+        return run(self._end_dead(message, is_requeued=False))
+
+    async def _wait_for_one_of(self, feeds: Sequence[Feed], deadline: float) -> None:
+        await feeds[0].wait(deadline, lambda: any(feed.has_news() for feed in feeds))
+        for feed in feeds:
+            if feed.has_news():
+                await feed.wait(deadline)  # returns at once, or raises the error of the watch
+
+
+class AsyncQueue(BaseQueue[AsyncQueueMessage]):
+    """The queue of the asyncio client, which has the methods of Queue as coroutines."""
+
+    _message_class = AsyncQueueMessage
+
+    async def put(
+        self,
+        value: str | bytes | None = None,
+        *,
+        json: object = NOT_GIVEN,
+        delay_s: float | timedelta | None = None,
+        at: datetime | None = None,
+    ) -> bytes:
+        """Adds a message at the end of the queue, and returns its key.
+
+        `metastore.Queue.put` has the details.
+        """
+        return await self._put(ops.enqueue(self._name, value, json=json, delay_s=delay_s, at=at))
+
+    async def take(self, timeout_s: float | None = None) -> AsyncQueueMessage | None:
+        """Waits for a message and takes it. Returns None if there is no message in time.
+
+        `metastore.Queue.take` has the details.
+        """
+        taken = await self._take(1, timeout_s)
+        return taken[0] if taken else None
+
+    async def take_many(
+        self, count: int, timeout_s: float | None = None, *, others: Sequence[Self] = ()
+    ) -> list[AsyncQueueMessage]:
+        """Waits like `take`, and takes up to `count` messages with one request.
+
+        `metastore.Queue.take_many` has the details.
+        """
+        return await self._take(count, timeout_s, others)
+
+    async def done_many(self, messages: Sequence[AsyncQueueMessage]) -> list[AsyncQueueMessage]:
+        """Calls `done` for messages of any queues of this client, with one request.
+
+        `metastore.Queue.done_many` has the details.
+        """
+        return await self._done_many(messages)
+
+    async def count(self) -> int:
+        """Returns the number of messages that wait, are taken or are delayed."""
+        return await self._count()
+
+    async def purge(self) -> int:
+        """Deletes the messages that wait or are delayed, and returns their number.
+
+        `metastore.Queue.purge` has the details.
+        """
+        return await self._purge()
+
+    async def dead_messages(self) -> list[DeadMessage]:
+        """Returns the messages that have used up their attempts, in the order of their addition."""
+        return await self._dead_messages()
+
+    async def requeue(self, message: DeadMessage) -> bool:
+        """Returns a dead message to the queue, with all its attempts.
+
+        `metastore.Queue.requeue` has the details.
+        """
+        return await self._end_dead(message, is_requeued=True)
+
+    async def discard(self, message: DeadMessage) -> bool:
+        """Deletes a dead message. Returns False if it does not exist any more."""
+        return await self._end_dead(message, is_requeued=False)
+
+    async def _wait_for_one_of(self, feeds: Sequence[Feed], deadline: float) -> None:
+        waits = [asyncio.ensure_future(feed.wait(deadline)) for feed in feeds]
+        try:
+            await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            errors = [wait.exception() for wait in waits if not wait.cancel()]
+        for error in filter(None, errors):
+            raise error
