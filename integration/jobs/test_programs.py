@@ -236,3 +236,29 @@ def test_the_jobs_of_gunicorn_run_in_its_workers_also_after_a_reload(
     assert master.pid not in {note.pid for note in notes}
     assert all(earlier.tick < later.tick for earlier, later in pairwise(notes))
     assert job_of(first, "note").state == "stopped", "a worker has left its lease to expire"
+
+
+FORKING_MASTER = """
+import metastore
+metastore.defer_jobs()
+store.every(0.05, note)
+if not (worker := os.fork()):
+    {in_worker}
+    os._exit(0)
+os.waitpid(worker, 0)
+"""
+
+
+def test_deferred_jobs_run_in_the_worker_that_starts_them(start: Start, tmp_path: Path) -> None:
+    master = start(FORKING_MASTER.format(in_worker="metastore.start_jobs(); sys.stdin.read()"))
+    notes = eventually("the job runs", lambda: notes_in(tmp_path))
+    assert psutil.Process(int(notes[0].pid)).ppid() == master.pid
+    assert master.communicate(timeout=WAIT_S)[1] == ""
+
+
+@pytest.mark.parametrize("limit_s", [0, 1000], ids=["after a while", "at the exit"])
+def test_a_job_that_no_process_starts_causes_one_warning(start: Start, limit_s: int) -> None:
+    code = f"from metastore.client.jobs import servers; servers.UNSTARTED_S = {limit_s}"
+    master = start(code + FORKING_MASTER.format(in_worker="") + "sys.stdin.read()" * (not limit_s))
+    assert "start_jobs() in each worker names=['note']" in master.stderr.readline()
+    assert master.communicate(timeout=WAIT_S)[1] == ""

@@ -2,7 +2,7 @@
 
     embedded/      `open`: a node for a folder, which the processes of a program share
     client/        the client library; aio.py, members.py and ops.py export parts of it
-    integrations/  APScheduler, Celery and pydantic-settings
+    integrations/  web servers, Django, APScheduler, Celery and pydantic-settings
     testing/       the test kit, with the simulator
     cli/           the `metastore` command
     gateway/       the process that serves the next two for a node
@@ -81,6 +81,8 @@ if TYPE_CHECKING:
     from metastore.client.errors import WrongCluster as WrongCluster
     from metastore.client.errors import WrongVersion as WrongVersion
     from metastore.client.jobs.periodic import PeriodicJob as PeriodicJob
+    from metastore.client.jobs.servers import defer_jobs as defer_jobs
+    from metastore.client.jobs.servers import start_jobs as start_jobs
     from metastore.client.jobs.tick import Tick as Tick
     from metastore.client.machines.machine import StateMachine as StateMachine
     from metastore.client.machines.replicated import ReplicatedMachine as ReplicatedMachine
@@ -166,6 +168,8 @@ _MODULE_OF = {
     "WrongVersion": "client.errors",
     "Tick": "client.jobs.tick",
     "PeriodicJob": "client.jobs.periodic",
+    "defer_jobs": "client.jobs.servers",
+    "start_jobs": "client.jobs.servers",
     "StateMachine": "client.machines.machine",
     "ReplicatedMachine": "client.machines.replicated",
     "Future": "client.pipeline",

@@ -19,6 +19,7 @@ import zmq
 
 from metastore.activity.job_listing import JobKind
 from metastore.activity.survey import Activity
+from metastore.base import redirection
 from metastore.client import ops
 from metastore.client.activity.job_control import Job, JobControl
 from metastore.client.activity.reading import activity_of
@@ -145,6 +146,8 @@ class BaseClient(ProcessBound):
             self._driver = Driver(self._environment, self._discovery, self._security)
             self._keeper = Keeper(self._driver, self._environment, timeout_s)
         self._set_up()
+        if redirection.active and self._origin is None:
+            redirection.active.adopt(self)
 
     def _set_up(self) -> None:
         """Adds the state that only one of the two clients has."""

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from metastore.base import redirection
 from metastore.client.connections.client_keys import ClientSecurity, read_security
 from metastore.client.errors import InvalidRequest
 from metastore.transport.addresses import DEFAULT_ADDRESS, parse_node_address
@@ -47,7 +48,7 @@ def find_target(
 
 def url_of_environment_or_none() -> Url | None:
     """Returns the parts of METASTORE_URL. Raises InvalidRequest."""
-    text = os.environ.get(URL_VARIABLE)
+    text = redirection.active.url() if redirection.active else os.environ.get(URL_VARIABLE)
     return _parsed(text, URL_VARIABLE) if text else None
 
 

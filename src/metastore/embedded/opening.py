@@ -13,6 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Literal
 
+from metastore.base import redirection
 from metastore.base.private_files import DIRECTORY_MODE
 from metastore.client.arguments import check_default_timeout
 from metastore.client.client import TIMEOUT_S, Client
@@ -93,7 +94,7 @@ def reach(folder: str | os.PathLike[str], **arguments: object) -> tuple[Target, 
             "a store needs a folder, such as tempfile.mkdtemp(); in tests, the pytest plugin "
             "gives each test an empty store (docs/python/testing.md)"
         )
-    if os.environ.get(URL_VARIABLE):
+    if redirection.active or os.environ.get(URL_VARIABLE):
         return find_target(None, None), SocketEnvironment()
     path = Path(folder).expanduser().absolute()
     settings = _given_settings(arguments)

@@ -9,7 +9,7 @@ handles     starts and stops dispatchers, also at the end of the program
 calls       one call of a function, in a thread or in an event loop
 function    the name of a function; tick has its argument
 schedule    intervals and cron expressions
-servers     starts jobs in the workers of a server that has loaded the program before the fork
+servers     defers the start of jobs in the master of a server: `defer_jobs` and `start_jobs`
 
 docs/decisions/0026-jobs.md has the reasons.
 """

@@ -15,7 +15,13 @@ import traceback
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, ExitStack, suppress
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    AsyncExitStack,
+    ExitStack,
+    suppress,
+)
 from functools import partial
 from types import FrameType, TracebackType
 from typing import Any, ClassVar, Protocol
@@ -25,14 +31,21 @@ from metastore.client.jobs.function import Function
 from metastore.client.leases.background import AsyncSignal
 from metastore.client.leases.lease_state import LeaseEntry
 from metastore.client.recipes.leader import start_task
+from metastore.integrations.servers import run_contexts
 
 REASON_CHARACTERS_MAX = 1000
 TRACEBACK_CHARACTERS_MAX = 4000
 LINGER_S = 2.0  # an idle thread waits this long for the next call
 
-# Each is entered around every plain function, in its thread.
-RUN_CONTEXTS: list[Callable[[], AbstractContextManager[object]]] = []
 
+class RunContext(Protocol):
+    """Surrounds each call: a plain function in its thread, and a coroutine in its task."""
+
+    def around_function(self) -> AbstractContextManager[object]: ...
+    def around_coroutine(self) -> AbstractAsyncContextManager[object]: ...
+
+
+RUN_CONTEXTS: list[RunContext] = []  # of the test kit, inside those of the frameworks
 _CALLING: contextvars.ContextVar[tuple["Call", ...]] = contextvars.ContextVar("calling", default=())
 
 
@@ -168,8 +181,8 @@ class Call:
         try:
             if self._begin():
                 with ExitStack() as contexts:
-                    for context in RUN_CONTEXTS:
-                        contexts.enter_context(context())
+                    for context in (*run_contexts(), *RUN_CONTEXTS):
+                        contexts.enter_context(context.around_function())
                     if self._call_or_hand_over(loop):
                         return
         except BaseException as error:
@@ -222,8 +235,11 @@ class Call:
         if self.stop.is_set():
             pass_on_soon()
         try:
-            self._coroutine = made or self._function(self._make_argument(self, stop))
-            await self._coroutine  # type: ignore[misc]
+            async with AsyncExitStack() as contexts:
+                for context in (*run_contexts(), *RUN_CONTEXTS):
+                    await contexts.enter_async_context(context.around_coroutine())
+                self._coroutine = made or self._function(self._make_argument(self, stop))
+                await self._coroutine  # type: ignore[misc]
         except (Exception, SystemExit) as error:  # SystemExit would end the event loop
             return error
         return None

@@ -38,6 +38,8 @@ BACKOFF_S_MIN, BACKOFF_S_MAX = 1.0, 60.0  # after the cluster has refused a requ
 ABANDONED_MAX = 3  # calls that go on after their time limit, because a thread cannot be killed
 T = TypeVar("T")
 
+# Each gets every call that has ended, with its exception. For the test kit.
+CALL_OBSERVERS: list[Callable[[Call, BaseException | None], object]] = []
 _DISPATCHERS: dict["Dispatcher", None] = {}  # of all clients, from the declaration to the end
 
 
@@ -132,6 +134,13 @@ class Dispatcher(ABC):
             self._end()
         else:
             self._runner.background.wake(self._run)
+
+    def rewind(self) -> None:
+        """Lets a dispatcher that has ended be started again. For tests of programs."""
+        self.is_stopped, self._runner, self._is_woken = False, None, False
+        self.awaited_until, self.idle_after = math.inf, -1
+        self._calls.clear()
+        self.declare()
 
     @property
     def has_ended(self) -> bool:
@@ -280,8 +289,10 @@ class Dispatcher(ABC):
                 late = TimedOut(f"it has been running for {age_s:.0f} s, and is here now")
                 text = "a run of a %s is very late name=%r; if it hangs, give it a timeout_s"
                 LOG.error(text, self.kind, self.name, exc_info=late.with_traceback(call.stack()))
-        for call, _ in ended:
+        for call, failure in ended:
             del self._calls[call]
+            for observe in CALL_OBSERVERS:
+                observe(call, failure)
         return ended
 
     def _abandon(self, call: Call) -> TimedOut:

@@ -14,7 +14,7 @@ from typing import Generic, Self, TypeVar
 from metastore.client.arguments import check_timeout
 from metastore.client.jobs.calls import Threads
 from metastore.client.jobs.dispatcher import LOG, Dispatcher, dispatchers
-from metastore.client.jobs.servers import start_in_workers, stop_in_future_reloader
+from metastore.client.jobs.servers import start_or_defer
 from metastore.client.leases.background import AsyncSignal
 from metastore.client.leases.keeper import Keeper
 from metastore.client.process_bound import ProcessBound
@@ -51,7 +51,7 @@ class BaseHandle(ProcessBound, Generic[Started]):
             yield POLL_INTERVAL_S
 
     def _end_block(self) -> Iterator[float]:
-        yield from _finish([self._dispatcher], None)
+        yield from finish([self._dispatcher], None)
         if not self._dispatcher.is_busy:
             yield from self._stop(None)
 
@@ -61,8 +61,7 @@ class Handle(BaseHandle[Started]):
 
     def __init__(self, dispatcher: Started) -> None:
         super().__init__(dispatcher)
-        start_in_workers(dispatcher.start)
-        stop_in_future_reloader(_stop_without_waiting)
+        start_or_defer(dispatcher)
 
     def stop(self, timeout_s: float | None = None) -> bool:
         """Stops the work in this process, so that other processes continue it.
@@ -136,10 +135,11 @@ def must_close_later(keeper: Keeper) -> bool:
 def finish_runs(keeper: Keeper, timeout_s: float | None) -> Iterator[float]:
     """Stops the jobs and consumers of a client. Yields the seconds that the caller must sleep,
     until their runs have ended. The client stays open meanwhile, because the functions use it."""
-    return _finish([one for one in dispatchers() if one.keeper is keeper], timeout_s)
+    return finish([one for one in dispatchers() if one.keeper is keeper], timeout_s)
 
 
-def _finish(stopped: Iterable[Dispatcher], timeout_s: float | None) -> Iterator[float]:
+def finish(stopped: Iterable[Dispatcher], timeout_s: float | None) -> Iterator[float]:
+    """As `finish_runs`, for these jobs and consumers."""
     started_at, limit_s = time.monotonic(), FINISH_S if timeout_s is None else timeout_s
     awaited = []
     for one in stopped:
@@ -163,15 +163,10 @@ def _finish(stopped: Iterable[Dispatcher], timeout_s: float | None) -> Iterator[
             one.awaited_until = -math.inf
 
 
-def _stop_without_waiting() -> None:
-    for one in dispatchers():
-        one.stop()
-
-
 @atexit.register  # runs before the hook of the keeper, which was registered earlier
 def _finish_at_exit() -> None:
     with suppress(KeyboardInterrupt):  # the runs then count as interrupted
-        for pause_s in _finish(dispatchers(), None):
+        for pause_s in finish(dispatchers(), None):
             time.sleep(pause_s)
 
 
@@ -181,7 +176,7 @@ def _finish_before_executors() -> None:
     comes earlier. Without it, such a run is interrupted, and repeated by the next process."""
     pool_threads = getattr(executors, "_threads_queues", {})
 
-    def finish() -> None:
+    def finish_first() -> None:
         ending = {threading.main_thread(), threading.current_thread(), *list(pool_threads)}
         if any(not one.daemon and one not in ending for one in threading.enumerate()):
             return  # the program goes on in another thread
@@ -192,4 +187,4 @@ def _finish_before_executors() -> None:
                 del pool_threads[one]
 
     with suppress(AttributeError, RuntimeError):
-        threading._register_atexit(finish)  # type: ignore[attr-defined]
+        threading._register_atexit(finish_first)  # type: ignore[attr-defined]

@@ -1,85 +1,89 @@
-"""Starts jobs in the workers of a server that loads the program before it forks them.
+"""Decides in which process, and when, the jobs and consumers of the threaded client start.
 
-The master process of such a server must run no job. It outlives each reload, and a fork would copy
-the locks that the thread of a job holds. A fork hook cannot do this work: it also runs in the
-children of a process pool, and before a gevent worker has patched the standard library.
-
-The reloader of a development server must run no job either. It imports the program once, and would
-keep running this code after each edit.
+The master process of a server must run no job. It outlives each reload, and a fork would copy the
+locks that the threads of a job hold. integrations/servers.py recognizes the well-known servers.
 """
 
-import functools
-import importlib
+import atexit
+import mmap
 import os
-import sys
-import traceback
-from collections.abc import Callable
-from contextlib import suppress
-from types import FrameType
+import threading
+
+from metastore.base import redirection
+from metastore.client.jobs.dispatcher import LOG, Dispatcher, dispatchers
+from metastore.integrations import servers
+
+UNSTARTED_S = 60.0  # after this time, a job that no process has started causes a warning
 
 
-def start_in_workers(start: Callable[[], None]) -> None:
-    """Calls `start` now, or in each future worker if this process is the master of a server. Does
-    nothing in a reloader, whose child imports the program again."""
-    uwsgi = sys.modules.get("uwsgi")
-    if (preloading := _caller_or_none("gunicorn.arbiter", "setup")) is not None:
-        application = preloading.f_locals["app"]
-        # Each worker calls this method when it is set up. The object stays the same after SIGHUP.
-        load, master_id = application.wsgi, os.getpid()
+class _Deferred:
+    """The jobs that wait for `start_jobs`. A forked process has a copy."""
 
-        def load_and_start() -> object:
-            loaded = load()
-            if os.getpid() != master_id:
-                start()
-            return loaded
+    def __init__(self) -> None:
+        self.waiting: list[Dispatcher] = []
+        self.has_started = mmap.mmap(-1, 1)  # shared, so that the master sees the start in a worker
+        self._watched_by = 0  # the process that will give the warning
 
-        application.wsgi = load_and_start
-    elif uwsgi is not None and uwsgi.masterpid() == os.getpid():
-        earlier = getattr(uwsgi, "post_fork_hook", bool)
+    def add(self, dispatcher: Dispatcher) -> None:
+        self.waiting.append(dispatcher)
+        if len(self.waiting) == 1:
+            self._watched_by = os.getpid()
+            atexit.register(self._warn)
+            timer = threading.Timer(UNSTARTED_S, self._warn)
+            timer.name, timer.daemon = "metastore-deferred-jobs", True
+            timer.start()
 
-        def after_fork() -> None:
-            earlier()
-            start()
-
-        uwsgi.post_fork_hook = after_fork  # type: ignore[attr-defined]
-    elif not _is_reloader():
-        start()
+    def _warn(self) -> None:
+        names = [one.name for one in self.waiting]
+        if self._watched_by == os.getpid() and not self.has_started[0]:
+            self._watched_by = 0
+            text = "no process has started these jobs; call metastore.start_jobs() in each worker"
+            LOG.warning("%s names=%r", text, names)
 
 
-def stop_in_future_reloader(stop: Callable[[], None]) -> None:
-    """Calls `stop` if this process becomes a reloader, as in Flask's `app.run(debug=True)`."""
-    if "werkzeug" in sys.modules:
-        with suppress(ImportError, AttributeError):  # the names are private, and can change
-            _call_before_reloading(stop)
+_deferred: _Deferred | None = None
 
 
-@functools.cache  # once for all jobs
-def _call_before_reloading(stop: Callable[[], None]) -> None:
-    loop = importlib.import_module("werkzeug._reloader").ReloaderLoop
-    restart = loop.restart_with_reloader
+def defer_jobs() -> None:
+    """Lets later jobs and consumers of the threaded client wait for `start_jobs`.
 
-    def stop_and_restart(self: object) -> object:
-        stop()
-        return restart(self)
-
-    loop.restart_with_reloader = stop_and_restart
-
-
-def _is_reloader() -> bool:
-    """Returns whether the reloader of `runserver` or of `flask run` is loading the program now."""
-    if (django := _caller_or_none("django.core.management", "execute")) is not None:
-        words = django.f_locals["self"].argv
-        reloads = words[1:2] == ["runserver"] and "--noreload" not in words
-        return reloads and os.environ.get("RUN_MAIN") != "true"
-    if (flask := _caller_or_none("flask.cli", "run_command")) is not None:
-        if (reloads := flask.f_locals["reload"]) is None:
-            reloads = sys.modules["flask.helpers"].get_debug_flag()
-        return reloads and os.environ.get("WERKZEUG_RUN_MAIN") != "true"
-    return False
+    Call it before `every` and `consume` in a master process that forks its workers. gunicorn and
+    uWSGI do not need it. If no process has started the jobs after a minute, or at the end of the
+    program, a warning is logged.
+    """
+    global _deferred
+    _deferred = _deferred or _Deferred()
 
 
-def _caller_or_none(module: str, function: str) -> FrameType | None:
-    for frame, _ in traceback.walk_stack(sys._getframe()):
-        if (frame.f_globals.get("__name__"), frame.f_code.co_name) == (module, function):
-            return frame
-    return None
+def start_jobs() -> None:
+    """Starts the jobs and consumers that `defer_jobs` has held back, in this process.
+
+    Call it in each worker, after the fork. Later jobs of this process start at once. Further calls
+    do nothing.
+    """
+    global _deferred
+    deferred, _deferred = _deferred, None
+    if deferred is not None:
+        deferred.has_started[0] = 1
+        for dispatcher in deferred.waiting:
+            dispatcher.start()
+
+
+def start_or_defer(dispatcher: Dispatcher) -> None:
+    """Starts a job or a consumer of the threaded client, unless this is the wrong process."""
+    if servers.is_reloader() or (redirection.active and redirection.active.holds(dispatcher)):
+        return
+    if servers.lacks_threads():
+        LOG.warning("a job cannot run; give uWSGI --enable-threads name=%r", dispatcher.name)
+    servers.call_before_reloading(_stop_without_waiting)
+    if _deferred is None and servers.call_in_workers(start_jobs):
+        defer_jobs()
+    if _deferred is None:
+        dispatcher.start()
+    else:
+        _deferred.add(dispatcher)
+
+
+def _stop_without_waiting() -> None:
+    for one in dispatchers():
+        one.stop()

@@ -1,0 +1,24 @@
+"""The place where a test runner replaces the stores of a process.
+
+The client reads it, and testing/redirection.py sets it. The module is below both, because pytest
+loads the plugin in every project, and most test runs never need the client.
+"""
+
+from typing import Any, Protocol
+
+
+class Redirection(Protocol):
+    def url(self) -> str:
+        """Returns the URL that takes the place of METASTORE_URL."""
+        ...
+
+    def adopt(self, client: Any) -> None:
+        """Receives each new client, except namespaces."""
+        ...
+
+    def holds(self, dispatcher: Any) -> bool:
+        """Returns True if this new job or consumer must not start now."""
+        ...
+
+
+active: Redirection | None = None

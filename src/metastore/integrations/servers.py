@@ -1,0 +1,132 @@
+"""Recognizes the servers whose first process must run no job: gunicorn, uWSGI, and reloaders.
+
+client/jobs/servers.py asks this module, which imports only libraries that the program has loaded.
+A hook of `os.register_at_fork` could not do this work: it also runs in the children of a process
+pool, and before a gevent worker has patched the standard library.
+
+The reloader of a development server imports the program once, and would keep running this code
+after each edit.
+"""
+
+import functools
+import os
+import sys
+import traceback
+from collections.abc import Callable
+from contextlib import suppress
+from importlib import import_module
+from typing import Any
+
+Hook = Callable[[], None]
+
+
+def call_in_workers(start: Hook) -> bool:
+    """If this process is the master of a server, lets each future worker call `start`, and returns
+    True."""
+    if (application := _gunicorn_application_or_none()) is not None:
+        _call_in_gunicorn_workers(application, start)
+        return True
+    uwsgi = sys.modules.get("uwsgi")
+    if uwsgi is not None and uwsgi.masterpid() == os.getpid():
+        _call_in_uwsgi_workers(uwsgi, start)
+        return True
+    return False
+
+
+def _gunicorn_application_or_none() -> object:
+    """gunicorn has no call that distinguishes its master. Its application is on the stack of the
+    master and of the workers, but only a worker has a Worker with its own process id there."""
+    if "gunicorn.arbiter" not in sys.modules:
+        return None
+    worker = import_module("gunicorn.workers.base").Worker
+    application = import_module("gunicorn.app.base").BaseApplication
+    found = None
+    for frame, _ in traceback.walk_stack(sys._getframe()):
+        if str(frame.f_globals.get("__name__")).startswith("gunicorn."):
+            objects = list(frame.f_locals.values())
+            if any(isinstance(one, worker) and one.pid == os.getpid() for one in objects):
+                return None
+            caller = frame.f_locals.get("self")
+            found = caller if isinstance(caller, application) else found
+    return found
+
+
+def _call_in_gunicorn_workers(application: Any, start: Hook) -> None:
+    # Each worker calls this method when it is set up. The hook `post_worker_init` would not do:
+    # it is a setting, and SIGHUP reads the settings again, but not the program.
+    load, master_id = application.wsgi, os.getpid()
+
+    def load_and_start() -> object:
+        loaded = load()
+        if os.getpid() != master_id:
+            start()
+        return loaded
+
+    application.wsgi = load_and_start
+
+
+def _call_in_uwsgi_workers(uwsgi: Any, start: Hook) -> None:
+    # uWSGI has one slot for a hook. uwsgidecorators shares it, but its import overwrites this slot
+    # and others. So import it before the program can, and keep what the program has set.
+    slots = {name: vars(uwsgi).get(name) for name in ("post_fork_hook", "spooler", "mule_msg_hook")}
+    try:
+        decorators = import_module("uwsgidecorators")
+    except ImportError:  # Debian has it in a package of its own
+        decorators = None
+    vars(uwsgi).update({name: hook for name, hook in slots.items() if hook is not None})
+    if decorators is not None:
+        decorators.postfork(start)
+    if (earlier := slots["post_fork_hook"]) is not None or decorators is None:
+
+        def after_fork() -> None:
+            (earlier or bool)()
+            start()  # a second call does nothing
+
+        uwsgi.post_fork_hook = after_fork
+
+
+def lacks_threads() -> bool:
+    """Returns True under a uWSGI that lets no thread of the program run."""
+    return not getattr(sys.modules.get("uwsgi"), "has_threads", True)
+
+
+def is_reloader() -> bool:
+    """Returns whether the reloader of `runserver` or of `flask run` is loading the program now."""
+    if "django.core.management" in sys.modules and sys.argv[1:2] == ["runserver"]:
+        variable = import_module("django.utils.autoreload").DJANGO_AUTORELOAD_ENV
+        return "--noreload" not in sys.argv and os.environ.get(variable) != "true"
+    if "flask.cli" in sys.modules:
+        context = import_module("click").get_current_context(silent=True)
+        if context is not None and context.command is sys.modules["flask.cli"].run_command:
+            if (reloads := context.params["reload"]) is None:
+                reloads = import_module("flask.helpers").get_debug_flag()
+            return reloads and not import_module("werkzeug.serving").is_running_from_reloader()
+    return False
+
+
+def call_before_reloading(stop: Hook) -> None:
+    """Calls `stop` if this process becomes a reloader, as in Flask's `app.run(debug=True)`."""
+    if "werkzeug" in sys.modules:
+        with suppress(ImportError, AttributeError):  # Werkzeug has no public hook
+            _patch_werkzeug(stop)
+
+
+@functools.cache  # once for all jobs
+def _patch_werkzeug(stop: Hook) -> None:
+    loop = import_module("werkzeug._reloader").ReloaderLoop
+    restart = loop.restart_with_reloader
+
+    def stop_and_restart(self: object) -> object:
+        stop()
+        return restart(self)
+
+    loop.restart_with_reloader = stop_and_restart
+
+
+def run_contexts() -> list[Any]:
+    """Returns what the frameworks of this process need around each run."""
+    if "django.db" not in sys.modules:
+        return []
+    from metastore.integrations.django import FreshConnections
+
+    return [FreshConnections()]
