@@ -105,7 +105,7 @@ class QueueOperations:
         chosen = self._choose(operation, ready, timed)
         revision, messages = keys.revision + 1, []
         for free, body in chosen:
-            if body is None:  # another program has deleted it
+            if body is None:
                 yield from keys.delete_at([free.record], revision)
                 continue
             claims, note = split_value(free.record[VALUE])
@@ -161,8 +161,8 @@ class QueueOperations:
     ) -> Sliced[None]:
         """Deletes the message, or gives it its next place."""
         keys, queue, ending = self._keys, operation.queue, operation.ending
-        if ending == Ending.DONE:
-            body = keys.records.get(queue + BODIES + message_id)
+        body = keys.records.get(queue + BODIES + message_id)
+        if ending == Ending.DONE or body is None:
             yield from keys.delete_at([body, place] if body else [place], revision)
             return
         key, value = place[KEY], join_value(0, operation.note)

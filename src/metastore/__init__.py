@@ -88,6 +88,8 @@ if TYPE_CHECKING:
     from metastore.client.machines.replicated import ReplicatedMachine as ReplicatedMachine
     from metastore.client.pipeline import Future as Future
     from metastore.client.pipeline import Pipeline as Pipeline
+    from metastore.client.queues.consumed import ConsumedMessage as ConsumedMessage
+    from metastore.client.queues.consumer import Consumer as Consumer
     from metastore.client.queues.message import DeadMessage as DeadMessage
     from metastore.client.queues.message import QueueMessage as QueueMessage
     from metastore.client.queues.queue import Queue as Queue
@@ -186,6 +188,8 @@ _MODULE_OF = {
     "MirrorEvent": "client.recipes.mirror",
     "Registration": "client.recipes.registry",
     "Registry": "client.recipes.registry",
+    "ConsumedMessage": "client.queues.consumed",
+    "Consumer": "client.queues.consumer",
     "DeadMessage": "client.queues.message",
     "FailedAttempt": "activity.queues",
     "Queue": "client.queues.queue",

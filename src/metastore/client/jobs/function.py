@@ -13,7 +13,7 @@ from metastore.client.errors import InvalidRequest
 class Function:
     """A function of the program. Raises InvalidRequest if a job cannot call it."""
 
-    def __init__(self, function: Callable[..., object]) -> None:
+    def __init__(self, function: Callable[..., object], *, takes_message: bool = False) -> None:
         if not callable(function):
             text = f"function must be a function, not {function!r:.60}"
             raise InvalidRequest(f"{text}; pass it without calling it")
@@ -26,11 +26,13 @@ class Function:
         ):
             raise InvalidRequest(f"{function!r:.60} is a generator; a call would not run its code")
         self.is_coroutine = any(map(inspect.iscoroutinefunction, forms))
-        self._takes_tick = _takes_tick(function)
+        if takes_message:
+            _check_takes_message(function)
+        self._takes_argument = takes_message or _takes_tick(function)
         self.origin = _origin_of(self._inner)
 
     def __call__(self, argument: object) -> object:
-        return self.given(argument) if self._takes_tick else self.given()
+        return self.given(argument) if self._takes_argument else self.given()
 
     def default_name(self) -> str:
         """Returns `function` or `Class.method`. The module is left out, because one file can be
@@ -67,6 +69,18 @@ def _origin_of(function: object) -> str:
         file_name = PurePath(getattr(main, "__file__", None) or "__main__").stem
         module = getattr(getattr(main, "__spec__", None), "name", file_name)
     return f"{module}:{getattr(named, '__qualname__', '')}"
+
+
+def _check_takes_message(function: Callable[..., object]) -> None:
+    try:
+        inspect.signature(function).bind(None)
+    except ValueError:  # some built-in functions have no signature
+        pass
+    except TypeError:
+        raise InvalidRequest(
+            f"the function of a consumer takes the message, but this one takes "
+            f"{inspect.signature(function)}; give other arguments with functools.partial"
+        ) from None
 
 
 def _takes_tick(function: Callable[..., object]) -> bool:

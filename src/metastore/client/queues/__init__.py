@@ -1,6 +1,7 @@
 """Queues: each message is given to one worker, and returns to the queue if the worker fails.
 
     queue       the calls of a queue, for threads and for asyncio
+    consumer    calls a function for each message; consumed.py has its argument
     message     a message that a worker has taken, and its endings
     claims      claims and ends many messages with one request
     waiting     decides when an idle worker claims again

@@ -63,7 +63,7 @@ class Exchange(Holder, Generic[AnyMessage]):
     Attributes:
         taken: The claimed messages. The caller must end them or give them back, also after an
             exception.
-        lost: The ended messages that another worker may have taken.
+        lost: The endings whose claims had already ended.
     """
 
     _kind = "claim"
@@ -71,7 +71,7 @@ class Exchange(Holder, Generic[AnyMessage]):
     def __init__(self, backend: Backend, ended: Sequence[Ended] = ()) -> None:
         super().__init__(backend)
         self.taken: list[AnyMessage] = []
-        self.lost: list[BaseMessage] = []
+        self.lost: list[Ended] = []
         self._ended = ended
 
     async def settle(self) -> None:
@@ -132,7 +132,7 @@ class Exchange(Holder, Generic[AnyMessage]):
                 if result:
                     message._on_settled(ending)
                 else:
-                    self.lost.append(message)
+                    self.lost.append(Ended(message, entry, ending))
             self._ended = ()
             return results[len(ended) :]
         finally:

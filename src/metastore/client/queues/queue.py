@@ -4,10 +4,10 @@ clients do so at the same time."""
 import asyncio
 import math
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
-from typing import Any, Generic, Self
+from typing import Any, Generic, Self, overload
 
 from metastore.activity.queues import History
 from metastore.client import ops
@@ -43,6 +43,8 @@ from metastore.client.queues.claims import (
     first_request,
     give_back,
 )
+from metastore.client.queues.consumed import ConsumerFunction, GivenConsumer
+from metastore.client.queues.consumer import AsyncConsumer, Consumer, consume
 from metastore.client.queues.message import (
     AsyncQueueMessage,
     BaseMessage,
@@ -50,7 +52,7 @@ from metastore.client.queues.message import (
     QueueMessage,
     QueueRules,
 )
-from metastore.client.queues.waiting import Outlook
+from metastore.client.queues.waiting import WatchingOutlook
 from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.contender import TTL_S
 from metastore.client.recipes.holder import deletion_of
@@ -109,7 +111,7 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
         self._check_own("others", others, type(self))
         backend, has_warned = self._backend, False
         deadline = math.inf if timeout_s is None else backend.now() + timeout_s
-        outlooks = [Outlook(queue._backend, queue._rules) for queue in (self, *others)]
+        outlooks = [WatchingOutlook(queue._backend, queue._rules) for queue in (self, *others)]
         while True:
             try:
                 return await self._take_until(count, outlooks, deadline)
@@ -122,7 +124,7 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
             await backend.sleep(RETRY_S)
 
     async def _take_until(
-        self, count: int, outlooks: Sequence[Outlook], deadline: float
+        self, count: int, outlooks: Sequence[WatchingOutlook], deadline: float
     ) -> list[AnyMessage]:
         backend, taken = self._backend, list[AnyMessage]()
         try:
@@ -144,7 +146,9 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
             raise
         return taken
 
-    async def _next_due(self, outlooks: Sequence[Outlook], deadline: float) -> list[Outlook]:
+    async def _next_due(
+        self, outlooks: Sequence[WatchingOutlook], deadline: float
+    ) -> list[WatchingOutlook]:
         """Waits until a claim is due in one of the queues. Returns [] at the deadline."""
         now = self._backend.now
         while not (due := [one for one in outlooks if one.claim_at <= now()]) and now() < deadline:
@@ -182,7 +186,7 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
         while count := first_request(ended):
             exchange, ended = Exchange[AnyMessage](self._backend, ended[:count]), ended[count:]
             await exchange.settle()
-            lost.update(exchange.lost)
+            lost.update(one.message for one in exchange.lost)
         return lost
 
     def _check_own(self, argument: str, objects: Sequence[Any], kind: type[Any]) -> None:
@@ -301,6 +305,40 @@ class Queue(BaseQueue[QueueMessage]):
         """
         return run(self._put(ops.enqueue(self._name, value, json=json, delay_s=delay_s, at=at)))
 
+    @overload
+    def consume(
+        self, function: ConsumerFunction, *, concurrency: int = 1, timeout_s: float | None = None
+    ) -> Consumer: ...
+
+    @overload
+    def consume(
+        self, *, concurrency: int = 1, timeout_s: float | None = None
+    ) -> Callable[[GivenConsumer], GivenConsumer]: ...
+
+    def consume(
+        self, function: object = NOT_GIVEN, *, concurrency: int = 1, timeout_s: float | None = None
+    ) -> object:
+        """Calls `function` for each message, in the background.
+
+        Args:
+            function: A plain function or a coroutine function, with a parameter for the
+                ConsumedMessage. It runs in a thread. Its return removes the message. An exception
+                is logged and stored, and the message is tried again later. Without this argument,
+                `consume` is a decorator that leaves the function as it is.
+            concurrency: How many calls run at the same time in this process.
+            timeout_s: A call fails after this number of seconds: `message.stop` is set, and a
+                coroutine is cancelled. None means no limit.
+
+        Returns:
+            The consumer, with the method `stop`. The call returns at once, also without a cluster.
+
+        Raises:
+            InvalidRequest: An argument is wrong. All other errors go to the logger
+                `metastore.jobs`.
+        """
+        options = {"concurrency": concurrency, "timeout_s": timeout_s}
+        return consume(Consumer, self._client, self._rules, function, **options)
+
     def take(self, timeout_s: float | None = None) -> QueueMessage | None:
         """Waits for a message and takes it. Returns None if there is no message in time.
 
@@ -389,6 +427,27 @@ class AsyncQueue(BaseQueue[AsyncQueueMessage]):
         `metastore.Queue.put` has the details.
         """
         return await self._put(ops.enqueue(self._name, value, json=json, delay_s=delay_s, at=at))
+
+    @overload
+    def consume(
+        self, function: ConsumerFunction, *, concurrency: int = 1, timeout_s: float | None = None
+    ) -> AsyncConsumer: ...
+
+    @overload
+    def consume(
+        self, *, concurrency: int = 1, timeout_s: float | None = None
+    ) -> Callable[[GivenConsumer], GivenConsumer]: ...
+
+    def consume(
+        self, function: object = NOT_GIVEN, *, concurrency: int = 1, timeout_s: float | None = None
+    ) -> object:
+        """Calls `function` for each message, in the background.
+
+        A coroutine function runs in the current event loop, and a plain function in a thread.
+        `metastore.Queue.consume` has the details.
+        """
+        options = {"concurrency": concurrency, "timeout_s": timeout_s}
+        return consume(AsyncConsumer, self._client, self._rules, function, **options)
 
     async def take(self, timeout_s: float | None = None) -> AsyncQueueMessage | None:
         """Waits for a message and takes it. Returns None if there is no message in time.

@@ -9,7 +9,7 @@ import math
 from metastore.client.queues.message import QueueRules
 from metastore.client.recipes.backend import Backend
 from metastore.client.results import ClaimResult
-from metastore.client.watch import Feed, Revision
+from metastore.client.watch import Event, Feed
 from metastore.transport.protocol.operations import prefix_end
 from metastore.transport.protocol.queue_keys import READY, TAKEN, TIMED, parse_place
 
@@ -18,6 +18,7 @@ from metastore.transport.protocol.queue_keys import READY, TAKEN, TIMED, parse_p
 BACKOFFS_MS = (0, 20, 100, 500)
 # While a message is delayed, the clock of the leader can jump, or another node can become leader.
 CLOCK_CHECK_S = 60.0
+FREE_PLACES_MAX = 1000  # with more, a claim is due whatever the watch reports
 REPLY_S_MAX = 1.0  # a later reply can be the stored one of a repeated request, with an old time
 
 
@@ -26,7 +27,6 @@ class Outlook:
 
     def __init__(self, backend: Backend, rules: QueueRules) -> None:
         self.rules = rules
-        self.feed: Feed | None = None
         self.backend = backend
         self._revision = 0  # of the last claim
         self._offset_s = 0.0  # from the clock of the leader to that of the worker
@@ -34,6 +34,7 @@ class Outlook:
         self._due_at = math.inf  # of the next delayed message
         self._free: set[bytes] = set()  # places that have become free since the claim
         self._free_at = math.inf
+        self._left = b""  # the place that was deleted last
         self._misses = 0
         self._backoff_s = 0.0
 
@@ -41,6 +42,17 @@ class Outlook:
     def claim_at(self) -> float:
         """The time of the next claim, unless the watch reports a change before."""
         return min(self._check_at, min(self._due_at, self._free_at) + self._backoff_s)
+
+    @property
+    def needs_watch(self) -> bool:
+        """False if the next claim is due in any case."""
+        return self._check_at != -math.inf
+
+    @property
+    def watched(self) -> tuple[bytes, bytes, int]:
+        """The range and the first revision of the events that `on_event` must get."""
+        prefix = self.rules.prefix
+        return prefix + READY, prefix_end(prefix + TIMED), self._revision + 1
 
     def on_claim(self, claimed: ClaimResult, sent_at: float) -> None:
         now, due_ms = self.backend.now(), claimed.due_ms
@@ -55,46 +67,59 @@ class Outlook:
         self._check_at = self._due_at = self._free_at = math.inf
         self._free.clear()
         if due_ms is not None and due_ms <= claimed.now_ms:
-            self.reset()  # behind a backlog, the watch would only cost time
+            self.reset()
         elif due_ms is not None:
             self._expect(due_ms)
 
     def reset(self) -> None:
-        """Ends the watch, and makes the next claim due."""
+        """Makes the next claim due."""
         self._check_at = -math.inf
-        feed, self.feed = self.feed, None
-        if feed is not None:
-            feed.close()
 
-    async def watch(self) -> Feed:
-        """Returns the watch of the changes since the last claim, which opens at the first call."""
-        if self.feed is None:
-            start, end = self.rules.prefix + READY, prefix_end(self.rules.prefix + TIMED)
-            self.feed = await self.backend.feed(start, end, self._revision + 1)
-        return self.feed
-
-    def read(self) -> None:
-        """Reads what the watch has received, and never waits."""
-        while self.feed is not None and (changes := self.feed.take()) is not None:
-            if changes.revision > self._revision:
-                self._on_changes(changes)
-
-    def _on_changes(self, changes: Revision) -> None:
-        free, left = self._free, set()
-        for event in changes.events:
-            place, is_put = event.item.key.removeprefix(self.rules.prefix), event.kind == "put"
-            if place.startswith(TAKEN):
-                (free.discard if is_put else free.add)(place.removeprefix(TAKEN))
-            elif not is_put:
-                left.add(place)
-            elif event.item.version == 1 and (parsed := parse_place(place)):
-                if place.startswith(READY):
-                    free.add(place)
-                else:
-                    self._expect(parsed[1])
-        free -= left
+    def on_event(self, event: Event) -> None:
+        if event.item.mod_revision <= self._revision:
+            return
+        free, is_put = self._free, event.kind == "put"
+        place = event.item.key.removeprefix(self.rules.prefix)
+        if place.startswith(TAKEN):
+            place = place.removeprefix(TAKEN)
+            (free.discard if is_put or place == self._left else free.add)(place)
+            self._left = b""
+        elif not is_put:
+            free.discard(place)
+            self._left = place  # the deletion of its claim follows
+        elif event.item.version == 1 and (parsed := parse_place(place)):
+            if place.startswith(READY):
+                free.add(place)
+            else:
+                self._expect(parsed[1])
         self._free_at = min(self._free_at, self.backend.now()) if free else math.inf
+        if len(free) > FREE_PLACES_MAX:
+            self.reset()
 
     def _expect(self, due_ms: int) -> None:
         self._due_at = min(self._due_at, (due_ms + 1) / 1000 + self._offset_s)
         self._check_at = min(self._check_at, self.backend.now() + CLOCK_CHECK_S)
+
+
+class WatchingOutlook(Outlook):
+    """An outlook with a watch of its own, which opens when the worker has to wait."""
+
+    _feed: Feed | None = None
+
+    def reset(self) -> None:
+        """Also ends the watch."""
+        super().reset()
+        feed, self._feed = self._feed, None
+        if feed is not None:
+            feed.close()
+
+    async def watch(self) -> Feed:
+        if self._feed is None:
+            self._feed = await self.backend.feed(*self.watched)
+        return self._feed
+
+    def read(self) -> None:
+        """Reads what the watch has received, and never waits."""
+        while self._feed is not None and (changes := self._feed.take()) is not None:
+            for event in changes.events:
+                self.on_event(event)

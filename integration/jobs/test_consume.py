@@ -1,0 +1,204 @@
+"""`consume` on a real node: batches, failures, time limits, stops, and processes that die."""
+
+import asyncio
+import logging
+import threading
+from typing import Any
+
+import pytest
+from job_runs import WAIT_S
+
+from metastore import Client, ConsumedMessage, InvalidRequest, TimedOut, aio, ops
+from metastore.client.coroutine_runner import run
+from metastore.client.jobs.runner import RunnerBackend
+from metastore.client.queues.advancing import advance_messages
+from metastore.testing import LocalCluster
+from metastore.testing.waiting import eventually
+from metastore.transport.protocol.operations import Claim
+
+
+class Calls:
+    """The function of a consumer, which records its messages. While `gate` is closed, it waits."""
+
+    def __init__(self) -> None:
+        self.messages: list[ConsumedMessage] = []
+        self.gate = threading.Event()
+
+    def __call__(self, message: ConsumedMessage) -> None:
+        self.messages.append(message)
+        assert self.gate.wait(WAIT_S)
+
+    def wait_for(self, count: int) -> None:
+        eventually(f"call {count} begins", lambda: len(self.messages) >= count)
+
+
+def fill(client: Client, count: int) -> None:
+    client.batch([ops.enqueue("q", str(number)) for number in range(count)])
+
+
+def taken(client: Client) -> list[Any]:
+    return list(client.range("_queues/q/#taken/", prefix=True))
+
+
+def interrupt_all(client: Client) -> None:
+    """Has the effect of a process that takes all messages and dies."""
+    lease = client.lease(60)
+    client.batch([Claim(b"_queues/q/#", 100, lease.id)])
+    lease.revoke()
+
+
+def settle(consumer: Any) -> None:
+    consumer._dispatcher.refresh()
+    eventually("the consumer is idle", lambda: consumer._dispatcher.is_idle)
+
+
+def test_a_consumer_claims_what_it_can_begin_and_ends_messages_with_its_next_claim(
+    first: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    requests, perform, calls = [], RunnerBackend.perform, Calls()
+
+    def recorded(backend: RunnerBackend, operations: Any, *more: Any) -> Any:
+        requests.append(type(operations[-1]))
+        return perform(backend, operations, *more)
+
+    monkeypatch.setattr(RunnerBackend, "perform", recorded)
+    fill(first, 200)
+    with first.queue("q").consume(calls, concurrency=8) as consumer:
+        calls.wait_for(8)
+        assert len(taken(first)) == 8
+        (listed,) = first.activity().queues[0].consumers
+        assert (listed.concurrency, listed.function) == (8, "test_consume:Calls")
+        calls.gate.set()
+        settle(consumer)
+        assert set(requests[1:]) == {Claim}
+    assert sorted(int(message.text) for message in calls.messages) == list(range(200))
+    eventually("no key is left", lambda: not first.range("", prefix=True))
+
+
+def test_an_idle_consumer_wakes_for_new_and_for_delayed_messages(first: Client) -> None:
+    queue, calls = first.queue("q"), Calls()
+    calls.gate.set()
+    settle(queue.consume(calls))
+    queue.put("tomorrow", delay_s=86400)
+    for count, delay_s in enumerate((0, 0.05), 1):
+        queue.put("soon", delay_s=delay_s)
+        calls.wait_for(count)
+    run(advance_messages(first._make_backend(), 86400))
+    calls.wait_for(3)
+    assert [message.text for message in calls.messages] == ["soon", "soon", "tomorrow"]
+
+
+def test_failures_and_dead_messages_are_logged_and_stored(
+    first: Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    queue = first.queue("q", max_attempts=2, retry_delay_s=0)
+    queue.put("poison")
+    settle(queue.consume(lambda message: int(message.text)))
+    (dead,) = queue.dead_messages()
+    assert ["int(message.text)" in one.traceback for one in dead.failures] == [True, True]
+    errors = [one for one in caplog.records if one.levelno == logging.ERROR]
+    assert [one.exc_info and one.exc_info[0] for one in errors] == [ValueError, ValueError, None]
+    assert "is dead" in errors[-1].message
+
+
+def test_a_call_that_exceeds_its_time_limit_fails_and_is_repeated_with_a_higher_token(
+    first: Client,
+) -> None:
+    queue, calls = first.queue("q", max_attempts=2, retry_delay_s=0), Calls()
+    queue.put("hangs")
+    queue.consume(calls, timeout_s=0.05)
+    (dead,) = eventually("it is dead", queue.dead_messages)
+    calls.wait_for(2)
+    earlier, later = calls.messages
+    assert (earlier.stop.is_set(), earlier.fencing_token < later.fencing_token) == (True, True)
+    assert TimedOut.__name__ in dead.reason
+    calls.gate.set()
+
+
+def test_a_stopped_consumer_returns_its_messages_without_an_attempt(
+    first: Client, second: Client
+) -> None:
+    def work(message: ConsumedMessage) -> None:
+        begun.append(message)
+        message.stop.wait(WAIT_S)
+        if message.text == "0":
+            message.check()
+
+    begun: list[ConsumedMessage] = []
+    fill(first, 2)
+    first.queue("q").consume(work, concurrency=2)
+    eventually("both run", lambda: len(begun) == 2)
+    first.close()
+    with second.queue("q").take(WAIT_S) as message:
+        assert (message.text, message.attempts, second.queue("q").count()) == ("0", 1, 1)
+
+
+def test_a_success_after_a_lost_lease_prevents_further_attempts(
+    first: Client, second: Client
+) -> None:
+    calls, queue = Calls(), second.queue("q")
+    queue.put("slow")
+    consumer = first.queue("q").consume(calls)
+    calls.wait_for(1)
+    second.admin.revoke(taken(second)[0].lease)
+    other = queue.take(WAIT_S)
+    calls.gate.set()
+    settle(consumer)
+    other.fail()
+    assert (len(calls.messages), queue.count()) == (1, 0)
+
+
+def test_an_interrupted_message_waits_before_its_next_attempt(first: Client) -> None:
+    calls = Calls()
+    calls.gate.set()
+    fill(first, 1)
+    interrupt_all(first)
+    settle(first.queue("q", retry_delay_s=600).consume(calls))
+    assert calls.messages == []
+    run(advance_messages(first._make_backend(), 600))
+    calls.wait_for(1)
+    assert calls.messages[0].attempts == 2
+
+
+@pytest.mark.parametrize(("max_attempts", "deaths"), [(2, 1), (None, 2)])
+def test_messages_whose_process_has_died_run_alone(
+    first: Client, max_attempts: int | None, deaths: int
+) -> None:
+    def work(message: ConsumedMessage) -> None:
+        seen.append((message.attempts, len(taken(first))))
+
+    seen: list[tuple[int, int]] = []
+    fill(first, 5)
+    for _ in range(deaths):
+        interrupt_all(first)
+    queue = first.queue("q", max_attempts=max_attempts, retry_delay_s=0)
+    settle(queue.consume(work, concurrency=8))
+    assert (seen, queue.count()) == ([(deaths + 1, 1)] * 5, 0)
+
+
+def test_a_coroutine_runs_in_the_event_loop_of_the_program(node: LocalCluster) -> None:
+    async def main() -> None:
+        loops: asyncio.Queue[object] = asyncio.Queue()
+        async with node.aio_client(timeout_s=WAIT_S) as client:
+            queue = client.namespace("shop/").queue("q")
+
+            @queue.consume(concurrency=2)
+            async def work(_: aio.ConsumedMessage) -> None:
+                loops.put_nowait(asyncio.get_running_loop())
+
+            await queue.put("")
+            assert await asyncio.wait_for(loops.get(), WAIT_S) is asyncio.get_running_loop()
+            empty, late = client.queue("empty"), client.queue("late")
+            await late.put("", delay_s=0.05)
+            assert await late.done_many(await empty.take_many(2, WAIT_S, others=[late])) == []
+
+    asyncio.run(main())
+    assert not node.client().range("", prefix=True)
+
+
+@pytest.mark.parametrize(
+    "options", [{"function": lambda: None}, {"concurrency": 0}, {"timeout_s": 0}]
+)
+def test_wrong_arguments_are_refused(first: Client, options: dict[str, Any]) -> None:
+    with pytest.raises(InvalidRequest):
+        first.queue("q").consume(**{"function": print} | options)

@@ -1,0 +1,345 @@
+"""`consume`: claims messages, calls a function for each, and ends them.
+
+A consumer has one request in flight. It ends all messages whose calls have returned meanwhile, and
+claims as many as it can begin. So the batches grow with the load, and no timer delays a message.
+
+A message that kills its process interrupts all others of this process, too. A *suspect* is a
+message that was interrupted before, and could die that way. It runs alone in its consumer.
+"""
+
+import math
+import os
+from collections.abc import Callable
+from contextlib import AsyncExitStack
+from functools import partial
+from typing import Any
+
+from metastore.activity.entries import Label
+from metastore.activity.queues import CONSUMER_ROLE, CONSUMERS, NO_RESULT
+from metastore.client import ops
+from metastore.client.arguments import NOT_GIVEN, check_number
+from metastore.client.comparisons import create_revision
+from metastore.client.errors import ClientClosed, Compacted, LeaseLost
+from metastore.client.jobs.calls import Call
+from metastore.client.jobs.dispatcher import LOG, RETRY_S, Dispatcher, dispatchers
+from metastore.client.jobs.function import Function
+from metastore.client.jobs.handles import AsyncHandle, BaseHandle, Handle
+from metastore.client.jobs.runner import RunnerWatch
+from metastore.client.leases.lease_state import LeaseEntry
+from metastore.client.queues.claims import Ended, Exchange, end, first_request, give_back
+from metastore.client.queues.consumed import make_argument
+from metastore.client.queues.message import BaseMessage, QueueRules
+from metastore.client.queues.waiting import Outlook
+from metastore.client.recipes.backend import HasBackend
+from metastore.client.recipes.holder import Holder, from_reserve
+from metastore.client.results import PutResult, decode_only
+from metastore.transport.protocol.operations import Ending, Operation, Settle
+from metastore.transport.protocol.queue_keys import BODIES, DEAD
+
+CONCURRENCY_MAX = 10_000
+# Most processes end for reasons other than a message, so one interruption makes no suspect.
+SUSPECT_INTERRUPTIONS = 2
+ALONE_S_MAX = 60.0  # a suspect and the other calls wait at most this long for each other
+# A call is very late if it takes this long, and so many times as long as any that has succeeded.
+LATE_S_MIN, LATE_FACTOR = 300.0, 3
+
+
+class Presence(Holder):
+    """The key that shows operators a consumer."""
+
+    _kind = "consumer"
+    _protects_work = False
+
+    async def announce(self, rules: QueueRules, concurrency: int, origin: str) -> None:
+        environment = self._keeper.environment
+        now_ms = round(environment.wall_time() * 1000)
+        label = Label(CONSUMER_ROLE, concurrency, *environment.process(), now_ms).encode()
+
+        async def write(entry: LeaseEntry) -> bool:
+            def make() -> list[Operation]:
+                lease, prefix = entry.lease, rules.prefix + CONSUMERS
+                entry.key = b"%s%x-%x%s" % (prefix, lease.id, next(lease.numbers), label)
+                entry.ending = ops.delete(entry.key)
+                put = ops.put(entry.key, origin.encode(errors="replace"), lease=lease)
+                return [from_reserve(put)]
+
+            results = await self._keeper.write(entry, make, self._backend.perform)
+            entry.confirm(entry.key, decode_only(results, PutResult).revision)
+            return True
+
+        self.withdraw()
+        await self._take(self._keeper.shared_lease(rules.ttl_s), write)
+
+    def withdraw(self) -> None:
+        """Leaves the deletion of the key to the keeper."""
+        entry, self._entry = self._entry, None
+        if entry is not None:
+            entry.abandon()
+            self._keeper.unpin(entry)
+
+
+class MessageDispatcher(Dispatcher):
+    """One consumer in this process. Dispatcher describes the options."""
+
+    kind = "consumer"
+
+    def __init__(
+        self,
+        client: HasBackend,
+        rules: QueueRules,
+        given: Callable[..., object],
+        *,
+        concurrency: int,
+        **options: Any,
+    ) -> None:
+        check_number("concurrency", concurrency, minimum=1, maximum=CONCURRENCY_MAX)
+        function = Function(given, takes_message=True)
+        super().__init__(client, rules.name, function, ttl_s=rules.ttl_s, **options)
+        self.rules = rules
+        self.concurrency = concurrency
+        # If a service hangs, all calls exceed their time limit together.
+        self.abandoned_max = max(self.abandoned_max, concurrency)
+        self._running: dict[Call, BaseMessage] = {}
+        self._ended: list[Ended] = []  # until the cluster has confirmed them
+        self._watch: RunnerWatch | None = None
+        self._watching = AsyncExitStack()
+        self._seen_refreshes = 0
+        self._alone_until: float | None = None  # while the next message is probably a suspect
+        self._late_after_s = LATE_S_MIN
+
+    async def dispatch(self) -> None:
+        self._outlook, presence = Outlook(self.backend, self.rules), Presence(self.backend)
+        presence._report = self.wake
+        try:
+            while self.can_begin:
+                try:
+                    await self.persist(partial(self._turn, presence), self._check_running)
+                except LeaseLost:
+                    await self.rest(RETRY_S)
+        except ClientClosed:
+            raise
+        except Exception:
+            await self._drain(presence)
+            raise
+        await self._drain(presence)
+
+    def _check_running(self) -> None:
+        if not self.can_begin:
+            raise LeaseLost(0, "the consumer was stopped")
+
+    async def _turn(self, presence: Presence) -> None:
+        """Sends the request that is due, or waits."""
+        self._collect()
+        await self._follow_changes()
+        room, now = self._room(), self.keeper.now()
+        if not (presence._is_valid or self._ended):
+            await presence.announce(self.rules, self.concurrency, self.function.origin)
+            self._outlook.reset()
+        elif self._ended or (room and self._outlook.claim_at <= now):
+            await self._exchange(room if presence._is_valid else 0)
+        elif room and self._watch is None:
+            watch = self.backend.watch(*self._outlook.watched)
+            self._watch = await self._watching.enter_async_context(watch)
+        elif room:
+            await self.wait(self._outlook.claim_at)
+        else:
+            is_held_back = self._alone_until is not None and now < self._alone_until
+            await self.wait((is_held_back and self._alone_until) or math.inf)
+
+    async def _drain(self, presence: Presence) -> None:
+        """Waits for the calls, and ends their messages."""
+
+        def check() -> None:
+            if self.is_stopped:  # without the lease, the program must not wait for the cluster
+                self._ended = [one for one in self._ended if not one.entry.is_lost]
+
+        async def turn() -> None:
+            self._collect()
+            if self._ended:
+                await self._exchange(0)
+            elif self._running:
+                await self.wait()
+
+        await self._close_watch()
+        presence.withdraw()
+        while self._running or self._ended:
+            try:
+                await self.persist(turn, check)
+            except ClientClosed:
+                raise
+            except Exception as error:
+                self._ended = []  # the keeper repeats them
+                LOG.error("a consumer cannot end messages queue=%r: %s", self.name, error)
+        self.is_busy, self.idle_after = False, -1
+
+    def _room(self) -> int:
+        """Returns how many messages the consumer can begin now."""
+        room = self.concurrency - len(self._running)
+        if self._alone_until is None:
+            return room
+        return 0 if self._running and self.keeper.now() < self._alone_until else min(room, 1)
+
+    # Waiting for messages
+
+    async def _follow_changes(self) -> None:
+        outlook = self._outlook
+        if self._seen_refreshes != self.refreshes:
+            self._seen_refreshes = self.refreshes
+            outlook.reset()
+        try:
+            while self._watch is not None and (event := self._watch.take()) is not None:
+                outlook.on_event(event)
+        except Compacted:
+            outlook.reset()
+        if not outlook.needs_watch and self._watch is not None:
+            await self._close_watch()
+
+    async def _close_watch(self) -> None:
+        self._watch = None
+        await self._watching.aclose()
+
+    # Requests
+
+    async def _exchange(self, room: int) -> None:
+        """Ends the messages of one request, and begins at most `room` new ones."""
+        # Set before the look at `can_begin`, because `close` does the same in the other order.
+        self.is_busy, self.idle_after = True, -1
+        try:
+            count = first_request(self._ended)
+            exchange = Exchange[BaseMessage](self.backend, self._ended[:count])
+            if room and count == len(self._ended) and self.can_begin:
+                await self._claim(exchange, room)
+            else:
+                self._outlook.reset()
+                await exchange.settle()
+                await self._confirm(exchange, count)
+        finally:
+            self.is_busy = bool(self._running or self._ended)
+
+    async def _claim(self, exchange: Exchange[BaseMessage], room: int) -> None:
+        taken, count = exchange.taken, len(self._ended)
+        try:
+            await exchange.claim(BaseMessage, room, self._outlook)
+            await self._confirm(exchange, count)
+            if not taken and self._outlook.needs_watch:
+                self.idle_after = self._seen_refreshes
+            self._set_aside(taken)
+            # Before the others begin, because one of them can kill the process.
+            while count := first_request(self._ended):
+                exchange = Exchange(self.backend, self._ended[:count])
+                self._outlook.reset()
+                await exchange.settle()
+                await self._confirm(exchange, count)
+        except Exception:
+            give_back(taken)
+            self._outlook.reset()
+            raise
+        for message in taken:
+            if (entry := message._entry) is not None:
+                call = Call(self.function, partial(make_argument, message), entry)
+                message._report = partial(call.interrupt, cancels=True)
+                self._running[call] = message
+                self.begin(call, self._late_after_s)
+
+    async def _confirm(self, exchange: Exchange[BaseMessage], count: int) -> None:
+        """Forgets the first `count` endings, which the exchange has sent."""
+        for message, entry, ending in exchange.lost:
+            if ending.ending == Ending.DONE:
+                # The next claim removes a place without a body, so no further attempt begins.
+                body = self.namespace.whole_key(message.key)
+                dead = self.rules.prefix + DEAD + body.removeprefix(self.rules.prefix + BODIES)
+                await self.backend.txn(create_revision(dead) == 0, [ops.delete(body)])
+            elif not entry.is_lost:  # an earlier request has ended it, without a reply
+                message._on_settled(ending)
+        del self._ended[:count]
+
+    def _set_aside(self, taken: list[BaseMessage]) -> None:
+        """Ends the claims of the messages that must not begin now."""
+        is_alone = len(taken) == 1 and (not self._running or self._alone_until is not None)
+        self._alone_until = None
+        for message in taken:
+            if not message.failures:
+                continue
+            entry, history = message._held, message._history
+            if message._was_interrupted:
+                text = "a message was interrupted queue=%r key=%r attempt=%d: %s"
+                LOG.warning(text, self.name, os.fsdecode(message.key), history.attempts, NO_RESULT)
+            if message._was_interrupted or self.rules.is_last(history.attempts):
+                self._end_message(message, entry, message._postponement(entry))
+            elif history.reason == NO_RESULT and (
+                history.interruptions >= SUSPECT_INTERRUPTIONS
+                or self.rules.is_last(message.attempts)
+            ):
+                self._alone_until = self.keeper.now() + ALONE_S_MAX
+                if not is_alone:
+                    self._end_message(message, entry, message._ending(entry, Ending.RELEASE))
+
+    # Results
+
+    def _collect(self) -> None:
+        for call, failure in self.ended_calls():
+            message, entry = self._running.pop(call), call.entry
+            message._report = None
+            if call.has_begun and entry.is_lost:
+                text = "a consumer has lost its lease, so a message may run twice queue=%r key=%r"
+                LOG.warning(text, self.name, os.fsdecode(message.key))
+            if not call.has_begun:
+                self._end_message(message, entry, message._ending(entry, Ending.RELEASE))
+            elif failure is None:
+                duration_s = call.duration_s or 0
+                self._late_after_s = max(self._late_after_s, LATE_FACTOR * duration_s)
+                self._end_message(message, entry, message._ending(entry, Ending.DONE))
+            elif failure is not call.failure or not call.was_interrupted:
+                text, key = "a message has failed queue=%r key=%r attempt=%d", message.key
+                LOG.error(text, self.name, os.fsdecode(key), message.attempts, exc_info=failure)
+                self._end_message(message, entry, message._failure(entry, failure))
+            elif entry.is_lost:  # the next claim counts the attempt
+                give_back([message])
+                self._outlook.reset()
+            else:
+                self._end_message(message, entry, message._ending(entry, Ending.RELEASE))
+        self.is_busy = bool(self._running or self._ended)
+
+    def _end_message(self, message: BaseMessage, entry: LeaseEntry, ending: Settle) -> None:
+        self._ended.append(end(message, entry, ending))
+
+
+class BaseConsumer(BaseHandle[MessageDispatcher]):
+    """The part that the consumers of the threaded and the asyncio client share."""
+
+    def __repr__(self) -> str:
+        dispatcher = self._dispatcher
+        state = "stopped" if dispatcher.is_stopped else f"concurrency={dispatcher.concurrency}"
+        return f"<Consumer {self.name!r} {state}>"
+
+
+class Consumer(BaseConsumer, Handle[MessageDispatcher]):
+    """The result of `consume`. The consumer runs even if the program drops this object. The end of
+    a `with` block stops it, and so does the end of the client or the program."""
+
+
+class AsyncConsumer(BaseConsumer, AsyncHandle[MessageDispatcher]):
+    """The result of `consume`, which also stops with its event loop; see the threaded Consumer."""
+
+
+def consume(
+    kind: type[BaseConsumer], client: HasBackend, rules: QueueRules, function: Any, **options: Any
+) -> object:
+    """Starts a consumer and returns it. Without a function, returns a decorator that starts it."""
+
+    def start(given: Callable[..., object]) -> BaseConsumer:
+        new = MessageDispatcher(client, rules, given, is_async=kind is AsyncConsumer, **options)
+        for old in dispatchers():
+            if isinstance(old, MessageDispatcher) and old.keeper is new.keeper:
+                is_defined_again = given is not old.function.given and new.function.replaces(
+                    old.function
+                )
+                if old.rules.prefix == rules.prefix and is_defined_again:
+                    old.stop()
+        return kind(new)
+
+    def decorate(given: Callable[..., object]) -> Callable[..., object]:
+        start(given)
+        return given
+
+    return decorate if function is NOT_GIVEN else start(function)
