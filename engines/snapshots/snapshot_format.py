@@ -215,6 +215,12 @@ def write_snapshot(
     files.write_atomically(path, pieces())
 
 
+def is_snapshot(path: Path) -> bool:
+    """Returns whether the file begins like a snapshot, even a damaged one. Raises OSError."""
+    with path.open("rb") as file:
+        return file.read(len(_MAGIC)) == _MAGIC
+
+
 def verify(path: Path, files: Files) -> SnapshotHeader:
     """Reads the whole file to verify it, and returns its header. Raises OSError, and StorageDamaged
     if the file is damaged."""

@@ -29,7 +29,7 @@ HOUR_S = 3600
     "--backups",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
     metavar="DIR",
-    help="Also check the age of the newest backup in this folder.",
+    help="Also verify the newest backup in this folder, and check its age.",
 )
 @click.option(
     "--backup-age",

@@ -1,16 +1,15 @@
-"""Checks the data directory of a stopped node, and a folder of backups, quickly."""
+"""Checks the data directory of a stopped node quickly, and the newest backup in a folder."""
 
 import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from metastore.engines.contract import StorageDamaged
-from metastore.engines.snapshots.snapshot_format import SnapshotReader
+from metastore.base.atomic_files import UNFINISHED
+from metastore.engines.snapshots.snapshot_format import is_snapshot
 from metastore.health.findings import ERROR, NOTE, WARNING, Finding, duration
-from metastore.node.offline.contents import ReadingFiles
 from metastore.node.offline.directory import NOT_READ, identity_of, text_of
 from metastore.node.offline.etcd.bolt import is_etcd_snapshot
-from metastore.node.offline.verify import Integrity, verify_directory
+from metastore.node.offline.verify import Integrity, verify_directory, verify_file
 from metastore.node.opening import check_secret
 from metastore.node.settings.schema import NodeSettingsInvalid, Settings
 from metastore.node.storage.identity import IDENTITY_FILE, DataDirectoryForeign, DataDirectoryLocked
@@ -76,30 +75,38 @@ def _no_progress(_: str, __: int, ___: int) -> None:
 
 
 def check_backups(folder: Path, age_s_max: float) -> Iterator[Finding]:
-    """Yields a finding if the newest backup in the folder is too old, or if there is none. Reads
-    only the beginning of a file; `metastore inspect --verify` reads all of it."""
+    """Yields a finding if the newest backup in the folder is damaged or too old, or if there is
+    none. Reads the whole backup."""
     try:
-        files = [(path.stat().st_mtime, path) for path in folder.iterdir() if path.is_file()]
+        newest = _newest_backup_or_none(folder)
     except OSError as error:
-        text = f"the folder {folder} cannot be read: {error.strerror}"
-        yield Finding(WARNING, text, "run the command as a user who may read it")
+        text = f"{error.filename or folder} cannot be read: {error.strerror}"
+        yield Finding(WARNING, text, "run the command as a user who may read the backups")
         return
-    for changed_s, path in sorted(files, reverse=True):
-        if _is_backup(path):
-            if (age_s := time.time() - changed_s) > age_s_max:
-                text = f"the newest backup, {path}, is {duration(age_s)} old"
-                advice = "run `metastore backup FILE`, and check the job that makes the backups"
-                yield Finding(WARNING, text, advice)
-            return
-    text = f"there is no backup in {folder}"
-    yield Finding(WARNING, text, "make one with `metastore backup FILE`")
-
-
-def _is_backup(path: Path) -> bool:
+    if newest is None:
+        text = f"there is no backup in {folder}"
+        yield Finding(WARNING, text, "make one with `metastore backup FILE`")
+        return
+    changed_s, path = newest
+    if (age_s := time.time() - changed_s) > age_s_max:
+        text = f"the newest backup, {path}, is {duration(age_s)} old"
+        advice = "run `metastore backup FILE`, and check the job that makes the backups"
+        yield Finding(WARNING, text, advice)
     try:
-        if is_etcd_snapshot(path):
-            return True
-        with SnapshotReader(path, ReadingFiles(_no_progress)):
-            return True
-    except (StorageDamaged, OSError):
-        return False
+        ((verdict, _, sentence),) = verify_file(path, _no_progress)
+    except NOT_READ as error:
+        verdict, sentence = Integrity.UNREAD, text_of(error)
+    if verdict is Integrity.DAMAGED:
+        advice = "run `metastore backup FILE`, and check the disk and whatever copies the backups"
+        yield Finding(WARNING, f"the newest backup, {path}, is damaged: {sentence}", advice)
+    elif verdict is Integrity.UNREAD:
+        text = f"the newest backup, {path}, could not be verified: {sentence}"
+        yield Finding(WARNING, text, f"remove the cause, and run `metastore inspect {path}`")
+
+
+def _newest_backup_or_none(folder: Path) -> tuple[float, Path] | None:
+    """Returns the time of the last change and the path. Ignores other files, and those of a backup
+    command that still runs or was killed. Raises OSError."""
+    finished = (path for path in folder.iterdir() if path.suffix != UNFINISHED and path.is_file())
+    files = sorted(((path.stat().st_mtime, path) for path in finished), reverse=True)
+    return next((file for file in files if is_snapshot(file[1]) or is_etcd_snapshot(file[1])), None)

@@ -101,6 +101,23 @@ def test_an_old_backup_is_reported(run: Run, tmp_path: Path) -> None:
     assert f"the newest backup, {folder}/monday, is 2 d 2 h old" in done.stdout
 
 
+@pytest.mark.parametrize("kept_bytes", [20, -3])
+def test_a_damaged_backup_is_reported_unless_it_is_still_being_written(
+    run: Run, tmp_path: Path, kept_bytes: int
+) -> None:
+    folder = tmp_path / "backups"
+    folder.mkdir()
+    write_backup(folder / "monday")
+    os.utime(folder / "monday", (time.time() - 60,) * 2)
+    unfinished = folder / "tuesday.0123abcd.unfinished"
+    unfinished.write_bytes((folder / "monday").read_bytes()[:kept_bytes])
+    assert run("doctor", "--backups", str(folder)).exit_code == 0
+    unfinished.rename(folder / "tuesday")
+    done = run("doctor", "--backups", str(folder))
+    assert done.exit_code == 1
+    assert f"the newest backup, {folder}/tuesday, is damaged" in done.stdout
+
+
 def test_settings_are_checked_with_the_options_of_serve(run: Run, tmp_path: Path) -> None:
     done = run("doctor", "--node-id", "0", "--data-dir", str(tmp_path), "-o", "json")
     (finding,) = json.loads(done.stdout)["findings"]
