@@ -17,6 +17,7 @@ from typing import Any, BinaryIO
 
 import click
 
+from metastore.base.private_files import temporary_folder
 from metastore.base.standard_streams import is_output_closed
 
 STANDARD_OUTPUT = Path("-")
@@ -68,11 +69,20 @@ def output_path(target: Path) -> Iterator[Path]:
         if stream is None:
             yield target
             return
-        with TemporaryDirectory(prefix="metastore-") as folder:
+        with TemporaryDirectory(prefix="metastore-", dir=_writable_folder()) as folder:
             path = Path(folder, "output")
             yield path
             with path.open("rb") as file:
                 shutil.copyfileobj(file, stream, _COPY_BYTES)
+
+
+def _writable_folder() -> Path:
+    """Returns a folder for temporary files. In a container with a read-only root, only the volume
+    of the node is writable. Raises click.UsageError if there is no such folder."""
+    folder = temporary_folder(Path(os.environ.get("METASTORE_DATA_DIR") or "."))
+    if not os.access(folder, os.W_OK):
+        raise click.UsageError("no folder for temporary files is writable; set TMPDIR to one")
+    return folder
 
 
 def report(target: Path, text: str) -> None:

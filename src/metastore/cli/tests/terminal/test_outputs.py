@@ -3,6 +3,7 @@
 import hashlib
 import os
 import stat
+import tempfile
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -98,6 +99,20 @@ def test_a_failed_conversion_writes_nothing_to_a_fifo(folder: Path) -> None:
     (folder / "backup").write_bytes((folder / "backup").read_bytes()[:-3])
     assert command("convert", "backup", "fifo").exit_code == 1
     assert received() == b""
+
+
+def test_with_a_read_only_root_the_output_is_prepared_in_the_data_directory(
+    folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """integration/operations/test_containers.py has really read-only folders, but needs root."""
+    monkeypatch.setattr(tempfile, "tempdir", None)
+    monkeypatch.setattr(tempfile, "_candidate_tempdir_list", list)
+    monkeypatch.setenv("METASTORE_DATA_DIR", "data")
+    refused = command("convert", "backup", "-")
+    assert (refused.exit_code, "set TMPDIR" in refused.stderr) == (2, True)
+    (folder / "data").mkdir()
+    done = command("convert", "backup", "-")
+    assert (done.exit_code, bool(done.stdout_bytes), os.listdir("data")) == (0, True, [])
 
 
 def test_output_to_a_symbolic_link_keeps_the_link_and_a_directory_is_refused(folder: Path) -> None:
