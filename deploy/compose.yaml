@@ -17,6 +17,8 @@ x-node: &node
     METASTORE_SECRET_FILE: /etc/metastore/secret
     # Also listen on 127.0.0.1, the default address of the commands in the container.
     METASTORE_LISTEN: "*"
+    # For a Prometheus in the network metastore_default.
+    METASTORE_METRICS: http://0.0.0.0:7005
   depends_on:
     secret: {condition: service_completed_successfully}
   restart: on-failure

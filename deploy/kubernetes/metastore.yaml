@@ -16,6 +16,7 @@ spec:
     - {name: client, port: 7002}
     - {name: status, port: 7003}
     - {name: snapshot, port: 7004}
+    - {name: metrics, port: 7005}
 ---
 # Never evict a second node while one is down, for example when the machines are upgraded.
 apiVersion: policy/v1
@@ -76,6 +77,9 @@ spec:
             # Also listen on 127.0.0.1, the default address of the commands in the container.
             - {name: METASTORE_LISTEN, value: "*"}
             - {name: METASTORE_LOG_FORMAT, value: json}
+            - {name: METASTORE_METRICS, value: "http://0.0.0.0:7005"}
+            # 512 MiB. Change it together with the memory below.
+            - {name: METASTORE_QUOTA_BYTES, value: "536870912"}
             # Also for commands in the container: kubectl exec metastore-1 -- metastore status
             - {name: METASTORE_SECRET_FILE, value: /etc/metastore/secret}
           ports:
@@ -83,6 +87,7 @@ spec:
             - {name: client, containerPort: 7002}
             - {name: status, containerPort: 7003}
             - {name: snapshot, containerPort: 7004}
+            - {name: metrics, containerPort: 7005}
           # An update continues with the next pod when the node has caught up. There is no
           # livenessProbe or startupProbe: a node can wait any time for the others, and a node that
           # cannot continue exits.
@@ -91,9 +96,10 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 10
           resources:
-            # The memory engine has all data in memory. The quota (quota_bytes) is 2 GiB.
-            requests: {cpu: 500m, memory: 1Gi}
-            limits: {memory: 6Gi}
+            # Eight times the quota, which docs/operations/containers.md explains. With a request
+            # below the limit, Kubernetes could evict all nodes when their data grow.
+            requests: {cpu: 500m, memory: 4Gi}
+            limits: {memory: 4Gi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -180,6 +180,8 @@ def test_a_cluster_is_set_up_and_changed_under_a_writer_that_sees_no_error(
     assert re.fullmatch(r"metastore://[\w-]+@a,b,c", old_url)
     writer = Writer(program, old_url, stack)
     writer.check()
+    scrape = "import urllib.request as r; print(r.urlopen('http://b:7005/metrics').read())"
+    assert "etcd_server_has_leader 1" in run(program, f'{sys.executable} -c "{scrape}"')
 
     services[1].kill()
     shutil.rmtree(services[1].data_dir)

@@ -7,14 +7,12 @@ import ssl
 from concurrent.futures import ThreadPoolExecutor
 from itertools import islice
 from pathlib import Path
-from typing import Any
 
 import pytest
 import yaml
 from certificates import Authority
-from hardware.machines import ROOT
+from kube import our_manifests
 from kube.control_planes import (
-    SUPER_ADMIN,
     WAIT_S,
     Api,
     Host,
@@ -49,7 +47,8 @@ def test_a_control_plane_survives_the_loss_of_the_leader_and_schedules_our_manif
         tls = start_members(host, engine)
         api = start_control_plane(host)
         write_and_kill_the_leader(api, tls)
-        schedule_our_manifests(api)
+        our_manifests.schedule(api)
+        our_manifests.back_up_and_restore(api)
         eventually("quiet watches report progress", lambda: has_progress(api), WAIT_S)
         assert [pod for pod in PODS if host.processes[pod].poll() is not None] == []
 
@@ -134,31 +133,6 @@ def write_and_kill_the_leader(api: Api, tls: ssl.SSLContext) -> None:
     assert seen == sorted(seen, key=lambda one: int(one["resourceVersion"]))
     listed = [item["metadata"] for item in api.get(selected)["items"]]
     assert {one["uid"] for one in listed} == {one["uid"] for one in seen}
-
-
-def schedule_our_manifests(api: Api) -> None:
-    """The controllers must create three pods and bind their volumes, and the scheduler must put
-    each pod on its own node."""
-    nodes = [f"worker-{number}" for number in MEMBERS]
-    for name in nodes:
-        room = {"cpu": "4", "memory": "16Gi", "pods": "10"}
-        status = {"capacity": room, "conditions": [{"type": "Ready", "status": "True"}]}
-        metadata = {"name": name, "labels": {"kubernetes.io/hostname": name}}
-        api.create("/api/v1/nodes", {"metadata": metadata, "status": status})
-        disk = {"capacity": {"storage": "20Gi"}, "accessModes": ["ReadWriteOnce"]}
-        volume = {"metadata": {"name": name}, "spec": disk | {"hostPath": {"path": "/data"}}}
-        api.create("/api/v1/persistentvolumes", volume)
-    ours = str(ROOT / "deploy" / "kubernetes")
-    api.host.run("kubectl", f"--kubeconfig={SUPER_ADMIN}", "apply", "--kustomize", ours)
-
-    def placed() -> Any:
-        pods = api.get("/api/v1/namespaces/default/pods")["items"]
-        found = {pod["metadata"]["name"]: pod["spec"].get("nodeName") for pod in pods}
-        return len(found) == len(nodes) and all(found.values()) and found
-
-    pods = eventually("three pods are scheduled", placed, WAIT_S)
-    assert sorted(pods) == [f"metastore-{number}" for number in MEMBERS]
-    assert sorted(pods.values()) == nodes
 
 
 def has_progress(api: Api) -> bool:

@@ -29,7 +29,9 @@ COMPOSE = ROOT / "deploy" / "compose.yaml"
 KUBERNETES = ROOT / "deploy" / "kubernetes"
 PAGE = ROOT / "docs" / "operations" / "containers.md"
 OLDEST_KUBERNETES = "1.28"
+PODS_MAX = 9  # that one test starts
 START_S_MAX = 60.0
+SCRAPE = "import sys, urllib.request as r; print(r.urlopen(sys.argv[1]).read().decode())"
 VARIABLES = {f"METASTORE_{entry.name.upper()}" for entry in schema()}
 
 
@@ -49,9 +51,9 @@ def stack() -> Iterator[ExitStack]:
         yield made
 
 
-def manifests() -> Mapping[str, Any]:
-    """Returns the manifests by kind."""
-    documents = yaml.safe_load_all((KUBERNETES / "metastore.yaml").read_text())
+def manifests(file: str = "metastore.yaml") -> Mapping[str, Any]:
+    """Returns the manifests of a file by kind."""
+    documents = yaml.safe_load_all((KUBERNETES / file).read_text())
     return {document["kind"]: document for document in documents}
 
 
@@ -67,8 +69,10 @@ def test_the_compose_file_follows_its_schema() -> None:
 
 
 def test_the_manifests_follow_the_schemas_of_kubernetes() -> None:
-    for document in manifests().values():
-        kubernetes_validate.validate(document, OLDEST_KUBERNETES, strict=True)
+    for file in KUBERNETES.rglob("*.yaml"):
+        if file.name != "kustomization.yaml":
+            for document in yaml.safe_load_all(file.read_text()):
+                kubernetes_validate.validate(document, OLDEST_KUBERNETES, strict=True)
 
 
 @pytest.mark.skipif(shutil.which("kubectl") is None, reason="kubectl is missing")
@@ -81,9 +85,8 @@ def test_the_kustomization_of_the_page_changes_the_image(tmp_path: Path) -> None
     done = subprocess.run(["kubectl", "kustomize", str(own)], capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
     found = {document["kind"]: document for document in yaml.safe_load_all(done.stdout)}
-    assert set(found) == set(manifests())
-    (container,) = found["StatefulSet"]["spec"]["template"]["spec"]["containers"]
-    assert container["image"] == "registry.example.com/metastore:0.1.0"
+    assert set(found) == {*manifests(), *manifests("backup.yaml")}
+    assert re.findall("image: (.*)", done.stdout) == ["registry.example.com/metastore:0.1.0"] * 2
 
 
 def test_the_manifests_agree_with_each_other_and_with_the_image() -> None:
@@ -101,6 +104,21 @@ def test_the_manifests_agree_with_each_other_and_with_the_image() -> None:
     security = pods["template"]["spec"]["securityContext"]
     assert user == f"{security['runAsUser']}:{security['runAsGroup']}"
     assert {entry["name"] for entry in container["env"]} <= VARIABLES
+
+
+def test_the_memory_and_the_volumes_fit_the_quota() -> None:
+    def size(text: str) -> int:
+        return int(text.removesuffix("Gi")) << 30
+
+    pods, restore = manifests()["StatefulSet"]["spec"], manifests("manual/restore.yaml")
+    (node,) = pods["template"]["spec"]["containers"]
+    (quota,) = (int(one["value"]) for one in node["env"] if one["name"] == "METASTORE_QUOTA_BYTES")
+    resources = node["resources"]
+    assert size(resources["limits"]["memory"]) == size(resources["requests"]["memory"]) >= 8 * quota
+    assert restore["Job"]["spec"]["template"]["spec"]["containers"][0]["resources"] == resources
+    assert restore["PersistentVolumeClaim"]["spec"] == pods["volumeClaimTemplates"][0]["spec"]
+    backups = manifests("backup.yaml")["PersistentVolumeClaim"]["spec"]["resources"]
+    assert size(backups["requests"]["storage"]) > 8 * quota
 
 
 def test_kubernetes_lets_the_pods_wait_for_each_other() -> None:
@@ -148,6 +166,8 @@ def check_cluster(containers: Sequence[Container]) -> None:
     assert others[1].run(["metastore", "get", "web/greeting"]).stdout == "hello\n"
     wait_ready([first], ["metastore", "status"])
     for container in others:
+        url = f"http://{container.machine.address}:{exposed_ports()[-1]}/metrics"
+        assert "etcd_server_has_leader 1" in first.run(["python", "-c", SCRAPE, url]).stdout
         assert container.stop() == 0
         assert "variables ignored" not in container.log
 
@@ -183,15 +203,17 @@ def test_the_nodes_of_the_compose_file_form_a_cluster(
 
 
 class StatefulSet:
-    """Starts the pods of the manifest as Kubernetes does. Each new pod has a new IP address and an
-    empty volume. The names of the pods resolve only after `publish`."""
+    """Starts the pods of the manifest as Kubernetes does. Each new pod has a new IP address.
+    The names of the pods resolve only after `publish`."""
 
     def __init__(self, image: Image, folder: Path, stack: ExitStack) -> None:
         self._image, self._folder, self._stack = image, folder, stack
         self._spec = manifests()["StatefulSet"]["spec"]
         self._pod = self._spec["template"]["spec"]
         (self._node,) = self._pod["containers"]
-        self._network = stack.enter_context(Network(self._spec["replicas"] + 1))
+        self._network = stack.enter_context(Network(PODS_MAX))
+        self._count = 0  # of all pods so far
+        self.claims: dict[str, Path] = {}
         self._hosts: dict[str, int] = {}
         self.pods: dict[str, Container] = {}
         first = self._spec["ordinals"]["start"]
@@ -217,18 +239,56 @@ class StatefulSet:
         os.chown(path, 0, self._pod["securityContext"]["fsGroup"])
         path.chmod(mode)
 
+    def new_pod(self, name: str, spec: Any) -> Container:
+        """Returns a pod with its volumes. A claim that does not exist gets an empty volume."""
+        self._count += 1
+        folder = self._folder / f"pod-{self._count}"
+        machine = Machine(name, {name: self._count}, self._network, folder)
+        (container,) = spec["containers"]
+        environment = {entry["name"]: entry["value"] for entry in container.get("env", ())}
+        pod = new_container(self._image, machine, environment, self._stack)
+        volumes = {volume["name"]: volume for volume in spec["volumes"]}
+        for mount in container["volumeMounts"]:
+            template = {"persistentVolumeClaim": {"claimName": f"{mount['name']}-{name}"}}
+            claim = volumes.get(mount["name"], template).get("persistentVolumeClaim")
+            volume = self._volume(claim["claimName"]) if claim else self._secret
+            pod.mount(volume, mount["mountPath"], is_read_only=mount.get("readOnly", False))
+        assert container["securityContext"]["readOnlyRootFilesystem"]
+        pod.make_root_read_only()
+        return pod
+
+    def _volume(self, claim: str) -> Path:
+        if claim not in self.claims:
+            self.claims[claim] = Path(tempfile.mkdtemp(prefix="volume-", dir=self._folder))
+            self._give_to_group(self.claims[claim], 0o2775)
+        return self.claims[claim]
+
     def start(self, name: str) -> None:
-        host = self._hosts[name] = max(self._hosts.values(), default=0) + 1
-        machine = Machine(name, {name: host}, self._network, self._folder / f"pod-{host}")
-        environment = {entry["name"]: entry["value"] for entry in self._node["env"]}
-        pod = self.pods[name] = new_container(self._image, machine, environment, self._stack)
-        volumes = {"secret": self._secret, "data": self._folder / f"volume-{host}"}
-        volumes["data"].mkdir()
-        self._give_to_group(volumes["data"], 0o2775)
-        for mount in self._node["volumeMounts"]:
-            is_read_only = mount.get("readOnly", False)
-            pod.mount(volumes[mount["name"]], mount["mountPath"], is_read_only=is_read_only)
-        pod.start(self._node["args"])
+        self.pods[name] = self.new_pod(name, self._pod)
+        self._hosts[name] = self._count
+        self.pods[name].start(self._node["args"])
+
+    def lose(self, name: str) -> None:
+        """Kills a pod, and deletes its claim."""
+        self.pods[name].kill()
+        del self.claims[f"data-{name}"]
+
+    def run_job(self, job: Any) -> Container:
+        """Runs the pod of a job, which must succeed."""
+        spec = job["spec"]["template"]["spec"]
+        (container,) = spec["containers"]
+        pod = self.new_pod("job", spec)
+        self._resolve_names_in(pod)
+        done = pod.run(container.get("command") or [*self._image.entrypoint, *container["args"]])
+        assert done.returncode == 0, done.stderr
+        return pod
+
+    def _resolve_names_in(self, pod: Container) -> None:
+        records = "".join(
+            f"{self._network.address(host)} {name}.{self._spec['serviceName']}\n"
+            for name, host in self._hosts.items()
+        )
+        (pod.machine.folder / "etc" / "hosts").write_text(records)
 
     def publish(self) -> None:
         """Waits until every node runs, publishes the names, and waits until all pods are ready."""
@@ -239,12 +299,8 @@ class StatefulSet:
             lambda: all(pod.run(probe).returncode in (0, 1) for pod in pods),
             START_S_MAX,
         )
-        records = "".join(
-            f"{self._network.address(host)} {name}.{self._spec['serviceName']}\n"
-            for name, host in self._hosts.items()
-        )
         for pod in pods:
-            (pod.machine.folder / "etc" / "hosts").write_text(records)
+            self._resolve_names_in(pod)
         wait_ready(pods, probe)
 
 
@@ -255,10 +311,40 @@ def test_the_pods_of_kubernetes_form_a_cluster_and_survive_the_loss_of_a_volume(
     cluster = StatefulSet(image, tmp_path, stack)
     cluster.publish()
     assert has_succeeded(cluster.pods["metastore-1"], ["metastore", "put", "old", "value"])
-    cluster.pods["metastore-1"].kill()
+    cluster.lose("metastore-1")
     cluster.start("metastore-1")
     cluster.publish()
     new = cluster.pods["metastore-1"]
     assert new.run(["metastore", "get", "old", "--level", "local"]).stdout == "value\n"
     assert new.run(["metastore", "ready"]).stdout.startswith("node 1 is ready")
     check_cluster(list(cluster.pods.values()))
+
+
+@pytest.mark.long
+def test_a_cluster_in_kubernetes_is_restored_from_the_backup_of_its_cron_job(
+    image: Image, tmp_path: Path, stack: ExitStack
+) -> None:
+    cluster = StatefulSet(image, tmp_path, stack)
+    cluster.publish()
+    first = cluster.pods["metastore-1"]
+    assert has_succeeded(first, ["metastore", "put", "key", "saved"])
+    cluster.run_job(manifests("backup.yaml")["CronJob"]["spec"]["jobTemplate"])
+    streamed = first.run(["metastore", "backup", "-"])
+    assert (streamed.returncode, "saved" in streamed.stdout) == (0, True), streamed.stderr
+    assert has_succeeded(first, ["metastore", "put", "key", "later"])
+
+    (backup,) = cluster.claims["metastore-backups"].iterdir()
+    viewer = cluster.new_pod("backups", manifests("manual/backups-pod.yaml")["Pod"]["spec"])
+    (verify,) = re.findall("metastore-backups -- (metastore .*)", PAGE.read_text("utf-8"))
+    assert viewer.run(verify.replace("$DAY", backup.name).split()).stdout.startswith("sound")
+    for name in cluster.pods:
+        cluster.lose(name)
+    restore = (KUBERNETES / "manual/restore.yaml").read_text().replace("/DAY", f"/{backup.name}")
+    _, job = yaml.safe_load_all(restore)
+    cluster.run_job(job)
+    for name in list(cluster.pods):
+        cluster.start(name)
+    cluster.publish()
+    for pod in cluster.pods.values():
+        assert pod.run(["metastore", "get", "key", "--level", "local"]).stdout == "saved\n"
+    wait_ready([cluster.pods["metastore-1"]], ["metastore", "status"])

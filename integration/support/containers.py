@@ -103,6 +103,11 @@ class Container:
         script = f"mkdir -p {path}; mount -o {options} {shlex.quote(str(volume))} {path}"
         subprocess.run([*self.machine.command(), "sh", "-ec", script], check=True)
 
+    def make_root_read_only(self) -> None:
+        """Must be called after `mount`. The user of the image can write to no other folders."""
+        script = "for d in /tmp /var/tmp; do mount --rbind $d $d; mount -o remount,bind,ro $d; done"
+        subprocess.run([*self.machine.command(), "sh", "-ec", script], check=True)
+
     @property
     def log(self) -> str:
         return (self.machine.folder / "log").read_text()
@@ -118,7 +123,9 @@ class Container:
 
     def run(self, command: Sequence[str]) -> "subprocess.CompletedProcess[str]":
         """Runs a command in the container, as health checks and `exec` do."""
-        return subprocess.run(self._command(command), capture_output=True, text=True)
+        return subprocess.run(
+            self._command(command), capture_output=True, text=True, errors="surrogateescape"
+        )
 
     def _command(self, command: Sequence[str]) -> Sequence[str]:
         variables = (f"{name}={value}" for name, value in self._environment.items())

@@ -37,6 +37,7 @@ class Machine:
         self, name: str, hosts: Mapping[str, int], net: network.Network, folder: Path
     ) -> None:
         self.folder = folder
+        self.address = net.address(hosts[name])
         self.user_id = _FIRST_USER_ID + hosts[name]
         for path in ("etc/systemd/system", "var/lib"):
             (folder / path).mkdir(parents=True)

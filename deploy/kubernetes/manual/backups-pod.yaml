@@ -1,0 +1,30 @@
+# A pod in which you list, verify and copy the backups (docs/operations/containers.md).
+apiVersion: v1
+kind: Pod
+metadata:
+  name: metastore-backups
+spec:
+  restartPolicy: Never
+  enableServiceLinks: false
+  terminationGracePeriodSeconds: 1
+  securityContext:
+    runAsNonRoot: true
+    runAsUser: 10001
+    runAsGroup: 10001
+    fsGroup: 10001
+    fsGroupChangePolicy: OnRootMismatch
+    seccompProfile: {type: RuntimeDefault}
+  containers:
+    - name: backups
+      image: metastore
+      # Ends after an hour. While the pod has the volume, a backup on another machine cannot start.
+      command: [sleep, "3600"]
+      securityContext:
+        allowPrivilegeEscalation: false
+        readOnlyRootFilesystem: true
+        capabilities: {drop: [ALL]}
+      volumeMounts:
+        - {name: backups, mountPath: /var/lib/metastore-backups}
+  volumes:
+    - name: backups
+      persistentVolumeClaim: {claimName: metastore-backups}
