@@ -114,8 +114,8 @@ def test_jobs_shows_what_runs_who_waits_and_the_last_result(
     wait_for_waiters(first)
     first.once("migration", Runs())
     first.put("_jobs/once/foreign", "no record")
-    done, running, error = rows_of(node, "jobs")
-    fields = json.loads(output_of(node, "jobs", "-o", "json"))["jobs"][1]
+    done, running, error = rows_of(node, "jobs", code=1)
+    fields = json.loads(output_of(node, "jobs", "-o", "json", code=1))["jobs"][1]
     runs.gate.set()
     assert done[:4] == ["migration", "once", "done", "-"]
     assert running[:4] == ["send_reports", "every 0.02 s", "running", PROCESS]

@@ -26,6 +26,7 @@ from metastore.transport.protocol.operations import Range
 from metastore.transport.protocol.results import RangeOk
 
 SURVEY_S = 15  # the shortest time from the end of a survey to the next one
+REST_S_PER_TURN, REST_S_MAX = 0.2, 240  # a long survey runs less often, to use about 1 % of a core
 SEARCH_S = 300  # between two searches for namespaces, which can read 40,000 keys
 VALID_S = 600  # an older result is not shown
 SLICE_KEYS = 500  # the work of one turn, which takes some milliseconds
@@ -56,6 +57,7 @@ class ActivityMonitor:
         self._summary: dict[str, Any] = {}
         self._read_count = 0  # of the status, at the end of the last survey
         self._surveyed_s = self._searched_s = -math.inf
+        self._turns_count = 0  # of the last survey
 
     def summary(self) -> dict[str, Any]:
         """Returns the number of findings for each rule, and whether something was left out. Returns
@@ -68,9 +70,10 @@ class ActivityMonitor:
         if self._work is None:
             if self._board.read_count == self._read_count or not self._is_due():
                 return False
-            self._work = self._survey()
+            self._work, self._turns_count = self._survey(), 0
         if self._store.is_busy:  # in the middle of a delete
             return False
+        self._turns_count += 1
         try:
             self._work.send(None)
         except StopIteration:
@@ -78,7 +81,8 @@ class ActivityMonitor:
         return self._work is not None
 
     def _is_due(self) -> bool:
-        is_rested = self._clock() - self._surveyed_s >= SURVEY_S
+        rest_s = min(max(SURVEY_S, REST_S_PER_TURN * self._turns_count), REST_S_MAX)
+        is_rested = self._clock() - self._surveyed_s >= rest_s
         return is_rested and not self._store.is_busy and self._is_current()
 
     async def _survey(self) -> None:

@@ -15,6 +15,7 @@ from metastore.activity.queue_listing import QueueInfo
 from metastore.health.findings import duration
 
 OVERDUE_S = 60  # allows for a failover, and for clocks that differ
+LATE_S = 3600  # for a run without a limit of its own, as those of `once`
 BACKLOG_S = 15 * 60
 ERROR_CHARACTERS_MAX = 200
 
@@ -72,9 +73,11 @@ def _job_problems(job: JobInfo, now: datetime) -> Iterator[tuple[Rule, str, str]
         yield "job_failing", text, "read its traceback, and run it again after the repair"
     if current is not None:
         running_s = (now - current.started).total_seconds()
-        if current.late_after_s is not None and running_s > current.late_after_s:
+        if running_s > (current.late_after_s or LATE_S):
             text = f"has been running for {duration(running_s)} on {current.host}:{current.pid}"
-            advice = "look for its stack in the log of that process, and give it a timeout_s"
+            advice = "restart that process if the run makes no progress"
+            if job.kind == "every":
+                advice = "look for its stack in the log of that process, and give it a timeout_s"
             yield "job_hanging", f"{text}, and probably hangs", advice
     elif job.leader is None and job.kind == "every":
         advice = "start its program, or remove the job if it is no longer needed"

@@ -65,6 +65,8 @@ def test_each_problem_of_a_job_has_its_finding(simulated: SimulatedCluster) -> N
         "every/stopped": {"has_process": False, "current": a_run(5, late_after_ms=1)},
         "once/crashed": {"has_process": False, "current": a_run(5)},
         "once/done": {"has_process": False, "last": a_run(5, outcome="ok")},
+        "once/long": {"current": a_run(50)},
+        "once/stuck": {"current": a_run(70)},
         "once/raised": failed | {"has_process": False},
     }.items():
         put_job(client, f"_jobs/{name}", **fields)
@@ -78,6 +80,7 @@ def test_each_problem_of_a_job_has_its_finding(simulated: SimulatedCluster) -> N
         (b"overdue", "job_overdue"),
         (b"raised", "job_failing"),
         (b"stopped", "job_without_process"),
+        (b"stuck", "job_hanging"),
     ]
     assert findings[1].text == "the job 'failing' has failed 2 times in a row (KeyError: 1)"
 

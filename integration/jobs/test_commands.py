@@ -1,0 +1,110 @@
+"""The findings and the actions of `metastore jobs`, `queues` and `doctor`, with a real node."""
+
+import asyncio
+import json
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner, Result
+from job_runs import Runs
+from tenants import add_token, url_of
+
+import metastore
+from metastore import Client, aio
+from metastore.activity.jobs import Record
+from metastore.cli.main import cli
+from metastore.testing import LocalCluster
+from metastore.testing.waiting import eventually
+
+YEARLY = "0 0 1 1 *"
+
+
+def command(node: LocalCluster, *arguments: str, code: int = 0) -> Result:
+    result = CliRunner().invoke(cli, ["--endpoints", node.endpoints[0], *arguments])
+    assert result.exit_code == code, result.output
+    return result
+
+
+def test_an_operator_finds_a_failing_job_and_acts_on_it(node: LocalCluster, first: Client) -> None:
+    def digest() -> None:
+        raise ConnectionError("no mail server\x1b")
+
+    shop = first.namespace("shop/")
+    periodic, job = shop.every(YEARLY, digest), shop.job("digest")
+    eventually("the job is stored", job.info)
+    assert "will run now" in command(node, "jobs", "shop/digest", "--run-now").stdout
+    eventually("it has failed", lambda: job.info().failures)
+    finding = "the job 'shop/digest' has failed (ConnectionError: no mail server\\x1b)"
+    assert finding in command(node, "jobs", code=1).stderr
+    assert finding in command(node, "doctor", code=1).stdout
+    assert 'raise ConnectionError("no' in command(node, "jobs", "shop/digest", code=1).stdout
+
+    command(node, "jobs", "--namespace", "shop/", "digest", "--pause")
+    shown = json.loads(command(node, "jobs", "shop/digest", "-o", "json").stdout)
+    assert (shown["state"], shown["findings"], len(shown["runs"])) == ("paused", [], 1)
+    assert "has the job" in command(node, "jobs", "shop/digest", "--remove", code=1).stderr
+    periodic.stop()
+    command(node, "jobs", "shop/digest", "--resume")
+    assert "has no process" in command(node, "jobs", code=1).stderr
+    command(node, "jobs", "shop/digest", "--remove")
+    assert "there is no job 'shop/digest'" in command(node, "jobs", "shop/digest", code=1).stderr
+    assert not first.range("", prefix=True)
+
+
+def test_a_job_of_once_runs_again_after_its_removal(node: LocalCluster, first: Client) -> None:
+    async def remove() -> None:
+        async with aio.Client(node.endpoints) as client:
+            assert [job.state for job in (await client.activity()).jobs] == ["done"]
+            await client.job("migration").remove()
+
+    assert first.once("migration", Runs())
+    asyncio.run(remove())
+    assert first.once("migration", Runs())
+
+
+def test_dead_messages_are_shown_requeued_and_discarded(node: LocalCluster, first: Client) -> None:
+    queue = first.namespace("shop/").queue("mails", max_attempts=1)
+    for name in ("ann", "bob", "eve"):
+        queue.put(name)
+        with pytest.raises(KeyError), queue.take():
+            raise KeyError(name)
+    listed = command(node, "queues", code=1)
+    assert listed.stdout.splitlines()[1].split() == ["shop/mails", "0", "0", "0", "3", "-", "0"]
+    assert "has 3 dead messages" in listed.stderr
+    assert command(node, "queues", "shop/mails", code=1).stdout.count("raise KeyError(name)") == 1
+    shown = json.loads(command(node, "queues", "shop/mails", "-o", "json", code=1).stdout)
+    bob = str(shown["dead_messages"][1]["id"])
+
+    command(node, "queues", "shop/mails", "--discard", bob)
+    command(node, "queues", "shop/mails", "--requeue", bob, code=1)
+    assert "requeued 2" in command(node, "queues", "shop/mails", "--requeue", "all").stdout
+    command(node, "queues")
+    for name in ("ann", "eve"):
+        with queue.take() as message:
+            assert (message.text, message.attempts) == (name, 1)
+    assert not first.range("", prefix=True)
+
+
+def test_an_action_needs_the_permission_to_write_the_job() -> None:
+    with LocalCluster(1, secret=True) as cluster, cluster.client() as operator:
+        operator.put("shop/_jobs/every/digest", Record(writer=1, schedule="every 60 s").encode())
+        for right, code, state in (("read", 1, "stopped"), ("write", 0, "paused")):
+            token = add_token(operator, right, **{"read": "shop/_jobs/", right: "shop/_jobs/"})
+            environment = {"METASTORE_URL": url_of(cluster, token)}
+            done = CliRunner().invoke(cli, ["jobs", "shop/digest", "--pause"], env=environment)
+            assert (done.exit_code, "may not write" in done.stderr) == (code, bool(code))
+            listed = CliRunner().invoke(cli, ["jobs", "--namespace", "shop/"], env=environment)
+            assert state in listed.stdout
+
+
+def test_a_command_without_a_node_points_to_the_folder_beside_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("metastore.cli.addresses.DEFAULT_ADDRESS", "127.0.0.1:1")
+    metastore.open("data").close()
+    CliRunner().invoke(cli, ["--dir", "data", "stop"])
+    for arguments, is_hinted in (([], True), (["--endpoints", "127.0.0.1:1"], False)):
+        for name in ("jobs", "status"):
+            done = CliRunner().invoke(cli, [*arguments, "--timeout", "0.2", name])
+            assert (done.exit_code, "--dir data" in done.output) == (3, is_hinted), done.output
