@@ -85,6 +85,22 @@ def test_dead_messages_are_shown_requeued_and_discarded(node: LocalCluster, firs
     assert not first.range("", prefix=True)
 
 
+def test_a_consumer_is_shown_with_the_messages_that_it_will_retry(
+    node: LocalCluster, first: Client
+) -> None:
+    def send(message: object) -> None:
+        raise ConnectionError("no mail server")
+
+    queue = first.queue("mails", retry_delay_s=600)
+    queue.put("ann")
+    with queue.consume(send, concurrency=3):
+        eventually("it has failed", lambda: "no mail" in command(node, "queues", "mails").stdout)
+        shown = json.loads(command(node, "queues", "mails", "-o", "json").stdout)
+        assert "no lock" in command(node, "locks").stderr
+    (consumer,), (retried,) = shown["consumers"], shown["retried_messages"]
+    assert (consumer["concurrency"], shown["delayed_count"], retried["body"]) == (3, 1, "ann")
+
+
 def test_an_action_needs_the_permission_to_write_the_job() -> None:
     with LocalCluster(1, secret=True) as cluster, cluster.client() as operator:
         operator.put("shop/_jobs/every/digest", Record(writer=1, schedule="every 60 s").encode())
