@@ -16,6 +16,7 @@ from metastore.engines.rocksdb.binding import EngineMissing
 from metastore.engines.rocksdb.store import RocksStore
 from metastore.engines.store import Store
 from metastore.node import gc_tuning, logs
+from metastore.node.access import audit
 from metastore.node.access.node_keys import NodeSecurity, read_security
 from metastore.node.etcd_gateway import GatewayProcess, check_installed, command_of, environment_of
 from metastore.node.logs import Logger
@@ -241,6 +242,7 @@ def log_start(settings: Settings, directory: DataDirectory, logger: Logger) -> N
         listen=settings.listen,
         sync=settings.sync,
     )
+    audit.log_notes(settings.data_dir, logger)
 
 
 def directory_check(directory: DataDirectory) -> Callable[[Node], None]:

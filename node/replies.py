@@ -82,6 +82,13 @@ class Replies:
         self._by_client: dict[bytes, list[bytes]] = {}
         # The number of replies that each connection still expects. RequestAdmission counts up.
         self.expected: dict[bytes, int] = {}
+        # By the id() of a waiter, because a client could hide a request behind an equal one.
+        self._observers: dict[int, tuple[Waiter, Callable[[bytes | None], None]]] = {}
+
+    def observe(self, waiter: Waiter, on_reply: Callable[[bytes | None], None]) -> None:
+        """Passes the results of this very waiter to `on_reply`, or None if its outcome is unknown.
+        After any other error, `on_reply` is not called."""
+        self._observers[id(waiter)] = (waiter, on_reply)
 
     def add(self, identity: bytes, frame: bytes) -> None:
         """Adds an encoded frame for a connection."""
@@ -98,11 +105,19 @@ class Replies:
             frame = envelope.Results(request_id, term, index, result).encode()
             self.add(identity, frame)
         self._by_client.pop(ANSWERED[0], None)  # cheaper than a check of each waiter
+        if self._observers:
+            for waiter, result in zip(waiters, results, strict=True):
+                if observer := self._observers.pop(id(waiter), None):
+                    observer[1](result)
 
     def refuse(self, waiters: Sequence[Waiter], code: ErrorCode, message: str) -> None:
         leader = self._core.leader_id
-        for identity, request_id in waiters:
+        for waiter in waiters:
+            identity, request_id = waiter
             self.add(identity, envelope.Error(request_id, code, message, leader).encode())
+            observer = self._observers.pop(id(waiter), None)
+            if observer and code is ErrorCode.OUTCOME_UNKNOWN:
+                observer[1](None)
 
     def refuse_not_leader(self, waiters: Sequence[Waiter]) -> None:
         """Refuses the requests because this node is not the leader.

@@ -125,6 +125,36 @@ def test_the_administrator_makes_the_first_user_and_its_login_ends_with_auth(
     assert calls.call(RANGE, {"key": "YQ=="}, login) == INVALID
 
 
+def test_the_log_names_the_callers_of_administration_and_of_refused_calls(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with LocalCluster(1, etcd=True, secret=True, settings={"log_format": "json"}) as cluster:
+        url = done(*as_admin(cluster), "token", "create", "boss", "--admin").strip()
+        web, body = token_for(cluster, "web", write="web/"), {"key": b64("k")}
+        with closing(Calls(cluster.etcd_endpoints[0])) as calls:
+            calls.call(PUT, body, web)
+            calls.fetch("/v3/kv/range", body, web)
+            calls.call(LOG_IN, {"name": "hidden name", "password": web})
+            calls.call("etcdserverpb.Auth.UserAdd", {"name": "ann", "password": "hidden"}, url)
+            learner = {"peerURLs": ["http://127.0.0.1:9"], "isLearner": True}
+            calls.call("etcdserverpb.Cluster.MemberAdd", learner, url)
+        monkeypatch.setenv("METASTORE_URL", url)
+        done("metastore", "backup", tmp_path / "backup")
+        log = cluster.logs(1)
+    lines = [json.loads(line) for line in log.splitlines()]
+    assert {(one.get("action") or one["method"], one["who"]) for one in lines if "who" in one} >= {
+        ("token create", "(administrator)"),
+        ("/etcdserverpb.KV/Put", "web"),
+        ("/etcdserverpb.KV/Range", "web"),
+        ("/etcdserverpb.Auth/Authenticate", "(no user)"),
+        ("user add", "boss"),
+        ("member add", "boss"),
+        ("member add", "(administrator)"),
+        ("backup", "boss"),
+    }
+    assert not any(secret in log for secret in ("hidden", web, url[20:40]))
+
+
 def test_a_token_renews_its_own_lease(cluster: LocalCluster, calls: Calls) -> None:
     token = token_for(cluster, "holder", write="held/")
     lease = {"ID": calls.call("etcdserverpb.Lease.LeaseGrant", {"TTL": "60"}, token)["ID"]}

@@ -16,6 +16,7 @@ from msgspec import Struct
 
 from metastore.engines.store import Store
 from metastore.node.access import strangers
+from metastore.node.access.audit import ADMINISTRATOR, ANYBODY, UNKNOWN
 from metastore.node.logs import Logger
 from metastore.node.member_record import Membership
 from metastore.node.raft.node import RaftCore
@@ -47,9 +48,6 @@ _AS_ROOT = (PermissionCheck(Need.ADMIN, b"", b""),)
 IDLE_MS_MAX: Final = 60_000  # a connection without frames for this long is no longer counted
 IDLE_CHECKS_MIN: Final = 256  # minimum number of connections that one tick checks for idleness
 REFUSED_MAX: Final = 256  # users with their own counters; the rest count as OTHERS
-ANYBODY: Final = "(anybody)"  # without a secret, clients have no names
-ADMINISTRATOR: Final = "(administrator)"
-UNKNOWN: Final = "(unknown token)"
 OTHERS: Final = "(others)"
 FOREIGN_KEY: Final = "another key already uses the id of this connection"
 UNCONFIRMED: Final = "this node cannot confirm that its users and tokens are current; try again"

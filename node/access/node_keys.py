@@ -10,12 +10,14 @@ unless `insecure` or `insecure_plaintext` is set.
 """
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol
 
 import zmq
 
 from metastore.node import logs
+from metastore.node.access.audit import user_name
 from metastore.node.settings.schema import Settings
 from metastore.transport.encryption.curve_keys import (
     PEER_DOMAIN,
@@ -25,6 +27,7 @@ from metastore.transport.encryption.curve_keys import (
 )
 from metastore.transport.encryption.secret import Secret, SecretFile, curves_of
 from metastore.transport.handshakes import HandshakeMonitor, ZapHandler
+from metastore.transport.protocol.administration import EVENT
 from metastore.transport.sockets import MonitorHook
 
 _NODES_ONLY = frozenset((PEER_DOMAIN, SNAPSHOT_DOMAIN))
@@ -75,22 +78,30 @@ class NodeSecurity:
             self._log.error("secret file cannot be used", problem=self.problem)
         secrets = self.file.secrets
         # An outdated file must not bring back a secret that this node has left.
-        self._use(secrets[1:] if secrets[1:] == self.secrets else secrets)
+        self._use(secrets[1:] if secrets[1:] == self.secrets else secrets, via="file")
 
     def on_tick(self) -> None:
         """Finishes the rotation if a peer has finished it. Raises ListenFailed."""
         if len(self.secrets) > 1 and self.sockets and self.sockets.has_peer_with(self.secrets[1]):
-            self._use(self.secrets[1:])
+            self._use(self.secrets[1:], via="peer")
 
-    def _use(self, secrets: tuple[Secret, ...]) -> None:
+    def _use(self, secrets: tuple[Secret, ...], *, via: str) -> None:
         if secrets == self.secrets:
             return
         replaced = None if secrets[0] == self.secrets[0] else self.secrets[0]
         self.secrets = secrets
         if self.sockets is not None:
             self.sockets.set_secrets(secrets, replaced)
-        event = "secret replaced" if replaced else "secret file read again"
-        self._log.info(event, fingerprints=[secret.fingerprint for secret in secrets])
+        who = "(another node)"
+        if via == "file":  # the system records no writer, so the owner is the best that is known
+            who = "(unknown)"
+            with suppress(OSError):
+                who = user_name(self.file.path.stat().st_uid)
+        action = "secret replaced" if replaced else "secret file read again"
+        fingerprints = [secret.fingerprint for secret in secrets]
+        self._log.info(
+            EVENT, action=action, who=who, via=via, outcome="done", fingerprints=fingerprints
+        )
 
 
 def read_security(settings: Settings) -> NodeSecurity | None:

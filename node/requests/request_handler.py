@@ -7,6 +7,7 @@ repeat the request.
 
 from metastore.engines.store import Store
 from metastore.node.access.admission import TokenRequest
+from metastore.node.access.audit import AuditLog
 from metastore.node.consistency.checker import ConsistencyChecker
 from metastore.node.logs import Logger
 from metastore.node.membership.address_book import AddressBook
@@ -19,7 +20,7 @@ from metastore.node.requests.read_requests import ReadRequests
 from metastore.node.requests.write_requests import WriteRequests
 from metastore.transport.addresses import NodeAddress
 from metastore.transport.limits import RequestLimits
-from metastore.transport.protocol import envelope, schema
+from metastore.transport.protocol import administration, envelope, schema
 from metastore.transport.protocol.auth_ops import CallerHeader
 from metastore.transport.protocol.envelope import (
     BackupRequest,
@@ -59,6 +60,7 @@ class RequestHandler:
         replies: Replies,
         *,
         times: RequestTimes,
+        audit: AuditLog,
         split_guard: SplitGuard,
         own_addresses: NodeAddress,
         limits: RequestLimits,
@@ -72,6 +74,7 @@ class RequestHandler:
         self._checker = checker
         self._replies = replies
         self._times = times
+        self._audit = audit
         self._own_addresses = MemberAddresses(core.id, own_addresses.client, own_addresses.status)
         self._split_guard = split_guard
         self.is_stopping = False  # whether new writes are refused
@@ -129,8 +132,8 @@ class RequestHandler:
                 del self._questions[identity]
                 self._welcome(identity, hello)
 
-    def request(self, identity: bytes, frame: Request | TokenRequest) -> None:
-        """Decodes a request, and passes it on.
+    def request(self, identity: bytes, frame: Request | TokenRequest, key: str = "") -> None:
+        """Decodes a request, and passes it on. `key` is the public key of its connection.
 
         A malformed request must not reach the log, because replicas stop at entries that they
         cannot decode. They assume that a later release wrote such an entry (engines/state.py)."""
@@ -150,6 +153,8 @@ class RequestHandler:
         is_single = len(operations) == 1 or isinstance(operations[-2], Header)
         single = operations[-1] if is_single else None
         request = DecodedRequest(waiter, data, operations, single, self._times.arrival_s)
+        if not administration.KINDS.isdisjoint(map(type, operations)):
+            self._audit.watch(request, key)
         is_member_change = isinstance(single, NodeOperation) and not single.is_read
         if not self._address_book.has_data and not is_member_change:
             self._replies.refuse_not_leader([waiter])  # a read would find no keys

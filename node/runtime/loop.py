@@ -457,10 +457,12 @@ class NodeLoop:
                     # The leader checks the request again, and adds the header of a token itself.
                     node.serving.forwarder.add(identity, cast(Request, received), key)
                 else:
-                    node.serving.requests.request(identity, frame)
+                    node.serving.requests.request(identity, frame, key)
             elif isinstance(frame, Hello):
                 node.serving.requests.hello(identity, frame)
             elif isinstance(frame, BackupRequest | Fetch):
+                if isinstance(frame, BackupRequest):
+                    node.serving.audit.on_backup(key)
                 node.serving.backups.on_frame(identity, frame)
             else:
                 node.services.watches.on_frame(identity, frame)

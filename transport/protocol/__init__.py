@@ -3,6 +3,7 @@
 operations, results           the operations on keys, leases and sessions, and their results
 auth_ops, member_ops          the operations on users and roles, and on members
 queue_keys                    the keys that the operations on queues read and write
+administration                which operations leave a log line, and what it shows
 schema                        encodes and decodes requests and results, and refuses malformed ones
 versions                      the cluster version that each operation needs
 envelope                      the frames that carry requests, results, watches and backups

@@ -3,6 +3,7 @@
 import struct
 
 from metastore.node.access.admission import HeldFrames, RequestAdmission
+from metastore.node.access.audit import AuditLog
 from metastore.node.access.strangers import with_own_directory
 from metastore.node.forwarding.forwarder import Forwarder
 from metastore.node.member_record import Membership
@@ -57,6 +58,8 @@ class ServingParts:
             is_held=services.downtime.is_uncounted,
             report=resources.inbox.put,
         )
+        is_node = None if resources.security is None else resources.security.is_node
+        self.audit = AuditLog(is_node, store.user_of_token, replies, resources.log)
         self.requests = RequestHandler(
             core,
             self.reads,
@@ -66,6 +69,7 @@ class ServingParts:
             services.checker,
             replies,
             times=self.times,
+            audit=self.audit,
             split_guard=cluster.split_guard,
             own_addresses=cluster.own_addresses,
             limits=resources.settings.request_limits,

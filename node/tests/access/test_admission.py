@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from metastore.node.access import admission
+from metastore.node.access import admission, audit
 from metastore.node.tests.access.admitting import (
     BUSY,
     ELECTION_TICKS,
@@ -158,9 +158,9 @@ def test_refusals_are_logged_once_per_user_and_reason(keyed: Admitter) -> None:
             keyed.comes(B, BackupRequest(1), f"stranger {number}")
     assert [(line["who"], line["reason"], line["why"]) for line in lines] == [
         ("web", "permission", "the user 'web' may not write 'app/k'"),
-        (admission.UNKNOWN, "permission", UNKNOWN_TOKEN),
+        (audit.UNKNOWN, "permission", UNKNOWN_TOKEN),
     ]
-    assert keyed.refused == {"web": {"permission": 6}, admission.UNKNOWN: {"permission": 3}}
+    assert keyed.refused == {"web": {"permission": 6}, audit.UNKNOWN: {"permission": 3}}
 
 
 def test_the_number_of_refusal_counters_is_limited(
@@ -171,7 +171,7 @@ def test_the_number_of_refusal_counters_is_limited(
     for key in (WEB, JOB):
         keyed.comes(B, BackupRequest(1), key)
     assert keyed.refused == {
-        admission.ADMINISTRATOR: {"in_flight": 1},
+        audit.ADMINISTRATOR: {"in_flight": 1},
         admission.OTHERS: {"permission": 2},
     }
 

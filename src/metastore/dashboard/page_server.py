@@ -21,6 +21,7 @@ from metastore.dashboard import contents, history
 from metastore.dashboard.contents import ANY_USER, UserCalls
 from metastore.dashboard.overview import Overview
 from metastore.etcd import limits
+from metastore.etcd.audit import administer, log_refusal
 from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.failures import translated
 from metastore.etcd.node_client import NodeClient
@@ -145,6 +146,7 @@ class PageServer:
             async with self._large_body_lock:
                 return answer(await reply(caller, await _read_json(request, bytes_max)))
         except ApiError as error:
+            log_refusal(error, caller_of(request), request.path)
             return refusal(error)
         except MetastoreError as error:
             return refusal(translated(error))
@@ -203,7 +205,7 @@ class PageServer:
         node_id = _number_in(body, "node_id")
         await self._check_admin(caller)
         move = MoveLeader(node_id)
-        result = await self._link.ask_as_gateway(move, timeout_s=TRANSFER_S)
+        result = await administer(self._link, caller, move, TRANSFER_S)
         return {"leader_id": str(result.leader_id)}
 
     async def _check_user(self, caller: Caller) -> None:

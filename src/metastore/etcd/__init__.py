@@ -10,6 +10,7 @@ access/          identifies callers by tokens, passwords and certificates
 node_client      the connection to the node for all services, with own_node and followed_watch
 shared_requests  sends small operations of many calls in one request
 failures         the errors of etcd, and the translation from those of the client library
+audit            logs refusals, and the administration that the gateway does for a caller
 metrics          the counters of the gateway for Prometheus
 protocol/        the messages of etcd v3
 

@@ -47,6 +47,15 @@ class ApiError(Exception):
         self.message = message
 
 
+class Refused(ApiError):
+    """Raised if the caller lacks a valid credential or a permission. `user` is for the log, and is
+    "" unless the name belongs to a user: a wrong name can be a password in the wrong field."""
+
+    def __init__(self, code: Status, message: str, user: str = "") -> None:
+        super().__init__(code, message)
+        self.user = user
+
+
 @dataclass(frozen=True, slots=True)
 class Caller:
     """The sender of a call, as described by the call itself and by its connection."""

@@ -24,7 +24,7 @@ from metastore.client.connections.driver import Driver
 from metastore.client.connections.routing import HEADER_BYTES_MAX
 from metastore.client.connections.watch_state import WatchState
 from metastore.client.system_environment import SocketEnvironment
-from metastore.etcd.calls import NOBODY, Access, ApiError, Caller, Status, UserIdentity
+from metastore.etcd.calls import NOBODY, Access, ApiError, Caller, Refused, Status, UserIdentity
 from metastore.etcd.failures import TIMED_OUT, TOO_LARGE, translated
 from metastore.etcd.followed_watch import FollowedWatch
 from metastore.etcd.own_node import LocalReads, OwnNode
@@ -226,10 +226,10 @@ class NodeClient:
             if attempt:  # the node that replied has newer users and roles than the own node
                 level = ReadLevel.LINEARIZABLE
             await self.access.refresh(level)
-        is_denied = failure.code == Status.PERMISSION_DENIED  # clients of etcd compare the text
-        raise ApiError(
-            Status(failure.code), auth_ops.PERMISSION_DENIED if is_denied else failure.message
-        )
+        if failure.code == Status.PERMISSION_DENIED:  # clients of etcd compare the text
+            raise Refused(Status.PERMISSION_DENIED, auth_ops.PERMISSION_DENIED, identity.user)
+        is_anonymous = failure.message == auth_ops.USER_EMPTY and not identity.user
+        raise (Refused if is_anonymous else ApiError)(Status(failure.code), failure.message)
 
     def ask_shared(
         self,

@@ -13,6 +13,7 @@ from metastore.cli.folder import keep_stopped, refuse_folder, remember
 from metastore.cli.options import global_options
 from metastore.cli.terminal.outputs import InputPath
 from metastore.cli.terminal.printing import progress_bar
+from metastore.node.access.audit import leave_note
 from metastore.node.offline import liveness
 from metastore.node.offline.directory import BAD, NOT_READ, is_damage, text_of
 from metastore.node.offline.etcd.bolt import is_etcd_snapshot
@@ -156,6 +157,7 @@ def restore(
             warn("restore into a new folder, and then give it the name of the old one with `mv`")
         is_refused = isinstance(error, RestoreRefused) or is_damage(error)
         ctx.exit(ExitCode.FAILED if is_refused else ExitCode.UNAVAILABLE)
+    _note(target.data_dir, "restore", backup=str(file.absolute()))
     member = f"node {target.node_id} of cluster '{target.cluster_id}'"
     contents = f"{result.key_count} keys, revision {result.revision}"
     click.echo(f"{target.data_dir}: {member}, {contents}; {_prepare_start(ctx, target)}")
@@ -304,10 +306,18 @@ def recover(ctx: click.Context, data_dir: Path, node_id: int, force: bool, yes: 
         fail(f"nothing was changed: {error}", ExitCode.UNAVAILABLE)
     except (*BAD, RecoveryRefused) as error:
         fail(f"nothing was changed: {error}")
+    _note(Path(data_dir), "recover")
     click.echo(
         f"{data_dir}: node {node_id} is the only member, {done.key_count} keys, revision "
         f"{done.revision}; the directory as it was: {done.kept}"
     )
+
+
+def _note(data_dir: Path, action: str, **fields: str) -> None:
+    try:
+        leave_note(data_dir, action, **fields)
+    except OSError as error:
+        warn(f"the log of the node will not show this {action}: {error}")
 
 
 def _running_members(plan: Any) -> list[int]:

@@ -29,7 +29,7 @@ from metastore.etcd.access.tokens import (
     TokenSpecInvalid,
     TokenSubject,
 )
-from metastore.etcd.calls import ApiError, Caller, Status, UserIdentity
+from metastore.etcd.calls import ApiError, Caller, Refused, Status, UserIdentity
 from metastore.etcd.node_client import NodeClient
 from metastore.transport.protocol.auth_ops import (
     AUTH_NOT_ENABLED,
@@ -138,8 +138,8 @@ class Authenticator:
         if self._is_stranger(caller):
             # After etcd's own error, clients that have a password log in.
             if (await self.known_users.ask(level=ReadLevel.LOCAL)).state.is_enabled:
-                raise ApiError(Status.INVALID_ARGUMENT, USER_EMPTY)
-            raise ApiError(Status.UNAUTHENTICATED, NO_CREDENTIAL)
+                raise Refused(Status.INVALID_ARGUMENT, USER_EMPTY)
+            raise Refused(Status.UNAUTHENTICATED, NO_CREDENTIAL)
         await self.known_users.ask(level=level)
         return self._without_token(caller)
 
@@ -166,7 +166,7 @@ class Authenticator:
         """Returns such a token as it is after this call. Raises ApiError if it is not valid."""
         token = await self._cluster_tokens.look_up(text, level)
         if token is None:
-            raise ApiError(Status.UNAUTHENTICATED, INVALID_TOKEN)
+            raise Refused(Status.UNAUTHENTICATED, INVALID_TOKEN)
         return token
 
     async def refresh(self, level: ReadLevel = ReadLevel.LINEARIZABLE) -> None:
@@ -182,7 +182,7 @@ class Authenticator:
         if self.is_cluster_token(password):
             token = await self._cluster_tokens.look_up(password, ReadLevel.LOCAL)
             if token is None or name not in ("", token.identity.user):
-                raise ApiError(Status.INVALID_ARGUMENT, AUTH_FAILED)
+                raise Refused(Status.INVALID_ARGUMENT, AUTH_FAILED)
             return LogIn(password.strip(), token.revision)
         found = await self.known_users.ask(name)
         if not found.state.is_enabled:
@@ -191,9 +191,11 @@ class Authenticator:
         # users exist.
         is_right = await self.passwords.is_right(password, found.password_hash)
         if found.password_revision and not found.password_hash:
-            raise ApiError(Status.UNKNOWN, NO_PASSWORD)
+            raise Refused(Status.UNKNOWN, NO_PASSWORD, name)
         if not is_right:
-            raise ApiError(Status.INVALID_ARGUMENT, AUTH_FAILED)
+            raise Refused(
+                Status.INVALID_ARGUMENT, AUTH_FAILED, name if found.password_revision else ""
+            )
         secret = found.state.token_secret
         if self._tokens.needs_secret and not secret:
             secret = await self._make_secret()
@@ -217,7 +219,7 @@ class Authenticator:
             identity = await self._queried_or_none(token, ReadLevel.LINEARIZABLE)
         if identity is None:
             self._bearers.pop(token, None)
-            raise ApiError(Status.UNAUTHENTICATED, INVALID_TOKEN)
+            raise Refused(Status.UNAUTHENTICATED, INVALID_TOKEN)
         return identity
 
     async def _queried_or_none(self, token: str, level: ReadLevel) -> UserIdentity | None:

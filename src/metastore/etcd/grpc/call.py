@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import aclosing
 from typing import Any, Protocol
 
+from metastore.etcd.audit import log_refusal
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.grpc import heads
 from metastore.etcd.grpc.framing import MessageReader, decoded, framed, whole_message_or_none
@@ -124,6 +125,7 @@ class Call:
         """Stops the call and sends the error to the client. Has no effect after the end."""
         if self._is_over:
             return
+        log_refusal(fault, self._head.caller, self._head.method.path)
         block = heads.failure_block if self._has_headers else heads.refusal_block
         self._connection.send(self._id, trailers=block(fault))
         self._end(fault.code)

@@ -15,6 +15,7 @@ from typing import Any
 from metastore.base.etcd_options import LEARNERS_MAX
 from metastore.client import members
 from metastore.client.cluster.etcd_endpoints import PeerHostPort, has_distances
+from metastore.etcd.audit import administer
 from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import rpc
@@ -27,7 +28,6 @@ from metastore.transport.protocol.member_ops import (
     TEXT_CHARACTERS_MAX,
     WOULD_LOSE_QUORUM,
     Announcement,
-    ChangeMembers,
     ListMembers,
     MemberChange,
     MemberInfo,
@@ -174,7 +174,7 @@ class ClusterService:
         """Lists the members. The caller needs no permission. If the request is not linearizable,
         the list is that of the gateway's own node."""
         level = ReadLevel.LINEARIZABLE if request.linearizable else ReadLevel.LOCAL
-        reply = await self._ask(ListMembers(), level)
+        reply = await self._link.ask_as_gateway(ListMembers(), level=level)
         return rpc.MemberListResponse(header=self._link.header(), members=_messages(reply.members))
 
     async def member_add(self, request: Any, caller: Caller) -> Any:
@@ -193,7 +193,7 @@ class ClusterService:
         role = Role.LEARNER if request.isLearner else Role.VOTER
         node_id = random.SystemRandom().randint(NODE_ID_MIN, NODE_ID_MAX)
         change = Announcement(node_id, role, *place.addresses, 0, _listed(request))
-        new_members = await self._change(change, peer=place.address("peer"))
+        new_members = await self._change(caller, change, peer=place.address("peer"))
         return rpc.MemberAddResponse(
             header=self._link.header(),
             member=_member(find_member(new_members, node_id)),
@@ -205,7 +205,7 @@ class ClusterService:
         reply = await self._members_for_admin(caller)
         leaving = find_member(reply.members, request.ID)
         check_may_remove(reply.members, leaving)
-        new_members = await self._change(members.remove(leaving.node_id))
+        new_members = await self._change(caller, members.remove(leaving.node_id))
         return rpc.MemberRemoveResponse(header=self._link.header(), members=_messages(new_members))
 
     async def member_update(self, request: Any, caller: Caller) -> Any:
@@ -221,34 +221,28 @@ class ClusterService:
         if has_distances((updated.peer, updated.client, updated.status, updated.snapshot)):
             moved = place.addresses[1:]
         change = MemberUpdate(updated.node_id, peer, *moved, None, _listed(request))
-        new_members = await self._change(change, peer=peer)
+        new_members = await self._change(caller, change, peer=peer)
         return rpc.MemberUpdateResponse(header=self._link.header(), members=_messages(new_members))
 
     async def member_promote(self, request: Any, caller: Caller) -> Any:
         reply = await self._members_for_admin(caller)
         learner = find_member(reply.members, request.ID)
         check_may_promote(reply.members, learner)
-        new_members = await self._change(members.promote(learner.node_id), is_promotion=True)
+        new_members = await self._change(
+            caller, members.promote(learner.node_id), is_promotion=True
+        )
         return rpc.MemberPromoteResponse(header=self._link.header(), members=_messages(new_members))
 
     async def _members_for_admin(self, caller: Caller) -> MembersOk:
         await self._link.check(caller, Need.ADMIN)
-        return await self._ask(ListMembers())
-
-    async def _ask(
-        self,
-        operation: ListMembers | ChangeMembers,
-        level: ReadLevel = ReadLevel.LINEARIZABLE,
-        timeout_s: float | None = None,
-    ) -> MembersOk:
-        return await self._link.ask_as_gateway(operation, level=level, timeout_s=timeout_s)
+        return await self._link.ask_as_gateway(ListMembers())
 
     async def _change(
-        self, change: MemberChange, *, peer: str = "", is_promotion: bool = False
+        self, caller: Caller, change: MemberChange, *, peer: str = "", is_promotion: bool = False
     ) -> Sequence[MemberInfo]:
         operation = members.change_of([change], force=False)
         try:
-            reply = await self._ask(operation, timeout_s=CHANGE_S_MAX)
+            reply = await administer(self._link, caller, operation, CHANGE_S_MAX)
         except ApiError as error:
             raise _to_etcd_error(error, peer=peer, is_promotion=is_promotion) from None
         return reply.members

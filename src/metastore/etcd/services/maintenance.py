@@ -10,7 +10,8 @@ from typing import Any
 
 from metastore.base.etcd_options import ETCD_VERSION, cluster_version_of
 from metastore.etcd.access.authenticator import INVALID_TOKEN
-from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.audit import administer, log_snapshot
+from metastore.etcd.calls import ApiError, Caller, Refused, Status
 from metastore.etcd.failures import NO_LEADER
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import rpc
@@ -128,6 +129,7 @@ class MaintenanceService:
     async def snapshot(self, request: Any, caller: Caller) -> AsyncIterator[Any]:
         """Sends a bbolt file and its checksum in pieces."""
         await self._check_admin(caller)
+        log_snapshot(self._link, caller)
         async for message in self._snapshots.messages():
             yield message
 
@@ -144,7 +146,7 @@ class MaintenanceService:
         if request.targetID not in status["configuration"]["voters"]:
             raise ApiError(Status.FAILED_PRECONDITION, BAD_TRANSFEREE)
         if request.targetID != status["leader_id"]:
-            await self._link.ask_as_gateway(MoveLeader(request.targetID))
+            await administer(self._link, caller, MoveLeader(request.targetID))
         return rpc.MoveLeaderResponse(header=self._link.header(status["store"]["revision"]))
 
     async def downgrade(self, request: Any, caller: Caller) -> Any:
@@ -186,7 +188,7 @@ class MaintenanceService:
             if error.message in _OF_ACCESS:
                 # For these calls etcd returns the inner error, which has another prefix.
                 text = error.message.replace("etcdserver:", "auth:")
-                raise ApiError(Status.UNKNOWN, text) from None
+                raise Refused(Status.UNKNOWN, text, getattr(error, "user", "")) from None
             raise
 
 

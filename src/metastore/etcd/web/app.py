@@ -16,6 +16,7 @@ from typing import Any
 from aiohttp import web
 
 from metastore.etcd import limits
+from metastore.etcd.audit import log_refusal
 from metastore.etcd.calls import ApiError, Caller, Method, Status
 from metastore.etcd.grpc.call import FAILED, TOO_LATE
 from metastore.etcd.grpc.running import RunningCalls
@@ -75,6 +76,7 @@ def handler_of(method: Method, metrics: Metrics, running: RunningCalls) -> Page:
             return response
         except ApiError as error:
             fault = error
+            log_refusal(error, caller_of(request), method.path)
         except asyncio.CancelledError:
             if call is None or call.fault is None:
                 counts.end(Status.CANCELLED)
@@ -195,6 +197,7 @@ class WebApp:
             if path == "/metrics" and self._admit is not None:
                 await self._admit(caller_of(request))
         except ApiError as error:
+            log_refusal(error, caller_of(request), "/metrics")
             return refusal(error)
         if verb == "OPTIONS":  # a browser asks whether a web page may send a request
             return web.Response(headers=HEADERS)

@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Iterable
 from types import AsyncGeneratorType
 from typing import Any
 
+from metastore.etcd.audit import log_refusal
 from metastore.etcd.calls import ApiError, Caller
 from metastore.etcd.failures import WatchCompacted
 from metastore.etcd.node_client import NodeClient
@@ -343,7 +344,7 @@ class WatchStreamService:
         begin = asyncio.get_running_loop().create_task
         tasks = [
             begin(self._take_in(requests, caller, requested, stream)),
-            begin(self._carry_out(requested, stream)),
+            begin(self._carry_out(caller, requested, stream)),
         ]
         try:
             async for response in stream.responses():
@@ -375,14 +376,16 @@ class WatchStreamService:
         except Exception as error:  # the stream raises every error
             stream.fail(error)
 
-    async def _carry_out(self, requested: "asyncio.Queue[_Request]", stream: WatchStream) -> None:
+    async def _carry_out(
+        self, caller: Caller, requested: "asyncio.Queue[_Request]", stream: WatchStream
+    ) -> None:
         """Carries out the requests in the order of their arrival."""
         try:
             while True:
                 request = await requested.get()
                 await stream.has_room()
                 if request.kind == "create_request":
-                    stream.create(request.body, await request.denial())
+                    stream.create(request.body, await request.denial(caller))
                 elif request.kind == "cancel_request":
                     stream.cancel(request.body.watch_id)
                 elif request.kind == "progress_request":
@@ -409,13 +412,14 @@ class _Request:
         check = link.check(caller, Need.READ, key, body.range_end, level=ReadLevel.LOCAL)
         self._check = asyncio.ensure_future(check)
 
-    async def denial(self) -> str:
+    async def denial(self, caller: Caller) -> str:
         """Returns the reason why the caller may not watch the range, or "" if it may. Raises
         ApiError if no node can check the permission."""
         if self._check is not None:
             try:
                 await self._check
             except ApiError as error:
+                log_refusal(error, caller, "/etcdserverpb.Watch/Watch")
                 return as_reason(error)
         return ""
 

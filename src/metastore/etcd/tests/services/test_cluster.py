@@ -39,6 +39,8 @@ def info(node_id: int, role: str = "voter", state: str = "member", **more: Any) 
 class MembersLink:
     """Replaces NodeClient for the Cluster service. Node 2 is the leader."""
 
+    access = None
+
     def __init__(self, members: Sequence[MemberInfo]) -> None:
         self.members = {member.node_id: member for member in members}
         self.alive = [member.node_id for member in members if member.state != "awaited"]

@@ -37,6 +37,8 @@ REPORTED = {
 class Link:
     """Returns the configured replies and records the requests."""
 
+    access = None
+
     def __init__(self, **reported: Any) -> None:
         self.reported = {**REPORTED, **reported}
         self.alarms: list[int] = []
@@ -71,7 +73,7 @@ class Link:
             raise self.hashed
         return self.hashed
 
-    async def ask_as_gateway(self, operation: Any) -> Ok:
+    async def ask_as_gateway(self, operation: Any, timeout_s: float | None = None) -> Ok:
         self.moves.append(operation)
         return MoveOk(12)
 

@@ -1,0 +1,120 @@
+"""Logs each act of administration, with the user who has done it.
+
+Every request passes the request handler, which calls `watch`. The line is written with the reply,
+so a request that was redirected or has failed leaves none. The commands that change the directory
+of a stopped node leave a note there, which the node logs at its next start.
+"""
+
+import json
+import os
+import pwd
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from metastore.node.logs import Logger
+from metastore.node.replies import DecodedRequest, Replies
+from metastore.transport.client_socket import OWN_GATEWAY
+from metastore.transport.protocol import schema
+from metastore.transport.protocol.administration import EVENT, actions_of, shortened
+from metastore.transport.protocol.auth_ops import TokenHeader, TokensOk, UserHeader
+from metastore.transport.protocol.operations import Header, Operation
+from metastore.transport.protocol.results import Failure
+
+ANYBODY = "(anybody)"  # without a secret, clients have no names
+ADMINISTRATOR = "(administrator)"
+UNKNOWN = "(unknown token)"
+IDS_SHOWN_MAX = 16  # of revoked tokens; a longer line would be cut
+NOTE_FILE = "administration.log"  # in the data directory, until the next start
+
+
+class AuditLog:
+    """`is_node` returns whether a key comes from the secret, and is None without a secret."""
+
+    def __init__(
+        self,
+        is_node: Callable[[str], bool] | None,
+        user_of_token: Callable[[str], str | None],
+        replies: Replies,
+        logger: Logger,
+    ) -> None:
+        self._is_node = is_node
+        self._user_of_token = user_of_token
+        self._replies = replies
+        self._log = logger
+
+    def watch(self, request: DecodedRequest, key: str) -> None:
+        """Logs the request when it gets its reply. `key` is the public key of its connection."""
+        # The user is looked up now, because the request can revoke its own token.
+        sender = self._sender(key, request.operations)
+        self._replies.observe(request.waiter, partial(self._on_reply, request.operations, sender))
+
+    def on_backup(self, key: str) -> None:
+        self._log.info(EVENT, action="backup", outcome="requested", **self._sender(key, ()))
+
+    def _sender(self, key: str, operations: Sequence[Operation]) -> dict[str, str]:
+        """Returns `who`, and in `via` how the node knows this. No user can choose `via`."""
+        if self._is_node is not None and not self._is_node(key):
+            return {"who": shortened(self._user_of_token(key) or UNKNOWN), "via": "token"}
+        for header in operations[:2]:
+            if isinstance(header, UserHeader):
+                return {"who": shortened(header.user or ANYBODY), "via": "gateway"}
+            if isinstance(header, TokenHeader):
+                user = self._user_of_token(header.key) or UNKNOWN
+                return {"who": shortened(user), "via": "gateway"}
+        if self._is_node is not None:
+            return {"who": ADMINISTRATOR, "via": "secret"}
+        return {"who": ANYBODY, "via": "gateway" if key == OWN_GATEWAY else "plaintext"}
+
+    def _on_reply(
+        self, operations: Sequence[Operation], sender: dict[str, str], data: bytes | None
+    ) -> None:
+        """`data` are the encoded results, or None if the outcome is unknown."""
+        answered = [one for one in operations if not isinstance(one, Header)]
+        if not any(any(actions_of(one)) for one in answered):
+            return  # a node has registered
+        results: Sequence[object] = [None] * len(answered)
+        if data is not None:
+            with suppress(schema.MalformedResults):
+                results = schema.decode_results(operations, data)
+        # A request that was refused as a whole has only one result.
+        for operation, result in zip(answered, results, strict=False):
+            more: dict[str, Any] = {"outcome": "unknown" if result is None else "done"}
+            if isinstance(result, TokensOk):
+                more["token_ids"] = [token.id for token in result.tokens[:IDS_SHOWN_MAX]]
+            for fields in () if isinstance(result, Failure) else actions_of(operation):
+                self._log.info(EVENT, **fields, **sender, **more)
+
+
+def user_name(user_id: int) -> str:
+    """Returns the name of a user of this machine. In a container, it often has only a number."""
+    try:
+        return pwd.getpwuid(user_id).pw_name
+    except KeyError:
+        return str(user_id)
+
+
+def leave_note(data_dir: Path, action: str, **fields: str) -> None:
+    """Records an act of this process for the log of the node. Raises OSError."""
+    who, at = user_name(os.getuid()), datetime.now(UTC).isoformat(timespec="seconds")
+    if sudo_user := os.environ.get("SUDO_USER"):
+        fields["sudo_user"] = sudo_user
+    note = {"action": action, "who": who, "via": "command", "outcome": "done", "at": at, **fields}
+    with open(data_dir / NOTE_FILE, "a", opener=partial(os.open, mode=0o600)) as file:
+        file.write(json.dumps(note) + "\n")
+
+
+def log_notes(data_dir: Path, logger: Logger) -> None:
+    """Logs the notes of `leave_note`, and removes them."""
+    file = data_dir / NOTE_FILE
+    try:
+        for line in file.read_text().splitlines():
+            logger.info(EVENT, **json.loads(line))
+        file.unlink()
+    except FileNotFoundError:
+        pass
+    except (OSError, ValueError, TypeError) as error:
+        logger.warning("a note for the log cannot be read", file=str(file), error=str(error))

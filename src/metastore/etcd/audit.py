@@ -1,0 +1,76 @@
+"""Logs the calls that the gateway refuses, and the administration that it does for a caller.
+
+The node logs all other administration, because these requests carry the name of their user.
+"""
+
+import logging
+import time
+from collections.abc import Callable
+from typing import Any, cast
+
+from metastore.etcd.calls import ApiError, Caller, Refused
+from metastore.etcd.node_client import NodeClient
+from metastore.transport.protocol.administration import EVENT, actions_of, shortened
+from metastore.transport.protocol.operations import Operation, Returning, Success
+
+PERIOD_S = 60.0
+LINES_MAX = 30  # about refusals, within a period
+NO_USER = "(no user)"
+
+_log = logging.getLogger("metastore.etcd")
+
+
+class Refusals:
+    """Logs refusals, but equal ones only once per period. Strangers can cause any number of them.
+    The next line has the number of those that were left out."""
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock = clock
+        self._period_ends_s = 0.0
+        self._logged: set[tuple[str, ...]] = set()  # in this period
+        self._omitted_count = 0
+
+    def log(self, error: ApiError, caller: Caller, method: str) -> None:
+        """Logs the error of a call if it is a refusal."""
+        if not isinstance(error, Refused):
+            return
+        if (now := self._clock()) >= self._period_ends_s:
+            self._period_ends_s = now + PERIOD_S
+            self._logged.clear()
+        who, host = shortened(error.user or NO_USER), caller.address.rpartition(":")[0]
+        kind = (host, who, method, error.message)
+        if kind in self._logged or len(self._logged) >= LINES_MAX:
+            self._omitted_count += 1
+            return
+        self._logged.add(kind)
+        fields = {"who": who, "address": caller.address, "method": method, "reason": error.message}
+        omitted = {"omitted": self._omitted_count} if self._omitted_count else {}
+        self._omitted_count = 0
+        _log.warning("client refused", extra=fields | omitted)
+
+
+log_refusal = Refusals().log  # the limit is for the log, which the whole process shares
+
+
+async def administer(
+    link: NodeClient, caller: Caller, operation: Returning[Success], timeout_s: float | None = None
+) -> Success:
+    """Performs an operation on the members for a caller who was checked. Raises ApiError."""
+    who = _user_of(link, caller)
+    result = await link.ask_as_gateway(operation, timeout_s=timeout_s)
+    for fields in actions_of(cast(Operation, operation)):
+        _log_action(who, caller, {**fields, "outcome": "done"})
+    return result
+
+
+def log_snapshot(link: NodeClient, caller: Caller) -> None:
+    _log_action(_user_of(link, caller), caller, {"action": "backup", "outcome": "requested"})
+
+
+def _user_of(link: NodeClient, caller: Caller) -> str:
+    identity = None if link.access is None else link.access.known_or_none(caller)
+    return shortened((identity and identity.user) or NO_USER)
+
+
+def _log_action(who: str, caller: Caller, fields: dict[str, Any]) -> None:
+    _log.info(EVENT, extra={**fields, "who": who, "via": "gateway", "address": caller.address})
