@@ -11,6 +11,9 @@ import itertools
 import json
 import logging
 import math
+import multiprocessing
+import random
+import socket
 import sys
 import threading
 import time
@@ -24,7 +27,7 @@ GUIDE = environment.ROOT / "docs" / "operations"
 # Width and height in pixels, and the colour scheme.
 DEVICES = {"desktop": (1100, 760, "light"), "phone": (390, 760, "dark")}
 # The screens that the guide shows, with their height in pixels.
-IN_THE_GUIDE = {"failover": 1530, "keys": 660, "activity": 1010}
+IN_THE_GUIDE = {"failover": 1530, "keys": 660, "activity": 960}
 PLOTTED_S = 25  # before and after the failure; the plots get a value every five seconds
 TIMEOUTS = {"heartbeat_ms": 100, "election_timeout_ms": 1000}  # the defaults of a real node
 SHOWN_MS = 1_000
@@ -68,6 +71,7 @@ def main() -> int:
         for page in pages.values():
             page.on("pageerror", lambda error: print(error.stack, file=sys.stderr))
         start_programs(cluster, stack)
+        start_workers(cluster, stack)
         for screen in screens(cluster, list(pages.values()), stack):
             for device, page in pages.items():
                 if folder is not None:
@@ -80,7 +84,7 @@ def main() -> int:
 
 
 def start_programs(cluster: Any, stack: contextlib.ExitStack) -> None:
-    """Stores 20,000 keys, and starts clients that hold locks, run jobs and write."""
+    """Stores 20,000 keys, and starts clients that hold locks and write."""
     from metastore import MetastoreError, ops
 
     def in_background(function: Any) -> None:
@@ -95,10 +99,6 @@ def start_programs(cluster: Any, stack: contextlib.ExitStack) -> None:
             first.batch([ops.add("visits")] * round(12 + 8 * math.sin(step / 20)))
             time.sleep(0.1)
 
-    def send_reports() -> None:
-        raise ConnectionError("the mail server does not answer")
-
-    logging.disable()  # of the job that fails
     first, *others = (stack.enter_context(cluster.client()) for _ in range(3))
     for start in range(0, len(KEYS), 1000):
         first.batch([ops.put(*pair) for pair in KEYS[start : start + 1000]])
@@ -111,17 +111,85 @@ def start_programs(cluster: Any, stack: contextlib.ExitStack) -> None:
         for one in held:
             in_background(one.__enter__)
         stack.callback(repr, held)  # a lock that nobody refers to is released
-        client.every(10, lambda: None, name="expire_carts")
         client.put(f"workers/web-{number}", f"10.0.0.{number}:80", ttl_s=600)
-    first.every(15, send_reports)
-    first.once("migration-7", lambda: None)
-    mails = first.queue("mails", max_attempts=1)
-    for number in range(40):
-        mails.put(json={"to": f"user{number}@example.org"})
-    for reason in ("550 mailbox unavailable", "TimeoutError('no reply within 30 s')"):
-        mails.take().fail(reason)
-    stack.callback(repr, mails.take())  # holds the message
     in_background(write)
+
+
+def run_worker(endpoints: list[str], host: str) -> None:
+    """Runs the jobs and the consumers of a shop. One job begins to fail, and another one hangs."""
+    from metastore import Client
+
+    def work(seconds: float) -> None:
+        time.sleep(seconds * random.uniform(0.5, 1.5))
+
+    def expire_carts() -> None:
+        work(0.2)
+
+    def send_digest() -> None:
+        work(0.6)
+
+    def poll_prices() -> None:
+        work(3600 if store.get("prices/hang") else 0.3)
+
+    def sync_stock() -> None:
+        if store.get("stock/fail"):
+            work(0.5)
+            raise ConnectionError("the warehouse does not answer")
+        work(0.2)
+
+    def send_mail(message: Any) -> None:
+        if not message.json["to"].endswith(".org"):
+            raise ValueError("550 mailbox unavailable")
+        work(1)
+
+    def make_thumbnail(message: Any) -> None:
+        work(2)
+
+    logging.disable()
+    socket.gethostname = lambda: host  # the pictures are published
+    store = Client(endpoints)
+    store.once("migration-7", expire_carts)
+    store.every("*/5 * * * *", expire_carts)
+    store.every("0 6 * * *", send_digest)
+    store.every(5, poll_prices)
+    store.every(60, sync_stock)
+    store.queue("mails", max_attempts=1).consume(send_mail, concurrency=4)
+    store.queue("thumbnails").consume(make_thumbnail, concurrency=2)
+    threading.Event().wait()
+
+
+def start_workers(cluster: Any, stack: contextlib.ExitStack) -> None:
+    """Starts two workers, and requests runs of their jobs until each has a history."""
+    from metastore.testing.waiting import eventually
+
+    def run(name: str, count: int) -> None:
+        job = store.job(name)
+        eventually(f"{name} exists", job.info)
+        for _ in range(count):
+            before = job.info().runs_count
+            job.run_now()
+            eventually("the run ends", lambda n=before: any(r.number > n for r in job.info().runs))
+
+    store = stack.enter_context(cluster.client())
+    for host in ("web-1", "web-2"):
+        arguments = (list(cluster.endpoints), host)
+        worker = multiprocessing.get_context("spawn").Process(target=run_worker, args=arguments)
+        worker.start()
+        stack.callback(worker.kill)
+    run("poll_prices", 20)
+    store.put("prices/hang", "")
+    run("sync_stock", 17)
+    store.put("stock/fail", "")
+    run("sync_stock", 3)
+    run("expire_carts", 20)
+    run("send_digest", 12)
+    mails, thumbnails = store.queue("mails"), store.queue("thumbnails")
+    for address in ("ann@example.ogr", "bob@localhost"):
+        mails.put(json={"to": address})
+    for number in range(12):
+        mails.put(json={"to": f"user{number}@example.org"}, delay_s=3600)
+    for number in range(240):
+        thumbnails.put(f"photos/{number}.jpg")
 
 
 def screens(cluster: Any, pages: list[Any], stack: contextlib.ExitStack) -> Iterator[str]:
@@ -138,7 +206,10 @@ def screens(cluster: Any, pages: list[Any], stack: contextlib.ExitStack) -> Iter
 
     first = cluster.leader()
     serving, last = cluster.others(first)
-    time.sleep(PLOTTED_S)
+    yield show("activity", "jobs", "2 jobs and 1 queue need attention.")
+    yield show("failures", "jobs?open=_jobs/every/sync_stock", "Traceback")
+    yield show("dead-messages", "jobs?open=_queues/mails/%23", "Dead messages")
+    yield show("locks", "locks", "invoices/2041")
     yield show("healthy", "cluster", "All 3 nodes run.")
     yield show("folders", "keys", "users/")
     yield show("many-keys", "keys?prefix=users/", "00099")
@@ -150,7 +221,6 @@ def screens(cluster: Any, pages: list[Any], stack: contextlib.ExitStack) -> Iter
     with cluster.client() as client:
         client.put("config/features", '{"search": false}')
     yield show("conflict", features, "Nothing was saved", button="Save")
-    yield show("activity", "activity", "2 dead messages")
     show("", "cluster", "All 3 nodes run.")
     cluster.kill(first)
     pages[0].wait_for_timeout(1000 * PLOTTED_S)

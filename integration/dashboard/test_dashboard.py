@@ -9,19 +9,24 @@ import sys
 from base64 import b64decode, b64encode
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, closing
+from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
 from certificates import Authority
+from tenants import add_token, url_of
 
+from metastore.activity.jobs import Record
+from metastore.activity.queues import queue_prefix
 from metastore.client import ops
-from metastore.dashboard import contents
+from metastore.dashboard import activity, contents
 from metastore.gateway.server import start_gateway
 from metastore.gateway.settings import GatewaySettings
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
+from metastore.transport.protocol.queue_keys import BODIES, DEAD
 
 ANSWER_S = 20
 FAST = {"sync": "never", "heartbeat_ms": 100, "election_timeout_ms": 1000}
@@ -84,7 +89,13 @@ def test_browsers_are_led_to_the_page_and_etcd_clients_get_404_as_from_etcd(
         ("/dashboard/api/transfer", [], 400),
         ("/dashboard/api/transfer", {"node_id": "9" * 20}, 400),
         ("/dashboard/api/folder", {"prefix": "no base64"}, 400),
-        ("/dashboard/api/activity", {"prefix": 7}, 400),
+        ("/dashboard/api/locks", {"prefix": 7}, 400),
+        ("/dashboard/api/jobs", {"page": "-1"}, 400),
+        ("/dashboard/api/job", {"name": "YQ==", "kind": "every", "action": ["pause"]}, 400),
+        ("/dashboard/api/job", {"name": "YQ==", "kind": "every", "action": "pause"}, 400),
+        ("/dashboard/api/queue", {"name": "YQ==", "action": "delete"}, 400),
+        ("/dashboard/api/queue", {"name": "YQ==", "action": "discard", "id": None}, 400),
+        ("/dashboard/api/queue", {"name": "YQ==", "action": "discard", "id": "1"}, 404),
         ("/dashboard/api/key", {}, 400),
         ("/dashboard/api/key", {"key": "YQ==", "revision": "9" * 19}, 400),
         ("/dashboard/api/key", {"key": "YQ==", "revision": "9" * 12}, 400),
@@ -142,24 +153,75 @@ def test_the_pages_of_a_folder_contain_each_key_and_each_subfolder_once(
     assert rows == sorted((sizes | dict.fromkeys(plain)).items())
 
 
-def test_records_that_other_programs_have_written_do_not_break_the_activity(
+def current_jobs(cluster: LocalCluster, **keys: bytes) -> Any:
+    return eventually(
+        "it is current", lambda: (found := read(cluster, "jobs", **keys))["is_current"] and found
+    )
+
+
+def test_records_that_other_programs_have_written_do_not_break_the_jobs(
     cluster: LocalCluster,
 ) -> None:
-    run = {"tick_ms": 1, "attempt": 1, "host": "\ud800", "pid": 1, "started_ms": 1}
-    good = {"current": None, "last": run, "schedule": "x"}
+    run = {"number": 1, "tick_ms": 1, "attempt": 1, "host": "\ud800", "pid": 1, "started_ms": 1}
+    good = {"writer": 1, "last": run, "schedule": "x"}
     records = [good, good | {"next_tick_ms": 10**30}, good | {"schedule": ["x"]}]
     records += [good | {"last": run | {"duration_ms": float("nan")}}, good | {"last": 0}]
     texts = [*map(json.dumps, records), "[" * 100_000]
+    queue = queue_prefix(b"odd/", b"mails")
     with cluster.client() as client:
         for number, text in enumerate(texts):
             client.put(f"odd/_jobs/every/{number}", text)
-            client.put(f"odd/#dead/{number:020}", b"\xff" * 10_000)
-            client.put(f"odd/#errors/{number:020}", text)
-    found = eventually(
-        "it is current", lambda: (a := read(cluster, "activity"))["is_current"] and a
-    )
+            client.put(queue + BODIES + b"%020d" % number, b"\xff" * 10_000)
+            client.put(queue + DEAD + b"%020d" % number, text)
+    found = current_jobs(cluster, prefix=b"odd/", opened=queue)
     assert [job["last_run"]["host"] for job in found["jobs"]["rows"]] == ["?"]
     assert [queue["dead_messages"]["count"] for queue in found["queues"]["rows"]] == [len(texts)]
+
+
+def test_the_finding_of_a_job_on_a_later_page_leads_to_its_row(cluster: LocalCluster) -> None:
+    """Only the last job is not paused, and so lacks a process."""
+    last = activity.ROWS_MAX
+    records = [Record(writer=1, schedule="x", is_paused=at < last) for at in range(last + 1)]
+    with cluster.client() as client:
+        client.batch(
+            [ops.put(f"many/_jobs/every/{at:03}", one.encode()) for at, one in enumerate(records)]
+        )
+    first = current_jobs(cluster, prefix=b"many/")
+    assert (len(first["jobs"]["rows"]), first["has_next_page"]) == (last, True)
+    (finding,) = first["findings"]["rows"]
+    row = current_jobs(cluster, prefix=b"many/", opened=b64decode(finding["key"]))["jobs"]["rows"][
+        -1
+    ]
+    assert (b64decode(row["name"]), row["rules"]) == (b"%03d" % last, ["job_without_process"])
+    body = {"prefix": b64encode(b"many/").decode(), "page": "1"}
+    second = ask(cluster.etcd_endpoints[0], "/dashboard/api/jobs", body)[1]
+    assert ([one["key"] for one in second["jobs"]["rows"]], second["has_next_page"]) == (
+        [row["key"]],
+        False,
+    )
+
+
+def test_an_action_needs_the_permission_to_write_the_keys_of_its_job_or_queue() -> None:
+    with LocalCluster(1, etcd=True, secret=True, settings=FAST) as cluster:
+        admin = cluster.client()
+        for namespace in ("mine/", "theirs/"):
+            admin.put(f"{namespace}_jobs/every/a", Record(writer=1, schedule="x").encode())
+            queue = admin.namespace(namespace).queue("a", max_attempts=1)
+            queue.put("message")
+            queue.take().fail("reason")
+        token = url_of(cluster, add_token(admin, "ann", read=[""], write="mine/"))
+        send = partial(ask, cluster.etcd_endpoints[0], Authorization=token)
+        found = send("/dashboard/api/jobs", {})[1]
+        for rows in (found["jobs"]["rows"], found["queues"]["rows"]):
+            assert [row["may_write"] for row in rows] == [True, False]
+        for namespace, status in ((b"mine/", 200), (b"theirs/", 403)):
+            body = {"namespace": b64encode(namespace).decode(), "name": "YQ==", "kind": "every"}
+            for action in ("run_now", "pause", "remove"):
+                assert send("/dashboard/api/job", body | {"action": action})[0] == status
+            assert send("/dashboard/api/queue", body | {"action": "discard"})[0] == status
+        found = send("/dashboard/api/jobs", {})[1]
+        left = [b64decode(row["namespace"]) for row in found["findings"]["rows"]]
+        assert left == [b"theirs/"] * 2
 
 
 def test_a_page_of_another_origin_can_neither_read_nor_write(cluster: LocalCluster) -> None:
@@ -217,14 +279,15 @@ def test_with_users_each_request_needs_a_token_and_only_root_transfers_the_leade
 
         other = str(next(n for n in cluster.node_ids if n != cluster.leader()))
         move = {"node_id": other}
-        for path in ("overview", "history", "folder", "activity", "session", "transfer"):
+        for path in ("overview", "history", "folder", "jobs", "locks", "session", "transfer"):
             assert ask(url, f"/dashboard/api/{path}", move)[0] == 400  # the user name is empty
             assert ask(url, f"/dashboard/api/{path}", move, Authorization="forged")[0] == 401
         ann, root = ({"Authorization": token(name)} for name in ("ann", "root"))
         assert ask(url, "/dashboard/api/overview", {}, **ann)[0] == 200
-        for path in ("folder", "key", "activity"):
-            assert ask(url, f"/dashboard/api/{path}", {"key": "YQ=="}, **ann)[0] == 403
-            assert ask(url, f"/dashboard/api/{path}", {"key": "YQ=="}, **root)[0] == 200
+        place = {"key": "YQ==", "prefix": "YQ=="}
+        for path in ("folder", "key", "jobs", "locks"):
+            assert ask(url, f"/dashboard/api/{path}", place, **ann)[0] == 403
+            assert ask(url, f"/dashboard/api/{path}", place, **root)[0] == 200
         assert ask(url, "/dashboard/api/session", {}, **ann)[1]["is_admin"] is False
         assert ask(url, "/dashboard/api/transfer", move, **ann)[0] == 403
         assert str(cluster.leader()) != other
@@ -245,7 +308,7 @@ def test_the_command_needs_no_gateway_and_no_extra_and_serves_only_holders_of_th
             assert ask(url, "/dashboard/")[0] == 200
             body = {"key": "YQ==", "revision": "0", "value": "A" * 1_000_000}
             foreign = {"Authorization": secret, "Origin": "http://127.0.0.1:1"}
-            for name in ("key", "change", "activity"):
+            for name in ("key", "change", "jobs"):
                 path = f"/dashboard/api/{name}"
                 for token in ("", secret[:-1], secret + "2", "\u00e9"):
                     assert ask(url, path, body, Authorization=token)[0] == 401

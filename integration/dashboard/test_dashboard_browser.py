@@ -2,6 +2,7 @@
 
 import os
 import re
+import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 
@@ -23,6 +24,7 @@ HIDE = """isHidden => {
     Object.defineProperty(document, "hidden", { value: isHidden, configurable: true });
     document.dispatchEvent(new Event("visibilitychange"));
 }"""
+PROCESS = rf":{os.getpid()}"
 
 Open = Callable[..., "api.Page"]
 
@@ -33,6 +35,12 @@ def cluster() -> Iterator[LocalCluster]:
     settings = {"sync": "never", "cluster_name": "shop", "election_timeout_ms": 1500}
     with LocalCluster(3, etcd=True, settings=settings | {"heartbeat_ms": 200}) as three:
         yield three
+
+
+@pytest.fixture(scope="module")
+def one_node() -> Iterator[LocalCluster]:
+    with LocalCluster(1, etcd=True, settings={"sync": "never"}) as one:
+        yield one
 
 
 @pytest.fixture(scope="module")
@@ -261,40 +269,116 @@ def test_an_edit_replaces_only_the_value_that_the_user_has_seen(
         assert [item.key for item in client.range("edit/", prefix=True)] == [b"edit/a"]
 
 
-def test_the_activity_shows_holders_waiters_and_dead_messages(
-    cluster: LocalCluster, open_page: Open
-) -> None:
-    def shows(section: str, *cells: str) -> None:
-        row = page.locator(f"#{section} tbody tr").first.locator("th, td")
-        api.expect(row).to_have_text([re.compile(cell) for cell in cells])
+def shows(page: "api.Page", section: str, *cells: str) -> None:
+    """Waits until the cells of the first row match these patterns."""
+    row = page.locator(f"#list-of-{section} tbody tr").first
+    api.expect(row.locator("th, td")).to_have_text([re.compile(cell or ".*") for cell in cells])
 
-    process = rf":{os.getpid()}"
+
+def test_the_locks_have_their_holders_and_waiters(cluster: LocalCluster, open_page: Open) -> None:
     with cluster.client() as client, ThreadPoolExecutor(1) as pool:
         shop = client.namespace("shop/")
-        shop.once("migration", lambda: None)
-        mails = shop.queue("mails", max_attempts=1, ttl_s=600)
-        for text in (SCRIPT, "taken", "waits"):
-            mails.put(text)
-        mails.take().fail(SCRIPT)
-        page = open_page(cluster.etcd_endpoints[0], "activity")
-        with shop.lock("<b>", ttl_s=600), shop.election("chief", ttl_s=600), mails.take():
+        with shop.lock("<b>", ttl_s=600), shop.election("chief", ttl_s=600):
             waiter = shop.lock("<b>", ttl_s=600)
             pool.submit(waiter.acquire)
             for prefix in ("", "shop/"):  # from the leases, and from a search of the keys
-                page.goto(
-                    f"{cluster.etcd_endpoints[0]}/dashboard/?{prefix}#/activity?prefix={prefix}"
-                )
-                shows("locks", "^shop/<b>$", process, process)
-                shows("leaders", "^shop/chief$", process, "–")
-                shows("jobs", "^shop/migrationonce$", "done", "–", "^ok")
-                shows(
-                    "queues",
-                    "^shop/mails1 message waiting$",
-                    process,
-                    "1 dead message#[1-9].*1 attempt: <img",
-                )
-                shows("leases", "of 10.min left", process, "shop/")
-            assert page.locator("main img, main script, main b").count() == 0
+                page = open_page(cluster.etcd_endpoints[0], f"locks?prefix={prefix}")
+                shows(page, "locks", "^shop/<b>$", PROCESS, PROCESS)
+                shows(page, "leaders", "^shop/chief$", PROCESS, "–")
+                shows(page, "leases", "of 10.min left", PROCESS, "shop/")
+            assert page.locator("main b").count() == 0
+
+
+def test_a_failing_job_is_reported_beside_the_health_and_can_be_run_paused_and_removed(
+    one_node: LocalCluster, open_page: Open
+) -> None:
+    def press(name: str) -> None:
+        page.get_by_role("button", name=name, exact=True).click()
+
+    def report() -> None:
+        if is_broken:
+            raise ValueError(SCRIPT)
+
+    is_broken = False
+    page = open_page(one_node.etcd_endpoints[0], "jobs")
+    api.expect(page.locator("#jobs .headline")).to_have_text("There are no jobs or queues.")
+    with one_node.client() as client:
+        client.namespace("shop/").every(10**9, report, name="report")
+        press("Run now")
+        shows(
+            page, "jobs", "^shop/report", f"^idle.*{PROCESS}", "Run 1: ok", "^ok", "^Run nowPause$"
+        )
+        is_broken = True
+        press("Run now")
+        shows(page, "jobs", "", "^failing", "Run 2: failed", "^failed.*<img", "")
+        api.expect(page.locator(".strip")).to_have_accessible_name(re.compile("^1 of 2 runs ok"))
+        page.goto(f"{one_node.etcd_endpoints[0]}/dashboard/?again#/keys")
+        api.expect(page.locator("#badge")).to_have_text("Cluster healthy")
+        api.expect(page).to_have_title(re.compile("^1 job needs attention"))
+        page.get_by_role("link", name="1 job needs attention").click()
+        page.get_by_role("link", name="The job 'shop/report' has failed").click()
+        api.expect(page.locator(".failure pre")).to_contain_text("raise ValueError(SCRIPT)")
+        assert page.locator("main img, main script").count() == 0
+        page.set_viewport_size({"width": 360, "height": 800})
+        assert page.evaluate("document.documentElement.scrollWidth") <= 360
+        press("Pause")
+        shows(page, "jobs", "", "^paused", "", "", "^Run nowResume$")
+        press("Resume")
+        shows(page, "jobs", "", "^failing", "", "", "^Run nowPause$")
+    press("Remove")
+    press("Cancel")
+    shows(page, "jobs", "", "^no process", "", "", "")
+    press("Remove")
+    press("Remove the job")
+    api.expect(page.locator("#jobs .headline")).to_have_text("There are no jobs or queues.")
+    api.expect(page.locator("#problems")).to_be_empty()
+
+
+@pytest.mark.long
+def test_a_run_that_hangs_is_reported(one_node: LocalCluster, open_page: Open) -> None:
+    page = open_page(one_node.etcd_endpoints[0], "jobs?prefix=slow/")
+    with one_node.client() as client:
+        slow = client.namespace("slow/")
+        released = threading.Event()
+        job = slow.every(1, lambda: released.wait(), name="poll")
+        try:
+            shows(page, "jobs", "^slow/poll", "^hanging", "Run 1: running", "–", "")
+            api.expect(page.locator("#problems")).to_have_text("1 job needs attention")
+            api.expect(page.locator(".strip [data-outcome=hanging]")).to_be_visible()
+        finally:
+            released.set()
+            job.stop()
+            client.delete("slow/", prefix=True)
+
+
+def test_dead_messages_are_requeued_at_once_and_discarded_after_a_confirmation(
+    cluster: LocalCluster, open_page: Open
+) -> None:
+    def press(body: str, name: str) -> None:
+        page.locator(".message", has_text=body).get_by_role("button", name=name).click()
+
+    with cluster.client() as client:
+        mails = client.namespace("post/").queue("mails", max_attempts=1, ttl_s=600)
+        for text in ("first", "second", "third", SCRIPT):
+            mails.put(text)
+            mails.take().fail(SCRIPT)
+        mails.put("later", delay_s=3600)
+        page = open_page(cluster.etcd_endpoints[0], "jobs?prefix=post/")
+        shows(page, "queues", "^post/mails", "–", "^0", "^1$", "^0$", "^4$", "")
+        page.get_by_role("link", name="has 4 dead messages").click()
+        api.expect(page.locator(".message .failure").first).to_contain_text(SCRIPT)
+        assert page.locator("main img, main script").count() == 0
+        press("second", "Discard")
+        page.get_by_role("button", name="Discard the message").click()
+        shows(page, "queues", "", "", "^0", "^1$", "^0$", "^3$", "")
+        press("third", "Requeue")
+        with mails.take() as message:
+            assert message.text == "third"
+            shows(page, "queues", "", "", "^0", "^1$", "^1$", "^2$", "")
+        page.get_by_role("button", name="Discard dead").click()
+        page.get_by_role("button", name="Discard the messages").click()
+        mails.consume(lambda message: None, concurrency=3)
+        shows(page, "queues", "", f"{PROCESS}3 at a time", "^0", "^1$", "^0$", "^0$", "^$")
 
 
 def test_a_hidden_page_sends_no_requests(cluster: LocalCluster, open_page: Open) -> None:

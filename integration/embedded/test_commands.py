@@ -68,9 +68,12 @@ def test_a_token_gives_a_program_its_part_of_the_store(programs: Programs) -> No
             client.put("key", "value")
 
 
-def test_the_dashboard_needs_the_credential_in_its_url(programs: Programs) -> None:
+def test_the_dashboard_opens_on_the_jobs_and_needs_the_credential_in_its_url(
+    programs: Programs,
+) -> None:
     programs.open()
     url = next_line(programs.start_command(programs.command_line("dashboard")))
+    assert url.strip().endswith("/jobs")
     with urllib.request.urlopen(url) as page:
         assert page.status == 200
     with pytest.raises(urllib.error.HTTPError):

@@ -130,7 +130,13 @@ DASHBOARD = {
     "api/folder": Rule({"prefix": b64("a/")}, READER),
     "api/key": Rule({"key": KEY}, READER),
     "api/change": Rule({"key": KEY, "revision": "0", "value": ""}),
-    "api/activity": Rule({"prefix": b64("a/")}, READER),
+    "api/jobs": Rule({"prefix": b64("a/")}, READER),
+    # The reader may learn that there is no such job.
+    "api/job": Rule(
+        {"namespace": b64("a/"), "name": KEY, "kind": "once", "action": "remove"}, READER
+    ),
+    "api/queue": Rule({"namespace": b64("a/"), "name": KEY, "id": "1", "action": "discard"}),
+    "api/locks": Rule({"prefix": b64("a/")}, READER),
     "api/session": Rule({}, USERS),
     "api/transfer": Rule({"node_id": "1"}),
 }

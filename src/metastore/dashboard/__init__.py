@@ -3,7 +3,8 @@
 page_server  serves the files of the page, and answers its requests about the cluster
 overview     collects the state of all nodes, once for all open pages
 history      joins the records that the nodes keep about the last hour
-contents     reads and changes keys, and reads locks, jobs, queues and leases, as the user
+contents     reads folders, and reads and changes keys, as the user
+activity     reads jobs, queues, locks and leases as the user
 standalone   serves the page without a gateway, for `metastore dashboard`
 page/        HTML, CSS and JavaScript; main.js lists the modules
 

@@ -1,4 +1,4 @@
-"""The contents of the store for the page: a folder, one key, and what programs hold and run.
+"""The contents of the store for the page: a folder, one key, and the change of a key.
 
 Keys and values are in base64. Ids and revisions are strings, because JavaScript rounds integers
 above 2^53.
@@ -8,14 +8,9 @@ import asyncio
 from base64 import b64encode
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import fields, is_dataclass
-from datetime import UTC, datetime
 from typing import Any
 
-from metastore.activity.queue_listing import with_messages
 from metastore.client import errors, ops
-from metastore.client.activity import reading
-from metastore.client.activity.locks import LockListing
 from metastore.client.comparisons import mod_revision
 from metastore.client.results import (
     BatchResult,
@@ -51,17 +46,13 @@ ANY_USER = LeaseTimeToLive(0, True)
 FOLDER_ROWS = 100
 FOLDER_BYTES_MAX = 1 << 20  # of the keys in one reply
 FIRST_READ_KEYS = 4  # after a subfolder, because the next key often begins another one
-ROWS_MAX = 50  # of each list of the activity
-INNER_ROWS_MAX = 10  # of a list in one row, such as the waiters of a lock
-SEARCHED_KEYS_MAX = 50_000  # for queues, which have no other trace while nobody works on them
-SHOWN_BYTES_MAX = 2000  # of a name or a value in the activity
 _NO_END = b"\0"
 
 
 class UserCalls:
     """The reads and writes of one request, with the permissions of its user.
 
-    The methods raise ApiError, or the errors of the client library that paging depends on."""
+    The methods raise ApiError, or the errors that client/activity/ handles."""
 
     def __init__(
         self, link: NodeClient, caller: Caller, level: ReadLevel = ReadLevel.LINEARIZABLE
@@ -93,15 +84,19 @@ class UserCalls:
             results = await self._link.ask_all(self._caller, operations, level=self._level)
         except ResultTooLarge as error:
             raise errors.ResponseTooLarge(error.message) from None
+        except ApiError as error:
+            if error.code == Status.PERMISSION_DENIED:
+                raise errors.PermissionDenied(error.message) from None
+            raise
         return list(map(decode_result, operations, results))
 
     async def range(self, key: bytes, range_end: bytes, **options: Any) -> RangeResult:
         options.pop("level", None)
         return decode_only(await self.perform([ops.range(key, range_end, **options)]), RangeResult)
 
-    async def may_write(self, key: bytes) -> bool:
+    async def may_write(self, key: bytes, range_end: bytes = b"") -> bool:
         try:
-            await self._ask(PermissionCheck(Need.WRITE, key, b""))
+            await self._ask(PermissionCheck(Need.WRITE, key, range_end))
         except ApiError as error:
             if error.code != Status.PERMISSION_DENIED:
                 raise
@@ -191,48 +186,8 @@ def _item(item: KeyValue) -> dict[str, Any]:
         "create_revision": str(item.create_revision),
         "mod_revision": str(item.mod_revision),
         "version": item.version,
-        "lease": _plain(item.lease, "lease") if item.lease else None,
+        "lease": f"{item.lease:x}" if item.lease else None,
     }
-
-
-async def read_activity(reads: UserCalls, prefix: bytes) -> dict[str, Any]:
-    """Returns the records of client/activity/ with a prefix. Each list becomes its `count`
-    and its first `rows`, so those that need attention come first. Times become ages in seconds."""
-    listing = LockListing(reads, prefix, searched_keys_max=SEARCHED_KEYS_MAX)
-    locks = sorted(await listing.locks(), key=lambda lock: -len(lock.waiters))
-    activity, reader = await reading.read_activity(reads, prefix), reading.RequestReader(reads)
-    jobs = list(activity.jobs)
-    jobs.sort(key=lambda job: job.last_run is None or job.last_run.outcome == "ok")
-    queues = [
-        await with_messages(reader, one, INNER_ROWS_MAX) for one in activity.queues[:ROWS_MAX]
-    ]
-    leases = sorted(
-        await listing.leases(), key=lambda lease: (lease.host is None, -len(lease.keys))
-    )
-    return {
-        "locks": _plain([lock for lock in locks if lock.kind != "election"]),
-        "leaders": _plain([lock for lock in locks if lock.kind == "election"]),
-        "jobs": _plain(jobs),
-        "queues": _plain(queues) | {"count": len(activity.queues)},
-        "leases": _plain(leases),
-        "searched_keys": SEARCHED_KEYS_MAX if listing.is_partial else None,
-    }
-
-
-def _plain(value: Any, name: str = "") -> Any:
-    """Returns a record, or its field with this name, in a form that JSON can encode."""
-    if is_dataclass(value):
-        return {one.name: _plain(getattr(value, one.name), one.name) for one in fields(value)}
-    if isinstance(value, list | tuple):
-        rows = value[: INNER_ROWS_MAX if name else ROWS_MAX]
-        return {"count": len(value), "rows": list(map(_plain, rows))}
-    if isinstance(value, bytes):
-        return text_of(value[:SHOWN_BYTES_MAX])
-    if isinstance(value, str):  # JSON in the store can contain halves of surrogate pairs
-        return value[:SHOWN_BYTES_MAX].encode(errors="replace").decode()
-    if isinstance(value, datetime):
-        return (datetime.now(UTC) - value).total_seconds()
-    return f"{value:x}" if name == "lease" else value
 
 
 def text_of(data: bytes) -> str:

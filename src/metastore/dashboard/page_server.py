@@ -9,15 +9,18 @@ import hashlib
 import json
 import re
 from base64 import b64decode
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from importlib.resources import files
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from aiohttp import web
 
+from metastore.activity.job_listing import FOLDER_OF
 from metastore.base import clock
+from metastore.client.activity.dead_messages import end_dead_messages
+from metastore.client.activity.job_control import JobControl
 from metastore.client.errors import MetastoreError
-from metastore.dashboard import contents, history
+from metastore.dashboard import activity, contents, history
 from metastore.dashboard.contents import ANY_USER, UserCalls
 from metastore.dashboard.overview import Overview
 from metastore.etcd import limits
@@ -65,8 +68,15 @@ TRANSFER_S = 15.0
 HISTORY_S = 3.0  # the wait for the records of the nodes
 HISTORY_FRESH_S = 1.0  # pages that ask within this time get the same records
 SMALL_BODY_BYTES = 64 << 10
+_JOB_ACTIONS = {
+    "run_now": JobControl.run_now,
+    "pause": JobControl.pause,
+    "resume": JobControl.resume,
+    "remove": JobControl.remove,
+}
 
 Reply = Callable[[Caller, Any], Awaitable[dict[str, Any]]]
+Choice = TypeVar("Choice", bound=str)
 
 
 class _File(NamedTuple):
@@ -119,7 +129,10 @@ class PageServer:
             "api/folder": self._read_folder,
             "api/key": self._read_key,
             "api/change": self._change_key,
-            "api/activity": self._read_activity,
+            "api/jobs": self._read_jobs,
+            "api/job": self._act_on_job,
+            "api/queue": self._act_on_queue,
+            "api/locks": self._read_locks,
             "api/overview": self._read_overview,
             "api/session": self._describe_session,
             "api/transfer": self._transfer,
@@ -181,9 +194,31 @@ class PageServer:
         value = _bytes_in(body, "value") if "value" in body else None
         return await contents.change_key(UserCalls(self._link, caller), key, revision, value)
 
-    async def _read_activity(self, caller: Caller, body: Any) -> dict[str, Any]:
-        prefix = _bytes_in(body, "prefix")
-        return await self._read(caller, contents.read_activity, prefix)
+    async def _read_jobs(self, caller: Caller, body: Any) -> dict[str, Any]:
+        prefix, opened = _bytes_in(body, "prefix"), _bytes_in(body, "opened")
+        page = _number_in(body, "page", "0")
+        return await self._read(caller, activity.read_jobs, prefix, page, opened)
+
+    async def _act_on_job(self, caller: Caller, body: Any) -> dict[str, Any]:
+        job = _bytes_in(body, "namespace"), _bytes_in(body, "name")
+        kind = _choice_in(body, "kind", FOLDER_OF)
+        act = _JOB_ACTIONS[_choice_in(body, "action", _JOB_ACTIONS)]
+        await act(JobControl(UserCalls(self._link, caller), *job, kind))
+        return {}
+
+    async def _act_on_queue(self, caller: Caller, body: Any) -> dict[str, Any]:
+        """Requeues or discards the dead message `id`. Without an id, it affects all of them."""
+        queue = _bytes_in(body, "namespace"), _bytes_in(body, "name")
+        is_requeued = _choice_in(body, "action", ("requeue", "discard")) == "requeue"
+        ids = [_number_in(body, "id")] if "id" in body else None
+        calls = UserCalls(self._link, caller)
+        count = await end_dead_messages(calls, *queue, ids, is_requeued=is_requeued)
+        if ids and not count:
+            raise ApiError(Status.NOT_FOUND, "metastore: this dead message no longer exists")
+        return {"count": count}
+
+    async def _read_locks(self, caller: Caller, body: Any) -> dict[str, Any]:
+        return await self._read(caller, activity.read_locks, _bytes_in(body, "prefix"))
 
     async def _read(
         self, caller: Caller, read: Callable[..., Awaitable[dict[str, Any]]], *arguments: Any
@@ -242,6 +277,14 @@ def _number_in(body: Any, name: str, default: str = "") -> int:
     if not (isinstance(text, str) and re.fullmatch("[0-9]{1,20}", text) and int(text) < 1 << 64):
         raise ApiError(Status.INVALID_ARGUMENT, f"metastore: {name} must be a number in quotes")
     return int(text)
+
+
+def _choice_in(body: dict[str, Any], name: str, choices: Collection[Choice]) -> Choice:
+    for choice in choices:
+        if body.get(name) == choice:
+            return choice
+    text = f"metastore: {name} must be one of {', '.join(choices)}"
+    raise ApiError(Status.INVALID_ARGUMENT, text)
 
 
 async def _read_json(request: web.BaseRequest, bytes_max: int) -> Any:

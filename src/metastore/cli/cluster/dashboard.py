@@ -15,6 +15,7 @@ import click
 import zmq
 
 from metastore.cli.addresses import find_security, given_timeout, open_client
+from metastore.cli.options import global_options
 from metastore.client.cluster.status_client import ANSWER_S, ask_statuses
 from metastore.client.errors import Unavailable
 
@@ -30,10 +31,11 @@ from metastore.client.errors import Unavailable
 @click.option("--open", "opens", is_flag=True, help="Open the page in the default browser.")
 @click.pass_context
 def dashboard(ctx: click.Context, port: int, opens: bool) -> None:
-    """Show the cluster in a browser: its health, its last hour, keys, locks and jobs.
+    """Show the cluster in a browser: its health, jobs, queues, locks and keys.
 
     \b
     metastore dashboard --open
+    metastore --dir data dashboard --open
 
     The page is served on this machine until Ctrl-C, and has the permissions of this client. The
     printed address contains a secret; do not give it to others. If the nodes have etcd gateways,
@@ -66,6 +68,8 @@ async def _serve(ctx: click.Context, node: tuple[str, str], port: int, opens: bo
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     try:
         async with serving_page(node, port=port, security=find_security(ctx)) as url:
+            # The user of a folder has one node, and cares more about the jobs than about it.
+            url += "" if global_options(ctx).folder is None else "/jobs"
             click.echo(f"{url}\nCtrl-C stops the page.")
             with _opened(url) if opens else nullcontext():
                 await stop.wait()

@@ -98,13 +98,13 @@ export class Entry {
     if (!item)
       return this.#replace(titleOf(key), quiet("This key does not exist, or was deleted."));
     const bytes = fromBase64(item.value);
-    const activity = addressOf({ view: "activity", prefix: folderOf(key) || key });
+    const leases = addressOf({ view: "locks", prefix: folderOf(key) || key });
     const values = {
       Revision: number(item.mod_revision),
       Created: `revision ${number(item.create_revision)}`,
       Version: number(item.version),
       Size: size(bytes.length),
-      ...(item.lease && { Lease: el("a", { href: activity }, item.lease) }),
+      ...(item.lease && { Lease: el("a", { href: leases }, item.lease) }),
     };
     const edit = button("Edit", () => this.#edit(item));
     const remove = button("Delete", () => this.#delete(key, item));

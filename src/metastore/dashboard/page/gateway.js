@@ -1,5 +1,6 @@
 // Sends the requests of the page to a gateway. If it fails, the page continues with another one.
 
+import { sentence } from "./format.js";
 import { secret } from "./route.js";
 
 const ANSWER_MS = 20_000; // the activity of a large store needs many reads
@@ -33,10 +34,8 @@ export class Refused extends Error {
 }
 
 /** Returns the message of an error as a sentence. */
-export function reasonOf(error) {
-  const text = error.message.replace(/^(metastore|etcdserver): (mvcc: )?/, "");
-  return `${text.charAt(0).toUpperCase()}${text.slice(1)}.`;
-}
+export const reasonOf = (error) =>
+  sentence(error.message.replace(/^(metastore|etcdserver): (mvcc: )?/, ""));
 
 /** No gateway answers. */
 export class Unreachable extends Error {}

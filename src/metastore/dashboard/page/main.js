@@ -5,16 +5,18 @@
 // model, story              who leads and who is missing; the verdict and the findings in words
 // picture, nodes, history   the other parts of the view "Cluster"
 // keys, entry, value, editor   the view "Keys"
-// activity                  the view "Activity"
+// jobs, job_row, queue_row  the view "Jobs"
+// locks, rows               the view "Locks", and the tables of both views
 // dialogs, dom, format      dialogs, elements, numbers and bytes
 
-import { Activity } from "./activity.js";
 import { askUser, confirmed } from "./dialogs.js";
 import { $, setText } from "./dom.js";
 import { keyText } from "./format.js";
 import { Gateways, reasonOf } from "./gateway.js";
 import { History } from "./history.js";
+import { Jobs } from "./jobs.js";
 import { Keys } from "./keys.js";
+import { Locks } from "./locks.js";
 import { modelOf } from "./model.js";
 import { Nodes, showFacts } from "./nodes.js";
 import { Picture } from "./picture.js";
@@ -34,6 +36,7 @@ const nodes = new Nodes(confirmTransfer);
 const history = new History();
 let model = null;
 let clusterName = "";
+const warnings = { cluster: "", jobs: "" }; // for the tab of the browser
 
 const overviews = new Poll({
   element: $("present"),
@@ -55,7 +58,8 @@ const views = {
     pauseMs: () => HISTORY_MS,
   }),
   keys: new Keys(gateways, session),
-  activity: new Activity(gateways, session),
+  jobs: new Jobs(gateways, session, showProblems),
+  locks: new Locks(gateways, session),
 };
 
 // The state of the cluster
@@ -83,11 +87,21 @@ function showOverview(overview) {
 /** Shows the name and the verdict above all views, and in the tab of the browser. */
 function showVerdict({ tone, verdict, headline }) {
   $("badge").className = `badge ${tone}`;
-  setText($("badge"), verdict);
+  setText($("badge"), tone ? `Cluster ${verdict.toLowerCase()}` : verdict);
   setText($("name"), clusterName || "MetaStore");
   if (headline && !tone) showStory({ tone, verdict, headline, detail: "" });
-  const parts = [tone !== "good" && verdict, clusterName, "MetaStore"];
-  document.title = parts.filter(Boolean).join(" – ");
+  showTitle({ cluster: tone !== "good" && verdict });
+}
+
+/** A failing job does not make the cluster unhealthy, so it has a badge of its own. */
+function showProblems(text) {
+  setText($("problems"), text);
+  showTitle({ jobs: text });
+}
+
+function showTitle(changes) {
+  const { cluster, jobs } = Object.assign(warnings, changes);
+  document.title = [cluster, jobs, clusterName, "MetaStore"].filter(Boolean).join(" – ");
 }
 
 function confirmTransfer(node) {
@@ -115,6 +129,7 @@ async function askPermissions() {
 Poll.onStranger = () => {
   if ($("login").open) return;
   session.isStranger = true;
+  showProblems("");
   showView();
   showVerdict({ tone: "", verdict: "Signed out", headline: "Sign in to see the cluster." });
   askUser(async (user, password) => {
@@ -138,7 +153,7 @@ function showView() {
     $(name).hidden = !isShown;
     $(`show-${name}`).href = addressOf({ view: name });
     $(`show-${name}`).ariaCurrent = isShown ? "page" : null;
-    if (isShown && isActive) view.start();
+    if (isActive && (isShown || view === views.jobs)) view.start();
     else view.stop();
   }
   history.draw();
@@ -150,6 +165,7 @@ function resume() {
 }
 
 $("badge").href = addressOf({ view: "cluster" });
+$("problems").href = addressOf({ view: "jobs" });
 $("skip").addEventListener("click", () => $("main").focus());
 addEventListener("hashchange", showView);
 document.addEventListener("visibilitychange", resume);

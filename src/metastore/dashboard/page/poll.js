@@ -20,7 +20,8 @@ export class Poll {
 
   /** `read()` returns a reply, and `show(reply)` shows it in `element`. `refused(error)` removes the
    * data after a lasting refusal. `notice` is the element that explains why data are dimmed.
-   * `pauseMs()` replaces the pause that depends on the duration of the request. */
+   * `pauseMs()` replaces the pause that depends on the duration of the request, and
+   * `pauseMsMin()` is a lower limit for it. */
   constructor(options) {
     this.#options = options;
   }
@@ -38,7 +39,7 @@ export class Poll {
   }
 
   async #ask(run) {
-    const { read, show, pauseMs } = this.#options;
+    const { read, show, pauseMs, pauseMsMin } = this.#options;
     const began = Date.now();
     const late = setTimeout(() => this.#dim("The cluster is slow to answer."), LATE_MS);
     this.#timers = [late];
@@ -50,7 +51,8 @@ export class Poll {
     if (run !== this.#run) return;
     if (error?.needsLogin) return Poll.onStranger();
     const tookMs = reply && reply.is_current !== false ? Date.now() - began : 0;
-    const restMs = Math.min(PAUSE_MS_MAX, Math.max(2000, PAUSE_FACTOR * tookMs));
+    const leastMs = Math.max(2000, pauseMsMin?.() ?? 0);
+    const restMs = Math.min(PAUSE_MS_MAX, Math.max(leastMs, PAUSE_FACTOR * tookMs));
     this.#timers = [setTimeout(() => this.#ask(run), pauseMs?.(reply) ?? restMs)];
     if (error) return this.#fail(error);
     this.#shownAt = Date.now();

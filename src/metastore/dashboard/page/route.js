@@ -4,7 +4,7 @@
 /** The secret of `metastore dashboard`, which comes before the view, or "". */
 export const secret = /^#?([\w-]*)/.exec(location.hash)[1];
 
-const VIEWS = ["cluster", "keys", "activity"];
+const VIEWS = ["cluster", "jobs", "locks", "keys"];
 
 /** Returns the present view and its parameters. */
 export function route() {

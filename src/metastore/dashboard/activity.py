@@ -1,0 +1,120 @@
+"""What programs run and hold, for the page: jobs, queues, locks and leases.
+
+client/activity/ reads them. This module selects the rows, and converts them for JSON. Each list
+becomes its `count` and its first `rows`. Times become ages in seconds, so the clock of the browser
+can differ.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import fields, is_dataclass
+from datetime import UTC, datetime
+from typing import Any, TypeVar
+
+from metastore.activity.job_listing import FOLDER_OF, JobInfo, with_history
+from metastore.activity.queue_listing import AttemptInfo, QueueInfo, with_messages
+from metastore.activity.queues import queue_prefix
+from metastore.client.activity.locks import LockListing
+from metastore.client.activity.reading import RequestReader, read_activity
+from metastore.dashboard.contents import UserCalls, text_of
+from metastore.transport.protocol.operations import prefix_end
+
+ROWS_MAX = 50  # of each list
+INNER_ROWS_MAX = 20  # of a list in one row, such as the waiters of a lock
+SEARCHED_KEYS_MAX = 50_000  # for the leases of a prefix
+SHOWN_BYTES_MAX = 2000  # of a name or a value
+TRACEBACK_CHARACTERS_MAX = 20_000
+
+Row = TypeVar("Row", JobInfo, QueueInfo)
+
+
+async def read_jobs(calls: UserCalls, prefix: bytes, page: int, opened: bytes) -> dict[str, Any]:
+    """Returns the findings of a namespace, and one page of its jobs and queues. The row whose `key`
+    is `opened` is on every page, and also has its failures."""
+    activity, reader = await read_activity(calls, prefix), RequestReader(calls)
+    # A row does not move when its state changes, because a click would then hit another job.
+    ordered = sorted(activity.jobs, key=lambda job: job.kind == "once")
+    jobs = await with_history(reader, _page_of(ordered, page, opened), has_failures=False)
+    jobs = [(await with_history(reader, [j]))[0] if _key_of(j) == opened else j for j in jobs]
+    queues = [
+        await with_messages(reader, queue, INNER_ROWS_MAX) if _key_of(queue) == opened else queue
+        for queue in _page_of(activity.queues, page, opened)
+    ]
+    # If `every` and `once` share a name, the findings lead to the periodic job.
+    keys = {("job", job.namespace, job.name): _key_of(job) for job in reversed(ordered)}
+    keys |= {("queue", one.namespace, one.name): _key_of(one) for one in activity.queues}
+    found = [(keys[one.subject, one.namespace, one.name], one) for one in activity.findings]
+    rules: dict[bytes, list[str]] = {}
+    for key, finding in found:
+        rules.setdefault(key, []).append(finding.rule)
+    may_write_all = await calls.may_write(prefix or b"\0", prefix_end(prefix) if prefix else b"\0")
+
+    async def row_of(info: JobInfo | QueueInfo) -> dict[str, Any]:
+        key = _key_of(info)
+        end = prefix_end(key) if isinstance(info, QueueInfo) else b""
+        # The page has only the beginning of a longer name, which can be the name of another row.
+        may_write = len(key) <= SHOWN_BYTES_MAX and (
+            may_write_all or await calls.may_write(key, end)
+        )
+        more = {"key": _plain(key), "rules": rules.get(key, []), "may_write": may_write}
+        return dict(_plain(info) | more)
+
+    async def list_of(shown: Sequence[Row], count: int, subject: str) -> dict[str, Any]:
+        troubled = {key for key, finding in found if finding.subject == subject}
+        rows = await asyncio.gather(*map(row_of, shown))
+        return {"count": count, "troubled_count": len(troubled), "rows": rows}
+
+    return {
+        "jobs": await list_of(jobs, len(activity.jobs), "job"),
+        "queues": await list_of(queues, len(activity.queues), "queue"),
+        "has_next_page": max(len(activity.jobs), len(activity.queues)) > (page + 1) * ROWS_MAX,
+        "findings": {
+            "count": len(found),
+            "rows": [_plain(one) | {"key": _plain(key)} for key, one in found[:ROWS_MAX]],
+        },
+        "omissions": activity.omissions,
+    }
+
+
+def _page_of(rows: Sequence[Row], page: int, opened: bytes) -> list[Row]:
+    return [row for at, row in enumerate(rows) if at // ROWS_MAX == page or _key_of(row) == opened]
+
+
+def _key_of(info: JobInfo | QueueInfo) -> bytes:
+    if isinstance(info, QueueInfo):
+        return queue_prefix(info.namespace, info.name)
+    return info.namespace + FOLDER_OF[info.kind] + info.name
+
+
+async def read_locks(calls: UserCalls, prefix: bytes) -> dict[str, Any]:
+    """Returns the locks, elections and leases with a prefix. The busiest ones come first."""
+    listing = LockListing(calls, prefix, searched_keys_max=SEARCHED_KEYS_MAX)
+    locks = sorted(await listing.locks(), key=lambda lock: -len(lock.waiters))
+    leases = sorted(
+        await listing.leases(), key=lambda lease: (lease.host is None, -len(lease.keys))
+    )
+    return {
+        "locks": _plain([lock for lock in locks if lock.kind != "election"]),
+        "leaders": _plain([lock for lock in locks if lock.kind == "election"]),
+        "leases": _plain(leases),
+        "searched_keys": SEARCHED_KEYS_MAX if listing.is_partial else None,
+    }
+
+
+def _plain(value: Any, name: str = "") -> Any:
+    """Returns a record, or its field with this name, in a form that JSON can encode."""
+    if is_dataclass(value):
+        return {one.name: _plain(getattr(value, one.name), one.name) for one in fields(value)}
+    if isinstance(value, list | tuple):
+        if value and isinstance(value[0], AttemptInfo):
+            value = value[::-1]  # the newest first, as those of a job
+        rows = value[: INNER_ROWS_MAX if name else ROWS_MAX]
+        return {"count": len(value), "rows": list(map(_plain, rows))}
+    if isinstance(value, bytes):
+        return text_of(value[:SHOWN_BYTES_MAX])
+    if isinstance(value, str):
+        part = value[-TRACEBACK_CHARACTERS_MAX:] if name == "traceback" else value[:SHOWN_BYTES_MAX]
+        return part.encode(errors="replace").decode()  # JSON can contain halves of surrogate pairs
+    if isinstance(value, datetime):
+        return (datetime.now(UTC) - value).total_seconds()
+    return f"{value:x}" if name == "lease" else str(value) if name == "id" else value

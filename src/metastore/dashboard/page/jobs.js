@@ -1,0 +1,172 @@
+// The view "Jobs": the findings, the jobs and the queues of programs, and the actions on them.
+// The page does not judge them. The findings are those of `metastore jobs` and `metastore queues`.
+
+import { confirmed } from "./dialogs.js";
+import { $, el, setText, update } from "./dom.js";
+import { counted, keyBase64, keyText, list, sentence } from "./format.js";
+import { reasonOf } from "./gateway.js";
+import { JOB_HEADINGS, jobRow } from "./job_row.js";
+import { denial } from "./keys.js";
+import { Poll } from "./poll.js";
+import { QUEUE_HEADINGS, queueRow } from "./queue_row.js";
+import { addressOf, followInput, route } from "./route.js";
+import { lines, linkTo, section } from "./rows.js";
+
+const HIDDEN_PAUSE_MS = 10_000; // while another view is shown, only the badge needs the replies
+
+const isShown = () => route().view === "jobs";
+
+export class Jobs {
+  #gateways;
+  #poll;
+  #place = { prefix: "" }; // the parameters of the view when it was last shown
+  #isStarted = false;
+  #isRevealed = true; // whether the opened row was scrolled into view
+
+  /** `onProblems(text)` gets a summary of the findings, or "" if there are none. */
+  constructor(gateways, session, onProblems) {
+    this.#gateways = gateways;
+    this.#poll = new Poll({
+      element: $("jobs-lists"),
+      notice: $("jobs-notice"),
+      read: () => {
+        const { prefix, page = "0", open = "" } = this.#place;
+        const body = { prefix: keyBase64(prefix), page, opened: keyBase64(open) };
+        return gateways.ask("/dashboard/api/jobs", body);
+      },
+      show: (reply) => {
+        update($("jobs-lists"), viewOf(reply, this.#place));
+        onProblems(problemsOf(reply));
+        if (!this.#isRevealed)
+          $("jobs").querySelector(".opened")?.scrollIntoView({ block: "nearest" });
+        this.#isRevealed = true;
+      },
+      refused: (error) => {
+        update($("jobs-lists"), error.isDenied && denial("jobs", session.prefixes));
+        onProblems("");
+      },
+      pauseMsMin: () => (isShown() ? 0 : HIDDEN_PAUSE_MS),
+      onMark: (isStale) => $("problems").classList.toggle("stale", isStale),
+    });
+    followInput($("namespace"), "jobs");
+    $("jobs-lists").addEventListener("click", (event) => this.#onClick(event));
+  }
+
+  /** Unlike the other views, this one also runs while it is not shown. */
+  start() {
+    if (isShown()) {
+      this.#isRevealed = route().open === this.#place.open;
+      this.#place = route();
+      if (document.activeElement !== $("namespace")) $("namespace").value = route().prefix;
+    }
+    setText($("jobs-error"), "");
+    if (isShown() || !this.#isStarted) this.#poll.start();
+    this.#isStarted = true;
+  }
+
+  stop() {
+    this.#isStarted = false;
+    this.#poll.stop();
+  }
+
+  async #onClick({ target }) {
+    if (!target.dataset.request) return;
+    const request = JSON.parse(target.dataset.request);
+    const perform = async () => {
+      await this.#gateways.write(`/dashboard/api/${request.kind ? "job" : "queue"}`, request);
+      this.start();
+    };
+    const question = questionOf(request);
+    if (question) return confirmed({ ...question, perform });
+    target.disabled = true;
+    await perform().catch((error) => setText($("jobs-error"), reasonOf(error)));
+    target.disabled = false;
+  }
+}
+
+/** Returns the confirmation for an action that loses something, or undefined. */
+function questionOf({ action, namespace, name, kind, id }) {
+  const shown = keyText(namespace) + keyText(name);
+  const again = kind === "once" ? " The job will run again when a program calls it." : "";
+  return {
+    remove: {
+      title: `Remove the job ${shown}?`,
+      text: `Its record and its last runs are deleted.${again}`,
+      action: "Remove the job",
+    },
+    discard: {
+      title: id
+        ? `Discard the message ${id} of ${shown}?`
+        : `Discard all dead messages of ${shown}?`,
+      text: id
+        ? "The message is deleted, and cannot be restored."
+        : "They cannot be restored. This includes the dead messages that the page does not show.",
+      action: id ? "Discard the message" : "Discard the messages",
+    },
+  }[action];
+}
+
+/** Returns "2 jobs and 1 queue", given the name of a count. */
+function subjects({ jobs, queues }, count) {
+  const parts = Object.entries({ job: jobs[count], queue: queues[count] });
+  return list(parts.filter(([, found]) => found).map(([noun, found]) => counted(found, noun)));
+}
+
+function problemsOf(reply) {
+  const count = reply.jobs.troubled_count + reply.queues.troubled_count;
+  if (!count) return "";
+  return `${subjects(reply, "troubled_count")} ${count === 1 ? "needs" : "need"} attention`;
+}
+
+function viewOf(reply, place) {
+  const { jobs, queues, findings, omissions, has_next_page } = reply;
+  const at = (changes) => addressOf({ ...place, view: "jobs", ...changes });
+  const rowsBy = (rowOf) => (row) => {
+    const [key, name] = [keyText(row.key), keyText(row.namespace) + keyText(row.name)];
+    const isOpen = key === place.open;
+    const href = at({ open: isOpen ? "" : key });
+    const title = linkTo(href, name);
+    title.setAttribute("aria-expanded", isOpen);
+    return rowOf(row, { title, href, isOpen });
+  };
+  const finding = ({ key, text, advice }) => {
+    const link = el("a", { href: at({ open: keyText(key) }) }, sentence(text));
+    return el("p", { class: "finding" }, link, " ", el("small", {}, sentence(advice)));
+  };
+  const page = Number(place.page ?? 0);
+  const pageLink = (text, to) =>
+    el("a", { class: "plain", href: at({ page: to, open: "" }) }, text);
+  return [
+    storyOf(reply),
+    el(
+      "p",
+      { class: "notice" },
+      omissions.map((text) => [sentence(text), " "]),
+    ),
+    el("div", { id: "jobs-findings" }, findings.count > 0 && lines(findings, finding)),
+    section("Jobs", jobs, JOB_HEADINGS, rowsBy(jobRow)),
+    section("Queues", queues, QUEUE_HEADINGS, rowsBy(queueRow)),
+    el(
+      "div",
+      { class: "buttons pages" },
+      page > 0 && pageLink("Previous page", page - 1),
+      has_next_page && pageLink("Next page", page + 1),
+    ),
+  ];
+}
+
+function storyOf(reply) {
+  const [problems, all] = [problemsOf(reply), subjects(reply, "count")];
+  const headline =
+    problems || (all ? `No problem was found in ${all}` : "There are no jobs or queues");
+  const tone = problems ? "warn" : all && !reply.omissions.length ? "good" : "";
+  const detail = all
+    ? ""
+    : "They appear when a program calls every(), once() or consume(), or adds a message.";
+  return el(
+    "div",
+    { class: `story ${tone}`, role: "status" },
+    el("p", { class: "headline" }, `${headline}.`),
+    el("p", { class: "detail" }, detail),
+  );
+}

@@ -1,0 +1,68 @@
+// The view "Locks": the locks, leaders and leases of programs.
+
+import { $, el, oneLine, update } from "./dom.js";
+import { duration, keyBase64, keyText, number } from "./format.js";
+import { denial } from "./keys.js";
+import { Poll } from "./poll.js";
+import { addressOf, addressOfKey, followInput, route } from "./route.js";
+import { age, line, lines, linkTo, none, note, processOf, section } from "./rows.js";
+
+export class Locks {
+  #poll;
+
+  constructor(gateways, session) {
+    this.#poll = new Poll({
+      element: $("locks-lists"),
+      notice: $("locks-notice"),
+      read: () => gateways.ask("/dashboard/api/locks", { prefix: keyBase64(route().prefix) }),
+      show: (reply) => update($("locks-lists"), listsOf(reply)),
+      refused: (error) =>
+        update($("locks-lists"), error.isDenied && denial("locks", session.prefixes)),
+    });
+    followInput($("names"), "locks");
+  }
+
+  start() {
+    if (document.activeElement !== $("names")) $("names").value = route().prefix;
+    this.#poll.start();
+  }
+
+  stop() {
+    this.#poll.stop();
+  }
+}
+
+function listsOf({ locks, leaders, leases, searched_keys }) {
+  const limit = `Only the first ${number(searched_keys)} keys were searched, so the lists may be`;
+  const partial = searched_keys ? `${limit} incomplete. Enter a prefix to search other keys.` : "";
+  return [
+    el("p", { class: "notice" }, partial),
+    section("Locks", locks, ["Name", "Held by", "Waiting"], lockRow),
+    section("Leaders", leaders, ["Election", "Leader", "Waiting"], lockRow),
+    section("Leases", leases, ["Lease", "Held by", "Keys"], leaseRow),
+  ];
+}
+
+const who = (one) => oneLine(processOf(one));
+const participant = (one) => line(who(one), one.since !== null && note(`for ${age(one.since)}`));
+
+function lockRow({ name, kind, holders, waiters }) {
+  const text = keyText(name);
+  const kinds = { semaphore: "semaphore", barrier: "barrier", etcd: "of an etcd client" };
+  const folder = addressOf({ view: "keys", prefix: `${text}/` });
+  const title = [linkTo(folder, text), Object.hasOwn(kinds, kind) && note(kinds[kind])];
+  return { cells: [title, lines(holders, participant), lines(waiters, participant)] };
+}
+
+function leaseRow(lease) {
+  // The entry of a lock ends with the id of its lease, and with a label that is shown above.
+  const keyLink = (key) =>
+    linkTo(addressOfKey(key), key.replace(new RegExp(`/${lease.lease}(-[^/]*)?$`), "/…"));
+  const left = `${duration(lease.ttl_s)} of ${duration(lease.granted_ttl_s)} left`;
+  const cells = [
+    [el("span", { class: "name" }, oneLine(lease.lease)), note(left)],
+    lease.host === null ? none() : line(who(lease)),
+    lines(lease.keys, (key) => line(keyLink(keyText(key)))),
+  ];
+  return { cells };
+}
