@@ -85,7 +85,8 @@ class KeySpace:
         self.compacted_revision = scalars.compacted_revision
         self.size_bytes = scalars.size_bytes
         self.live_bytes = scalars.live_bytes
-        self.put_count = self.delete_count = 0  # operations of this process, for metrics
+        # The operations of this process, for metrics.
+        self.put_count = self.delete_count = self.range_count = self.txn_count = 0
         self.events: list[Event] | None = None
         self.unreported: KeySpan | None = None
         self.compaction_pauses = 0  # the number of readers that still need the old versions
@@ -253,6 +254,7 @@ class KeySpace:
         With `may_encode`, the result can contain EncodedRecords.
 
         Raises BudgetExceeded if the operation reads more than `budget` allows."""
+        self.range_count += 1
         key, revision = operation.key, operation.revision
         if (
             key
@@ -284,6 +286,7 @@ class KeySpace:
         return self.range(operation)
 
     def txn(self, operation: Txn) -> Sliced[Result]:
+        self.txn_count += 1
         return transactions.execute(self, self._leases, operation)
 
     def atomic(self, operation: AtomicOperation) -> Sliced[Result]:

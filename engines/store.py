@@ -124,9 +124,15 @@ class Store(ABC):
         return self._before.live_bytes if self.is_busy else self._state.keys.live_bytes
 
     @property
-    def write_counts(self) -> tuple[int, int]:
-        """The puts and the deletes since this store was opened or has installed a snapshot."""
-        return self._state.keys.put_count, self._state.keys.delete_count
+    def operation_counts(self) -> dict[str, int]:
+        """The operations by kind since this store was opened or has installed a snapshot."""
+        keys = self._state.keys
+        return {
+            "puts": keys.put_count,
+            "deletes": keys.delete_count,
+            "ranges": keys.range_count,
+            "txns": keys.txn_count,
+        }
 
     @property
     def alarms(self) -> Sequence[int]:

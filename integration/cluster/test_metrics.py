@@ -13,6 +13,7 @@ from gateways import GatewayCluster
 from node_processes import NodeProcesses, last_line
 from prometheus_client.parser import text_string_to_metric_families
 
+from metastore import ops
 from metastore.metrics.descriptions import OF_GATEWAYS, OF_NODES, OF_PROCESSES, table
 from metastore.node.exit_codes import NodeExitCode
 from metastore.testing.ports import free_ports
@@ -76,6 +77,7 @@ def check_measurements(cluster: GatewayCluster, nodes: list[str]) -> None:
     with cluster.client() as client:
         for number in range(20):
             client.put("key", str(number))
+        client.batch([ops.txn([], [ops.get("key")])])
     url = nodes[leader - 1]
     follower = f"{cluster.others(leader)[0]:x}"
     trips = "etcd_network_peer_round_trip_time_seconds"
@@ -93,6 +95,16 @@ def check_measurements(cluster: GatewayCluster, nodes: list[str]) -> None:
         assert value(found, f"{name}_duration_seconds_sum") > 0
     assert value(found, "etcd_server_is_leader") == 1
     assert value(found, "etcd_server_leader_changes_seen_total") >= 1
+
+    def counted(name: str, **labels: str) -> float:
+        return value(samples(read(f"{url}/metrics")), name, **labels)
+
+    eventually("the transaction is counted", lambda: counted("etcd_mvcc_txn_total") == 1)
+    assert counted("etcd_mvcc_range_total")
+    failures = "etcd_network_peer_sent_failures_total"
+    before = counted(failures, To=follower)
+    cluster.kill(*cluster.others(leader))
+    eventually("failed messages are counted", lambda: counted(failures, To=follower) > before)
 
 
 def test_a_node_that_cannot_serve_its_metrics_does_not_create_a_data_directory(

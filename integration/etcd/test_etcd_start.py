@@ -6,6 +6,7 @@ import os
 import signal
 import socket
 import ssl
+import struct
 import subprocess
 import sys
 import time
@@ -24,6 +25,7 @@ from node_keys import Keyring
 from node_processes import LOOPBACK
 from services.compared_systems import stub
 
+from metastore.etcd.http2.frames import Setting
 from metastore.etcd.protocol.messages import rpc
 from metastore.testing.ports import free_ports
 from metastore.testing.waiting import eventually
@@ -119,6 +121,33 @@ def test_flags_of_a_current_etcd_change_what_clients_see(etcds: EtcdLike) -> Non
     token = post(url, "/v3/auth/authenticate", root)["token"]
     time.sleep(1.1)  # each use would extend the token
     assert "invalid auth token" in post(url, "/v3/kv/range", old, token)["message"]
+
+
+def test_a_node_with_the_flags_of_vitess_is_found_by_its_urls(
+    etcds: EtcdLike,
+) -> None:
+    etcds.place("a")
+    flags = "--max-request-bytes=8388608 --max-txn-ops=4096 --max-concurrent-streams=1000"
+    etcds.start("a", *flags.split(), "--strict-reconfig-check=false")
+    etcds.wait_healthy("a")
+    url = etcds.clients["a"]
+    puts = [{"request_put": {"key": f"{number:04}", "value": "A" * 2000}} for number in range(4097)]
+    assert "too many operations" in post(url, "/v3/kv/txn", {"success": puts})["message"]
+    assert post(url, "/v3/kv/txn", {"success": puts[1:]})["succeeded"]
+
+    with socket.create_connection((LOOPBACK, int(url.rpartition(":")[2])), 30) as connection:
+        connection.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
+        assert struct.pack(">HI", Setting.MAX_CONCURRENT_STREAMS, 1000) in connection.recv(1000)
+
+    for endpoint in (url, etcds.peers["a"].removeprefix("http://")):
+        command = [*METASTORE, "--endpoints", endpoint, "status", "-o", "json"]
+        shown = json.loads(subprocess.run(command, capture_output=True, check=False).stdout)
+        assert [node["state"] for node in shown["nodes"].values()] == ["leader"]
+
+    # With the strict check, the second voter is refused because the first one has not started.
+    for name in "bc":
+        body = {"peerURLs": [f"http://{name}.invalid:2380"]}
+        assert "member" in post(url, "/v3/cluster/member/add", body)
 
 
 @pytest.mark.long

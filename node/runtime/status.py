@@ -253,8 +253,6 @@ def _counters(node: Node) -> dict[str, int]:
     counters: dict[str, int] = {
         "loop.lag_ms_max": round(node.monitoring.health.lag_s_max * 1000),
         "elections.seen": node.monitoring.health.election_count,
-        "store.puts": node.store.write_counts[0],
-        "store.deletes": node.store.write_counts[1],
         "proposals.pending": len(node.serving.writes.pending),
         "proposals.failed": node.serving.writes.failed_count,
         "reads.pending": len(node.serving.reads.pending),
@@ -266,6 +264,7 @@ def _counters(node: Node) -> dict[str, int]:
         counters["disk.free_bytes"] = node.monitoring.health.free_bytes
     for peer, count in sorted(node.replication.filter.malformed.items()):
         counters[f"peers.malformed.{peer}"] = count
+    _flatten("store", node.store.operation_counts, counters)
     _flatten("peers", node.sockets.peers.counters(), counters)
     _flatten("snapshots", node.sockets.receiver.counters(), counters)
     _flatten("watches", node.services.watches.counters(), counters)

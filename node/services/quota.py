@@ -56,6 +56,7 @@ class Quota:
         auto_compact_revisions: int,
         tick_ms: int,
         auto_compact_ms: int = 0,
+        auto_compact_interval_ms: int = 0,
     ) -> None:
         self._store = store
         self.quota_bytes = quota_bytes
@@ -65,8 +66,14 @@ class Quota:
         self._full_bytes = math.inf  # the lowest size of the live data since the store is full
         self._old = _Aging(AGE_MIN_S * 1000, tick_ms)
         self._expired = _Aging(auto_compact_ms, tick_ms) if auto_compact_ms else None
+        self._ticks = 0
+        self._interval_ticks = -(-auto_compact_interval_ms // tick_ms)
+        self._interval_revision = 0  # of the store at the end of the last interval
 
     def on_tick(self) -> None:
+        self._ticks += 1
+        if self._interval_ticks and self._ticks % self._interval_ticks == 0:
+            self._interval_revision = self._store.revision
         self._old.on_tick(self._store.revision)
         if self._expired is not None:
             self._expired.on_tick(self._store.revision)
@@ -101,7 +108,9 @@ class Quota:
         revision = 0 if is_deleting else self._revision_by_bytes(compacted)
         if self._expired is not None:
             revision = max(revision, self._expired.revision)
-        if keep and store.revision - compacted > 2 * keep:
+        if keep and self._interval_ticks:
+            revision = max(revision, self._interval_revision - keep)
+        elif keep and store.revision - compacted > 2 * keep:
             revision = max(revision, store.revision - keep)
         return [Compact(revision, False)] if revision > compacted else []
 

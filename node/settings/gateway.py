@@ -231,3 +231,16 @@ class EtcdSettings:
         "Many learners that catch up at the same time load the leader.",
         etcd_options.LEARNERS_MAX,
     )
+    etcd_force_member_changes: bool = setting(
+        parse_flag,
+        "Lets etcd clients change the members although some are down or have not started, like "
+        "`--strict-reconfig-check=false` of etcd.",
+        "After such a change, the running voters may be no majority, and the cluster stops.",
+        False,
+    )
+    etcd_streams_max: int = setting(
+        number_from(1, etcd_options.STREAMS_SETTING_MAX),
+        "The number of calls that one HTTP/2 connection can have open at a time.",
+        "With a small value, the calls of a client wait until its watches and other calls end.",
+        etcd_options.STREAMS_MAX,
+    )

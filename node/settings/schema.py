@@ -326,6 +326,14 @@ class Settings(EtcdSettings):
         "short interruption. With 0, old versions count against the quota, and fill it.",
         100_000,
     )
+    auto_compact_interval_ms: int = setting(
+        number_from(0, WEEK_MS),
+        "If this is not 0, the leader compacts to `auto_compact_revisions` at this interval, and "
+        "not when there are twice as many. So a burst of writes rarely ends a paged read. etcd "
+        "uses 300000. The value of the leader applies.",
+        "With a long interval, the history needs more space.",
+        0,
+    )
     auto_compact_ms: int = setting(
         number_from(0, 1 << 50),
         "The age at which the history is compacted, as with etcd's periodic compaction. Revisions "

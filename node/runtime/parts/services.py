@@ -39,6 +39,7 @@ class ServiceParts:
             store,
             quota_bytes=settings.quota_bytes,
             auto_compact_revisions=settings.auto_compact_revisions,
+            auto_compact_interval_ms=settings.auto_compact_interval_ms,
             auto_compact_ms=settings.auto_compact_ms,
             tick_ms=settings.tick_ms,
         )

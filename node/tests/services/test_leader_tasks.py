@@ -78,7 +78,13 @@ class Leases:
 
 
 class Bench:
-    def __init__(self, quota_bytes: int = 1000, kept_revisions: int = 100, age_ms: int = 0) -> None:
+    def __init__(
+        self,
+        quota_bytes: int = 1000,
+        kept_revisions: int = 100,
+        age_ms: int = 0,
+        interval_ms: int = 0,
+    ) -> None:
         self.core, self.store, self.leases = Core(), Store(), Leases()
         self.is_stopping = False
         self.propose_waiting: Callable[[], object] = bool
@@ -92,6 +98,7 @@ class Bench:
                 auto_compact_revisions=kept_revisions,
                 tick_ms=1000,
                 auto_compact_ms=age_ms,
+                auto_compact_interval_ms=interval_ms,
             ),
             stamp=lambda: Stamp(1, 0, 0),
             propose_waiting=lambda: self.propose_waiting(),
@@ -241,6 +248,16 @@ def test_old_revisions_are_compacted_when_twice_the_configured_number_exists(ben
     bench.apply_all()
     bench.store.compacted_revision = 101
     assert bench.tick() == []
+
+
+def test_with_an_interval_a_burst_of_writes_is_compacted_only_at_its_end() -> None:
+    bench = Bench(interval_ms=300_000)
+    for revision in (5000, 5150):
+        bench.store.revision = revision
+        assert not any(bench.tick() for _ in range(299))
+        assert bench.tick() == [Compact(revision - 100, False)]
+        bench.apply_all()
+        bench.store.compacted_revision = revision - 100
 
 
 @pytest.mark.parametrize("age_s", [1, 7, 59, 3600])

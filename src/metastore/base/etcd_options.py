@@ -11,6 +11,9 @@ BCRYPT_COST = 10
 BCRYPT_COST_MIN, BCRYPT_COST_MAX = 4, 31
 LEARNERS_MAX = 1
 CONNECTIONS_MAX = 10_000  # of one gateway
+STREAMS_MAX = 16_384  # open at a time per connection; etcd has no limit that matters in practice
+STREAMS_SETTING_MAX = 65_536  # a gateway serves no more calls on all connections together
+STATUS_HEADER = "Metastore-Status"  # of /version: the status socket of the node behind a gateway
 TLS_VERSIONS = ("TLS1.2", "TLS1.3")
 
 _VERSION = re.compile(r"3\.(0|[1-9][0-9]?)\.(0|[1-9][0-9]{0,3})")

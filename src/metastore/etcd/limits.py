@@ -4,7 +4,6 @@ from metastore.transport.limits import DEFAULT_LIMITS, RequestLimits
 
 MESSAGE_OVERHEAD_BYTES = 512 << 10  # that a message may have above request_bytes_max, as in etcd
 METADATA_BYTES_MAX = 64 << 10  # of a call; tokens that were signed with long keys need this size
-STREAMS_MAX = 16_384  # open at a time per connection; etcd has no limit that matters in practice
 CALLS_MAX = 65_536  # open at a time on all connections
 # The total size of all requests that are served at a time. Each request needs about three times its
 # size in memory until it is answered. Above this limit, the server refuses further requests, except

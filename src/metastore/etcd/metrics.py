@@ -4,6 +4,7 @@ The values of the node are read from its status socket for each request. metrics
 the names, and converts the status.
 """
 
+import time
 from collections.abc import Iterator
 from typing import Any
 
@@ -11,7 +12,8 @@ from prometheus_client.metrics_core import Metric
 
 from metastore.base.etcd_options import ETCD_VERSION
 from metastore.etcd.calls import Method, Status
-from metastore.metrics.node_metrics import metric, of_status, to_text
+from metastore.metrics.histogram import DURATION_BOUNDS_S, Histogram
+from metastore.metrics.node_metrics import histogram, metric, of_status, to_text
 
 
 class MethodCounts:
@@ -21,8 +23,15 @@ class MethodCounts:
         self.labels = _labels_of(method)
         self.started_count = 0
         self.handled_counts = {Status.OK: 0}
+        self.durations = Histogram()
 
-    def end(self, code: Status) -> None:
+    def begin(self) -> float:
+        """Counts a call, and returns the time that `end` needs."""
+        self.started_count += 1
+        return time.monotonic()
+
+    def end(self, code: Status, began_s: float) -> None:
+        self.durations.add(time.monotonic() - began_s)
         self.handled_counts[code] = self.handled_counts.get(code, 0) + 1
 
 
@@ -66,6 +75,9 @@ class Metrics:
                 for code, count in one.handled_counts.items()
             ),
         )
+        used = (one for one in methods if one.started_count)  # each one needs 20 lines
+        series = ((one.labels, one.durations.counts, one.durations.total) for one in used)
+        yield histogram("grpc_server_handling_seconds", DURATION_BOUNDS_S, series)
         yield metric("etcd_network_client_grpc_received_bytes_total", ((), self.received_bytes))
         yield metric("etcd_network_client_grpc_sent_bytes_total", ((), self.sent_bytes))
 

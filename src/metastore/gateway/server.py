@@ -70,7 +70,10 @@ async def start_gateway(settings: GatewaySettings, stack: AsyncExitStack) -> Seq
     dashboard = DASHBOARD_PATH, PageServer(link, rules, is_open=is_open).serve
     web = WebApp(table, link, metrics, rules=rules, dashboard=dashboard, admit=guard.admit)
     grpc = GrpcServer(
-        table, metrics=metrics, message_bytes_max=lambda: message_bytes_max(link.limits)
+        table,
+        metrics=metrics,
+        message_bytes_max=lambda: message_bytes_max(link.limits),
+        streams_max=settings.etcd_streams_max,
     )
     await link.start(REACH_S)
     if settings.etcd_advertise:
@@ -94,12 +97,15 @@ def _services(
     maintenance = MaintenanceService(
         link, moves_need_root=settings.needs_credential, version=settings.etcd_version
     )
+    cluster = ClusterService(
+        link, settings.etcd_learners_max, is_forced=settings.etcd_force_member_changes
+    )
     watches = WatchResources(notice_s=settings.etcd_watch_progress_ms / 1000)
     return (
         ("etcdserverpb.KV", KvService(link)),
         ("etcdserverpb.Watch", WatchStreamService(link, watches)),
         ("etcdserverpb.Lease", LeaseService(link, checks_renewals=settings.needs_credential)),
-        ("etcdserverpb.Cluster", ClusterService(link, learners_max=settings.etcd_learners_max)),
+        ("etcdserverpb.Cluster", cluster),
         ("etcdserverpb.Maintenance", maintenance),
         ("etcdserverpb.Auth", AuthService(link, authenticator)),
         ("v3lockpb.Lock", LockService(link)),

@@ -70,6 +70,14 @@ OF_NODES = (
     Description(
         "etcd_mvcc_delete_total", "counter", "Number of deletes that this node has applied."
     ),
+    Description(
+        "etcd_mvcc_range_total",
+        "counter",
+        "Number of reads of keys on this node. Each page of a large read counts.",
+    ),
+    Description(
+        "etcd_mvcc_txn_total", "counter", "Number of transactions that this node has carried out."
+    ),
     Description("etcd_debugging_mvcc_keys_total", "gauge", "Number of keys."),
     Description("etcd_debugging_mvcc_current_revision", "gauge", "Newest revision of the store."),
     Description("etcd_debugging_mvcc_compact_revision", "gauge", "Last compacted revision."),
@@ -88,6 +96,12 @@ OF_NODES = (
         "etcd_network_peer_round_trip_time_seconds",
         "histogram",
         "Time from a heartbeat of this leader to the reply. The label is the hex node id.",
+        ["To"],
+    ),
+    Description(
+        "etcd_network_peer_sent_failures_total",
+        "counter",
+        "Number of messages that could not be sent to a member. The label is the hex node id.",
         ["To"],
     ),
     Description(
@@ -190,6 +204,9 @@ OF_GATEWAYS = (
         "counter",
         "Number of calls that were completed.",
         (*_METHOD, "grpc_code"),
+    ),
+    Description(
+        "grpc_server_handling_seconds", "histogram", "Duration of the completed calls.", _METHOD
     ),
     Description(
         "etcd_network_client_grpc_received_bytes_total",

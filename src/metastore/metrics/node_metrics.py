@@ -4,7 +4,7 @@ descriptions.py contains the names and help texts. Values that the status does n
 out, because a gateway can belong to a node of a later release.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate
 from typing import Any
 
@@ -68,9 +68,12 @@ def of_status(status: Mapping[str, Any] | None) -> Iterator[Metric]:
         counts = (((rule,), count) for rule, count in activity["findings"].items())
         yield metric("metastore_activity_findings", *counts)
         yield metric("metastore_activity_partial", ((), activity["is_partial"]))
+    yield _sent_failures(status)
     for name, found in status.get("histograms", {}).items():
         if name in BY_NAME:
-            yield _histogram(name, found)
+            # A series has the value of the only label, or "" if there is none.
+            series = (((label,), *rest) for label, *rest in found["series"])
+            yield histogram(name, found["bounds"], series)
 
 
 def _of_raft(status: Mapping[str, Any]) -> Iterator[Metric]:
@@ -123,6 +126,8 @@ def _of_counters(counters: Mapping[str, int]) -> Iterator[Metric]:
         ("etcd_server_proposals_failed_total", "proposals.failed", 1),
         ("etcd_mvcc_put_total", "store.puts", 1),
         ("etcd_mvcc_delete_total", "store.deletes", 1),
+        ("etcd_mvcc_range_total", "store.ranges", 1),
+        ("etcd_mvcc_txn_total", "store.txns", 1),
         ("metastore_loop_lag_seconds_max", "loop.lag_ms_max", 0.001),
         ("metastore_disk_free_bytes", "disk.free_bytes", 1),
         ("metastore_backups_total", "backups.sent", 1),
@@ -140,12 +145,23 @@ def _of_counters(counters: Mapping[str, int]) -> Iterator[Metric]:
     )
 
 
-def _histogram(name: str, found: Mapping[str, Any]) -> Metric:
-    """Returns a histogram of the status. Each of its series has the value of the only label or "",
-    the counts of the buckets, and the sum of all values."""
-    result, bounds = _empty(name), [*map(str, found["bounds"]), "+Inf"]
-    for label, counts, total in found["series"]:
-        labels = dict.fromkeys(BY_NAME[name].labels, label)
+def _sent_failures(status: Mapping[str, Any]) -> Metric:
+    """Returns one series for each other member. A removed member must not keep an alert active."""
+    counts = {member["node_id"]: 0 for member in status.get("members", ())}
+    counts.pop(status["node_id"], None)
+    for name, count in status["counters"].items():
+        if name.startswith("peers.dropped.") and (node_id := int(name.split(".")[2])) in counts:
+            counts[node_id] += count
+    samples = (((f"{node_id:x}",), count) for node_id, count in counts.items())
+    return metric("etcd_network_peer_sent_failures_total", *samples)
+
+
+def histogram(name: str, upper_bounds: Sequence[float], series: Iterable[Sequence[Any]]) -> Metric:
+    """Returns a histogram. Each series has the values of its labels, the counts of the buckets, and
+    the sum of all values."""
+    result, bounds = _empty(name), [*map(str, upper_bounds), "+Inf"]
+    for values, counts, total in series:
+        labels = dict(zip(BY_NAME[name].labels, values, strict=False))
         for bound, count in zip(bounds, accumulate(counts), strict=True):
             result.add_sample(f"{name}_bucket", {**labels, "le": bound}, float(count))
         result.add_sample(f"{name}_count", labels, float(sum(counts)))

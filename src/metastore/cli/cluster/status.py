@@ -23,6 +23,7 @@ from metastore.cli.addresses import (
 )
 from metastore.cli.exit_codes import ExitCode
 from metastore.cli.folder import folder_hint
+from metastore.cli.options import global_options
 from metastore.cli.terminal.interrupts import until_interrupted, while_read
 from metastore.cli.terminal.printing import (
     TABLE,
@@ -86,9 +87,22 @@ def _find_nodes(ctx: click.Context) -> dict[int, str]:
     cluster = read_cluster_or_none(ctx)
     if cluster is not None:
         return cluster.status
-    with open_client(ctx) as client:
-        nodes = client.admin.known_nodes(timeout_s=limit_s(ctx))
-    return {node.node_id: node.status for node in nodes}
+    endpoints = find_endpoints(ctx)
+    error = Unavailable("no node answers at these URLs; is it running, and is the port right?")
+    if not all(text.startswith(("http://", "https://")) for text in endpoints):
+        try:
+            with open_client(ctx) as client:
+                nodes = client.admin.known_nodes(timeout_s=limit_s(ctx))
+            return {node.node_id: node.status for node in nodes}
+        except Unavailable as native_error:
+            if not global_options(ctx).endpoints:
+                raise
+            error = native_error
+    from metastore.client.cluster.etcd_urls import find_by_urls  # loads ssl and http
+
+    if found := find_by_urls(endpoints, limit_s(ctx), find_security(ctx)):
+        return found
+    raise error
 
 
 def _ask(
@@ -154,6 +168,7 @@ def status(ctx: click.Context, output: str, is_live: bool, interval_s: float) ->
     \b
     metastore status
     metastore status --watch --interval 5
+    metastore --endpoints http://10.0.0.1:2379 status    # an etcd URL
 
     The last line is the verdict. Exit codes: 0 healthy: a write commits now, and still does after
     one failure; 1 clients are served, but something needs attention; 3 no client can write.

@@ -14,7 +14,6 @@ import click
 from metastore import __version__
 from metastore.base.etcd_options import ETCD_VERSION
 from metastore.cli.etcd.etcd_flags import (
-    PEER_CERTIFICATES,
     WITHOUT_EFFECT,
     options,
     read_flags,
@@ -52,9 +51,9 @@ def _print_version(ctx: click.Context, _: click.Parameter, is_given: bool) -> No
         "help_option_names": ["-h", "-help", "--help"],
         "token_normalize_func": stable_name,
     },
-    epilog=f"Accepted, and without an effect that clients could see: {', '.join(WITHOUT_EFFECT)}."
+    epilog=f"Accepted with a warning, and ignored: {', '.join(WITHOUT_EFFECT)}."
     "\n\nRefused, unless METASTORE_SECRET_FILE encrypts the traffic between nodes: https peer "
-    f"URLs, {', '.join(PEER_CERTIFICATES)}.",
+    "URLs.",
 )
 @click.option(
     "--version",

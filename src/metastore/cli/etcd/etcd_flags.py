@@ -4,8 +4,9 @@ Used by etcd.py. The options for click follow the syntax of Go: one dash or two,
 a switch without a value is true. As in etcd, the command line has priority over the environment.
 This module does not depend on the node.
 
-The tables list the flags of etcd 3.4 to 3.7. A flag that changes what clients see has its effect,
-or is refused. Many flags lost the prefix `experimental-` in 3.6, and are accepted with it, too.
+The tables list the flags of etcd 3.4 to 3.7. A flag is refused only if ignoring it would weaken
+security or durability, or change the cluster of the node. Every other flag has its effect, or gets
+a remark. Many flags lost the prefix `experimental-` in 3.6, and are accepted with it, too.
 """
 
 from collections.abc import Mapping, Sequence
@@ -31,6 +32,9 @@ USED: Mapping[str, str] = {
     "snapshot-count": "100000",
     "snapshot-catchup-entries": "5000",
     "quota-backend-bytes": "0",
+    "max-request-bytes": "1572864",
+    "max-txn-ops": "128",
+    "max-concurrent-streams": "4294967295",
     "heartbeat-interval": "100",
     "election-timeout": "1000",
     "auto-compaction-mode": "periodic",
@@ -51,13 +55,19 @@ USED: Mapping[str, str] = {
     "log-level": "info",
     "log-format": "json",
 }
-USED_SWITCHES = ("client-cert-auth", "peer-auto-tls", "unsafe-no-fsync", "initial-corrupt-check")
+USED_SWITCHES: Mapping[str, str] = {
+    "client-cert-auth": "false",
+    "peer-auto-tls": "false",
+    "unsafe-no-fsync": "false",
+    "initial-corrupt-check": "false",
+    "strict-reconfig-check": "true",
+}
 # The configuration file has these durations as numbers of nanoseconds.
 DURATIONS = ("watch-progress-notify-interval", "corrupt-check-time")
 
 
 class Topic(NamedTuple):
-    """Flags that change nothing for clients here, and the reason."""
+    """Flags that are ignored, and the reason."""
 
     reason: str
     flags: str  # separated by spaces
@@ -82,6 +92,18 @@ _WITHOUT_EFFECT = (
         "clients may send pings, and TCP keepalive finds dead connections",
         "grpc-keepalive-min-time grpc-keepalive-interval grpc-keepalive-timeout",
     ),
+    Topic(
+        "nodes use no certificates between each other, but METASTORE_SECRET_FILE",
+        "peer-cert-file peer-key-file peer-client-cert-file peer-client-key-file "
+        "peer-trusted-ca-file peer-crl-file peer-cert-allowed-cn peer-cert-allowed-hostname",
+        "peer-client-cert-auth",
+    ),
+    Topic("https client URLs need --cert-file and --key-file", "", "auto-tls"),
+    Topic(
+        "only the dashboard of the cluster may use the API from a browser", "cors host-whitelist"
+    ),
+    Topic("JSON is always served, with the same permissions as gRPC", "", "enable-grpc-gateway"),
+    Topic("the metrics always include the durations of calls", "metrics"),
     Topic("a port can be bound again at once", "", "socket-reuse-port socket-reuse-address"),
     Topic("JSON is served without an inner connection", "client-cert-file client-key-file"),
     Topic(
@@ -96,8 +118,8 @@ _WITHOUT_EFFECT = (
     ),
     Topic(
         "the log goes to standard error, and there are no traces or profiles of Go",
-        "logger log-outputs log-package-levels log-rotation-config-json warning-apply-duration "
-        "warning-unary-request-duration distributed-tracing-address "
+        "logger log-output log-outputs log-package-levels log-rotation-config-json "
+        "warning-apply-duration warning-unary-request-duration distributed-tracing-address "
         "distributed-tracing-instance-id distributed-tracing-sampling-rate "
         "distributed-tracing-service-name",
         "debug enable-log-rotation enable-pprof enable-distributed-tracing",
@@ -112,7 +134,8 @@ _WITHOUT_EFFECT = (
     Topic(
         "there is no v2 API",
         "v2-deprecation proxy-failure-wait proxy-refresh-interval proxy-dial-timeout "
-        "proxy-write-timeout proxy-read-timeout",
+        "proxy-write-timeout proxy-read-timeout enable-v2v3",
+        "enable-v2",
     ),
 )
 WITHOUT_EFFECT: Mapping[str, str] = {
@@ -123,16 +146,13 @@ WITHOUT_EFFECT: Mapping[str, str] = {
 
 
 class Fixed(NamedTuple):
-    """A flag that is refused unless it has etcd's default. The user would not get the requested
-    behaviour."""
+    """A flag that is refused unless it has etcd's default. Ignoring it would be dangerous."""
 
     default: str
     advice: str
 
 
 _NO_DISCOVERY = Fixed("", "give --initial-cluster")
-_NO_V2 = "there is no v2 API"
-_OWN_PAGES = Fixed("*", "only the dashboard of the cluster may use the API from a browser")
 REFUSED: Mapping[str, Fixed] = {
     "discovery": _NO_DISCOVERY,
     "discovery-srv": _NO_DISCOVERY,
@@ -140,45 +160,20 @@ REFUSED: Mapping[str, Fixed] = {
     "discovery-token": _NO_DISCOVERY,
     "discovery-endpoints": _NO_DISCOVERY,
     "force-new-cluster": Fixed("false", "run `metastore recover` on the data directory"),
-    "strict-reconfig-check": Fixed("true", "make a risky change with `metastore member … --force`"),
-    "auto-tls": Fixed("false", "give --cert-file and --key-file"),
     "client-crl-file": Fixed("", "revoked certificates are not checked; change --trusted-ca-file"),
     "client-cert-allowed-hostname": Fixed("", "any certificate of --trusted-ca-file is accepted"),
-    "cors": _OWN_PAGES,
-    "host-whitelist": _OWN_PAGES,
-    "max-txn-ops": Fixed("128", "the limit is always 128; leave the flag out"),
-    "max-request-bytes": Fixed("1572864", "the limit is always 1572864; leave the flag out"),
-    "max-concurrent-streams": Fixed("4294967295", "the limit is always 16384; leave the flag out"),
-    "enable-grpc-gateway": Fixed("true", "JSON is always served, because the dashboard uses it"),
-    "metrics": Fixed("basic", "there are no histograms for each gRPC method; use basic"),
-    "enable-v2": Fixed("false", _NO_V2),
-    "enable-v2v3": Fixed("", _NO_V2),
-    "proxy": Fixed("off", _NO_V2),
+    "proxy": Fixed(
+        "off", "the node would become a member; `metastore gateway` serves without data"
+    ),
 }
-# Certificates for the traffic between nodes. MetaStore uses its own keys instead, so these flags
-# require such keys.
-PEER_CERTIFICATES = (
-    "peer-cert-file",
-    "peer-key-file",
-    "peer-client-cert-file",
-    "peer-client-key-file",
-    "peer-trusted-ca-file",
-    "peer-crl-file",
-    "peer-cert-allowed-cn",
-    "peer-cert-allowed-hostname",
-    "peer-client-cert-auth",
-)
 CONFIG_FILE = "config-file"
 
-NAMES = frozenset(
-    (*USED, *USED_SWITCHES, *WITHOUT_EFFECT, *REFUSED, *PEER_CERTIFICATES, CONFIG_FILE)
-)
+NAMES = frozenset((*USED, *USED_SWITCHES, *WITHOUT_EFFECT, *REFUSED, CONFIG_FILE))
 SWITCHES = frozenset(
     (
         *USED_SWITCHES,
         *(name for topic in _WITHOUT_EFFECT for name in topic.switches.split()),
         *(name for name, fixed in REFUSED.items() if fixed.default in ("true", "false")),
-        "peer-client-cert-auth",
     )
 )
 # The switch that each of the `--feature-gates` stands for, or "" if it only tunes etcd's own code.
@@ -223,8 +218,10 @@ class EtcdFlags:
 
 def options() -> list[click.Parameter]:
     """Returns an option for each flag of etcd."""
-    texts = {name: f"[default: {default}]" if default else "" for name, default in USED.items()}
-    texts = {name: f"As in etcd.  {texts.get(name, '')}" for name in (*USED, *USED_SWITCHES)}
+    texts = {
+        name: "As in etcd." + (f"  [default: {default}]" if default else "")
+        for name, default in {**USED, **USED_SWITCHES}.items()
+    }
     texts[CONFIG_FILE] = "Read all flags from this YAML file of etcd."
     for name, fixed in REFUSED.items():
         texts[name] = f"Refused unless it is {fixed.default or 'empty'}: {fixed.advice}."
@@ -247,7 +244,7 @@ def stable_name(name: str) -> str:
 def read_flags(given: Mapping[str, Sequence[str]], environ: Mapping[str, str]) -> EtcdFlags:
     """Combines the values that click has parsed with `options`, the variables and the file. Raises
     click.UsageError for a flag that MetaStore does not support."""
-    flags = EtcdFlags(dict(USED) | dict.fromkeys(USED_SWITCHES, "false"))
+    flags = EtcdFlags({**USED, **USED_SWITCHES})
     flags.has_keys = bool(environ.get("METASTORE_SECRET_FILE"))
     names = {
         ENVIRONMENT + f"{prefix}{name}".upper().replace("-", "_"): name
@@ -316,15 +313,6 @@ def _take(flags: EtcdFlags, name: str, value: str, source: str) -> None:
     elif name in REFUSED:
         if value not in ("", REFUSED[name].default):
             raise click.UsageError(f"{source}: {REFUSED[name].advice}")
-        if value == "*":  # etcd's default, but MetaStore is stricter
-            flags.remarks.append(f"{source}: {REFUSED[name].advice}")
-    elif name in PEER_CERTIFICATES:
-        if value not in ("", "false") and not flags.has_keys:
-            raise click.UsageError(
-                f"{source}: nodes do not use certificates between each other. Set "
-                "METASTORE_SECRET_FILE (`metastore secret create` makes one)"
-            )
-        flags.remarks.append(f"{source} has no effect here: nodes use METASTORE_SECRET_FILE")
     elif name in WITHOUT_EFFECT:
         flags.remarks.append(f"{source} has no effect here: {WITHOUT_EFFECT[name]}")
 

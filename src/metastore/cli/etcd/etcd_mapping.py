@@ -14,14 +14,16 @@ from urllib.parse import urlsplit
 
 import click
 
-from metastore.base.etcd_options import parse_duration_s
-from metastore.cli.etcd.etcd_flags import EtcdFlags, read_flags
+from metastore.base.etcd_options import STREAMS_SETTING_MAX, parse_duration_s
+from metastore.cli.etcd.etcd_flags import USED, EtcdFlags, read_flags
 from metastore.client.cluster.etcd_endpoints import PeerHostPort as PeerHostPort
 from metastore.transport.addresses import Address
+from metastore.transport.limits import SETTING_BYTES_MAX, SETTING_BYTES_MIN, SETTING_OPERATIONS_MAX
 
 DEFAULT_CLUSTER = "default=http://localhost:2380"
 _DEFAULT_QUOTA_BYTES = 2 << 30  # the default quota of etcd, which is also the default here
 _HOUR_MS = 3_600_000
+_COMPACTION_INTERVAL_MS = 300_000  # of etcd's compaction by revision
 _PROGRESS_MS_MIN = 100  # etcd also raises a shorter interval to this one
 # Flags whose value becomes a setting unchanged. Without the flag, the METASTORE_* variable applies.
 _SAME_VALUES = {
@@ -35,6 +37,12 @@ _SAME_VALUES = {
     "bcrypt-cost": "etcd_bcrypt_cost",
     "max-learners": "etcd_learners_max",
     "snapshot-catchup-entries": "snapshot_trailing_entries",
+}
+# Flags for which etcd accepts more values than the setting, with the range of the setting.
+_BOUNDED = {
+    "max-request-bytes": ("request_bytes_max", SETTING_BYTES_MIN, SETTING_BYTES_MAX),
+    "max-txn-ops": ("txn_operations_max", 1, SETTING_OPERATIONS_MAX),
+    "max-concurrent-streams": ("etcd_streams_max", 1, STREAMS_SETTING_MAX),
 }
 _LEVELS = {"debug": "debug", "info": "info", "warn": "warning", "warning": "warning"}
 _LEVELS |= dict.fromkeys(("error", "dpanic", "panic", "fatal"), "error")
@@ -194,7 +202,9 @@ def node_settings(
         settings["members"] = layout.initial_members(node_id)
     elif not layout.is_new:
         settings["join"] = [str(place.addresses) for place in layout.others]
-    return settings | _gateway_settings(flags) | _limits(flags) | _intervals(flags)
+    return (
+        settings | _gateway_settings(flags) | _limits(flags) | _bounded(flags) | _intervals(flags)
+    )
 
 
 def data_dir(flags: EtcdFlags) -> str:
@@ -228,6 +238,8 @@ def _gateway_settings(flags: EtcdFlags) -> dict[str, Any]:
             settings[setting] = flags[flag]
     if flags.is_on("client-cert-auth"):
         settings["etcd_client_cert_auth"] = True
+    if not flags.is_on("strict-reconfig-check"):
+        settings["etcd_force_member_changes"] = True
     if not has_tls and (flags["cert-file"] or flags.is_on("client-cert-auth")):
         flags.remarks.append("no client URL begins with https, so certificates have no effect")
     return settings
@@ -248,6 +260,24 @@ def _limits(flags: EtcdFlags) -> dict[str, Any]:
     }
 
 
+def _bounded(flags: EtcdFlags) -> dict[str, int]:
+    """Returns the settings for the limits that were given. A value outside the range of its setting
+    becomes the nearest one inside, so that the node still starts."""
+    settings = {}
+    for flag, (setting, least, most) in _BOUNDED.items():
+        if flag not in flags.given or not flags[flag]:
+            continue
+        value = _number(flags, flag)
+        if flag == "max-concurrent-streams" and value in (0, int(USED[flag])):
+            continue  # both mean no limit of its own
+        settings[setting] = min(max(least, value), most)
+        if settings[setting] != value:
+            flags.remarks.append(
+                f"--{flag} {value} is not possible here: {settings[setting]} applies"
+            )
+    return settings
+
+
 def _log_level(text: str) -> str:
     if text.lower() not in _LEVELS:
         raise click.UsageError(f"--log-level {text!r}: expected one of {', '.join(_LEVELS)}")
@@ -259,12 +289,21 @@ def _retention(flags: EtcdFlags) -> dict[str, int]:
     flag, mode = "auto-compaction-retention", flags["auto-compaction-mode"] or "periodic"
     if mode not in ("periodic", "revision"):
         raise click.UsageError(f"--auto-compaction-mode {mode!r}: expected periodic or revision")
-    if mode == "revision" or not flags[flag]:
-        return {"auto_compact_revisions": _number(flags, flag) if flags[flag] else 0}
-    is_hours = flags[flag].isdecimal()
-    age_ms = _number(flags, flag) * _HOUR_MS if is_hours else _duration_ms(flags, flag)
     settings = {"auto_compact_revisions": 0}
-    if age_ms:
+    if not flags[flag]:
+        return settings
+    is_number = flags[flag].isdecimal()
+    if mode == "revision" and is_number:
+        return {
+            "auto_compact_revisions": _number(flags, flag),
+            "auto_compact_interval_ms": _COMPACTION_INTERVAL_MS,
+        }
+    age_ms = _number(flags, flag) * _HOUR_MS if is_number else _duration_ms(flags, flag)
+    if mode == "revision":  # etcd takes the nanoseconds for a number of revisions
+        flags.remarks.append(
+            f"--{flag} {flags[flag]} is no number of revisions: nothing is compacted"
+        )
+    elif age_ms:
         settings["auto_compact_ms"] = age_ms
     return settings
 

@@ -5,4 +5,5 @@ node_status     the status of one node as a typed record
 certificates    reads the certificates of the etcd gateways
 backups         downloads a backup from one node and verifies it
 etcd_endpoints  derives the addresses of a member from its etcd peer URL
+etcd_urls       finds a node by its etcd client URL or peer URL
 """

@@ -52,6 +52,7 @@ class Call:
     response, with `fail`, or when the client cancels it."""
 
     __slots__ = (
+        "_began_s",
         "_bytes_max",
         "_connection",
         "_counts",
@@ -91,11 +92,11 @@ class Call:
         self._task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._counts = metrics.of(head.method)
-        self._counts.started_count += 1
+        self._began_s = self._counts.begin()
         try:
             running.begin(self)
         except ApiError as error:
-            self._counts.end(error.code)
+            self._counts.end(error.code, self._began_s)
             raise
         if head.timeout_s:
             loop = asyncio.get_running_loop()
@@ -145,7 +146,7 @@ class Call:
         if self._is_over:
             return
         self._is_over = True
-        self._counts.end(code)
+        self._counts.end(code, self._began_s)
         self._running.ended(self)
         self._connection.ended(self._id)
         if self._timer is not None:

@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Iterable
 from typing import Any
 
+from metastore.base.etcd_options import STREAMS_MAX
 from metastore.etcd import limits
 from metastore.etcd.calls import ApiError, Caller, Method, Status
 from metastore.etcd.grpc import heads
@@ -49,6 +50,7 @@ class GrpcConnection(asyncio.Protocol):
         running: RunningCalls,
         metrics: Metrics,
         make_http_protocol: Callable[[], asyncio.Protocol],
+        streams_max: int,
     ) -> None:
         self._make_http_protocol = make_http_protocol
         self.peer = peer
@@ -57,7 +59,7 @@ class GrpcConnection(asyncio.Protocol):
         self._http = ServerConnection(
             heads.head_reader(methods, peer),
             time.monotonic,
-            streams_max=limits.STREAMS_MAX,
+            streams_max=streams_max,
             fields_bytes_max=limits.METADATA_BYTES_MAX,
         )
         self._calls: dict[int, Call | WebRequest] = {}
@@ -259,7 +261,9 @@ class GrpcServer:
         *,
         metrics: Metrics | None = None,
         message_bytes_max: Callable[[], int] = limits.message_bytes_max,
+        streams_max: int = STREAMS_MAX,
     ) -> None:
+        self._streams_max = streams_max
         table = tuple(methods)
         services = {method.service for method in table}
         self._health = HealthService(services)
@@ -280,7 +284,7 @@ class GrpcServer:
         the preface of HTTP/2 on. `on_lost` is called when the connection has ended. A protocol
         of `make_http_protocol` serves each request that is not gRPC."""
         connection = GrpcConnection(
-            peer, self._methods, self._running, self._metrics, make_http_protocol
+            peer, self._methods, self._running, self._metrics, make_http_protocol, self._streams_max
         )
 
         def forget(_: object) -> None:

@@ -5,7 +5,8 @@ peer socket. An added member is awaited until a node with its id starts. Until t
 and no client URLs. A new voter receives all data before it votes.
 
 The leader has its own rules and makes the final decision. The rules here are checked first, so
-that a client gets the same error as from etcd's `strict-reconfig-check`.
+that a client gets the same error as from etcd's `strict-reconfig-check`. Without this check,
+changes are forced.
 """
 
 import random
@@ -75,15 +76,9 @@ def find_member(members: Sequence[MemberInfo], node_id: int) -> MemberInfo:
 
 
 def check_may_add(
-    members: Sequence[MemberInfo],
-    alive: Collection[int],
-    urls: Collection[HttpUrl],
-    *,
-    is_learner: bool,
-    learners_max: int = LEARNERS_MAX,
+    members: Sequence[MemberInfo], alive: Collection[int], *, is_learner: bool
 ) -> None:
-    """Raises ApiError if etcd would refuse the new member. As in etcd, dangerous changes are
-    checked before invalid ones."""
+    """Raises ApiError if too few voters run for a new member."""
     voters = _voters(members)
     started = sum(map(_is_started, voters))
     # A cluster with one voter may always add a second one.
@@ -92,10 +87,6 @@ def check_may_add(
         raise _not_enough_started()
     if any(voter.node_id not in alive for voter in voters):
         raise ApiError(Status.UNAVAILABLE, UNHEALTHY)
-    check_places(members, urls, is_new_learner=is_learner)
-    learners = len(members) - len(voters)
-    if is_learner and learners >= learners_max:
-        raise ApiError(Status.FAILED_PRECONDITION, TOO_MANY_LEARNERS)
 
 
 def check_places(
@@ -123,13 +114,15 @@ def check_may_remove(members: Sequence[MemberInfo], leaving: MemberInfo) -> None
         raise _not_enough_started()
 
 
-def check_may_promote(members: Sequence[MemberInfo], learner: MemberInfo) -> None:
+def check_may_promote(
+    members: Sequence[MemberInfo], learner: MemberInfo, *, is_forced: bool
+) -> None:
     if learner.role != Role.LEARNER:
         raise ApiError(Status.FAILED_PRECONDITION, NOT_LEARNER)
     if not _is_started(learner):
         raise ApiError(Status.FAILED_PRECONDITION, LEARNER_NOT_READY)
     voters = _voters(members)
-    if sum(map(_is_started, voters)) + 1 < (len(voters) + 1) // 2 + 1:
+    if not is_forced and sum(map(_is_started, voters)) + 1 < (len(voters) + 1) // 2 + 1:
         raise _not_enough_started()
 
 
@@ -166,7 +159,10 @@ def _not_enough_started() -> ApiError:
 class ClusterService:
     """Implements `etcdserverpb.Cluster`."""
 
-    def __init__(self, link: NodeClient, learners_max: int = LEARNERS_MAX) -> None:
+    def __init__(
+        self, link: NodeClient, learners_max: int = LEARNERS_MAX, *, is_forced: bool = False
+    ) -> None:
+        self._is_forced = is_forced
         self._learners_max = learners_max
         self._link = link
 
@@ -181,14 +177,13 @@ class ClusterService:
         """Adds a member. All its peer URLs are listed, but nodes connect only to the first."""
         urls = parse_peer_urls(request.peerURLs)
         reply = await self._members_for_admin(caller)
-        alive = await self._alive(reply)
-        check_may_add(
-            reply.members,
-            alive,
-            urls,
-            is_learner=request.isLearner,
-            learners_max=self._learners_max,
-        )
+        # As in etcd, dangerous changes are checked before invalid ones.
+        if not self._is_forced:
+            check_may_add(reply.members, await self._alive(reply), is_learner=request.isLearner)
+        check_places(reply.members, urls, is_new_learner=request.isLearner)
+        learners = len(reply.members) - len(_voters(reply.members))
+        if request.isLearner and learners >= self._learners_max:
+            raise ApiError(Status.FAILED_PRECONDITION, TOO_MANY_LEARNERS)
         place = PeerHostPort(urls[0].host, urls[0].port)
         role = Role.LEARNER if request.isLearner else Role.VOTER
         node_id = random.SystemRandom().randint(NODE_ID_MIN, NODE_ID_MAX)
@@ -204,7 +199,8 @@ class ClusterService:
         """Removes a member permanently. Its id can never be used again."""
         reply = await self._members_for_admin(caller)
         leaving = find_member(reply.members, request.ID)
-        check_may_remove(reply.members, leaving)
+        if not self._is_forced:
+            check_may_remove(reply.members, leaving)
         new_members = await self._change(caller, members.remove(leaving.node_id))
         return rpc.MemberRemoveResponse(header=self._link.header(), members=_messages(new_members))
 
@@ -227,7 +223,7 @@ class ClusterService:
     async def member_promote(self, request: Any, caller: Caller) -> Any:
         reply = await self._members_for_admin(caller)
         learner = find_member(reply.members, request.ID)
-        check_may_promote(reply.members, learner)
+        check_may_promote(reply.members, learner, is_forced=self._is_forced)
         new_members = await self._change(
             caller, members.promote(learner.node_id), is_promotion=True
         )
@@ -240,7 +236,7 @@ class ClusterService:
     async def _change(
         self, caller: Caller, change: MemberChange, *, peer: str = "", is_promotion: bool = False
     ) -> Sequence[MemberInfo]:
-        operation = members.change_of([change], force=False)
+        operation = members.change_of([change], force=self._is_forced)
         try:
             reply = await administer(self._link, caller, operation, CHANGE_S_MAX)
         except ApiError as error:

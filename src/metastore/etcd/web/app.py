@@ -59,7 +59,7 @@ def handler_of(method: Method, metrics: Metrics, running: RunningCalls) -> Page:
             Outgoing(request, metrics, is_stream=method.sends_stream) if socket is None else socket
         )
         call = None
-        counts.started_count += 1
+        began_s = counts.begin()
         try:
             caller = caller_of(request)
             timeout_s = timeout_s_of(request.headers)
@@ -72,23 +72,23 @@ def handler_of(method: Method, metrics: Metrics, running: RunningCalls) -> Page:
                 response = await _in_time(timeout_s, _call(method, incoming, outgoing, caller))
             finally:
                 running.ended(call)
-            counts.end(Status.OK)
+            counts.end(Status.OK, began_s)
             return response
         except ApiError as error:
             fault = error
             log_refusal(error, caller_of(request), method.path)
         except asyncio.CancelledError:
             if call is None or call.fault is None:
-                counts.end(Status.CANCELLED)
+                counts.end(Status.CANCELLED, began_s)
                 raise  # the client has left, so no response is needed
             fault = call.fault
         except Exception as error:
             if isinstance(error, ConnectionError) and outgoing.is_cut:
-                counts.end(Status.CANCELLED)
+                counts.end(Status.CANCELLED, began_s)
                 raise
             _log.exception("a call failed", extra={"method": method.path})
             fault = ApiError(Status.INTERNAL, FAILED)
-        counts.end(fault.code)
+        counts.end(fault.code, began_s)
         return await outgoing.refuse(fault, is_answered_once=isinstance(fault, BadRequest))
 
     return handle

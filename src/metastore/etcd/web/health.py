@@ -9,7 +9,7 @@ from typing import Any
 
 from aiohttp import web
 
-from metastore.base.etcd_options import cluster_version_of
+from metastore.base.etcd_options import STATUS_HEADER, cluster_version_of
 from metastore.etcd.calls import ApiError
 from metastore.etcd.limits import CHECK_S
 from metastore.etcd.metrics import Metrics
@@ -55,7 +55,9 @@ class HealthPages:
 
     async def version(self, request: web.BaseRequest) -> web.StreamResponse:
         version = self._metrics.version
-        return answer({"etcdserver": version, "etcdcluster": cluster_version_of(version)})
+        response = answer({"etcdserver": version, "etcdcluster": cluster_version_of(version)})
+        response.headers[STATUS_HEADER] = self._link.status_address
+        return response
 
     async def health(self, request: web.BaseRequest) -> web.StreamResponse:
         """Returns the health of the node or the cluster. `?serializable=true` checks only this

@@ -67,18 +67,10 @@ def test_a_boolean_flag_does_not_take_the_next_argument_as_its_value() -> None:
         (["name"], "unexpected extra argument"),
         (["--name"], "--name.* requires an argument"),
         (["--client-cert-auth=yes"], "neither true nor false"),
-        (["--peer-cert-file", "x"], "METASTORE_SECRET_FILE"),
         (["--config-file=/no/such/file"], "cannot be read: .*No such file"),
-        (["--proxy", "on"], "no v2 API"),
+        (["--proxy", "on"], "would become a member"),
         (["--force-new-cluster"], "metastore recover"),
-        (["--enable-v2"], "no v2 API"),
-        (["--max-txn-ops=1000"], "always 128"),
-        (["--max-request-bytes=10485760"], "always 1572864"),
-        (["--max-concurrent-streams=10"], "always 16384"),
-        (["--strict-reconfig-check=false"], "--force"),
-        (["--enable-grpc-gateway=false"], "always served"),
-        (["--cors=https://a.example"], "only the dashboard"),
-        (["--metrics=extensive"], "use basic"),
+        (["--client-crl-file=x"], "revoked certificates"),
         (["--discovery-token=t"], "give --initial-cluster"),
         (["--feature-gates=Nothing=true"], "not one of the feature gates"),
         (["--feature-gates=InitialCorruptCheck"], "neither true nor false"),
@@ -91,10 +83,31 @@ def test_invalid_and_unsupported_flags_are_refused_with_an_explanation(
         flags_of(arguments, {})
 
 
-def test_flags_without_an_effect_are_accepted_and_reported() -> None:
-    flags = flags_of(["--max-wals", "3", "--enable-v2=false", "--pre-vote"], {})
-    named = [remark.partition(" has no effect here: ")[0] for remark in flags.remarks]
-    assert named == ["--max-wals", "--pre-vote"]
+@pytest.mark.parametrize(
+    "flag",
+    [
+        "--max-wals=3",
+        "--pre-vote",
+        "--enable-v2",
+        "--enable-grpc-gateway=false",
+        "--metrics=extensive",
+        "--cors=https://a.example",
+        "--auto-tls",
+        "--peer-cert-file=x",
+        "--max-request-bytes=33554432",
+        "--max-txn-ops=1000000",
+        "--auto-compaction-retention=5m --auto-compaction-mode=revision",
+    ],
+)
+def test_a_harmless_flag_without_its_effect_starts_with_one_warning(flag: str) -> None:
+    flags = flags_of(flag.split(), {})
+    from_flags(node_settings(flags, layout_of(flags), 7, "c") | {"members": ()}, {})
+    assert [remark.split()[0] for remark in flags.remarks] == [flag.partition("=")[0]]
+
+
+def test_auto_tls_does_not_start_without_encryption() -> None:
+    with pytest.raises(NodeSettingsInvalid, match="etcd_cert_file"):
+        settings("--auto-tls", "--listen-client-urls=https://localhost:2379")
 
 
 @pytest.mark.parametrize(
@@ -240,6 +253,14 @@ def test_empty_variables_count_as_unset() -> None:
             "corruption_check_at_start",
             False,
         ),
+        (
+            "--auto-compaction-mode=revision --auto-compaction-retention=8",
+            "auto_compact_interval_ms",
+            300_000,
+        ),
+        ("--max-request-bytes=8388608", "request_bytes_max", 8 << 20),
+        ("--max-request-bytes=33554432", "request_bytes_max", 10 << 20),
+        ("--max-concurrent-streams=4294967295", "etcd_streams_max", 16_384),
         ("--corrupt-check-time=2h", "corruption_check_ms", 7_200_000),
         ("--experimental-max-learners=2", "etcd_learners_max", 2),
         ("--snapshot-catchup-entries=7", "snapshot_trailing_entries", 7),
@@ -355,8 +376,3 @@ def test_peer_auto_tls_does_not_encrypt_http_peer_urls() -> None:
     flags = flags_of(["--peer-auto-tls"], {})
     layout_of(flags)
     assert "the peer URLs are http" in flags.remarks[0]
-
-
-def test_peer_certificate_flags_are_ignored_if_a_secret_file_is_set() -> None:
-    keys = {"METASTORE_SECRET_FILE": "k"}
-    assert "use METASTORE_SECRET_FILE" in flags_of(["--peer-cert-file", "x"], keys).remarks[0]

@@ -91,6 +91,7 @@ async def test_calls_are_counted_by_method_and_code_and_their_bytes_too(one: Ser
     await one.ask("/v3/lease/keepalive", '{"ID":"7"}{"ID":"7"}')
     found = await samples(one)
     assert named(found, "grpc_server_started_total", **put) == 2
+    assert named(found, "grpc_server_handling_seconds_bucket", **put, le="+Inf") == 2
     for code in ("OK", "InvalidArgument"):
         assert named(found, "grpc_server_handled_total", **put, grpc_code=code) == 1
     kept = {

@@ -119,6 +119,7 @@ class ScriptedNode:
     answer."""
 
     limits = DEFAULT_LIMITS
+    status_address = "tcp://127.0.0.1:7003"
 
     def __init__(self) -> None:
         self.reads: list[Any] = []

@@ -1,0 +1,102 @@
+"""Finds the status socket of a node by one of the URLs that users of etcd know.
+
+The status socket has a fixed distance to the peer URL. It has none to the client URL, so the
+gateway names it. A gateway that demands a certificate does not reply to this module. For this case,
+the module also tries etcd's convention that the peer port follows the client port.
+"""
+
+import http.client
+import ssl
+from collections.abc import Iterable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from functools import partial
+from typing import Any
+
+import zmq
+
+from metastore.base.etcd_options import STATUS_HEADER
+from metastore.client.cluster.etcd_endpoints import PeerHostPort
+from metastore.client.cluster.status_client import NOT_LET_IN, REFUSED_S, ask_statuses
+from metastore.client.connections.client_keys import ClientSecurity
+from metastore.client.errors import Unavailable
+from metastore.transport.addresses import (
+    SCHEMES,
+    Address,
+    HttpUrl,
+    parse_connect_address,
+    parse_url,
+)
+from metastore.transport.errors import BadAddress
+
+THREADS_MAX = 16
+
+
+def find_by_urls(
+    texts: Iterable[str], timeout_s: float, security: ClientSecurity | None
+) -> dict[int, str]:
+    """Returns the status addresses of the nodes that have these client or peer URLs, by node id.
+
+    A text can lack its scheme. Texts that are no URLs are left out. Raises Unavailable if only
+    nodes that refuse the keys were found."""
+    urls = list(_urls_in(texts))
+    ask = partial(
+        ask_statuses,
+        zmq.Context.instance(),
+        timeout_s=timeout_s,
+        security=security,
+        refused_s=REFUSED_S,
+    )
+    guesses = {
+        (PeerHostPort(url.host, url.port + step).address("status"), url.port)
+        for url in urls
+        for step in (0, 1)
+    }
+    answers = ask({address for address, _ in guesses})
+    found = [address for address, port in guesses if port in _ports_of(answers[address])]
+    if not found:
+        with ThreadPoolExecutor(THREADS_MAX) as threads:
+            named = list(filter(None, threads.map(partial(_named_by_gateway, timeout_s), urls)))
+        answers |= ask(named)
+        found = [address for address in named if "error" not in answers[address]]
+    for address, answer in answers.items():
+        if not found and answer.get("error", {}).get("code") == NOT_LET_IN:
+            raise Unavailable(f"{address.removeprefix('tcp://')}: {answer['error']['message']}")
+    return {answers[address]["node_id"]: address for address in found}
+
+
+def _urls_in(texts: Iterable[str]) -> Iterator[HttpUrl]:
+    for text in texts:
+        for url in [text] if "://" in text else [f"{scheme}://{text}" for scheme in SCHEMES]:
+            with suppress(BadAddress):
+                yield parse_url(url.rstrip("/"))
+
+
+def _ports_of(status: Mapping[str, Any]) -> set[int]:
+    """Returns the ports of the node's URLs. Another node of the same machine may have replied."""
+    ports: set[int] = set()
+    for member in status.get("members", ()):
+        if member["node_id"] == status["node_id"]:
+            texts = [member["peer"].removeprefix("tcp://"), *member["client_urls"].split(",")]
+            ports.update(url.port for url in _urls_in(texts))
+    return ports
+
+
+def _named_by_gateway(timeout_s: float, url: HttpUrl) -> str:
+    """Returns the status address that the gateway at this URL names, or ""."""
+    connection = http.client.HTTPConnection(url.host, url.port, timeout_s)
+    if url.scheme == "https":
+        # No credential is sent, and with a secret the status socket proves itself.
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        connection = http.client.HTTPSConnection(
+            url.host, url.port, timeout=timeout_s, context=context
+        )
+    try:
+        with closing(connection):
+            connection.request("GET", "/version")
+            named = parse_connect_address(connection.getresponse().getheader(STATUS_HEADER, ""))
+    except (OSError, http.client.HTTPException, BadAddress):
+        return ""
+    # A gateway reaches its node at the loopback if the node listens on all interfaces.
+    return str(Address(url.host, named.port) if named.is_loopback else named)
