@@ -5,13 +5,14 @@ effect. The limits and the way of counting are rules of the replicated state: th
 the engine nor on the progress of the compaction, and a change needs a new cluster version.
 """
 
+from bisect import bisect_left, insort
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice
 from typing import TypeAlias
 
 from metastore.engines.reading.ranges import LIMIT_MAX, NO_END, SLICE_KEYS, pages
 from metastore.engines.reading.response_budget import ResponseBudget
-from metastore.engines.records import KEY, VALUE, KeyValue, Records
+from metastore.engines.records import VALUE, KeyValue, Records
 from metastore.transport.protocol.operations import (
     DeleteRange,
     Flag,
@@ -48,6 +49,8 @@ class WriteBudget(ResponseBudget):
 def charge(budget: ResponseBudget, records: Records, operations: Sequence[PlainOperation]) -> None:
     """Counts at least what these valid puts, deletes and ranges will read if they are carried out
     as one transaction. Raises BudgetExceeded."""
+    # Both lists are sorted. A search through all of them for each operation would take seconds for
+    # a transaction of 4,000 operations.
     written: list[KeyValue] = []
     deleted: list[tuple[bytes, bytes]] = []
     for operation in operations:
@@ -58,12 +61,12 @@ def charge(budget: ResponseBudget, records: Records, operations: Sequence[PlainO
             if is_reading and (previous := records.get(key)) is not None:
                 budget.take_one(previous)
                 value = previous[VALUE] if operation.flags & Flag.IGNORE_VALUE else value
-            written.append((key, value, 0, 0, 0, 0))
+            insort(written, (key, value, 0, 0, 0, 0))
         elif isinstance(operation, DeleteRange):
             key, range_end = operation.key, operation.range_end
             for record in _remaining(records, key, range_end, deleted) if is_reading else ():
                 budget.take_one(record)
-            deleted.append((key, range_end or key + b"\0"))
+            _add_gap(deleted, key, range_end or key + b"\0")
         else:
             for record in _read_by(operation, records, written, deleted):
                 budget.take_one(record)
@@ -89,7 +92,23 @@ def _read_by(
         return
     yield from islice(_remaining(records, key, range_end, deleted, limit), limit)
     end = range_end or key + b"\0"
-    yield from (one for one in written if key <= one[KEY] and _is_before(one[KEY], end))
+    last = len(written) if end == NO_END else bisect_left(written, (end,))
+    yield from written[bisect_left(written, (key,)) : last]
+
+
+def _add_gap(gaps: list[tuple[bytes, bytes]], start: bytes, end: bytes) -> None:
+    """Adds a deleted range, and joins it with those that it overlaps."""
+    if not _is_before(start, end):
+        return
+    first = last = bisect_left(gaps, (start,))
+    if first and _is_before(start, gaps[first - 1][1]):
+        first -= 1
+        start = gaps[first][0]
+    while last < len(gaps) and _is_before(gaps[last][0], end):
+        last += 1
+    if first < last and end != NO_END and _is_before(end, gaps[last - 1][1]):
+        end = gaps[last - 1][1]
+    gaps[first:last] = [(start, end)]
 
 
 def _remaining(
@@ -101,8 +120,11 @@ def _remaining(
 ) -> Iterator[KeyValue]:
     """Yields the records of the range in key order, without those in the `deleted` ranges."""
     end = range_end or key + b"\0"
-    for gap_start, gap_end in sorted(deleted):
-        if _is_before(gap_start, end) and _is_before(max(key, gap_start), gap_end):
+    for place in range(max(0, bisect_left(deleted, (key,)) - 1), len(deleted)):
+        gap_start, gap_end = deleted[place]
+        if not _is_before(gap_start, end):
+            break
+        if _is_before(key, gap_end):
             if key < gap_start:
                 yield from chain.from_iterable(pages(records, key, gap_start, 0, page_keys))
             if gap_end == NO_END or not _is_before(gap_end, end):

@@ -3,6 +3,7 @@ request.
 """
 
 import math
+import random
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
@@ -19,6 +20,7 @@ from metastore.engines.reading.response_budget import (
 )
 from metastore.engines.records import OldPage
 from metastore.engines.tests.engines_under_test import ALL, read, run, run_each
+from metastore.engines.tests.key_spaces import empty_keys
 from metastore.transport.protocol.auth_ops import ListUsers, UserAdd
 from metastore.transport.protocol.operations import (
     LeaseGrant,
@@ -50,6 +52,24 @@ def test_a_delete_costs_only_the_keys_that_it_returns(store: Any, monkeypatch: A
     assert store.cost_of([delete_range(*ALL), LeaseRevoke(7)]) == 0
     assert store.cost_of([delete_range(b"a", b"b", prev_kv=True)]) == 0.5
     assert store.cost_of([delete_range(*ALL, prev_kv=True)]) == math.inf
+
+
+def test_overlapping_deletes_of_a_transaction_are_charged_once_for_each_key() -> None:
+    keys, names, rng = empty_keys(), [bytes([letter]) for letter in b"abcdefghij"], random.Random(1)
+    for name in names:
+        keys.put(put(name, b""))
+    for _ in range(500):
+        spans = [(rng.choice(names), rng.choice([*names, b"", b"\0"])) for _ in range(5)]
+        deleted = {
+            name
+            for start, end in spans
+            for name in names
+            if start <= name and (end == b"\0" or name < (end or start + b"\0"))
+        }
+        budget = ResponseBudget(1 << 20, 100)
+        deletes = [delete_range(*span, prev_kv=True) for span in spans]
+        write_costs.charge(budget, keys.records, deletes)
+        assert 100 - budget.keys_left == len(deleted), spans
 
 
 def test_a_transaction_costs_what_its_more_expensive_branch_does(
