@@ -151,7 +151,6 @@ def test_the_example_tests_of_the_testing_guide_pass(tmp_path: Path) -> None:
     """The examples run in a separate process of pytest, like the tests of a user."""
     code = "\n\n".join(text for _, text in blocks("testing.md", "python"))
     (tmp_path / "test_program.py").write_text(code)
-    (tmp_path / "app.py").write_text('import metastore\nstore = metastore.open("data")\n')
     (tmp_path / "pytest.ini").write_text("[pytest]\n")
     # Not by its entry point, because the package may not be installed.
     plugin = ["-p", "no:metastore", "-p", "metastore.testing.plugin"]

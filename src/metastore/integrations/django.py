@@ -49,7 +49,7 @@ class FreshConnections:
     @asynccontextmanager
     async def around_coroutine(self) -> AsyncIterator[None]:
         # The ORM gets a new thread for this run, so that it closes no connection of another run.
-        async with ThreadSensitiveContext():  # type: ignore[no-untyped-call]
+        async with ThreadSensitiveContext():
             try:
                 yield
             finally:

@@ -2,8 +2,10 @@
 
     local      LocalCluster: real node processes; nodes.py is its lower layer
     simulated  SimulatedCluster: a simulation in the thread of the test
-    plugin     the pytest fixtures; sharing.py reuses a cluster for several tests, and
-               redirection.py leads `open` and `Client()` to it
+    plugin     the pytest fixtures; django.py has the test runner for Django
+    clock      Clock: moves the time of jobs, and drains queues
+    redirection  leads `open` and `Client()` to a cluster; sharing.py reuses it for several tests,
+               and program.py ends the clients and jobs of each test
     links      links that a test can cut
     waiting    waits for conditions
     guardian   a helper process that ends the nodes when the test process ends
@@ -17,13 +19,15 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from metastore.testing.clock import Clock
     from metastore.testing.local import LocalCluster
     from metastore.testing.node_process import NodeFailed
     from metastore.testing.simulated import SimulatedCluster
 
-__all__ = ["LocalCluster", "NodeFailed", "SimulatedCluster"]
+__all__ = ["Clock", "LocalCluster", "NodeFailed", "SimulatedCluster"]
 
 _HOMES = {
+    "Clock": "clock",
     "LocalCluster": "local",
     "NodeFailed": "node_process",
     "SimulatedCluster": "simulated",

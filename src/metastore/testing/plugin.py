@@ -1,26 +1,27 @@
-"""The pytest plugin: fixtures for a real cluster and for clients of this cluster.
+"""The pytest plugin: keeps tests away from real stores, and has fixtures for a real cluster.
 
-pytest imports this module wherever the package is installed. Therefore the module imports the kit
-only when a test uses a fixture. The options are --metastore-engine and --metastore-nodes, or
-metastore_engine and metastore_nodes in the ini file. The marker `metastore` sets options for one
-test, class or module.
+pytest imports this module wherever the package is installed. Therefore the client and the kit are
+imported only when a test uses a fixture or opens a store. The marker `metastore` describes the
+cluster of one test, class or module.
 """
 
 from collections.abc import Generator, Iterator
-from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from metastore.testing.redirection import Redirection
+
 if TYPE_CHECKING:
     from metastore import Client, aio
+    from metastore.testing.clock import Clock
     from metastore.testing.local import LocalCluster
-    from metastore.testing.sharing import SharedClusters
 
 MARKER = (
     "metastore(nodes=3, engine='memory', partitions=False, etcd=False, settings={}, own=False): "
     "the cluster of the fixture metastore_cluster; own=True: of this test alone, as new"
 )
+_REDIRECTION = pytest.StashKey[Redirection]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -31,41 +32,63 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption("--metastore-nodes", type=int, metavar="N", help=nodes)
     parser.addini("metastore_engine", engine, default="memory")
     parser.addini("metastore_nodes", nodes, default="3")
+    redirect = "false: only tests with a fixture of MetaStore are kept away from real stores"
+    parser.addini("metastore_redirect", redirect, type="bool", default=True)
+
+
+@pytest.hookimpl(tryfirst=True)  # pytest-django imports the applications in this hook
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    _redirection_of(early_config)
 
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", MARKER)
+    _redirection_of(config)  # if a conftest.py has loaded the plugin
 
 
-@pytest.fixture(scope="session")
-def _metastore_clusters() -> "Iterator[SharedClusters]":
-    from metastore.testing.sharing import SharedClusters
+def _redirection_of(config: pytest.Config) -> Redirection:
+    if _REDIRECTION not in config.stash:
+        made = config.stash[_REDIRECTION] = Redirection(**_default_options(config))
+        config.add_cleanup(made.close)
+        if config.getini("metastore_redirect"):
+            made.begin()
+    return config.stash[_REDIRECTION]
 
-    clusters = SharedClusters()
-    yield clusters
-    clusters.close()
+
+@pytest.fixture(autouse=True)
+def _metastore_redirection(pytestconfig: pytest.Config) -> Iterator[Redirection]:
+    redirection = _redirection_of(pytestconfig)
+    with redirection.test():
+        yield redirection
 
 
 @pytest.fixture
 def metastore_cluster(
-    request: pytest.FixtureRequest, _metastore_clusters: "SharedClusters"
+    request: pytest.FixtureRequest, _metastore_redirection: Redirection
 ) -> "Iterator[LocalCluster]":
     """A running cluster of real nodes without keys. Tests share the cluster one after the other.
     The cluster is repaired or replaced before each test. During the test, `metastore.open` and
     `Client()` lead to this cluster, also in child processes."""
-    from metastore.testing.redirection import redirected_to
     from metastore.testing.sharing import Shape
 
     options = _options(request)
     is_own = options.pop("own", False)
     try:
-        shape = Shape(options)
+        Shape(options)
     except ValueError as error:
         pytest.fail(f"marker metastore: {error}", pytrace=False)
-    with ExitStack() as stack:
-        cluster = stack.enter_context(shape.make()) if is_own else _metastore_clusters.take(shape)
-        stack.enter_context(redirected_to(cluster))
+    with _metastore_redirection.cluster(options, is_own=is_own) as cluster:
         yield cluster
+
+
+@pytest.fixture
+def metastore_clock(_metastore_checked_cluster: "LocalCluster") -> "Iterator[Clock]":
+    """Stops the time of the jobs. `advance(seconds)` runs their ticks at once, and `drain()` lets
+    the consumers process their messages."""
+    from metastore.testing.clock import Clock
+
+    with Clock() as clock:
+        yield clock
 
 
 @pytest.fixture
@@ -82,13 +105,13 @@ def aio_store(_metastore_checked_cluster: "LocalCluster") -> "aio.Client":
 
 @pytest.fixture
 def _metastore_checked_cluster(metastore_cluster: "LocalCluster") -> "LocalCluster":
-    """Fails if the program under test has opened its store before the test."""
-    from metastore.testing.redirection import clients_from_before
+    """Fails if the program under test uses another store than the test."""
+    from metastore.testing.program import clients_of_other_stores
 
-    if names := clients_from_before(metastore_cluster):
+    if names := clients_of_other_stores(metastore_cluster):
         pytest.fail(
-            f"{', '.join(names)} was opened before this test, so it does not use the cluster of "
-            "the test. Import its module in a fixture that depends on `store` "
+            f"{', '.join(names)} was opened before this test, and does not use the cluster of the "
+            "test. Remove the marker `metastore` or the setting `metastore_redirect = false` "
             "(docs/python/testing.md). If you intend this, use `metastore_cluster.client()` "
             "instead of `store`.",
             pytrace=False,
@@ -96,13 +119,19 @@ def _metastore_checked_cluster(metastore_cluster: "LocalCluster") -> "LocalClust
     return metastore_cluster
 
 
+def _default_options(config: pytest.Config) -> dict[str, Any]:
+    """Returns the options of the main cluster. The command line has priority over the ini file."""
+    # `getoption` works only after the conftest.py files have been loaded.
+    given = {name: one for name, one in vars(config.option).items() if one}
+    given = vars(config.known_args_namespace) | given
+    engine = given.get("metastore_engine") or config.getini("metastore_engine")
+    nodes = given.get("metastore_nodes") or config.getini("metastore_nodes")
+    return {"engine": engine, "nodes": _number(nodes)}
+
+
 def _options(request: pytest.FixtureRequest) -> dict[str, Any]:
-    """Returns the options of the cluster. The marker nearest to the test has priority, then the
-    command line, then the ini file."""
-    config = request.config
-    engine = config.getoption("--metastore-engine") or config.getini("metastore_engine")
-    nodes = config.getoption("--metastore-nodes") or config.getini("metastore_nodes")
-    options: dict[str, Any] = {"engine": engine, "nodes": _number(nodes)}
+    """Returns the options of the cluster. The marker nearest to the test has priority."""
+    options = _default_options(request.config)
     for marker in reversed(list(request.node.iter_markers("metastore"))):
         if marker.args:
             pytest.fail(f"marker metastore: only options with names: {MARKER}", pytrace=False)

@@ -1,80 +1,181 @@
-"""Leads `metastore.open` and `Client()` to the cluster of one test, and closes their clients.
+"""Leads `metastore.open` and `Client()` to a test cluster, and cleans up between two tests.
 
-This module is between local.py and the pytest plugin.
+The pytest plugin and the test runner for Django share this module. It imports the client and starts
+a cluster only when the program under test asks for a store.
+
+What a test creates ends with this test. What a module creates during its import cannot be created
+again for the next test, so it stays for as long as the module. Its clients use the main cluster.
 """
 
-import asyncio
+import inspect
 import os
 import sys
-from collections.abc import Iterator
+import threading
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
-from functools import wraps
-from typing import Any
+from types import ModuleType
+from typing import TYPE_CHECKING, Any
 
-import pytest
+from metastore.base import redirection
 
-from metastore import Client, aio
-from metastore.client.target import URL_VARIABLE, parse_endpoints
-from metastore.embedded.opening import PREFIX
-from metastore.testing.local import LocalCluster
-from metastore.transport.encryption.tokens import SCHEME
+if TYPE_CHECKING:
+    from metastore import Client
+    from metastore.testing.local import LocalCluster
+    from metastore.testing.program import Program
+    from metastore.testing.sharing import SharedClusters
 
-CLOSE_S = 5.0  # for a run of a job that ignores the end of its test
-_KINDS = (Client, aio.Client)
-
-
-@contextmanager
-def redirected_to(cluster: LocalCluster) -> Iterator[None]:
-    """Replaces all variables of MetaStore by the URL of the cluster. Afterwards, closes the new
-    clients of the cluster, because their jobs would go on in the next test."""
-    # Not the fixture `monkeypatch`, whose `undo` in a test would bring the variables back.
-    with pytest.MonkeyPatch.context() as patch, ExitStack() as clients:
-        for name in [name for name in os.environ if name.startswith(PREFIX)]:
-            patch.delenv(name)
-        patch.setenv(URL_VARIABLE, SCHEME + ",".join(cluster.endpoints))
-        for kind in _KINDS:
-            patch.setattr(kind, "__init__", _recording(kind.__init__, cluster, clients))
-        yield
+PREFIX = "METASTORE_"
 
 
-def _recording(initialize: Any, cluster: LocalCluster, clients: ExitStack) -> Any:
-    @wraps(initialize)
-    def record(client: Client | aio.Client, *arguments: Any, **options: Any) -> None:
-        initialize(client, *arguments, **options)
-        if client._origin is None and _belongs_to(client, cluster):
-            clients.callback(_close, client)
+class Redirection:
+    """Keeps the tests of a process away from real stores. For pytest and Django, use the plugin or
+    the test runner, which call this class.
 
-    return record
+    Args:
+        nodes: The number of nodes of the LocalCluster that replaces the stores.
+        engine: Their engine.
+    """
+
+    def __init__(self, nodes: int = 1, *, engine: str = "memory") -> None:
+        self._options: dict[str, Any] = {"nodes": nodes, "engine": engine}
+        self._lock = threading.RLock()  # any thread of the program can open a store
+        self._stack = ExitStack()
+        self._program: Program | None = None
+        self._clusters: SharedClusters | None = None
+        self._main: LocalCluster | None = None
+        self._probe: Client | None = None  # of the main cluster, which closes it at a reset
+        self._chosen: LocalCluster | None = None  # by the current test
+        self._may_have_faults = False  # whether a test has controlled the main cluster
+
+    def begin(self) -> None:
+        """Redirects the whole process until `close`. Call it before the program is imported."""
+        self._stack.enter_context(self._activated())
+
+    def close(self) -> None:
+        """Closes the clients of the program, and removes the clusters."""
+        with self._stack, ExitStack() as stack:
+            if self._clusters is not None:
+                stack.callback(self._clusters.close)
+            if self._program is not None:
+                self._program.close()
+
+    @contextmanager
+    def test(self) -> Iterator[None]:
+        """Surrounds one test, which begins with an empty store."""
+        if self._main is not None and (self._may_have_faults or self._has_keys(self._main)):
+            self._probe, self._may_have_faults = None, False
+            self._main = self._take(self._options)
+        if self._program is not None:
+            self._program.keep_all()
+        try:
+            yield
+        finally:
+            if self._program is not None:
+                self._program.end_test()
+
+    @contextmanager
+    def cluster(self, options: Mapping[str, Any], *, is_own: bool) -> Iterator["LocalCluster"]:
+        """Gives the current test the control of a cluster, and redirects the process to it."""
+        from metastore.testing.local import LocalCluster
+
+        with ExitStack() as stack:
+            if is_own:
+                cluster = stack.enter_context(LocalCluster(**options))
+            elif options == self._options:
+                cluster, self._may_have_faults = self._main_cluster(), True
+            else:
+                cluster = self._take(options)
+            stack.enter_context(self._activated())
+            stack.callback(setattr, self, "_chosen", None)
+            stack.callback(self.program.end_test)  # while the cluster still runs
+            self._chosen = cluster
+            self.url()  # for child processes
+            yield cluster
+
+    def leave_parent(self) -> None:
+        """Gives a forked process that runs tests a main cluster of its own."""
+        inherited = self._main, self._clusters, self._probe
+        self._main = self._clusters = self._probe = None
+        if self._program is not None and inherited[0] is not None:
+            from metastore.client.process_bound import abandon
+
+            abandon(inherited)
+            self._program.move_to(self._main_cluster())
+            self.url()
+
+    @property
+    def program(self) -> "Program":
+        """The clients and the jobs of the program under test."""
+        from metastore.testing.program import Program
+
+        with self._lock:
+            self._program = self._program or Program()
+            return self._program
+
+    # Called by the client
+
+    def url(self) -> str:
+        """Returns the URL of the cluster, which it starts if necessary. Also replaces the variables
+        for child processes, each time, because a program can load a `.env` file."""
+        from metastore.client.target import URL_VARIABLE
+        from metastore.transport.encryption.tokens import SCHEME
+
+        with self._lock:
+            url = SCHEME + ",".join((self._chosen or self._main_cluster()).endpoints)
+            _replace_variables({URL_VARIABLE: url})
+            return url
+
+    def adopt(self, client: Any) -> None:
+        """Takes over a new client if it belongs to the cluster of the test."""
+        if (cluster := self._chosen or self._main) is not None:
+            self.program.adopt(client, cluster, _importer() if cluster is self._main else None)
+
+    def holds(self, dispatcher: Any) -> bool:
+        """Returns True for a job or a consumer that a module declares during its import."""
+        return _importer() is not None and self.program.hold(dispatcher)
+
+    @contextmanager
+    def _activated(self) -> Iterator[None]:
+        variables = {name: text for name, text in os.environ.items() if name.startswith(PREFIX)}
+        earlier, redirection.active = redirection.active, self
+        try:
+            yield
+        finally:
+            redirection.active = earlier
+            _replace_variables(variables)
+            if earlier is self and self._main is not None:
+                self.url()
+
+    def _has_keys(self, cluster: "LocalCluster") -> bool:
+        """Most tests of a project do not use the store, and should not pay for a reset."""
+        from metastore import ALL_KEYS
+
+        self._probe = self._probe or cluster.client(timeout_s=60)
+        return bool(self._probe.range(*ALL_KEYS, limit=1, keys_only=True).items)
+
+    def _main_cluster(self) -> "LocalCluster":
+        with self._lock:
+            self._main = self._main or self._take(self._options)
+            return self._main
+
+    def _take(self, options: Mapping[str, Any]) -> "LocalCluster":
+        from metastore.testing.sharing import Shape, SharedClusters
+
+        self._clusters = self._clusters or SharedClusters(Shape(self._options))
+        return self._clusters.take(Shape(options))
 
 
-def _close(client: Client | aio.Client) -> None:
-    if isinstance(client, Client):
-        client.close(CLOSE_S)
-        return
-    # A plugin for asyncio can keep the loop of the client for later tests.
-    loop = client._bridge._loop
-    if loop is not None and loop.is_running():
-        asyncio.run_coroutine_threadsafe(client.close(CLOSE_S), loop).result()
-    elif loop is not None and not loop.is_closed():
-        loop.run_until_complete(client.close(CLOSE_S))
-    else:
-        # With a factory, the runner leaves the current loop of this thread as it is.
-        with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
-            runner.run(client.close(CLOSE_S))
+def _replace_variables(variables: Mapping[str, str]) -> None:
+    for name in [name for name in os.environ if name.startswith(PREFIX)]:
+        if name not in variables:
+            del os.environ[name]
+    os.environ.update(variables)
 
 
-def clients_from_before(cluster: LocalCluster) -> list[str]:
-    """Returns the names of the global variables that contain an open client of another store."""
-    return [
-        f"{module_name}.{name}"
-        for module_name, module in list(sys.modules.items())
-        if type(module) is type(sys)  # other kinds of modules can load themselves when asked
-        for name, value in list(vars(module).items())
-        if (type(value) is Client or type(value) is aio.Client)
-        and not value._keeper.is_closing
-        and not _belongs_to(value, cluster)
-    ]
-
-
-def _belongs_to(client: Client | aio.Client, cluster: LocalCluster) -> bool:
-    return not set(client._discovery.given).isdisjoint(parse_endpoints(cluster.endpoints))
+def _importer() -> ModuleType | None:
+    """Returns the module whose import has led to this call. The main module is the test runner."""
+    frame = inspect.currentframe()
+    while frame is not None and frame.f_code.co_name != "<module>":
+        frame = frame.f_back
+    name = frame.f_globals.get("__name__", "") if frame else ""
+    return None if name == "__main__" else sys.modules.get(name)

@@ -1,6 +1,6 @@
 """Local clusters that several tests use one after the other. Each cluster is reset between tests.
 
-This module is between local.py and the pytest plugin, and does not depend on pytest.
+This module is between local.py and redirection.py, and does not depend on pytest.
 """
 
 from collections.abc import Mapping
@@ -41,9 +41,10 @@ class Shape:
 
 class SharedClusters:
     """The running clusters, by shape. Only one thread may use them. Call `close` after the last
-    test."""
+    test. The cluster of the shape `main` never has to make room for another one."""
 
-    def __init__(self) -> None:
+    def __init__(self, main: Shape | None = None) -> None:
+        self._main_key = main and main.key
         # The most recently used cluster is last.
         self._kept: dict[str, tuple[LocalCluster, list[int]]] = {}
 
@@ -58,7 +59,7 @@ class SharedClusters:
                 return cluster
             cluster.close()
         while len(self._kept) >= KEPT_MAX:
-            oldest, _ = self._kept.pop(next(iter(self._kept)))
+            oldest, _ = self._kept.pop(next(key for key in self._kept if key != self._main_key))
             oldest.close()
         cluster = shape.make().__enter__()
         self._kept[shape.key] = cluster, cluster.node_ids

@@ -1,24 +1,45 @@
 """Makes the delayed messages of a store due earlier, so that a test does not have to wait."""
 
+from typing import NamedTuple
+
 from metastore.activity.queues import split_key
 from metastore.client import ops
 from metastore.client.comparisons import create_revision, mod_revision
 from metastore.client.paging import read_all
 from metastore.client.recipes.backend import Backend
+from metastore.client.results import KeyValue
 from metastore.transport.protocol.queue_keys import TAKEN, TIMED, parse_place, timed_place
 
 
-async def advance_messages(backend: Backend, seconds: float) -> None:
-    """Moves the delayed messages of all queues and namespaces as if this time had passed. Reads the
-    whole store. Messages that are added or fail meanwhile keep their delay."""
+class DelayedMessage(NamedTuple):
+    item: KeyValue  # of its place
+    place: bytes
+    message_id: bytes
+    due_ms: int
+
+
+async def delayed_messages(backend: Backend) -> list[DelayedMessage]:
+    """Returns those of all queues and namespaces. Reads the whole store."""
     _, items = await read_all(backend.range, b"\0", b"\0")
+    found = []
     for item in items:
         _, _, place = split_key(item.key) or (b"", b"", b"")
         if place.startswith(TIMED) and (parsed := parse_place(place)):
-            prefix, (message_id, due_ms) = item.key.removesuffix(place), parsed
-            moved = prefix + timed_place(message_id, due_ms - round(seconds * 1000))
-            if moved != item.key:
-                is_same = mod_revision(item.key) == item.mod_revision
-                is_free = create_revision(prefix + TAKEN + place) == 0
-                changes = [ops.delete(item.key), ops.put(moved, item.value)]
-                await backend.txn([is_same, is_free], changes)
+            found.append(DelayedMessage(item, place, *parsed))
+    return found
+
+
+async def advance_messages(
+    backend: Backend, seconds: float, messages: list[DelayedMessage] | None = None
+) -> None:
+    """Moves these delayed messages, or all, as if this time had passed. Messages that are added or
+    fail meanwhile keep their delay."""
+    messages = await delayed_messages(backend) if messages is None else messages
+    for item, place, message_id, due_ms in messages:
+        prefix = item.key.removesuffix(place)
+        moved = prefix + timed_place(message_id, due_ms - round(seconds * 1000))
+        if moved != item.key:
+            is_same = mod_revision(item.key) == item.mod_revision
+            is_free = create_revision(prefix + TAKEN + place) == 0
+            changes = [ops.delete(item.key), ops.put(moved, item.value)]
+            await backend.txn([is_same, is_free], changes)

@@ -119,9 +119,68 @@ def test_after_an_early_open(store): pass
 def test_a_program_uses_the_cluster_of_its_test_and_leaves_nothing_to_the_next(
     tmp_path: Path,
 ) -> None:
-    done = run(tmp_path, REDIRECTED, "--metastore-nodes", "1")
+    done = run(tmp_path, REDIRECTED, "--metastore-nodes", "1", "-o", "metastore_redirect=false")
     assert "5 passed, 1 error" in done.stdout, done.stdout
     assert "test_user.early was opened before this test" in done.stdout
+
+
+CONFTEST = """
+import os
+import metastore
+
+os.environ["METASTORE_URL"] = "metastore://127.0.0.1:1"
+early = metastore.open("data")
+"""
+LATE = """
+import metastore
+
+store, ticks = metastore.open("data"), []
+config = store.mirror("config/")
+store.every(0.01, ticks.append, name="note")
+"""
+AT_IMPORT = """
+import os, subprocess, sys, threading
+import pytest
+import metastore
+from conftest import early
+from metastore.testing.waiting import eventually
+
+@pytest.mark.parametrize("turn", ["first", "second", "third"])
+def test_without_a_fixture(turn):
+    import late  # in the first test
+
+    assert not early.range(*metastore.ALL_KEYS)
+    with early:
+        early.put(f"config/{turn}", "")
+        ran = threading.Event()
+        early.every(0.01, ran.set, name=turn)
+        assert ran.wait(30)
+    eventually("the mirror follows", lambda: list(late.config) == [turn])
+    assert late.store.lock("lock").acquire(blocking=False)
+    assert not late.ticks
+
+def test_a_child_process(store):
+    child = "import metastore; metastore.open('data').put('child', '')"
+    subprocess.run([sys.executable, "-c", child], check=True)
+    assert early.get("child") and store.get("child")
+
+@pytest.mark.parametrize("turn", [1, 2])
+def test_the_job_of_a_module_runs_with_the_clock(metastore_clock, turn):
+    import late
+
+    metastore_clock.advance(0.02)
+    assert len(late.ticks) == 2 * turn
+"""
+
+
+def test_a_store_that_is_opened_at_an_import_is_redirected_and_works_in_each_test(
+    tmp_path: Path,
+) -> None:
+    (tmp_path / "conftest.py").write_text(CONFTEST)
+    (tmp_path / "late.py").write_text(LATE)
+    done = run(tmp_path, AT_IMPORT, "--metastore-nodes", "1")
+    assert "6 passed" in done.stdout, done.stdout
+    assert not (tmp_path / "data").exists()
 
 
 WRONG = """

@@ -1,0 +1,185 @@
+"""Lets a test move the time of jobs and queues, and waits until their work is done."""
+
+import asyncio
+import math
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from datetime import datetime, timedelta
+from typing import Self
+
+from metastore import Client, ClientMisused, InvalidRequest
+from metastore.base import redirection
+from metastore.client.coroutine_runner import run
+from metastore.client.jobs.calls import RUN_CONTEXTS, Call
+from metastore.client.jobs.dispatcher import CALL_OBSERVERS, Dispatcher
+from metastore.client.jobs.periodic import Scheduler
+from metastore.client.jobs.schedule import to_datetime
+from metastore.client.queues.advancing import advance_messages, delayed_messages
+from metastore.testing.redirection import Redirection
+
+TICKS_MAX = 100  # of one job that `advance` visits one by one
+SILENCE_S_MAX = 60.0  # without the end of a run
+POLL_INTERVAL_S = 0.002
+
+
+class Clock:
+    """The time of the jobs in a test. Inside the `with` block, it stands still until `advance`.
+
+    Jobs and consumers that a module has declared at its import run only during `advance` and
+    `drain`. The clock does not change `time.time`, leases, or time limits. In a coroutine, write
+    `await asyncio.to_thread(clock.advance, 60)`, so that the runs can use the event loop.
+
+    Args:
+        start: The time at the beginning, with a time zone. Default: now.
+
+    Raises:
+        ClientMisused: The test may use a real store, or another clock is in use.
+    """
+
+    def __init__(self, start: datetime | None = None) -> None:
+        if start is not None and (not isinstance(start, datetime) or start.tzinfo is None):
+            raise InvalidRequest(f"start must be a datetime with a time zone, not {start!r}")
+        self._now_ms = round(1000 * (time.time() if start is None else start.timestamp()))
+        self._failures: list[BaseException] = []
+        self._runs_count = 0
+        self._stack: ExitStack | None = None
+
+    def __repr__(self) -> str:
+        return f"<Clock at {self.now.isoformat()}>"
+
+    def __enter__(self) -> Self:
+        if not isinstance(active := redirection.active, Redirection):
+            raise ClientMisused(
+                "a Clock would change the jobs of a real store; use the pytest plugin, the test "
+                "runner for Django, or a Redirection (docs/python/testing.md)"
+            )
+        self._program = active.program
+        if self._program.frozen_s is not None:
+            raise ClientMisused("another Clock is in use; end its `with` block first")
+        with ExitStack() as stack:
+            self._backend = stack.enter_context(Client(timeout_s=SILENCE_S_MAX))._make_backend()
+            stack.callback(setattr, self._program, "frozen_s", None)
+            self._set(self._now_ms)
+            CALL_OBSERVERS.append(self._on_call_end)
+            stack.callback(CALL_OBSERVERS.remove, self._on_call_end)
+            if "django.test" in sys.modules and sys.modules["django.conf"].settings.configured:
+                from metastore.testing.django import SharedConnections
+
+                RUN_CONTEXTS.append(shared := SharedConnections())
+                stack.callback(RUN_CONTEXTS.remove, shared)
+            self._stack = stack.pop_all()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        stack, self._stack = self._stack, None
+        if stack is not None:
+            stack.close()
+
+    @property
+    def now(self) -> datetime:
+        """The time that the jobs see, in UTC."""
+        return to_datetime(self._now_ms)
+
+    def advance(self, seconds: float | timedelta, *, raises: bool = True) -> list[BaseException]:
+        """Lets time pass, and returns when the jobs and consumers have done the work of this time.
+
+        Ticks, delayed messages and retries come in their order. A job that has more than 100 ticks
+        in this time runs for only some of them, as after an outage.
+
+        Args:
+            seconds: The time to pass.
+            raises: If True, the first exception of a run is raised, and the clock stays at its
+                time.
+
+        Returns:
+            The exceptions of the runs, if `raises` is False.
+
+        Raises:
+            TimeoutError: There is work, but no run has ended for 60 real seconds.
+        """
+        seconds = seconds.total_seconds() if isinstance(seconds, timedelta) else seconds
+        if not isinstance(seconds, int | float) or not 0 <= seconds < math.inf:
+            raise InvalidRequest(f"seconds must be at least 0, or a timedelta, not {seconds!r}")
+        start_ms, end_ms = self._now_ms, self._now_ms + round(seconds * 1000)
+        with self._running():
+            self._settle()
+            while self._now_ms < end_ms and not (raises and self._failures):
+                self._step(min([end_ms, *self._due_ticks(start_ms, end_ms)]))
+        failures, self._failures = self._failures, []
+        if raises and failures:
+            raise failures[0]
+        return failures
+
+    def drain(self, *, raises: bool = True) -> list[BaseException]:
+        """Returns when the consumers have processed all messages that are due, also those that they
+        have added themselves. This is `advance(0)`, which describes the argument and the result."""
+        return self.advance(0, raises=raises)
+
+    def _set(self, now_ms: int) -> None:
+        self._now_ms = now_ms
+        self._program.frozen_s = (now_ms + 0.5) / 1000  # rounding down must give `now_ms` again
+
+    def _on_call_end(self, call: Call, failure: BaseException | None) -> None:
+        if failure is not None and not call.was_interrupted:
+            self._failures.append(failure)
+        self._runs_count += 1
+
+    @contextmanager
+    def _running(self) -> Iterator[None]:
+        if self._stack is None:
+            raise ClientMisused("a Clock works only inside its `with` block")
+        loop = None
+        with suppress(RuntimeError):
+            loop = asyncio.get_running_loop()
+        if loop is not None and any(one.loop is loop for one in self._program.dispatchers()):
+            raise ClientMisused(
+                "the runs need this event loop; write `await asyncio.to_thread(clock.advance, …)`"
+            )
+        with self._program.held_running():
+            yield
+
+    def _due_ticks(self, start_ms: int, end_ms: int) -> Iterator[int]:
+        for one in self._program.dispatchers():
+            if isinstance(one, Scheduler):
+                due_ms = one.due_ms
+                if self._now_ms < due_ms < end_ms and not _is_frequent(one, start_ms, end_ms):
+                    yield int(due_ms)
+
+    def _step(self, next_ms: int) -> None:
+        """Goes to this time, or only to the next delayed message."""
+        # The nodes keep the real time, so the messages move instead. They are read before the next
+        # run can begin, whose messages must keep their whole delay.
+        messages, real_ms = run(delayed_messages(self._backend)), int(time.time() * 1000)
+        delays_ms = [one.due_ms - real_ms for one in messages if one.due_ms > real_ms]
+        step_ms = min([next_ms - self._now_ms, *delays_ms])
+        self._set(self._now_ms + step_ms)
+        run(advance_messages(self._backend, step_ms / 1000, messages))
+        self._settle()
+
+    def _settle(self) -> None:
+        """Waits for a round without runs, because any run can make work for the others."""
+        count = -1
+        while count != self._runs_count:
+            count = self._runs_count
+            found = self._program.dispatchers()
+            for one in found:
+                one.refresh()
+            self._wait_until_idle(found)
+
+    def _wait_until_idle(self, found: list[Dispatcher]) -> None:
+        count, deadline = -1, math.inf
+        while busy := [f"the {one.kind} {one.name!r}" for one in found if not one.is_idle]:
+            if count != self._runs_count:
+                count, deadline = self._runs_count, time.monotonic() + SILENCE_S_MAX
+            elif time.monotonic() > deadline:
+                raise TimeoutError(f"{', '.join(busy)} has not finished in {SILENCE_S_MAX:g} s")
+            time.sleep(POLL_INTERVAL_S)
+
+
+def _is_frequent(job: Scheduler, start_ms: int, end_ms: int) -> bool:
+    tick_ms, count = job.schedule.after(start_ms), 0
+    while tick_ms <= end_ms and count <= TICKS_MAX:
+        tick_ms, count = job.schedule.after(tick_ms), count + 1
+    return count > TICKS_MAX

@@ -1,0 +1,121 @@
+"""The test runner for Django, and the database connections of runs in a test."""
+
+import functools
+import sys
+import threading
+import unittest
+from collections.abc import AsyncIterator, Iterator
+from contextlib import ExitStack, asynccontextmanager, contextmanager
+from typing import Any
+
+from asgiref.sync import sync_to_async
+from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
+from django.test import runner
+
+from metastore.testing.redirection import Redirection
+
+
+@functools.cache
+def redirect() -> Redirection:
+    """Leads this process to a test cluster. Raises ImproperlyConfigured if that comes too late."""
+    if "metastore.client.client" in sys.modules:
+        from metastore.testing.program import clients_of_other_stores
+
+        if names := clients_of_other_stores(None):
+            raise ImproperlyConfigured(
+                f"{', '.join(names)} is a real store, which the tests would change; make "
+                '"metastore.integrations.django.Metastore" the first of INSTALLED_APPS, and open '
+                "no store in the settings"
+            )
+    made = Redirection()
+    made.begin()
+    return made
+
+
+def _with_empty_stores(result_class: Any) -> Any:
+    class Result(result_class):  # type: ignore[misc]
+        def startTest(self, test: unittest.TestCase) -> None:
+            self._around_test = ExitStack()
+            self._around_test.enter_context(redirect().test())
+            super().startTest(test)
+
+        def stopTest(self, test: unittest.TestCase) -> None:
+            with self.__dict__.pop("_around_test", ExitStack()):  # a skipped test may have no start
+                super().stopTest(test)
+
+    return Result
+
+
+class _RemoteResult(_with_empty_stores(runner.RemoteTestResult)):  # type: ignore[misc]
+    pass
+
+
+class _RemoteRunner(runner.RemoteTestRunner):  # type: ignore[misc]
+    resultclass = _RemoteResult
+
+    def run(self, test: unittest.TestSuite) -> Any:
+        _leave_parent()
+        return super().run(test)
+
+
+@functools.cache
+def _leave_parent() -> None:
+    redirect().leave_parent()
+
+
+class _ParallelSuite(runner.ParallelTestSuite):  # type: ignore[misc]
+    runner_class = _RemoteRunner
+
+
+class TestRunner(runner.DiscoverRunner):  # type: ignore[misc]
+    """Gives each test an empty store in place of the real one, also with `--parallel`."""
+
+    __test__ = False  # for pytest
+    parallel_test_suite = _ParallelSuite
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        redirect()
+        super().__init__(*arguments, **options)
+
+    def get_resultclass(self) -> Any:
+        return _with_empty_stores(super().get_resultclass() or self.test_runner.resultclass)
+
+    def teardown_test_environment(self, **options: Any) -> None:
+        redirect().close()
+        redirect.cache_clear()
+        super().teardown_test_environment(**options)
+
+
+class SharedConnections:
+    """Lets runs use the database connections of the thread that has created this object. A TestCase
+    commits nothing, so other connections would not see its rows."""
+
+    def __init__(self) -> None:
+        self._connections = connections.all()
+        self._lock = threading.RLock()  # the transactions of two runs must not mix
+
+    @contextmanager
+    def around_function(self) -> Iterator[None]:
+        with self._lock, self._share():
+            yield
+
+    @asynccontextmanager
+    async def around_coroutine(self) -> AsyncIterator[None]:
+        shared = await sync_to_async(self._share)()
+        try:
+            yield
+        finally:
+            await sync_to_async(shared.close)()
+
+    def _share(self) -> ExitStack:
+        undo = ExitStack()
+        for connection in self._connections:
+            if connection.in_atomic_block:
+                undo.callback(
+                    connections.__setitem__, connection.alias, connections[connection.alias]
+                )
+                undo.callback(connection.dec_thread_sharing)
+                connection.inc_thread_sharing()
+                connections[connection.alias] = connection
+        return undo

@@ -1,0 +1,150 @@
+"""The clients and the jobs of the program under test, which redirection.py has taken over."""
+
+import asyncio
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from types import ModuleType
+
+from metastore import Client, aio
+from metastore.client.connections.discovery import Discovery
+from metastore.client.jobs.dispatcher import Dispatcher, dispatchers
+from metastore.client.jobs.handles import finish
+from metastore.client.target import parse_endpoints
+from metastore.testing.local import LocalCluster
+from metastore.testing.waiting import eventually
+
+CLOSE_S = 5.0  # for a run of a job that ignores the end of its test
+AnyClient = Client | aio.Client
+
+
+class Program:
+    """A client ends with its test, unless it is older, or a module has opened it at its import."""
+
+    def __init__(self) -> None:
+        self.frozen_s: float | None = None  # the time of the jobs, while a test controls it
+        self._clients: dict[AnyClient, ModuleType | None] = {}  # with the importing module
+        self._older: set[AnyClient | Dispatcher] = set()  # than the current test
+        self._held: list[Dispatcher] = []
+
+    def adopt(self, client: AnyClient, cluster: LocalCluster, module: ModuleType | None) -> None:
+        if _belongs_to(client, cluster):
+            self._clients[client] = module
+            vars(client._environment)["wall_time"] = lambda: self.frozen_s or time.time()
+            if module is not None:
+                self._keep_open(client)
+
+    def hold(self, dispatcher: Dispatcher) -> bool:
+        """Keeps a job or a consumer for `held_running`, unless it belongs to another store."""
+        if is_own := dispatcher in self.dispatchers():
+            self._held.append(dispatcher)
+        return is_own
+
+    def dispatchers(self) -> list[Dispatcher]:
+        keepers = {client._keeper for client in list(self._clients)}
+        return [one for one in dispatchers() if one.keeper in keepers]
+
+    @contextmanager
+    def held_running(self) -> Iterator[None]:
+        """Runs the jobs and the consumers that modules have declared."""
+        self._held = [one for one in self._held if not one.is_stopped]
+        started = list(self._held)
+        try:
+            for one in started:
+                one.start()
+            yield
+        finally:
+            running = [one for one in started if not one.is_stopped]
+            _stop(running)
+            eventually("the jobs have stopped", lambda: all(one.has_ended for one in running))
+            for one in running:
+                one.rewind()
+
+    def keep_all(self) -> None:
+        self._clients = {
+            client: module
+            for client, module in list(self._clients.items())
+            if not client._keeper.is_closing
+        }
+        self._older = {*self._clients, *dispatchers()}
+
+    def end_test(self) -> None:
+        """Ends what the test has created, because its jobs would go on in the next test."""
+        _stop(self._started_by_test())
+        for client, module in list(self._clients.items()):
+            is_imported = module is not None and sys.modules.get(module.__name__) is module
+            if not is_imported and (module is not None or client not in self._older):
+                del self._clients[client]
+                _close(client)
+
+    def close(self) -> None:
+        while self._clients:
+            _close(self._clients.popitem()[0])
+
+    def move_to(self, cluster: LocalCluster) -> None:
+        """Must be called just after a fork, when the clients have no connections."""
+        for client in self._clients:
+            fresh = Discovery(parse_endpoints(cluster.endpoints), is_pinned=False)
+            fresh.on_new_history = client._discovery.on_new_history
+            vars(client._discovery).update(vars(fresh))
+
+    def _started_by_test(self) -> list[Dispatcher]:
+        return [one for one in self.dispatchers() if one not in {*self._older, *self._held}]
+
+    def _keep_open(self, client: AnyClient) -> None:
+        """An application closes its store at the end of its lifespan, and the next test begins
+        another lifespan with the same store. So `close` only stops the jobs of the test."""
+
+        def pauses(timeout_s: float | None) -> Iterator[float]:
+            own = [one for one in self._started_by_test() if one.keeper is client._keeper]
+            return finish(own, timeout_s)
+
+        def close(timeout_s: float | None = None) -> None:
+            for pause_s in pauses(timeout_s):
+                time.sleep(pause_s)
+
+        async def close_in_loop(timeout_s: float | None = None) -> None:
+            for pause_s in pauses(timeout_s):
+                await asyncio.sleep(pause_s)
+
+        vars(client)["close"] = close if isinstance(client, Client) else close_in_loop
+
+
+def _stop(stopped: list[Dispatcher]) -> None:
+    for pause_s in finish(stopped, CLOSE_S):
+        time.sleep(pause_s)
+
+
+def _close(client: AnyClient) -> None:
+    vars(client).pop("close", None)
+    if isinstance(client, Client):
+        client.close(CLOSE_S)
+        return
+    # A plugin for asyncio can keep the loop of the client for later tests.
+    loop = client._bridge._loop
+    if loop is not None and loop.is_running():
+        asyncio.run_coroutine_threadsafe(client.close(CLOSE_S), loop).result()
+    elif loop is not None and not loop.is_closed():
+        loop.run_until_complete(client.close(CLOSE_S))
+    else:
+        # With a factory, the runner leaves the current loop of this thread as it is.
+        with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
+            runner.run(client.close(CLOSE_S))
+
+
+def clients_of_other_stores(cluster: LocalCluster | None) -> list[str]:
+    """Returns the names of the global variables that contain an open client of another store."""
+    return [
+        f"{module_name}.{name}"
+        for module_name, module in list(sys.modules.items())
+        if type(module) is type(sys)  # other kinds of modules can load themselves when asked
+        for name, value in list(vars(module).items())
+        if (type(value) is Client or type(value) is aio.Client)
+        and not value._keeper.is_closing
+        and not (cluster and _belongs_to(value, cluster))
+    ]
+
+
+def _belongs_to(client: AnyClient, cluster: LocalCluster) -> bool:
+    return not set(client._discovery.given).isdisjoint(parse_endpoints(cluster.endpoints))
