@@ -6,7 +6,7 @@ import metastore
 from metastore.integrations.apscheduler import LeaderJobStore
 
 scheduler = BlockingScheduler(
-    jobstores={"default": LeaderJobStore(metastore.open("data"))},
+    jobstores={"default": LeaderJobStore(metastore.open("~/shop-store"))},
     job_defaults={"misfire_grace_time": 60},
 )
 

@@ -2,7 +2,7 @@ from celery import Celery
 
 app = Celery("shop", broker="redis://localhost")
 app.conf.beat_scheduler = "metastore.integrations.celery:LeaderScheduler"
-app.conf.metastore_folder = "data"
+app.conf.metastore_folder = "~/shop-store"
 app.conf.beat_schedule = {"report": {"task": "tasks.report", "schedule": 5}}
 
 

@@ -6,7 +6,7 @@ from flask import Flask, abort
 import metastore
 
 app = Flask(__name__)
-store = metastore.open("data")
+store = metastore.open("~/shop-store")  # outside of the code, which a release replaces
 
 
 def fill_stock():

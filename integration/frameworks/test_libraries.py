@@ -26,6 +26,7 @@ WAIT_S = 30
 
 def example(name: str, changes: dict[str, str]) -> str:
     code = (EXAMPLES / name).read_text("utf-8")
+    code = code.replace("~/shop-store", "data")
     for old, new in changes.items():
         assert old in code
         code = code.replace(old, new)

@@ -1,4 +1,4 @@
-"""The examples for FastAPI, Flask and Django, under their real servers."""
+"""The examples for FastAPI, Flask and Django, under their real servers and test runners."""
 
 import json
 import os
@@ -61,7 +61,7 @@ class Shop:
         self.root = programs.root
         self._left = 100
 
-    def write(self, framework: str) -> None:
+    def write(self, framework: str, job: str = FAST_JOB) -> None:
         if framework == "django":
             command = [sys.executable, "-m", "django", "startproject", "shop", "."]
             subprocess.run(command, cwd=self.root, check=True)
@@ -69,7 +69,7 @@ class Shop:
         # and falls behind when tests run side by side.
         (self.root / "watchdog.py").write_text("raise ImportError")
         for file in (EXAMPLES / framework).rglob("*.py"):
-            code = file.read_text("utf-8").replace("every(5, report)", FAST_JOB)
+            code = file.read_text("utf-8").replace("every(5, report)", job)
             (self.root / file.relative_to(EXAMPLES / framework)).write_text(code)
 
     def append(self, name: str, code: str) -> None:
@@ -92,10 +92,23 @@ class Shop:
         eventually("the job runs", self.reports, WAIT_S)
         return self.server.pid
 
+    def run_tests(self, arguments: str) -> str:
+        """Returns the output of the test runner, which must not have created the real store."""
+        variables = {k: v for k, v in os.environ.items() if not k.startswith(("PYTEST", "COV_"))}
+        done = subprocess.run(
+            [sys.executable, *arguments.split()],
+            cwd=self.root,
+            env=variables | {"HOME": str(self.root)},
+            capture_output=True,
+            text=True,
+        )
+        assert not (self.root / "shop-store").exists()
+        return done.stdout + done.stderr
+
     @cached_property
     def store(self) -> Client:
         """Opened after the start, so that the server has to start the node."""
-        return self._programs.open()
+        return self._programs.open("shop-store")
 
     def output(self) -> str:
         return (self.root / "output").read_text()
@@ -264,3 +277,97 @@ def test_a_development_server_without_a_reloader_runs_the_job_itself(
 ) -> None:
     shop.write(framework)
     assert shop.start(server) == shop.reports()[0].pid
+
+
+@pytest.mark.parametrize("framework", ["flask", "fastapi"])
+def test_the_tests_of_an_example_pass_with_pytest(shop: Shop, framework: str) -> None:
+    shop.write(framework, job="every(5, report)")
+    output = shop.run_tests("-m pytest --disable-plugin-autoload -p metastore --metastore-nodes 1")
+    assert "2 passed" in output, output
+
+
+# Django imports the models before its test runner.
+MODELS = """
+from django.db import models
+from shop.tickets import store
+
+class Order(models.Model):
+    pass
+
+counts = []
+
+@store.every("@daily")
+def count():
+    counts.append(Order.objects.count())
+
+async def add(message):
+    counts.append(await Order.objects.acount())
+
+orders = store.queue("orders")
+orders.consume(add)
+"""
+ORDER_TESTS = """
+from shop.models import Order, counts, orders
+
+class OrderTests(TestCase):
+    def test_runs_see_the_transaction_of_the_test(self):
+        assert store.get("tickets") is None
+        Order.objects.create()
+        orders.put("")
+        with Clock() as clock:
+            clock.advance(86400)
+        assert counts == [1, 1] and Order.objects.count() == 1
+"""
+
+
+@pytest.mark.parametrize("options", ["", long("--parallel 2")], ids=["serial", "parallel"])
+def test_the_tests_of_the_django_example_pass(shop: Shop, options: str) -> None:
+    shop.write("django", job="every(5, report)")
+    page = (EXAMPLES.parent / "docs/python/integrations/django.md").read_text("utf-8")
+    shop.append("shop/settings.py", re.findall("(?m)^INSTALLED_APPS.*\n.*\n", page)[0])
+    shop.append("shop/settings.py", 'INSTALLED_APPS += ["shop"]')
+    shop.append("shop/models.py", MODELS)
+    shop.append("shop/tests.py", ORDER_TESTS)
+    output = shop.run_tests(f"manage.py test {options}")
+    assert re.search(r"Ran 3 tests.*\s+OK", output), output
+    assert "Traceback" not in output
+
+
+# The driver loses its connection in each run, and Django keeps using the broken one.
+BROKEN_CONNECTIONS = """
+import threading, django, metastore
+from asgiref.sync import sync_to_async
+from django.conf import settings
+from django.db import connection
+
+settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db"}})
+django.setup()
+ended = threading.Semaphore(0)
+
+def query(_):
+    try:
+        connection.cursor().execute("select 1")
+        connection.connection.close()
+        print("ok")
+    except django.db.Error as error:
+        print(error)
+    ended.release()
+
+async def query_in_loop(_):
+    await sync_to_async(query)(_)
+
+with metastore.open("data") as store:
+    for function in (query, query_in_loop):
+        with store.every(0.05, function):
+            ended.acquire(), ended.acquire()
+        queue = store.queue(function.__name__)
+        queue.put(""), queue.put("")
+        with queue.consume(function):
+            ended.acquire(), ended.acquire()
+"""
+
+
+def test_each_run_under_django_gets_a_working_database_connection(programs: Programs) -> None:
+    lines = programs.start(BROKEN_CONNECTIONS).communicate(timeout=WAIT_S)[0].splitlines()
+    assert set(lines) == {"ok"}
+    assert len(lines) >= 8

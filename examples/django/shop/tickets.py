@@ -1,12 +1,11 @@
 # shop/tickets.py
 import os
 
-from django.conf import settings
 from django.http import JsonResponse
 
 import metastore
 
-store = metastore.open(settings.BASE_DIR / "data")
+store = metastore.open("~/shop-store")  # outside of the code, which a release replaces
 
 
 def fill_stock():
