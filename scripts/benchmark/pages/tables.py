@@ -64,7 +64,7 @@ Figures within a tenth of the best are bold, too, because the rounds are too sho
   MetaStore makes one call.
 * A silent leader is stopped with SIGSTOP. The default timeout for this is 1 s in MetaStore and in
   etcd, and 10 s in ZooKeeper.
-
+{queues}
 ## Failover
 
 {failover_context}
@@ -105,6 +105,16 @@ per second. The systems take turns, and the ratios are medians of the rounds.
 The process of one gateway has {gateway_mb:.0f} MB.
 """
 
+QUEUES = """
+## Queues
+
+{context}
+
+The empty messages per second that one program processes with `metastore.open`.
+
+{table}
+"""
+
 
 def write(results: Results, root: Path) -> None:
     """Writes both pages in the project at `root`."""
@@ -114,6 +124,7 @@ def write(results: Results, root: Path) -> None:
         programs=_programs(results["programs"]["rows"]),
         versions=", ".join(results["programs"]["versions"]),
         skipped="".join(f"{sentence}\n" for sentence in results["programs"]["skipped"]),
+        queues=_queues(results["queues"]) if "queues" in results else "",
         timeout_ms=ELECTION_TIMEOUT_MS,
         failover=_with_ranges(results["failover"]["systems"]),
         starts=_with_ranges(results["starts"]["systems"]),
@@ -199,6 +210,16 @@ def _with_ranges(systems: Mapping[str, Samples]) -> str:
     lines = [[row, *(cell(systems[name].get(row)) for name in TITLES)] for row in systems["memory"]]
     counts = [str(min(map(len, systems[name].values()))) for name in TITLES]
     return _table(TITLES.values(), [*lines, ["samples in each row", *counts]])
+
+
+def _queues(measured: Results) -> str:
+    systems = measured["systems"]
+    lines = (
+        [row, *(number(statistics.median(rows[row])) for rows in systems.values())]
+        for row in next(iter(systems.values()))
+    )
+    table = _table([TITLES[name] for name in systems], lines)
+    return QUEUES.format(context=_context("queues", measured), table=table)
 
 
 def _speed(rows: Mapping[str, Samples]) -> str:
