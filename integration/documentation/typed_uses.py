@@ -58,6 +58,12 @@ def recipes(client: Client) -> None:
     client.state_machine("stock", object())  # wrong
     client.semaphore("a", 2, timeout_s=1)
     client.semaphore("a", 2, tiemout_s=1)  # wrong
+    assert_type(client.queue("a").consume(send, concurrency=2), metastore.Consumer)
+    client.queue("a").consume(lambda: None)  # wrong
+
+
+def send(message: metastore.ConsumedMessage) -> None:
+    assert_type(message.stop.wait(1), bool)
 
 
 def administration(client: Client) -> RaftStatus:

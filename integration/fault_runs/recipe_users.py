@@ -106,6 +106,7 @@ class QueueWorker(Worker):
                 self.shared.stopping.wait(self.rng.uniform(0, 0.5))
                 if self.rng.random() < 0.2:
                     raise GivenUp
+                message.done()  # unlike the end of the block, raises if it is not confirmed
             outcome = DONE
             self.shared.counts["messages done"] += 1
         except GivenUp:

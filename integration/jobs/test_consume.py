@@ -148,6 +148,22 @@ def test_a_success_after_a_lost_lease_prevents_further_attempts(
     assert (len(calls.messages), queue.count()) == (1, 0)
 
 
+@pytest.mark.long
+def test_a_consumer_waits_through_an_outage_that_outlasts_its_lease() -> None:
+    with LocalCluster(nodes=1) as cluster:
+        calls, client = Calls(), cluster.client(timeout_s=WAIT_S)
+        fill(client, 2)
+        consumer = cluster.client(timeout_s=1).queue("q", ttl_s=3, retry_delay_s=0).consume(calls)
+        calls.wait_for(1)
+        cluster.kill(1)
+        assert calls.messages[0].stop.wait(WAIT_S)
+        calls.gate.set()
+        cluster.start(1)
+        eventually("both messages are done", lambda: not client.queue("q").count())
+        assert [message.text for message in calls.messages] == ["0", "1"]
+        assert consumer.stop()
+
+
 def test_an_interrupted_message_waits_before_its_next_attempt(first: Client) -> None:
     calls = Calls()
     calls.gate.set()

@@ -9,7 +9,13 @@ from typing import Self
 
 from metastore.activity.queues import FailedAttempt, History
 from metastore.client.coroutine_runner import run
-from metastore.client.errors import ClientClosed, OperationalError
+from metastore.client.errors import (
+    ClientClosed,
+    LeaseLost,
+    OperationalError,
+    OutcomeUnknown,
+    Unavailable,
+)
 from metastore.client.jobs.calls import reason_of, traceback_of
 from metastore.client.jobs.dispatcher import LOG
 from metastore.client.leases.lease_state import LeaseEntry
@@ -169,7 +175,12 @@ class BaseMessage(Holder, HasValue):
         if (entry := self._own(entry)) is None:  # the block has ended the message itself
             return
         if error is None:
-            await self._finish(entry)
+            try:
+                await self._finish(entry)
+            except (Unavailable, OutcomeUnknown, LeaseLost) as problem:
+                # The work is done, so an exception would only end the loop of the worker.
+                text = "the end of a message is not confirmed, so it may run again key=%r: %s"
+                LOG.warning(text, os.fsdecode(self.key), problem)
             return
         with suppress(OperationalError, ClientClosed):  # the caller gets the error of the block
             await self._fail(entry, error)
@@ -190,7 +201,7 @@ class QueueMessage(BaseMessage):
 
     Each of the three endings raises LeaseLost if another worker may have taken the message in the
     meantime. After Unavailable or OutcomeUnknown, the client repeats the request in the background
-    as long as it holds the message.
+    as long as it holds the message. The end of a block only logs these errors.
     """
 
     def done(self) -> None:
