@@ -79,7 +79,7 @@ def test_a_failed_release_is_repeated(
 def test_a_message_whose_end_failed_is_not_done_twice(
     simulated: SimulatedCluster, client: Client
 ) -> None:
-    with pytest.raises(Unavailable), RECIPES["message"](client):
+    with RECIPES["message"](client):  # an error of its end would stop the loop of a worker
         fail_next(client, Unavailable("no node"))
     simulated.run_for(0.2)
     assert keys_of(client) == []

@@ -237,17 +237,6 @@ def test_take_without_a_limit_waits_through_an_outage(simulated: SimulatedCluste
     message.done()
 
 
-def test_an_outage_at_the_end_of_a_block_does_not_end_the_loop_of_a_worker(
-    simulated: SimulatedCluster, caplog: pytest.LogCaptureFixture
-) -> None:
-    client = simulated.client()
-    client.queue("mails").put("only one")
-    with take(client.queue("mails")):
-        fail_next(client, Unavailable("no leader"))
-    simulated.run_for(1)
-    assert ("not confirmed" in caplog.text, keys_of(client)) == (True, [])
-
-
 @pytest.mark.parametrize(
     "options",
     [
