@@ -95,7 +95,7 @@ class Dispatcher(ABC):
         self.is_stopped = False
         self.is_busy = False  # from before a claim until the result is stored; `close` waits for it
         self.awaited_until = math.inf  # when the program stops waiting for the calls
-        self.on_end: Callable[[], object] = bool
+        self._on_end: Callable[[], object] = bool
         self.refreshes = 0  # counts the calls of `refresh`
         self.idle_after: float = -1  # `refreshes` before the last look that has found no work
         self._runner: Runner | None = None
@@ -114,6 +114,10 @@ class Dispatcher(ABC):
 
     def declare(self) -> None:
         _DISPATCHERS[self] = None
+
+    def call_at_end(self, function: Callable[[], object]) -> None:
+        """`function` must not block."""
+        self._on_end = function
 
     def start(self) -> None:
         """Starts in this process, which can be a child of the one that has declared it."""
@@ -170,7 +174,7 @@ class Dispatcher(ABC):
     def _end(self) -> None:
         self.is_stopped, self.is_busy = True, False
         _DISPATCHERS.pop(self, None)
-        self.on_end()
+        self._on_end()
 
     async def _back_off(self, error: Exception) -> None:
         if self.is_stopped or self.keeper.is_closing:
@@ -277,7 +281,7 @@ class Dispatcher(ABC):
             age_s = now - call.started_at
             if call.is_done:
                 ended.append((call, call.failure))
-            elif not call.has_begun and call.stop.is_set() and call.withdraw():
+            elif (call.stop.is_set() or call.entry.is_lost) and call.withdraw():
                 ended.append((call, None))
             elif age_s >= self.ttl_s and call.withdraw():
                 ended.append((call, None))

@@ -102,7 +102,7 @@ class AsyncHandle(BaseHandle[Started]):
         async def wait() -> None:
             await ended.wait()
 
-        dispatcher.on_end = report_end
+        dispatcher.call_at_end(report_end)
         # `asyncio.run` cancels this task at its end.
         start_task(wait()).add_done_callback(lambda _: dispatcher.stop())
         dispatcher.start()
