@@ -5,6 +5,7 @@ runs. At the end it writes a summary with counts and findings.
 """
 
 import json
+import logging
 import os
 import signal
 import threading
@@ -46,6 +47,7 @@ JOIN_S = 30.0  # much longer than any request may take
 def main(plan: Plan, orders: Connection) -> None:
     """Runs the client process. Answers each order from the pipe with True after carrying it out."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent process decides when to stop
+    logging.basicConfig(filename=plan.folder / f"{plan.name}.log", format="%(asctime)s %(message)s")
     shared = Shared(plan, RoundLog(plan.history, plan.name, len(KINDS)))
     clients = [Client(plan.endpoints) for _ in range(2)]
     pinned = Client(plan.endpoints[os.getpid() % plan.node_count], is_pinned=True)

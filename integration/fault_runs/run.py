@@ -16,6 +16,7 @@ from multiprocessing.context import SpawnProcess
 from pathlib import Path
 
 from fault_runs import rounds
+from fault_runs.bad_programs import BadPrograms, check_programs
 from fault_runs.client_process import STOP, STOP_LOAD, WATCHERS_EACH
 from fault_runs.client_process import main as client_main
 from fault_runs.ending import (
@@ -171,6 +172,7 @@ class _Running:
         pids = list(self._clients.pids.values())
         self._nemesis = Nemesis(machines, client, pids, self._stopping, self._monitor.replaced)
         self._auditor = Auditor(client, self._history, list(CLIENTS), AUDIT_AGE_S)
+        self._programs = BadPrograms(machines.endpoints, self._history, order.seed, self._stopping)
         self._judge = _SPAWN.Process(
             target=rounds.judge_as_they_come, args=(self._history, CLIENTS), daemon=True
         )
@@ -189,6 +191,7 @@ class _Running:
         report.problems += self._clients.wait("begin")
         self._monitor.start()
         self._auditor.start()
+        self._programs.start()
         report.storms = self._storm()
         self._show_progress("healed; waiting until all is settled and judged")
         report.problems += self._settle()
@@ -199,6 +202,10 @@ class _Running:
         report.problems += final_state(self._machines, self._client)
         report.problems += check_guarded(guarded_count(self._client), summaries.counts)
         report.problems += check_recipes(self._history, self._client)
+        self._programs.join(2 * STOP_S)
+        problems, counts = check_programs(self._history, self._client)
+        report.problems += problems
+        summaries.counts.update(counts)
         fill_in(
             report,
             order.folder,

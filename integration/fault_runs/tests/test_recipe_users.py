@@ -1,6 +1,7 @@
 """The checks of the recipes find lost and doubled messages and commands."""
 
 import pytest
+from fault_runs.bad_programs import BEGUN, TICK, check_runs
 from fault_runs.recipe_users import (
     ADDED,
     DONE,
@@ -66,3 +67,13 @@ def test_the_numbers_of_a_counter_are_unique_and_explain_its_value() -> None:
     assert "twice" in check_numbers([1, 1], 2)[0]
     assert check_numbers([1, 2], 1)
     assert check_numbers([1, 2], 3)
+
+
+def test_the_check_of_runs_finds_lost_messages_and_too_many_attempts() -> None:
+    lines = [ONE, *[[BEGUN, "a/1"], [TICK, "06:00"]] * 3]
+    assert check_runs(lines, ["a/1"]) == check_runs([*lines, [DONE, "a/1"]], []) == []
+    assert check_runs([*lines, [BEGUN, "a/1"], [TICK, "06:00"]], []) == [
+        "the consumed message a/1 is lost",
+        "the run of a/1 was begun 4 times",
+        "the run of 06:00 was begun 4 times",
+    ]
