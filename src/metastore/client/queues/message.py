@@ -40,7 +40,7 @@ class QueueRules:
     retry_delay_s: float
 
     def delay_s(self, attempts: int) -> float:
-        grown_s = self.retry_delay_s * (1 << min(attempts - 1, 32))
+        grown_s = self.retry_delay_s * (1 << min(max(attempts - 1, 0), 32))
         return max(self.retry_delay_s, min(grown_s, RETRY_DELAY_S_MAX))
 
     def is_last(self, attempt: int) -> bool:
