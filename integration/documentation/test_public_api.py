@@ -104,6 +104,16 @@ def test_no_public_signature_has_any_or_untyped_options() -> None:
     assert {"Future", "Opening", "Subject"} <= {thing.__name__ for thing in public_things()}
 
 
+def test_a_plain_with_on_any_asyncio_object_names_async_with() -> None:
+    kinds = [one for one in public_things() if hasattr(one, "__aenter__")]
+    assert len(kinds) > 10
+    for kind in kinds:
+        with pytest.raises(metastore.ClientMisused, match="async with"):
+            kind.__enter__(None)
+    with pytest.raises(metastore.ClientMisused, match="async with"), aio.Client("127.0.0.1:1"):
+        pass
+
+
 def test_every_public_class_and_method_has_a_docstring() -> None:
     classes = [thing for thing in public_things() if isinstance(thing, type)]
     missing = [one.__name__ for one in classes if not one.__doc__]

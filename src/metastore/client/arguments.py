@@ -110,9 +110,11 @@ def check_flag(name: str, flag: bool) -> None:
         raise InvalidRequest(f"{name} must be True or False, not {_as_text(flag)}")
 
 
-def check_ttl(ttl_s: int) -> None:
-    """Checks the time to live of a lease, in seconds."""
-    check_number("ttl_s", ttl_s, minimum=1, maximum=TTL_MAX_S, of="seconds")
+def to_ttl(ttl_s: int | timedelta) -> int:
+    """Returns the time to live of a lease in seconds. A timedelta is rounded up."""
+    seconds = math.ceil(ttl_s.total_seconds()) if isinstance(ttl_s, timedelta) else ttl_s
+    check_number("ttl_s", seconds, minimum=1, maximum=TTL_MAX_S, of="seconds")
+    return seconds
 
 
 def check_timeout(timeout_s: float | None) -> None:

@@ -239,7 +239,7 @@ class Client(BaseClient):
         *,
         json: object = NOT_GIVEN,
         lease: ops.LeaseLike = None,
-        ttl_s: int | None = None,
+        ttl_s: int | timedelta | None = None,
         if_absent: bool = False,
         prev_kv: bool = False,
         ignore_value: bool = False,
@@ -511,7 +511,7 @@ class Client(BaseClient):
 
     def lease(
         self,
-        ttl_s: int,
+        ttl_s: int | timedelta,
         lease_id: int = 0,
         *,
         keep_alive: bool = True,
@@ -598,7 +598,7 @@ class Client(BaseClient):
         name: str | bytes,
         *,
         blocking: bool = True,
-        ttl_s: int = TTL_S,
+        ttl_s: int | timedelta = TTL_S,
         lease: BaseLease | None = None,
         timeout_s: float | None = None,
         on_lost: Callable[[], object] | None = None,
@@ -635,7 +635,7 @@ class Client(BaseClient):
         name: str | bytes,
         *,
         value: str | bytes = b"",
-        ttl_s: int = TTL_S,
+        ttl_s: int | timedelta = TTL_S,
         lease: BaseLease | None = None,
         timeout_s: float | None = None,
         on_lost: Callable[[], object] | None = None,
@@ -655,7 +655,7 @@ class Client(BaseClient):
         limit: int,
         *,
         blocking: bool = True,
-        ttl_s: int = TTL_S,
+        ttl_s: int | timedelta = TTL_S,
         lease: BaseLease | None = None,
         timeout_s: float | None = None,
         on_lost: Callable[[], object] | None = None,
@@ -682,7 +682,7 @@ class Client(BaseClient):
         work: Callable[[Leadership], T],
         *,
         value: str | bytes = b"",
-        ttl_s: int = TTL_S,
+        ttl_s: int | timedelta = TTL_S,
         timeout_s: float | None = None,
     ) -> T:
         """Waits until this process leads, calls `work`, and returns its result.
@@ -713,7 +713,7 @@ class Client(BaseClient):
         work: Callable[[Leadership], object],
         *,
         value: str | bytes = b"",
-        ttl_s: int = TTL_S,
+        ttl_s: int | timedelta = TTL_S,
     ) -> Leader:
         """Runs `lead` in the background, and returns at once an object with the method `stop`.
 
@@ -731,7 +731,7 @@ class Client(BaseClient):
         timezone: str | tzinfo = "UTC",
         timeout_s: float | None = None,
         at_most_once: bool = False,
-        ttl_s: int = TTL_S,
+        ttl_s: int | timedelta = TTL_S,
     ) -> PeriodicJob: ...
 
     @overload
@@ -743,7 +743,7 @@ class Client(BaseClient):
         timezone: str | tzinfo = "UTC",
         timeout_s: float | None = None,
         at_most_once: bool = False,
-        ttl_s: int = TTL_S,
+        ttl_s: int | timedelta = TTL_S,
     ) -> Callable[[GivenFunction], GivenFunction]: ...
 
     def every(
@@ -755,7 +755,7 @@ class Client(BaseClient):
         timezone: str | tzinfo = "UTC",
         timeout_s: float | None = None,
         at_most_once: bool = False,
-        ttl_s: int = TTL_S,
+        ttl_s: int | timedelta = TTL_S,
     ) -> object:
         """Runs `function` at each tick of a schedule, in one of all processes that make this call.
 
@@ -800,7 +800,7 @@ class Client(BaseClient):
         function: JobFunction,
         *,
         timeout_s: float | None = None,
-        ttl_s: int = TTL_S,
+        ttl_s: int | timedelta = TTL_S,
     ) -> bool:
         """Returns when `function` has succeeded in any process, now or at any earlier time.
 
@@ -831,7 +831,7 @@ class Client(BaseClient):
         self,
         name: str | bytes,
         *,
-        ttl_s: int = TTL_S,
+        ttl_s: int | timedelta = TTL_S,
         max_attempts: int | None = ATTEMPTS_MAX,
         retry_delay_s: float = RETRY_DELAY_S,
     ) -> Queue:
@@ -873,7 +873,9 @@ class Client(BaseClient):
         """Returns a registry, in which workers announce themselves."""
         return Registry(self, name)
 
-    def barrier(self, name: str | bytes, parties: int, *, ttl_s: int = TTL_S) -> Barrier:
+    def barrier(
+        self, name: str | bytes, parties: int, *, ttl_s: int | timedelta = TTL_S
+    ) -> Barrier:
         """Returns a barrier, at which clients wait until all of them have arrived.
 
         Args:

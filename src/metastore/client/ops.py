@@ -17,11 +17,11 @@ from metastore.client.arguments import (
     check_number,
     check_numbers,
     check_operations,
-    check_ttl,
     key_range,
     to_bytes,
     to_delay_s,
     to_queue_prefix,
+    to_ttl,
     to_value,
 )
 from metastore.client.comparisons import Comparison
@@ -77,7 +77,7 @@ def put(
     *,
     json: object = NOT_GIVEN,
     lease: LeaseLike = None,
-    ttl_s: int | None = None,
+    ttl_s: int | timedelta | None = None,
     if_absent: bool = False,
     prev_kv: bool = False,
     ignore_value: bool = False,
@@ -126,7 +126,7 @@ def put_next(
     *,
     json: object = NOT_GIVEN,
     lease: LeaseLike = None,
-    ttl_s: int | None = None,
+    ttl_s: int | timedelta | None = None,
 ) -> Operation:
     """Creates a key that consists of `prefix` and a number with 20 digits, like a sequential node
     of ZooKeeper. The result contains the key. The numbers have gaps. Each one is greater than all
@@ -135,9 +135,9 @@ def put_next(
     return _extended(plain, Flag.SEQUENTIAL, ttl_s)
 
 
-def _extended(plain: Put, flags: int, ttl_s: int | None) -> Operation:
+def _extended(plain: Put, flags: int, ttl_s: int | timedelta | None) -> Operation:
     if ttl_s is not None:
-        check_ttl(ttl_s)
+        ttl_s = to_ttl(ttl_s)
         if plain.lease:
             raise InvalidRequest("ttl_s and lease exclude each other; give one of them")
     return ExtendedPut(plain.key, plain.value, plain.lease, plain.flags | flags, ttl_s or 0)
@@ -255,9 +255,9 @@ def compact(revision: int, *, physical: bool = False) -> Operation:
     return Compact(revision, bool(physical))
 
 
-def lease_grant(ttl_s: int, lease_id: int = 0) -> Operation:
+def lease_grant(ttl_s: int | timedelta, lease_id: int = 0) -> Operation:
     """Creates a lease of `ttl_s` seconds. If `lease_id` is 0, the cluster chooses the id."""
-    check_ttl(ttl_s)
+    ttl_s = to_ttl(ttl_s)
     check_number("lease_id", lease_id)
     return LeaseGrant(lease_id, ttl_s)
 

@@ -8,6 +8,7 @@ import threading
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from datetime import timedelta
 from functools import partial
 from typing import Any, Generic, TypeVar
 
@@ -164,7 +165,7 @@ class Pipeline(ProcessBound):
         *,
         json: object = NOT_GIVEN,
         lease: ops.LeaseLike = None,
-        ttl_s: int | None = None,
+        ttl_s: int | timedelta | None = None,
         if_absent: bool = False,
         prev_kv: bool = False,
         ignore_value: bool = False,

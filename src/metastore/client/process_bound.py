@@ -6,7 +6,7 @@ ProcessBound is the base of clients, leases, locks, elections, watches and futur
 import os
 import threading
 from abc import ABC, abstractmethod
-from typing import NoReturn, SupportsIndex
+from typing import TYPE_CHECKING, NoReturn, SupportsIndex
 
 from metastore.client.errors import ClientMisused
 
@@ -51,6 +51,23 @@ class ForkAware(ABC):
                 if process_id != self._process_id:
                     self._restart()
                     self._process_id = process_id
+
+
+class AsyncOnly:
+    """An object for `async with`, which explains itself in a plain `with`."""
+
+    __slots__ = ()
+
+    if not TYPE_CHECKING:  # a type checker must still refuse the plain `with`
+
+        def __enter__(self) -> NoReturn:
+            raise ClientMisused(
+                "this object belongs to the asyncio client, so write `async with`; code without "
+                "asyncio needs the client of metastore.open or metastore.Client"
+            )
+
+        def __exit__(self, *_: object) -> None:
+            """Is never called, but Python looks for it before it calls `__enter__`."""
 
 
 class ProcessBound:

@@ -46,6 +46,7 @@ from metastore.client.machines.replicated import AsyncReplicatedMachine, GivenMa
 from metastore.client.namespace import WHOLE_STORE
 from metastore.client.ops import Operation
 from metastore.client.paging import scan_pages
+from metastore.client.process_bound import AsyncOnly
 from metastore.client.queues.queue import ATTEMPTS_MAX, RETRY_DELAY_S, AsyncQueue
 from metastore.client.recipes.backend import Backend
 from metastore.client.recipes.barrier import AsyncBarrier
@@ -76,7 +77,7 @@ from metastore.transport.protocol.envelope import ReadLevel
 T = TypeVar("T")
 
 
-class Client(BaseClient):
+class Client(BaseClient, AsyncOnly):
     """A client of one cluster, for any number of coroutines of one event loop.
 
     The arguments and the errors are those of `metastore.Client`. The client belongs to the first
@@ -101,7 +102,7 @@ class Client(BaseClient):
         *,
         json: object = NOT_GIVEN,
         lease: ops.LeaseLike = None,
-        ttl_s: int | None = None,
+        ttl_s: int | timedelta | None = None,
         if_absent: bool = False,
         prev_kv: bool = False,
         ignore_value: bool = False,
@@ -268,7 +269,7 @@ class Client(BaseClient):
 
     def lease(
         self,
-        ttl_s: int,
+        ttl_s: int | timedelta,
         lease_id: int = 0,
         *,
         keep_alive: bool = True,
@@ -335,7 +336,7 @@ class Client(BaseClient):
         name: str | bytes,
         *,
         blocking: bool = True,
-        ttl_s: int = TTL_S,
+        ttl_s: int | timedelta = TTL_S,
         lease: BaseLease | None = None,
         timeout_s: float | None = None,
         on_lost: Callable[[], object] | None = None,
@@ -360,7 +361,7 @@ class Client(BaseClient):
         name: str | bytes,
         *,
         value: str | bytes = b"",
-        ttl_s: int = TTL_S,
+        ttl_s: int | timedelta = TTL_S,
         lease: BaseLease | None = None,
         timeout_s: float | None = None,
         on_lost: Callable[[], object] | None = None,
@@ -379,7 +380,7 @@ class Client(BaseClient):
         limit: int,
         *,
         blocking: bool = True,
-        ttl_s: int = TTL_S,
+        ttl_s: int | timedelta = TTL_S,
         lease: BaseLease | None = None,
         timeout_s: float | None = None,
         on_lost: Callable[[], object] | None = None,
@@ -405,7 +406,7 @@ class Client(BaseClient):
         work: Work[T],
         *,
         value: str | bytes = b"",
-        ttl_s: int = TTL_S,
+        ttl_s: int | timedelta = TTL_S,
         timeout_s: float | None = None,
     ) -> T:
         """Waits until this process leads, awaits `work(leadership)`, and returns its result.
@@ -418,7 +419,12 @@ class Client(BaseClient):
         return result
 
     def lead_in_background(
-        self, name: str | bytes, work: Work[object], *, value: str | bytes = b"", ttl_s: int = TTL_S
+        self,
+        name: str | bytes,
+        work: Work[object],
+        *,
+        value: str | bytes = b"",
+        ttl_s: int | timedelta = TTL_S,
     ) -> AsyncLeader:
         """Runs `lead` in the background, and returns at once an object with the method `stop`.
 
@@ -436,7 +442,7 @@ class Client(BaseClient):
         timezone: str | tzinfo = "UTC",
         timeout_s: float | None = None,
         at_most_once: bool = False,
-        ttl_s: int = TTL_S,
+        ttl_s: int | timedelta = TTL_S,
     ) -> AsyncPeriodicJob: ...
 
     @overload
@@ -448,7 +454,7 @@ class Client(BaseClient):
         timezone: str | tzinfo = "UTC",
         timeout_s: float | None = None,
         at_most_once: bool = False,
-        ttl_s: int = TTL_S,
+        ttl_s: int | timedelta = TTL_S,
     ) -> Callable[[GivenFunction], GivenFunction]: ...
 
     def every(
@@ -460,7 +466,7 @@ class Client(BaseClient):
         timezone: str | tzinfo = "UTC",
         timeout_s: float | None = None,
         at_most_once: bool = False,
-        ttl_s: int = TTL_S,
+        ttl_s: int | timedelta = TTL_S,
     ) -> object:
         """Runs `function` at each tick of a schedule, in one of all processes that make this call.
 
@@ -485,7 +491,7 @@ class Client(BaseClient):
         function: JobFunction,
         *,
         timeout_s: float | None = None,
-        ttl_s: int = TTL_S,
+        ttl_s: int | timedelta = TTL_S,
     ) -> bool:
         """Returns when `function` has succeeded in any process, now or at any earlier time.
 
@@ -501,7 +507,7 @@ class Client(BaseClient):
         self,
         name: str | bytes,
         *,
-        ttl_s: int = TTL_S,
+        ttl_s: int | timedelta = TTL_S,
         max_attempts: int | None = ATTEMPTS_MAX,
         retry_delay_s: float = RETRY_DELAY_S,
     ) -> AsyncQueue:
@@ -532,7 +538,9 @@ class Client(BaseClient):
         """Returns a registry, in which workers announce themselves."""
         return AsyncRegistry(self, name)
 
-    def barrier(self, name: str | bytes, parties: int, *, ttl_s: int = TTL_S) -> AsyncBarrier:
+    def barrier(
+        self, name: str | bytes, parties: int, *, ttl_s: int | timedelta = TTL_S
+    ) -> AsyncBarrier:
         """Returns a barrier, at which clients wait until all of them have arrived.
 
         `metastore.Client.barrier` has the details.

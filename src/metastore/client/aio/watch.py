@@ -14,12 +14,13 @@ from metastore.client.connections.driver import FOREVER_S, Predicate
 from metastore.client.connections.watch_state import EventBatch, WatchState
 from metastore.client.errors import ClientMisused, Unavailable
 from metastore.client.namespace import Namespace
+from metastore.client.process_bound import AsyncOnly
 from metastore.client.watch import BaseWatch, Event, Revision
 
 HANDOVER_S = 1.0  # limit for the thread of the driver to pass on a batch that it has
 
 
-class Watch(BaseWatch):
+class Watch(BaseWatch, AsyncOnly):
     """An asynchronous iterator over events, which ends when the watch is closed. The end of an
     `async with` block also closes the watch.
 

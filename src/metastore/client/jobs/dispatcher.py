@@ -12,9 +12,10 @@ import os
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from datetime import timedelta
 from typing import TypeVar
 
-from metastore.client.arguments import check_ttl
+from metastore.client.arguments import to_ttl
 from metastore.client.errors import (
     ClientClosed,
     ClientMisused,
@@ -72,10 +73,10 @@ class Dispatcher(ABC):
         function: Function,
         *,
         timeout_s: float | None,
-        ttl_s: int,
+        ttl_s: int | timedelta,
         is_async: bool,
     ) -> None:
-        check_ttl(ttl_s)
+        ttl_s = to_ttl(ttl_s)
         is_number = isinstance(timeout_s, int | float) and not isinstance(timeout_s, bool)
         if timeout_s is not None and not (is_number and timeout_s > 0):
             raise InvalidRequest(f"timeout_s must be seconds above 0, or None, not {timeout_s!r}")

@@ -17,7 +17,7 @@ from metastore.client.jobs.dispatcher import LOG, Dispatcher, dispatchers
 from metastore.client.jobs.servers import start_or_defer
 from metastore.client.leases.background import AsyncSignal
 from metastore.client.leases.keeper import Keeper
-from metastore.client.process_bound import ProcessBound
+from metastore.client.process_bound import AsyncOnly, ProcessBound
 from metastore.client.recipes.leader import start_task
 
 # The time for a run to end when its client or its program ends. gunicorn and Kubernetes kill a
@@ -88,7 +88,7 @@ class Handle(BaseHandle[Started]):
             time.sleep(pause_s)
 
 
-class AsyncHandle(BaseHandle[Started]):
+class AsyncHandle(BaseHandle[Started], AsyncOnly):
     """A job or a consumer of the asyncio client."""
 
     def __init__(self, dispatcher: Started) -> None:

@@ -6,6 +6,7 @@ import math
 import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from datetime import timedelta
 from functools import partial
 from typing import TypeVar
 
@@ -37,7 +38,7 @@ class Once:
         client: HasBackend,
         name: str | bytes,
         function: Callable[..., object],
-        ttl_s: int,
+        ttl_s: int | timedelta,
         timeout_s: float | None,
     ) -> None:
         check_timeout(timeout_s)

@@ -11,6 +11,7 @@ record, and is made again if the record has changed.
 import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from datetime import timedelta
 
 from msgspec.structs import replace
 
@@ -44,7 +45,7 @@ class Election(Contender):
     _kind = _role = "job"
     call: Call | None = None  # is interrupted at a loss
 
-    def __init__(self, client: HasBackend, key: bytes, ttl_s: int) -> None:
+    def __init__(self, client: HasBackend, key: bytes, ttl_s: int | timedelta) -> None:
         super().__init__(client, key, ttl_s=ttl_s)
         self.on_loss: Callable[[], object] = bool  # called by the keeper, and must not block
         # Gets the key of the leader's entry before this process waits.

@@ -27,7 +27,7 @@ from metastore.client.errors import (
 )
 from metastore.client.machines.follower import Follower
 from metastore.client.machines.machine import Applying, SomeMachine, encode
-from metastore.client.process_bound import ForkAware, ProcessBound
+from metastore.client.process_bound import AsyncOnly, ForkAware, ProcessBound
 from metastore.client.recipes.backend import HasBackend
 
 STALE_S = 5.0  # for which a copy relies on its watch alone
@@ -312,7 +312,7 @@ class ReplicatedMachine(BaseReplicatedMachine, Generic[Machine]):
                 self._user = 0
 
 
-class AsyncReplicatedMachine(BaseReplicatedMachine, Generic[Machine]):
+class AsyncReplicatedMachine(BaseReplicatedMachine, AsyncOnly, Generic[Machine]):
     """The ReplicatedMachine of the asyncio client, which has its methods as coroutines."""
 
     def __init__(self, client: HasBackend, name: str | bytes, machine: Machine) -> None:

@@ -19,6 +19,7 @@ from metastore.client.errors import (
 from metastore.client.jobs.calls import reason_of, traceback_of
 from metastore.client.jobs.dispatcher import LOG
 from metastore.client.leases.lease_state import LeaseEntry
+from metastore.client.process_bound import AsyncOnly
 from metastore.client.recipes.backend import Backend
 from metastore.client.recipes.holder import Holder
 from metastore.client.results import HasValue
@@ -231,7 +232,7 @@ class QueueMessage(BaseMessage):
         run(self._end_block(entry, error))
 
 
-class AsyncQueueMessage(BaseMessage):
+class AsyncQueueMessage(BaseMessage, AsyncOnly):
     """The message of the asyncio client, which has the methods of QueueMessage as coroutines."""
 
     async def done(self) -> None:

@@ -16,11 +16,11 @@ from metastore.client.arguments import (
     NOT_GIVEN,
     check_number,
     check_timeout,
-    check_ttl,
     prefix_range,
     to_delay_s,
     to_name,
     to_queue_prefix,
+    to_ttl,
 )
 from metastore.client.comparisons import create_revision
 from metastore.client.coroutine_runner import run
@@ -76,11 +76,11 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
         client: HasBackend,
         name: str | bytes,
         *,
-        ttl_s: int = TTL_S,
+        ttl_s: int | timedelta = TTL_S,
         max_attempts: int | None = ATTEMPTS_MAX,
         retry_delay_s: float = RETRY_DELAY_S,
     ) -> None:
-        check_ttl(ttl_s)
+        ttl_s = to_ttl(ttl_s)
         retry_delay_s = to_delay_s("retry_delay_s", retry_delay_s)
         if max_attempts is not None:
             check_number("max_attempts", max_attempts, minimum=1)

@@ -7,9 +7,10 @@ it looks.
 """
 
 from contextlib import suppress
+from datetime import timedelta
 
 from metastore.client import ops
-from metastore.client.arguments import INT64_MAX, check_number, check_ttl, to_name
+from metastore.client.arguments import INT64_MAX, check_number, to_name, to_ttl
 from metastore.client.comparisons import mod_revision, value
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import OperationalError
@@ -65,10 +66,10 @@ class BaseBarrier(ProcessBound):
     """The part that the barriers of the threaded and the asyncio client share."""
 
     def __init__(
-        self, client: HasBackend, name: str | bytes, parties: int, ttl_s: int = TTL_S
+        self, client: HasBackend, name: str | bytes, parties: int, ttl_s: int | timedelta = TTL_S
     ) -> None:
         check_number("parties", parties, minimum=1)
-        check_ttl(ttl_s)
+        ttl_s = to_ttl(ttl_s)
         self._client = client
         self._name = to_name(name) + b"/#parties"
         self._parties = parties

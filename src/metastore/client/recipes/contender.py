@@ -7,12 +7,13 @@ client watches only the entry directly before its own.
 import math
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import timedelta
 from functools import partial
 from typing import TypedDict
 
 from metastore.activity.entries import Label
 from metastore.client import ops
-from metastore.client.arguments import check_timeout, check_ttl
+from metastore.client.arguments import check_timeout, to_ttl
 from metastore.client.errors import (
     ClientClosed,
     Compacted,
@@ -41,7 +42,7 @@ FIRST_READ_KEYS = 32  # a longer queue is read with requests of its own
 class LockOptions(TypedDict, total=False):
     """The options of locks, semaphores and elections; see `Client.lock`."""
 
-    ttl_s: int
+    ttl_s: int | timedelta
     lease: BaseLease | None
     timeout_s: float | None
     on_lost: Callable[[], object] | None
@@ -60,13 +61,13 @@ class Contender(Holder):
         client: HasBackend,
         name: str | bytes,
         *,
-        ttl_s: int = TTL_S,
+        ttl_s: int | timedelta = TTL_S,
         lease: BaseLease | None = None,
         timeout_s: float | None = None,
         on_lost: Callable[[], object] | None = None,
     ) -> None:
         super().__init__(client._make_backend(), on_lost)
-        check_ttl(ttl_s)
+        ttl_s = to_ttl(ttl_s)
         check_timeout(timeout_s)
         if lease is not None and not isinstance(lease, BaseLease):
             raise InvalidRequest(f"lease must be the result of client.lease(), not {lease!r}")

@@ -11,6 +11,7 @@ from typing import Self, Unpack
 from metastore.client import ops
 from metastore.client.arguments import check_timeout, to_bytes
 from metastore.client.coroutine_runner import run, run_each
+from metastore.client.process_bound import AsyncOnly
 from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.contender import Contender, LockOptions
 from metastore.client.recipes.lock_queue import observe
@@ -125,7 +126,7 @@ class Election(BaseElection):
         run(self._end_block(entry, error))
 
 
-class AsyncElection(BaseElection):
+class AsyncElection(BaseElection, AsyncOnly):
     """The election of the asyncio client, which has the methods of Election as coroutines."""
 
     async def campaign(

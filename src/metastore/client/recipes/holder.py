@@ -14,7 +14,7 @@ from msgspec import structs
 from metastore.client import ops
 from metastore.client.errors import ClientClosed, ClientMisused, LeaseLost, Unavailable
 from metastore.client.leases.lease_state import LeaseEntry, LeaseState
-from metastore.client.process_bound import ProcessBound
+from metastore.client.process_bound import AsyncOnly, ProcessBound
 from metastore.client.recipes.backend import Backend
 from metastore.client.results import BatchResult, raise_if_refused
 from metastore.transport.protocol.operations import ExtendedPut, Flag, Operation, Put
@@ -152,7 +152,7 @@ class Holder(ProcessBound):
 Opened = TypeVar("Opened")
 
 
-class Opening(ProcessBound, Generic[Opened]):
+class Opening(ProcessBound, AsyncOnly, Generic[Opened]):
     """An object that the asyncio client will make, for `await` or `async with`."""
 
     def __init__(self, make: Callable[[], Awaitable[Opened]]) -> None:

@@ -27,7 +27,7 @@ from metastore.client.errors import (
 )
 from metastore.client.leases.background import LOG, AsyncSignal, Signal
 from metastore.client.leases.lease_state import LeaseEntry
-from metastore.client.process_bound import ProcessBound
+from metastore.client.process_bound import AsyncOnly, ProcessBound
 from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.election import BaseElection
 
@@ -312,7 +312,7 @@ class AsyncCampaign(BaseCampaign):
         return working.result()
 
 
-class AsyncLeader(BaseLeader):
+class AsyncLeader(BaseLeader, AsyncOnly):
     """A call of `lead` that runs in a task of its own; see the threaded Leader."""
 
     def __init__(self, campaign: BaseCampaign) -> None:

@@ -5,6 +5,7 @@ leases/lease_state.py describes when a lease counts as lost, and leases/keeper.p
 
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import timedelta
 from typing import Self
 
 from metastore.client import ops
@@ -17,7 +18,7 @@ from metastore.client.errors import (
     Unavailable,
 )
 from metastore.client.leases.lease_state import ENDED, LeaseEntry, LeaseState
-from metastore.client.process_bound import check_process
+from metastore.client.process_bound import AsyncOnly, check_process
 from metastore.client.recipes.backend import Backend
 from metastore.client.recipes.holder import Holder
 from metastore.client.results import KeepAlive, LeaseGrant, decode_only
@@ -47,7 +48,7 @@ class BaseLease(Holder):
     async def _grant(
         cls,
         backend: Backend,
-        ttl_s: int,
+        ttl_s: int | timedelta,
         lease_id: int,
         keep_alive: bool,
         on_lost: Callable[[], object] | None,
@@ -176,7 +177,7 @@ class Lease(BaseLease):
         run(self._end_block())
 
 
-class AsyncLease(BaseLease):
+class AsyncLease(BaseLease, AsyncOnly):
     """The lease of the asyncio client, which has the methods of Lease as coroutines."""
 
     async def keep_alive_once(self, timeout_s: float | None = None) -> int:

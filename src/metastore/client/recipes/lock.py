@@ -23,7 +23,7 @@ from metastore.client.coroutine_runner import run
 from metastore.client.errors import ClientMisused, InvalidRequest, Unavailable
 from metastore.client.leases.background import LOG, AsyncSignal
 from metastore.client.leases.lease_state import LeaseEntry
-from metastore.client.process_bound import ForkAware, ProcessBound
+from metastore.client.process_bound import AsyncOnly, ForkAware, ProcessBound
 from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.contender import Contender, LockOptions
 from metastore.client.recipes.lock_queue import QueueView
@@ -353,7 +353,7 @@ class Lock(BaseLock):
         return signal.set, wait
 
 
-class AsyncLock(BaseLock):
+class AsyncLock(BaseLock, AsyncOnly):
     """The lock of the asyncio client, which has the methods of Lock as coroutines. If a waiting
     coroutine is cancelled, it leaves the queue of the lock."""
 

@@ -33,7 +33,7 @@ from metastore.client.errors import (
     Unavailable,
 )
 from metastore.client.paging import read_all
-from metastore.client.process_bound import ForkAware, ProcessBound, abandon
+from metastore.client.process_bound import AsyncOnly, ForkAware, ProcessBound, abandon
 from metastore.client.recipes.backend import HasBackend
 from metastore.client.results import KeyValue
 from metastore.client.watch import Event, Feed, short_event
@@ -308,7 +308,7 @@ class Mirror(_Copy):
                 self._is_updating = False
 
 
-class AsyncMirror(_Copy):
+class AsyncMirror(_Copy, AsyncOnly):
     """The mirror of the asyncio client; see Mirror. A task applies the changes until `close`.
 
         async with client.mirror("config/") as config:

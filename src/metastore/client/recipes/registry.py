@@ -8,11 +8,12 @@ as the name is free.
 import weakref
 from collections.abc import Mapping
 from contextlib import suppress
+from datetime import timedelta
 from functools import partial
 from typing import Self, TypeVar
 
 from metastore.client import ops
-from metastore.client.arguments import check_ttl, prefix_range, to_bytes, to_name
+from metastore.client.arguments import prefix_range, to_bytes, to_name, to_ttl
 from metastore.client.comparisons import create_revision, lease_of
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import (
@@ -25,7 +26,7 @@ from metastore.client.errors import (
 from metastore.client.leases.background import LOG, pause
 from metastore.client.leases.keeper import Perform
 from metastore.client.leases.lease_state import LeaseEntry
-from metastore.client.process_bound import ProcessBound
+from metastore.client.process_bound import AsyncOnly, ProcessBound
 from metastore.client.recipes.backend import Backend, HasBackend
 from metastore.client.recipes.contender import TTL_S
 from metastore.client.recipes.holder import Holder, Opening, deletion_of, from_reserve
@@ -160,7 +161,7 @@ class Registration(BaseRegistration):
         run(self._close(entry))
 
 
-class AsyncRegistration(BaseRegistration):
+class AsyncRegistration(BaseRegistration, AsyncOnly):
     """The registration of the asyncio client, which has its methods as coroutines."""
 
     async def set_value(self, value: str | bytes) -> None:
@@ -198,10 +199,10 @@ class BaseRegistry(ProcessBound):
         return f"<{type(self).__name__} {self._name!r}>"
 
     def _make_registration(
-        self, kind: type[AnyRegistration], worker: str, value: str | bytes, ttl_s: int
+        self, kind: type[AnyRegistration], worker: str, value: str | bytes, ttl_s: int | timedelta
     ) -> AnyRegistration:
         """Returns a registration that is not open yet."""
-        check_ttl(ttl_s)
+        ttl_s = to_ttl(ttl_s)
         if not isinstance(worker, str) or "/" in worker:
             raise InvalidRequest(f"worker must be text without a slash, not {worker!r:.60}")
         key = self._backend.namespace.whole_key(self._prefix + to_name(worker, "worker"))
@@ -230,7 +231,7 @@ class Registry(BaseRegistry):
     """
 
     def register(
-        self, worker: str, value: str | bytes = b"", *, ttl_s: int = TTL_S
+        self, worker: str, value: str | bytes = b"", *, ttl_s: int | timedelta = TTL_S
     ) -> Registration:
         """Announces a worker. A worker of the same name is replaced.
 
@@ -254,7 +255,7 @@ class AsyncRegistry(BaseRegistry):
     """The registry of the asyncio client, which has the methods of Registry as coroutines."""
 
     def register(
-        self, worker: str, value: str | bytes = b"", *, ttl_s: int = TTL_S
+        self, worker: str, value: str | bytes = b"", *, ttl_s: int | timedelta = TTL_S
     ) -> Opening[AsyncRegistration]:
         """Announces a worker: `await` the result, or use it with `async with`.
 
