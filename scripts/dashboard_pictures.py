@@ -27,7 +27,7 @@ GUIDE = environment.ROOT / "docs" / "operations"
 # Width and height in pixels, and the colour scheme.
 DEVICES = {"desktop": (1100, 760, "light"), "phone": (390, 760, "dark")}
 # The screens that the guide shows, with their height in pixels.
-IN_THE_GUIDE = {"failover": 1530, "keys": 660, "activity": 960}
+IN_THE_GUIDE = {"failover": 1530, "keys": 660, "activity": 930}
 PLOTTED_S = 25  # before and after the failure; the plots get a value every five seconds
 TIMEOUTS = {"heartbeat_ms": 100, "election_timeout_ms": 1000}  # the defaults of a real node
 SHOWN_MS = 1_000
@@ -138,7 +138,7 @@ def run_worker(endpoints: list[str], host: str) -> None:
         work(0.2)
 
     def send_mail(message: Any) -> None:
-        if not message.json["to"].endswith(".org"):
+        if not message.json()["to"].endswith(".org"):
             raise ValueError("550 mailbox unavailable")
         work(1)
 
@@ -207,8 +207,8 @@ def screens(cluster: Any, pages: list[Any], stack: contextlib.ExitStack) -> Iter
     first = cluster.leader()
     serving, last = cluster.others(first)
     yield show("activity", "jobs", "2 jobs and 1 queue need attention.")
-    yield show("failures", "jobs?open=_jobs/every/sync_stock", "Traceback")
-    yield show("dead-messages", "jobs?open=_queues/mails/%23", "Dead messages")
+    yield show("failures", "jobs?open=_jobs/every/sync_stock", "The last failures")
+    yield show("dead-messages", "jobs?open=_queues/mails/%23", "550 mailbox")
     yield show("locks", "locks", "invoices/2041")
     yield show("healthy", "cluster", "All 3 nodes run.")
     yield show("folders", "keys", "users/")
@@ -227,7 +227,7 @@ def screens(cluster: Any, pages: list[Any], stack: contextlib.ExitStack) -> Iter
     yield show("failover", "cluster", "Writes continue")
     stack.close()
     cluster.kill(last)
-    yield show("no-majority", "cluster", "The cluster has no leader")
+    yield show("no-majority", "cluster", "There is no leader.")
     yield show("no-majority-keys", "keys?prefix=config/&key=config/port", "may be outdated")
     cluster.kill(serving)
     for page in pages:

@@ -2,6 +2,7 @@
 
 import asyncio
 import http.client
+import itertools
 import json
 import ssl
 import subprocess
@@ -11,6 +12,7 @@ from collections.abc import Iterator
 from contextlib import AsyncExitStack, closing
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -22,6 +24,8 @@ from metastore.activity.jobs import Record
 from metastore.activity.queues import queue_prefix
 from metastore.client import ops
 from metastore.dashboard import activity, contents
+from metastore.etcd.calls import Caller
+from metastore.etcd.node_client import NodeClient
 from metastore.gateway.server import start_gateway
 from metastore.gateway.settings import GatewaySettings
 from metastore.testing import LocalCluster
@@ -199,6 +203,34 @@ def test_the_finding_of_a_job_on_a_later_page_leads_to_its_row(cluster: LocalClu
         [row["key"]],
         False,
     )
+
+
+def test_a_slow_search_for_namespaces_is_kept_for_a_minute_and_only_for_its_user(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    times = itertools.count(step=5)  # a search takes a multiple of five seconds
+    monkeypatch.setattr(activity, "clock", SimpleNamespace(now=lambda: next(times)))
+
+    async def search() -> list[bool]:
+        (node, _) = client.admin.known_nodes()
+        async with AsyncExitStack() as stack:
+            link = NodeClient(node.client, node.status)
+            stack.push_async_callback(link.close)
+            await link.start(ANSWER_S)
+            searches = activity.NamespaceSearches()
+
+            async def finds(token: str) -> bool:
+                calls = contents.UserCalls(link, Caller(token))
+                return b"new/a/" in (await searches.find(calls, b"new/")).prefixes
+
+            assert not await finds("ann")
+            client.put("new/a/_jobs/every/job", "")
+            found = [await finds("ann"), await finds("bob")]
+            list(itertools.islice(times, 12))
+            return [*found, await finds("ann")]
+
+    with cluster.client() as client:
+        assert asyncio.run(search()) == [False, True, True]
 
 
 def test_an_action_needs_the_permission_to_write_the_keys_of_its_job_or_queue() -> None:

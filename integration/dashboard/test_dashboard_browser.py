@@ -12,6 +12,7 @@ from etcd_starts import post
 from tenants import add_token, url_of
 
 from metastore.testing import LocalCluster
+from metastore.testing.waiting import eventually
 
 api = pytest.importorskip("playwright.sync_api")
 pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="there is no Chromium")
@@ -300,10 +301,10 @@ def test_a_failing_job_is_reported_beside_the_health_and_can_be_run_paused_and_r
             raise ValueError(SCRIPT)
 
     is_broken = False
-    page = open_page(one_node.etcd_endpoints[0], "jobs")
-    api.expect(page.locator("#jobs .headline")).to_have_text("There are no jobs or queues.")
     with one_node.client() as client:
         client.namespace("shop/").every(10**9, report, name="report")
+        eventually("the job is stored", client.namespace("shop/").job("report").info)
+        page = open_page(one_node.etcd_endpoints[0], "jobs")
         press("Run now")
         shows(
             page, "jobs", "^shop/report", f"^idle.*{PROCESS}", "Run 1: ok", "^ok", "^Run nowPause$"

@@ -14,8 +14,11 @@ from typing import Any, TypeVar
 from metastore.activity.job_listing import FOLDER_OF, JobInfo, with_history
 from metastore.activity.queue_listing import AttemptInfo, QueueInfo, with_messages
 from metastore.activity.queues import queue_prefix
+from metastore.activity.search import Namespaces
+from metastore.activity.survey import survey
+from metastore.base import clock
 from metastore.client.activity.locks import LockListing
-from metastore.client.activity.reading import RequestReader, read_activity
+from metastore.client.activity.reading import RequestReader, readable_namespaces
 from metastore.dashboard.contents import UserCalls, text_of
 from metastore.transport.protocol.operations import prefix_end
 
@@ -24,14 +27,40 @@ INNER_ROWS_MAX = 20  # of a list in one row, such as the waiters of a lock
 SEARCHED_KEYS_MAX = 50_000  # for the leases of a prefix
 SHOWN_BYTES_MAX = 2000  # of a name or a value
 TRACEBACK_CHARACTERS_MAX = 20_000
+SEARCH_KEPT_FACTOR = 50  # the result of a search is kept for so many times its duration
+SEARCH_KEPT_S_MAX = 60.0
+SEARCHES_KEPT_MAX = 100
 
 Row = TypeVar("Row", JobInfo, QueueInfo)
 
 
-async def read_jobs(calls: UserCalls, prefix: bytes, page: int, opened: bytes) -> dict[str, Any]:
+class NamespaceSearches:
+    """The recent results of the search for namespaces, which reads many keys in a large store."""
+
+    def __init__(self) -> None:
+        self._found: dict[tuple[str, str, bytes], tuple[Namespaces, float]] = {}  # with their end
+
+    async def find(self, calls: UserCalls, prefix: bytes) -> Namespaces:
+        began = clock.now()
+        self._found = {key: one for key, one in self._found.items() if one[1] > began}
+        # The result depends on the permissions, so users do not share it.
+        key = calls.caller.token, calls.caller.certificate_name, prefix
+        if key in self._found:
+            return self._found[key][0]
+        namespaces = await readable_namespaces(RequestReader(calls), prefix)
+        kept_s = min(SEARCH_KEPT_S_MAX, SEARCH_KEPT_FACTOR * (clock.now() - began))
+        if len(self._found) < SEARCHES_KEPT_MAX:
+            self._found[key] = namespaces, clock.now() + kept_s
+        return namespaces
+
+
+async def read_jobs(
+    calls: UserCalls, searches: NamespaceSearches, prefix: bytes, page: int, opened: bytes
+) -> dict[str, Any]:
     """Returns the findings of a namespace, and one page of its jobs and queues. The row whose `key`
     is `opened` is on every page, and also has its failures."""
-    activity, reader = await read_activity(calls, prefix), RequestReader(calls)
+    reader = RequestReader(calls)
+    activity = await survey(reader, await searches.find(calls, prefix), datetime.now(UTC))
     # A row does not move when its state changes, because a click would then hit another job.
     ordered = sorted(activity.jobs, key=lambda job: job.kind == "once")
     jobs = await with_history(reader, _page_of(ordered, page, opened), has_failures=False)

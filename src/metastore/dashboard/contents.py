@@ -58,7 +58,7 @@ class UserCalls:
         self, link: NodeClient, caller: Caller, level: ReadLevel = ReadLevel.LINEARIZABLE
     ) -> None:
         self._link = link
-        self._caller = caller
+        self.caller = caller
         self._level = level
         self.is_current = True  # whether the reads see all writes from before the request
 
@@ -68,20 +68,20 @@ class UserCalls:
         newest = None
         try:
             async with asyncio.timeout(LEADER_S):
-                newest = (await self._link.ask(self._caller, ANY_USER, timeout_s=LEADER_S)).revision
+                newest = (await self._link.ask(self.caller, ANY_USER, timeout_s=LEADER_S)).revision
         except TimeoutError:
             pass
         except ApiError as error:
             if error.code != Status.UNAVAILABLE:
                 raise
-        own = (await self._link.ask(self._caller, ANY_USER, level=ReadLevel.LOCAL)).revision
+        own = (await self._link.ask(self.caller, ANY_USER, level=ReadLevel.LOCAL)).revision
         self.is_current = newest is not None
         if newest is None or own >= newest:
             self._level = ReadLevel.LOCAL
 
     async def perform(self, operations: Sequence[Operation]) -> list[BatchResult]:
         try:
-            results = await self._link.ask_all(self._caller, operations, level=self._level)
+            results = await self._link.ask_all(self.caller, operations, level=self._level)
         except ResultTooLarge as error:
             raise errors.ResponseTooLarge(error.message) from None
         except ApiError as error:
@@ -108,7 +108,7 @@ class UserCalls:
         prefixes = set()
         if (access := self._link.access) is not None:
             with suppress(ApiError):
-                user = (await access.identity_of(self._caller, self._level)).user
+                user = (await access.identity_of(self.caller, self._level)).user
                 for role in (await self._ask(UserGet(user))).names:
                     for right, key, end in (await self._ask(RoleGet(role))).grants:
                         if right != Permission.WRITE and end == prefix_end(key):
@@ -116,7 +116,7 @@ class UserCalls:
         return sorted(prefixes)
 
     async def _ask(self, operation: Returning[Success]) -> Success:
-        return await self._link.ask(self._caller, operation, level=self._level)
+        return await self._link.ask(self.caller, operation, level=self._level)
 
 
 async def read_folder(reads: UserCalls, prefix: bytes, start: bytes) -> dict[str, Any]:

@@ -123,6 +123,7 @@ class PageServer:
         self._overview = Overview(link, is_open=is_open)
         self._history: tuple[float, dict[str, Any]] = (-HISTORY_FRESH_S, {})  # with its time
         self._history_lock = asyncio.Lock()
+        self._searches = activity.NamespaceSearches()
         self._large_body_lock = asyncio.Lock()
         self._replies: dict[str, Reply] = {
             "api/history": self._read_history,
@@ -197,7 +198,7 @@ class PageServer:
     async def _read_jobs(self, caller: Caller, body: Any) -> dict[str, Any]:
         prefix, opened = _bytes_in(body, "prefix"), _bytes_in(body, "opened")
         page = _number_in(body, "page", "0")
-        return await self._read(caller, activity.read_jobs, prefix, page, opened)
+        return await self._read(caller, activity.read_jobs, self._searches, prefix, page, opened)
 
     async def _act_on_job(self, caller: Caller, body: Any) -> dict[str, Any]:
         job = _bytes_in(body, "namespace"), _bytes_in(body, "name")

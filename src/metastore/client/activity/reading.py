@@ -71,11 +71,15 @@ async def read_activity(
     Raises PermissionDenied if the caller may not read the jobs or the queues of `prefix` itself.
     """
     reader = RequestReader(requests)
-    try:
-        namespaces = await find_namespaces(reader, prefix)
-    except PermissionDenied:  # the caller may still have the right to read the jobs and the queues
-        namespaces = Namespaces(frozenset({prefix}), is_partial=True)
+    namespaces = await readable_namespaces(reader, prefix)
     return await survey(reader, namespaces, now or datetime.now(UTC), subjects)
+
+
+async def readable_namespaces(reader: RequestReader, prefix: bytes) -> Namespaces:
+    try:
+        return await find_namespaces(reader, prefix)
+    except PermissionDenied:  # the caller may still have the right to read the jobs and the queues
+        return Namespaces(frozenset({prefix}), is_partial=True)
 
 
 async def activity_of(backend: Backend) -> Activity:

@@ -16,8 +16,9 @@ export function queueRow(queue, { title, href, isOpen }) {
     actionButton("Requeue dead", "requeue", queue),
     actionButton("Discard dead", "discard", queue),
   ];
+  const called = consumers.rows[0]?.function ?? "";
   const cells = [
-    [title, note(consumers.rows[0]?.function ?? "")],
+    [title, el("small", { title: called }, called.replace(/^.*[.:]/, ""))],
     consumers.count ? lines(consumers, consumer) : none(),
     [count(queue.ready_count), waitedS >= 1 && note(`oldest ${age(waitedS)}`, isOld && "warn")],
     count(queue.delayed_count),
