@@ -143,6 +143,8 @@ def test_a_node_with_the_flags_of_vitess_is_found_by_its_urls(
         command = [*METASTORE, "--endpoints", endpoint, "status", "-o", "json"]
         shown = json.loads(subprocess.run(command, capture_output=True, check=False).stdout)
         assert [node["state"] for node in shown["nodes"].values()] == ["leader"]
+    doctor = subprocess.run([*METASTORE, "--endpoints", url, "doctor"], capture_output=True)
+    assert b"the cluster with 1 member" in doctor.stdout
 
     # With the strict check, the second voter is refused because the first one has not started.
     for name in "bc":

@@ -38,7 +38,7 @@ from metastore.client.cluster.status_client import ANSWER_S, REFUSED_S, ask_stat
 from metastore.client.errors import Unavailable
 from metastore.health.findings import ERROR, Finding
 from metastore.health.verdict import Health, Verdict, judge
-from metastore.transport.addresses import NodeAddress
+from metastore.transport.addresses import NodeAddress, address_for_client
 
 if TYPE_CHECKING:
     from rich.table import Table
@@ -53,12 +53,14 @@ EXIT_CODES = {
 @dataclass(frozen=True, slots=True)
 class ClusterView:
     """The status of a cluster at one time: the status addresses and the replies by node id, and the
-    verdict. Both are empty if no node was found."""
+    verdict. Both are empty if no node was found. If the endpoints are URLs of etcd, `endpoint` is
+    the address of a node for a Client."""
 
     time: datetime
     addresses: dict[int, str]
     answers: dict[int, dict[str, Any]]
     verdict: Verdict
+    endpoint: str | None = None
 
 
 def view_cluster(ctx: click.Context, previous: ClusterView | None = None) -> ClusterView:
@@ -66,15 +68,16 @@ def view_cluster(ctx: click.Context, previous: ClusterView | None = None) -> Clu
     that view, and does not search for the nodes again."""
     try:
         if previous is None or not previous.addresses:
-            addresses, answers = _ask(ctx, _find_nodes(ctx))
+            known, endpoint = _find_nodes(ctx)
         else:
-            addresses, answers = _ask(ctx, previous.addresses)
+            known, endpoint = previous.addresses, previous.endpoint
+        addresses, answers = _ask(ctx, known)
     except Unavailable as error:
         advice = f"asked at {', '.join(find_endpoints(ctx))}{folder_hint(ctx)}"
         finding = Finding(ERROR, str(error), advice, rule="no_answer")
         return ClusterView(datetime.now(UTC), {}, {}, Verdict.of([finding]))
     now = datetime.now(UTC)
-    return ClusterView(now, addresses, answers, judge(answers, now))
+    return ClusterView(now, addresses, answers, judge(answers, now), endpoint)
 
 
 def limit_s(ctx: click.Context) -> float:
@@ -82,18 +85,19 @@ def limit_s(ctx: click.Context) -> float:
     return given_timeout(ctx) or ANSWER_S
 
 
-def _find_nodes(ctx: click.Context) -> dict[int, str]:
-    """Returns the status addresses by node id. Raises Unavailable if no node can be found."""
+def _find_nodes(ctx: click.Context) -> tuple[dict[int, str], str | None]:
+    """Returns the status addresses by node id, and the `endpoint` of the view. Raises Unavailable
+    if no node can be found."""
     cluster = read_cluster_or_none(ctx)
     if cluster is not None:
-        return cluster.status
+        return cluster.status, None
     endpoints = find_endpoints(ctx)
-    error = Unavailable("no node answers at these URLs; is it running, and is the port right?")
+    error = Unavailable("no node answers at these URLs")
     if not all(text.startswith(("http://", "https://")) for text in endpoints):
         try:
             with open_client(ctx) as client:
                 nodes = client.admin.known_nodes(timeout_s=limit_s(ctx))
-            return {node.node_id: node.status for node in nodes}
+            return {node.node_id: node.status for node in nodes}, None
         except Unavailable as native_error:
             if not global_options(ctx).endpoints:
                 raise
@@ -101,7 +105,8 @@ def _find_nodes(ctx: click.Context) -> dict[int, str]:
     from metastore.client.cluster.etcd_urls import find_by_urls  # loads ssl and http
 
     if found := find_by_urls(endpoints, limit_s(ctx), find_security(ctx)):
-        return found
+        endpoint = address_for_client(found[0].client)
+        return {one.node_id: one.status for one in found}, endpoint
     raise error
 
 

@@ -99,15 +99,15 @@ def _check_cluster(ctx: click.Context) -> tuple[str, list[Finding]]:
     verdict = judge(view.answers, view.time) if view.answers else view.verdict
     findings = list(verdict.findings)
     if verdict.health is not Health.UNAVAILABLE:
-        findings += _check_activity(ctx)
+        findings += _check_activity(ctx, view.endpoint)
     count = len(view.addresses)
     return f"the cluster with {count} member{'s' if count != 1 else ''}", findings
 
 
-def _check_activity(ctx: click.Context) -> list[Finding]:
+def _check_activity(ctx: click.Context, endpoint: str | None) -> list[Finding]:
     """Returns the findings of `metastore jobs` and `metastore queues`."""
     try:
-        with open_client(ctx) as client:
+        with open_client(ctx, endpoint=endpoint) as client:
             activity = client.activity()
     except OperationalError as error:
         return [Finding(NOTE, f"the jobs and queues were not checked: {error}", rule="activity")]

@@ -17,7 +17,7 @@ import zmq
 
 from metastore.base.etcd_options import STATUS_HEADER
 from metastore.client.cluster.etcd_endpoints import PeerHostPort
-from metastore.client.cluster.status_client import NOT_LET_IN, REFUSED_S, ask_statuses
+from metastore.client.cluster.status_client import REFUSED_S, ask_statuses
 from metastore.client.connections.client_keys import ClientSecurity
 from metastore.client.errors import Unavailable
 from metastore.transport.addresses import (
@@ -28,17 +28,18 @@ from metastore.transport.addresses import (
     parse_url,
 )
 from metastore.transport.errors import BadAddress
+from metastore.transport.protocol.envelope import MemberAddresses
 
 THREADS_MAX = 16
 
 
 def find_by_urls(
     texts: Iterable[str], timeout_s: float, security: ClientSecurity | None
-) -> dict[int, str]:
-    """Returns the status addresses of the nodes that have these client or peer URLs, by node id.
+) -> list[MemberAddresses]:
+    """Returns the nodes that have these client or peer URLs.
 
-    A text can lack its scheme. Texts that are no URLs are left out. Raises Unavailable if only
-    nodes that refuse the keys were found."""
+    A text can lack its scheme. Texts that are no URLs are left out. Raises Unavailable if
+    gateways have replied, but none of their nodes."""
     urls = list(_urls_in(texts))
     ask = partial(
         ask_statuses,
@@ -59,10 +60,13 @@ def find_by_urls(
             named = list(filter(None, threads.map(partial(_named_by_gateway, timeout_s), urls)))
         answers |= ask(named)
         found = [address for address in named if "error" not in answers[address]]
-    for address, answer in answers.items():
-        if not found and answer.get("error", {}).get("code") == NOT_LET_IN:
-            raise Unavailable(f"{address.removeprefix('tcp://')}: {answer['error']['message']}")
-    return {answers[address]["node_id"]: address for address in found}
+        if named and not found:
+            where, reason = named[0].removeprefix("tcp://"), answers[named[0]]["error"]["message"]
+            raise Unavailable(f"the gateway answers, but its node at {where} does not: {reason}")
+    return [
+        MemberAddresses(answers[at]["node_id"], _own_member(answers[at]).get("client", ""), at)
+        for at in found
+    ]
 
 
 def _urls_in(texts: Iterable[str]) -> Iterator[HttpUrl]:
@@ -72,14 +76,17 @@ def _urls_in(texts: Iterable[str]) -> Iterator[HttpUrl]:
                 yield parse_url(url.rstrip("/"))
 
 
+def _own_member(status: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Returns the node's entry in its member list, or {}."""
+    members = status.get("members", ())
+    return next((one for one in members if one["node_id"] == status["node_id"]), {})
+
+
 def _ports_of(status: Mapping[str, Any]) -> set[int]:
     """Returns the ports of the node's URLs. Another node of the same machine may have replied."""
-    ports: set[int] = set()
-    for member in status.get("members", ()):
-        if member["node_id"] == status["node_id"]:
-            texts = [member["peer"].removeprefix("tcp://"), *member["client_urls"].split(",")]
-            ports.update(url.port for url in _urls_in(texts))
-    return ports
+    own = _own_member(status)
+    texts = [own.get("peer", "").removeprefix("tcp://"), *own.get("client_urls", "").split(",")]
+    return {url.port for url in _urls_in(texts)}
 
 
 def _named_by_gateway(timeout_s: float, url: HttpUrl) -> str:
