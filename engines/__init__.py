@@ -5,6 +5,7 @@
     mvcc                     the semantics of keys, with reading/ and validation.py
     transactions             transactions and atomic operations
     queues                   the claims of messages
+    rate_limits              the counters of rate limits
     leases, sessions, auth/  the other parts of the state, with alarms.py and history.py
     records, meta_rows       what an engine stores: the versions of keys, and all other state
     memory/, rocksdb/        the two engines; they store the same records in different ways

@@ -23,6 +23,7 @@ from metastore.engines.leases import LEASE_ROW, LEASED_ROW, LeaseOperations, Lea
 from metastore.engines.meta_rows import SCALARS_ROW, MetaRow, Scalars, decode_scalars
 from metastore.engines.mvcc import KeySpace
 from metastore.engines.queues import QueueOperations
+from metastore.engines.rate_limits import hit
 from metastore.engines.reading.ranges import encode_read_results
 from metastore.engines.reading.response_budget import BudgetExceeded
 from metastore.engines.reading.write_costs import (
@@ -44,6 +45,7 @@ from metastore.transport.protocol.operations import (
     ExtendedPut,
     FilteredRange,
     Hash,
+    Hit,
     LeaderAlarm,
     LeaseCheckpoint,
     LeaseExpire,
@@ -281,6 +283,7 @@ class State:
             Enqueue: keys.atomic,
             Claim: self.queues.claim,
             Settle: self.queues.settle,
+            Hit: lambda operation: hit(keys, operation),
             Compact: keys.compact,
             LeaseGrant: self._grant,
             SharedLeaseGrant: self._grant,

@@ -76,7 +76,7 @@ class Shop:
         with (self.root / name).open("a") as file:
             file.write(code)
 
-    def start(self, arguments: str) -> int:
+    def start(self, arguments: str, *, has_job: bool = True) -> int:
         """Returns the process id of the server."""
         with (self.root / "output").open("a") as output:
             self.server = subprocess.Popen(
@@ -89,7 +89,8 @@ class Shop:
                 stderr=output,
                 start_new_session=True,
             )
-        eventually("the job runs", self.reports, WAIT_S)
+        if has_job:
+            eventually("the job runs", self.reports, WAIT_S)
         return self.server.pid
 
     def run_tests(self, arguments: str) -> str:
@@ -149,6 +150,13 @@ class Shop:
             tickets = sorted(pool.map(buy, range(12)), reverse=True)
         assert tickets == list(range(self._left, self._left - 12, -1))
         self._left -= 12
+
+    def post(self, path: str) -> int:
+        """Returns the status."""
+        port = eventually("the server listens", self._port_or_none, WAIT_S)
+        with closing(HTTPConnection("127.0.0.1", port, timeout=WAIT_S)) as connection:
+            connection.request("POST", path)
+            return connection.getresponse().status
 
     def _port_or_none(self) -> int | None:
         server = psutil.Process(self.server.pid)
@@ -371,3 +379,14 @@ def test_each_run_under_django_gets_a_working_database_connection(programs: Prog
     lines = programs.start(BROKEN_CONNECTIONS).communicate(timeout=WAIT_S)[0].splitlines()
     assert set(lines) == {"ok"}
     assert len(lines) >= 8
+
+
+def test_forked_workers_share_a_rate_limit(shop: Shop) -> None:
+    code = (EXAMPLES / "limits/limited.py").read_text("utf-8").replace("/minute", "/hour")
+    options = f"app=app, storage_options={{'timeout_s': {WAIT_S}}}"
+    # The parent uses its connections before the fork, and each request gets a new worker.
+    shop.append("shop.py", code.replace("app=app", options) + "assert limiter.storage.check()")
+    shop.start(f"{FLASK} --preload --max-requests 1", has_job=False)
+    eventually("the workers start", lambda: "Booting worker" in shop.output(), WAIT_S)
+    with ThreadPoolExecutor(4) as pool:
+        assert sorted(pool.map(shop.post, ["/login"] * 8)) == [200] * 5 + [429] * 3

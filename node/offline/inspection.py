@@ -51,6 +51,7 @@ from metastore.transport.protocol.operations import (
     ExtendedPut,
     Flag,
     Hash,
+    Hit,
     LeaseCheckpoint,
     LeaseExpire,
     LeaseGrant,
@@ -347,6 +348,8 @@ def _of_keys(operation: Operation) -> str:
             return f"claim at most {limit} messages of {shown(queue)} under lease {lease:x}"
         case Settle(queue=queue, place=place, ending=ending):
             return f"settle the message at {shown(queue + place)}: {ending.name.lower()}"
+        case Hit(prefix=prefix, name=name, amount=amount):
+            return f"count {amount} hits of the rate limit {shown(prefix + name)}"
         case Compact(revision=revision):
             return f"compact at revision {revision}"
         case Hash(revision=revision):

@@ -110,6 +110,7 @@ if TYPE_CHECKING:
     from metastore.client.results import DeleteResult as DeleteResult
     from metastore.client.results import ErrorResult as ErrorResult
     from metastore.client.results import HashResult as HashResult
+    from metastore.client.results import HitResult as HitResult
     from metastore.client.results import KeyValue as KeyValue
     from metastore.client.results import Member as Member
     from metastore.client.results import PutResult as PutResult
@@ -199,6 +200,7 @@ _MODULE_OF = {
     "DeleteResult": "client.results",
     "ErrorResult": "client.results",
     "HashResult": "client.results",
+    "HitResult": "client.results",
     "KeyValue": "client.results",
     "Member": "client.results",
     "PutResult": "client.results",

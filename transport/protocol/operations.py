@@ -24,6 +24,7 @@ from metastore.transport.protocol.results import (
     ExtendedPutOk,
     GrantOk,
     HashOk,
+    HitOk,
     KeepAliveOk,
     LeasesOk,
     Ok,
@@ -41,6 +42,9 @@ Int64: TypeAlias = Annotated[int, Meta(ge=-(1 << 63), le=(1 << 63) - 1)]
 Milliseconds: TypeAlias = Annotated[int, Meta(ge=0, le=TIME_MS_MAX)]
 
 CLAIMED_MAX = 250  # messages in one Claim
+HIT_NAME_BYTES_MAX = 256
+HIT_PREFIX_BYTES_MAX = 1_024
+HIT_INDEX = b"~"  # after the prefix, the keys with which the store finds expired counters
 
 
 class Flag:
@@ -443,7 +447,7 @@ class Claim(Operation, frozen=True, tag=23):
     metric_label = "txn"
 
     def missing_permission(self, rights: Rights) -> str:
-        return _missing_for_worker(self.queue, rights) or rights.use_lease(self.lease)
+        return _missing_for_prefix(self.queue, rights) or rights.use_lease(self.lease)
 
 
 class Ending(IntEnum):
@@ -480,12 +484,38 @@ class Settle(Operation, frozen=True, tag=28):
         return self.delay_ms > 0
 
     def missing_permission(self, rights: Rights) -> str:
-        return _missing_for_worker(self.queue, rights)
+        return _missing_for_prefix(self.queue, rights)
 
 
-def _missing_for_worker(queue: bytes, rights: Rights) -> str:
-    end = prefix_end(queue)
-    return rights.write(queue, end) or rights.read(queue, end)
+def _missing_for_prefix(prefix: bytes, rights: Rights) -> str:
+    end = prefix_end(prefix)
+    return rights.write(prefix, end) or rights.read(prefix, end)
+
+
+class Hit(Operation, frozen=True, tag=29):
+    """Adds to the counter of a rate limit, and deletes a few expired counters of the prefix.
+
+    With a limit, the window slides, and a hit above the limit is not counted. The amount 0 reads
+    the counter, also in a full store. engines/rate_limits.py describes the keys."""
+
+    prefix: Annotated[bytes, Meta(max_length=HIT_PREFIX_BYTES_MAX)]
+    name: Annotated[bytes, Meta(max_length=HIT_NAME_BYTES_MAX)]
+    amount: Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
+    window_ms: Annotated[int, Meta(ge=1, le=TIME_MS_MAX)]
+    limit: Int64 | None
+    counters_max: Int64
+
+    result_type = HitOk
+    changes_data = True
+    needs_time = True
+    metric_label = "put"
+
+    @property
+    def grows_store(self) -> bool:
+        return self.amount > 0
+
+    def missing_permission(self, rights: Rights) -> str:
+        return _missing_for_prefix(self.prefix, rights)
 
 
 # The operations that etcd does not have, and that read and write in one step.
@@ -706,6 +736,7 @@ DataOperation: TypeAlias = (
     TxnStep
     | Claim
     | Settle
+    | Hit
     | Compact
     | Hash
     | LeaseGrant

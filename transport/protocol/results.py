@@ -73,6 +73,13 @@ class SettleOk(StoreOk, frozen=True):
     is_settled: bool  # False if the claim had already ended
 
 
+class HitOk(StoreOk, frozen=True):
+    is_allowed: bool
+    count: int
+    previous_count: int
+    left_ms: int  # of the current window; 0 if there is no counter
+
+
 class DeleteOk(StoreOk, frozen=True):
     deleted: int
     previous: Sequence[Row]  # only with PREV_KV

@@ -10,7 +10,7 @@ from typing import Final, TypeVar, cast, overload
 
 from msgspec import structs
 
-from metastore.client.arguments import to_bytes, to_name
+from metastore.client.arguments import check_number, to_bytes, to_name
 from metastore.client.errors import InvalidRequest
 from metastore.client.results import (
     BatchResult,
@@ -24,11 +24,13 @@ from metastore.client.results import (
 )
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import (
+    HIT_PREFIX_BYTES_MAX,
     Add,
     Compare,
     DeleteRange,
     Enqueue,
     ExtendedPut,
+    Hit,
     LeaseGrant,
     LeaseKeepAlive,
     LeaseRevoke,
@@ -79,6 +81,10 @@ class Namespace:
                 return self._with_whole_range(operation)
             case Enqueue():
                 return structs.replace(operation, queue=self.whole_key(operation.queue))
+            case Hit():
+                prefix = self.whole_key(operation.prefix)
+                check_number("the length of the prefix", len(prefix), maximum=HIT_PREFIX_BYTES_MAX)
+                return structs.replace(operation, prefix=prefix)
             case Txn():
                 return schema.txn(
                     map(self._with_whole_range, operation.compares),

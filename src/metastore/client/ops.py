@@ -20,6 +20,7 @@ from metastore.client.arguments import (
     key_range,
     to_bytes,
     to_delay_s,
+    to_name,
     to_queue_prefix,
     to_ttl,
     to_value,
@@ -28,6 +29,8 @@ from metastore.client.comparisons import Comparison
 from metastore.client.errors import InvalidRequest
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import (
+    HIT_NAME_BYTES_MAX,
+    HIT_PREFIX_BYTES_MAX,
     Add,
     Alarm,
     AlarmChange,
@@ -36,6 +39,7 @@ from metastore.transport.protocol.operations import (
     ExtendedPut,
     Flag,
     Hash,
+    Hit,
     LeaseGrant,
     LeaseKeepAlive,
     LeaseRevoke,
@@ -48,6 +52,8 @@ from metastore.transport.protocol.operations import (
     Unquarantine,
 )
 from metastore.transport.protocol.operations import Operation as Operation
+
+COUNTERS_MAX = 250_000  # of rate limits below one prefix
 
 
 class HasLeaseId(Protocol):
@@ -167,6 +173,40 @@ def enqueue(
     delay_ms = 0 if delay_s is None else math.ceil(to_delay_s("delay_s", delay_s) * 1000)
     at_ms = 0 if at is None else max(0, math.ceil(at.timestamp() * 1000))
     return Enqueue(to_queue_prefix(queue), to_value(value, json), delay_ms, at_ms)
+
+
+def hit(
+    prefix: str | bytes,
+    name: str | bytes,
+    amount: int = 1,
+    *,
+    window_s: float | timedelta,
+    limit: int | None = None,
+    counters_max: int = COUNTERS_MAX,
+) -> Operation:
+    """Counts a hit of a rate limit. The result is a HitResult. A transaction cannot contain it.
+
+    A window begins with its first hit, and follows the clock of the Raft leader. The counter is the
+    key `prefix + name`, which a delete resets. Later hits of the prefix delete expired counters.
+
+    Args:
+        prefix: The start of the keys of all counters. The store keeps an index below `prefix + ~`.
+        name: Identifies the counter. It has at most 256 bytes, and does not begin with `~`.
+        amount: The weight of the hit. 0 only reads the counter, and works in a full store.
+        window_s: The length of a window in seconds.
+        limit: None counts every hit in a fixed window. With a limit, the window slides: the
+            previous window counts in part, and a hit that would exceed the limit is not counted.
+        counters_max: If the prefix has about so many counters, a hit that needs a new one raises
+            RequestRefused. So a flood of names cannot fill the store.
+    """
+    start, rest = to_name(prefix, "prefix"), to_name(name)
+    check_number("the length of the prefix", len(start), maximum=HIT_PREFIX_BYTES_MAX)
+    check_number("the length of the name", len(rest), maximum=HIT_NAME_BYTES_MAX)
+    check_numbers(amount=amount, limit=0 if limit is None else limit)
+    check_number("counters_max", counters_max, minimum=1)
+    if not (window_ms := math.ceil(to_delay_s("window_s", window_s) * 1000)):
+        raise InvalidRequest("window_s must be more than 0")
+    return Hit(start, rest, amount, window_ms, limit, counters_max)
 
 
 def get(key: str | bytes, *, revision: int = 0) -> Operation:

@@ -42,6 +42,7 @@ from metastore.transport.protocol.results import (
     Failure,
     GrantOk,
     HashOk,
+    HitOk,
     KeepAliveOk,
     LeasesOk,
     Ok,
@@ -133,6 +134,28 @@ class AddResult:
 
     revision: int
     number: int
+
+
+@dataclass(frozen=True, slots=True)
+class HitResult:
+    """The result of `ops.hit`. It is false if the hit was above the limit of a sliding window.
+
+    Attributes:
+        revision: The revision of the store.
+        is_allowed: Whether the hit was counted.
+        count: The hits of the current window, including this one if it was counted.
+        previous_count: The hits of the previous window, if the window slides.
+        reset_in_s: The seconds until the current window ends; 0 if there is no counter.
+    """
+
+    revision: int
+    is_allowed: bool
+    count: int
+    previous_count: int
+    reset_in_s: float
+
+    def __bool__(self) -> bool:
+        return self.is_allowed
 
 
 @dataclass(frozen=True, slots=True)
@@ -403,6 +426,7 @@ BatchResult: TypeAlias = (
     TxnStepResult
     | ClaimResult
     | SettleResult
+    | HitResult
     | RevisionResult
     | LeaseGrant
     | KeepAlive
@@ -449,6 +473,8 @@ def _items(rows: Sequence[Row]) -> tuple[KeyValue, ...]:
 def _of_store(result: StoreOk) -> BatchResult:
     revision = result.revision
     match result:
+        case HitOk(_, is_allowed, count, previous_count, left_ms):
+            return HitResult(revision, is_allowed, count, previous_count, left_ms / 1000)
         case SettleOk():
             return SettleResult(revision, result.is_settled)
         case ClaimOk():

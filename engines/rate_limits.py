@@ -1,0 +1,154 @@
+"""The operation Hit, which counts the hits of a rate limit by the time of the leader.
+
+    <prefix><name>            a counter: "start_ms window_ms expires_ms previous current"
+    <prefix>~<time><name>     an entry of the index, from whose time on the counter may have expired
+    <prefix>~                 the summary of the index: "entries first_ms"
+
+A hit on an existing counter writes only this counter. Each hit also visits a few entries that are
+due. It deletes their counters, or moves the entry if the counter is still in use. So counters need
+no leases, and no request deletes many keys. A value of another form counts as missing.
+"""
+
+import re
+from typing import NamedTuple
+
+from metastore.engines.mvcc import KeySpace
+from metastore.engines.records import KEY, VALUE, KeyValue, Sliced
+from metastore.engines.validation import invalid
+from metastore.transport.protocol.operations import (
+    HIT_INDEX,
+    HIT_NAME_BYTES_MAX,
+    Hit,
+    Put,
+    prefix_end,
+)
+from metastore.transport.protocol.results import Code, Failure, HitOk, Result
+
+VISITS_MAX = 8  # of one hit, which adds at most one entry
+COUNT_MAX = (1 << 63) - 1
+NEVER_MS = 10**16 - 1
+NO_NAME = invalid("a rate limit needs a prefix, and a name that does not begin with '~'")
+TOO_MANY_COUNTERS = Failure(
+    Code.RESOURCE_EXHAUSTED,
+    "metastore: too many counters of rate limits; wait until some expire, or raise counters_max",
+)
+
+_COUNTER = re.compile(rb"(\d{1,16}) ([1-9]\d{0,15}) (\d{1,16}) (\d{1,19}) (\d{1,19})")
+_SUMMARY = re.compile(rb"(\d{1,19}) (\d{1,16})")
+_ENTRY = re.compile(rb"(\d{16})([^~].{0,%d})" % (HIT_NAME_BYTES_MAX - 1), re.DOTALL)
+
+
+class Counter(NamedTuple):
+    start_ms: int  # of the current window
+    window_ms: int
+    expires_ms: int  # a sliding window still needs the count during the next window
+    previous: int
+    current: int
+
+    def at(self, now_ms: int) -> "Counter | None":
+        """Returns the counter with the window that contains `now_ms`, or None if it has expired."""
+        if now_ms >= self.expires_ms:
+            return None
+        if now_ms < self.start_ms:  # the clock has gone back, which must not prolong the window
+            expires_ms = self.expires_ms - (self.start_ms - now_ms)
+            return self._replace(start_ms=now_ms, expires_ms=expires_ms)
+        if now_ms >= (end_ms := self.start_ms + self.window_ms):
+            return self._replace(start_ms=end_ms, previous=self.current, current=0)
+        return self
+
+    def left_ms(self, now_ms: int) -> int:
+        return max(0, self.start_ms + self.window_ms - now_ms)
+
+
+class Summary(NamedTuple):
+    entries: int
+    first_ms: int  # no entry is earlier; a search from here passes no deleted entries
+
+
+def hit(keys: KeySpace, operation: Hit) -> Sliced[Result]:
+    prefix, name, amount = operation.prefix, operation.name, operation.amount
+    if not prefix or not name or name.startswith(HIT_INDEX):
+        return NO_NAME
+    now_ms, revision = keys.now_ms, keys.revision + 1
+    index = Index(keys, prefix, revision)
+    stored = _counter_or_none(keys.records.get(prefix + name))
+    counter = (stored and stored.at(now_ms)) or Counter(now_ms, operation.window_ms, now_ms, 0, 0)
+    weighted = counter.previous * counter.left_ms(now_ms) // counter.window_ms + counter.current
+    is_allowed = operation.limit is None or weighted + amount <= operation.limit
+    is_counted = is_allowed and amount > 0
+    if is_counted:
+        windows = 1 if operation.limit is None else 2
+        counter = counter._replace(
+            expires_ms=counter.start_ms + windows * counter.window_ms,
+            current=min(counter.current + amount, COUNT_MAX),
+        )
+        if stored is None:
+            if index.is_full(operation.counters_max):
+                return TOO_MANY_COUNTERS
+            index.add(name, counter.expires_ms)
+    if is_counted or (amount and stored and counter.start_ms < stored.start_ms):
+        keys.put_at(Put(prefix + name, b"%d %d %d %d %d" % counter, 0, 0), revision)
+    yield from index.delete_expired()
+    index.save()
+    left_ms = counter.left_ms(now_ms) if counter.previous or counter.current else 0
+    return HitOk(keys.revision, is_allowed, counter.current, counter.previous, left_ms)
+
+
+class Index:
+    """The counters of one prefix in the order of their expiry, during one hit."""
+
+    def __init__(self, keys: KeySpace, prefix: bytes, revision: int) -> None:
+        self._keys = keys
+        self._prefix = prefix
+        self._key = prefix + HIT_INDEX
+        self._revision = revision
+        record = keys.records.get(self._key)
+        found = _SUMMARY.fullmatch(record[VALUE]) if record else None
+        self._stored = Summary(*map(int, found.groups())) if found else Summary(0, NEVER_MS)
+        self._entries, self._first_ms = self._stored
+
+    def is_full(self, counters_max: int) -> bool:
+        return self._entries >= counters_max and self._first_ms > self._keys.now_ms
+
+    def add(self, name: bytes, expires_ms: int) -> None:
+        key = b"%s%016d%s" % (self._key, expires_ms, name)
+        if self._keys.records.get(key) is None:  # a deleted counter can have left it
+            self._keys.put_at(Put(key, b"", 0, 0), self._revision)
+            self._entries += 1
+            self._first_ms = min(self._first_ms, expires_ms)
+
+    def delete_expired(self) -> Sliced[None]:
+        keys = self._keys
+        if self._first_ms > keys.now_ms:
+            return
+        start, end = b"%s%016d" % (self._key, self._first_ms), prefix_end(self._key)
+        for visits in range(VISITS_MAX + 1):
+            if not (page := keys.records.select(start, end, 1)):
+                self._entries, self._first_ms = 0, NEVER_MS
+                return
+            start = page[0][KEY]
+            if entry := _ENTRY.fullmatch(start, len(self._key)):
+                self._first_ms = int(entry[1])
+            if visits == VISITS_MAX or self._first_ms > keys.now_ms:
+                return
+            yield from keys.delete_at(page, self._revision)
+            self._entries = max(0, self._entries - 1)
+            if entry and (record := keys.records.get(self._prefix + entry[2])):
+                counter = _counter_or_none(record)
+                if counter and counter.expires_ms > keys.now_ms:
+                    self.add(entry[2], counter.expires_ms)
+                else:
+                    yield from keys.delete_at([record], self._revision)
+
+    def save(self) -> None:
+        if (summary := Summary(self._entries, self._first_ms)) != self._stored:
+            self._keys.put_at(Put(self._key, b"%d %d" % summary, 0, 0), self._revision)
+
+
+def _counter_or_none(record: KeyValue | None) -> Counter | None:
+    found = _COUNTER.fullmatch(record[VALUE]) if record else None
+    if found is None:
+        return None
+    counter = Counter(*map(int, found.groups()))
+    is_valid = counter.start_ms < counter.expires_ms <= counter.start_ms + 2 * counter.window_ms
+    return counter if is_valid and max(counter.previous, counter.current) <= COUNT_MAX else None

@@ -1,0 +1,155 @@
+"""The storages for the package `limits`, alone and in Flask-Limiter and slowapi."""
+
+import asyncio
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+from fastapi import FastAPI, Request
+from fastapi.testclient import TestClient
+from limits import parse, strategies
+from limits.aio import strategies as aio_strategies
+from limits.errors import StorageError
+from limits.storage import storage_from_string
+from slowapi import Limiter
+
+from metastore import RequestRefused, SettingsInvalid, Unavailable
+from metastore.integrations import limits as adapter
+from metastore.testing import LocalCluster
+from metastore.testing.waiting import eventually
+
+STRATEGIES = ["fixed-window", "sliding-window-counter"]
+WAIT_S = 30
+
+
+@pytest.fixture(scope="module")
+def node() -> Iterator[LocalCluster]:
+    with LocalCluster(1) as started:
+        yield started
+
+
+@pytest.fixture
+def options(node: LocalCluster, request: pytest.FixtureRequest) -> dict[str, Any]:
+    return {"url": node.endpoints[0], "namespace": request.node.name, "timeout_s": WAIT_S}
+
+
+@pytest.fixture
+def storage(options: dict[str, Any]) -> Iterator[Any]:
+    made = adapter.MetastoreStorage(**options)
+    with made.client:
+        yield made
+
+
+@pytest.mark.parametrize("strategy", STRATEGIES)
+def test_concurrent_hits_get_exactly_the_limit(storage: Any, strategy: str) -> None:
+    limiter, item = strategies.STRATEGIES[strategy](storage), parse("50/hour")
+    with ThreadPoolExecutor(8) as pool:
+        assert sum(pool.map(lambda _: limiter.hit(item, "ann"), range(120))) == 50
+    reset_time, remaining = limiter.get_window_stats(item, "ann")
+    assert (remaining, reset_time) == (0, pytest.approx(time.time() + 3600, abs=400))
+    assert limiter.test(item, "bob")
+    limiter.clear(item, "ann")
+    assert limiter.hit(item, "ann")
+
+
+@pytest.mark.parametrize("strategy", STRATEGIES)
+def test_asyncio_shares_the_counters(storage: Any, options: dict[str, Any], strategy: str) -> None:
+    other: Any = storage_from_string("async+metastore://", **options)
+    limiter, item = aio_strategies.STRATEGIES[strategy](other), parse("50/hour")
+    assert strategies.STRATEGIES[strategy](storage).hit(item, cost=10)
+
+    async def main() -> None:
+        async with other.client:
+            assert await other.check()
+            assert sum(await asyncio.gather(*(limiter.hit(item) for _ in range(120)))) == 40
+            assert (await limiter.get_window_stats(item)).remaining == 0
+            await limiter.clear(item)
+            assert await limiter.hit(item)
+            assert await other.reset() == 1
+
+    asyncio.run(main())
+
+
+def test_the_clock_of_a_program_opens_no_window(
+    storage: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    storage.incr("k", 3600)
+    later = time.time() + 86_400
+    monkeypatch.setattr(time, "time", lambda: later)
+    assert storage.incr("k", 3600) == 2
+    assert later < storage.get_expiry("k") <= later + 3600
+
+
+def test_any_key_gets_a_short_counter_and_reset_deletes_all(
+    storage: Any, options: dict[str, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    keys = ["", "~", "\0", "\udcff", "x" * 3_000_000, "x" * 3_000_001, "an API key"]
+    assert [storage.incr(key, 3600) for key in keys] == [1] * len(keys)
+    store = storage.client.namespace(options["namespace"])
+    assert all(len(one.key) < 64 and b"API" not in one.key for one in store.scan("", prefix=True))
+    monkeypatch.setitem(adapter._PAGE, "limit", 2)
+    assert storage.reset() == len(keys)
+    assert not store.range("", prefix=True)
+
+
+def test_expired_counters_do_not_keep_a_store_full() -> None:
+    with LocalCluster(1, settings={"quota_bytes": 1 << 20}) as cluster:
+        storage = adapter.MetastoreStorage(url=cluster.endpoints[0], timeout_s=WAIT_S)
+        with storage.client as store:
+
+            def is_refused(call: Any, *arguments: object) -> bool:
+                try:
+                    call(*arguments)
+                except RequestRefused as error:
+                    return "quota_bytes" in str(error)
+                return False
+
+            storage.incr("old", 1)
+            store.put("large", bytes(1_200_000))
+            eventually("the store is full", lambda: is_refused(store.put, "small", ""), WAIT_S)
+            eventually(
+                "a refused hit deletes the counter",
+                lambda: (
+                    is_refused(storage.incr, "new", 1)
+                    and len(store.range("_limits/", prefix=True)) == 1
+                ),
+                WAIT_S,
+            )
+
+
+def test_a_hit_without_a_node_raises() -> None:
+    storage = adapter.MetastoreStorage(wrap_exceptions=True, url="127.0.0.1:9", timeout_s=0.1)
+    with storage.client:
+        assert not storage.check()
+        with pytest.raises(StorageError) as raised:
+            storage.incr("k", 1)
+    assert isinstance(raised.value.storage_error, Unavailable)
+
+
+@pytest.mark.parametrize("rest", ["", "app1", "s3cret@app1:7001", "/data?token=s3cret"])
+def test_a_url_without_a_folder_is_refused_and_not_quoted(
+    rest: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(SettingsInvalid, match="name a folder") as raised:
+        storage_from_string("metastore://" + rest)
+    assert "s3cret" not in str(raised.value)
+
+
+def test_two_applications_of_slowapi_share_a_limit(options: dict[str, Any]) -> None:
+    def status_codes() -> list[int]:
+        app = FastAPI()
+        limiter = Limiter(lambda: "ann", storage_uri="metastore://", storage_options=dict(options))
+
+        @app.get("/")
+        @limiter.limit("3/hour")
+        def page(request: Request) -> None:
+            pass
+
+        with limiter._storage.client, TestClient(app) as client:
+            return [client.get("/").status_code for _ in range(2)]
+
+    assert status_codes() + status_codes() == [200, 200, 200, 429]

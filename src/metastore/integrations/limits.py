@@ -1,0 +1,251 @@
+"""Storages for the package `limits`, and so for Flask-Limiter and slowapi.
+
+The import registers the schemes `metastore://` and `async+metastore://`. The store counts, keeps
+the time and deletes old counters (`ops.hit`), so a storage has no state and no thread.
+"""
+
+import hashlib
+import time
+from collections.abc import Sequence
+from typing import Any, cast
+
+from metastore.client import ops
+from metastore.client.errors import BatchError, MetastoreError, OperationalError, RequestRefused
+from metastore.client.ops import COUNTERS_MAX
+from metastore.client.results import BatchResult, HitResult
+from metastore.integrations.urls import open_async_store, open_store
+
+try:
+    from limits import storage
+    from limits.aio import storage as aio_storage
+except ModuleNotFoundError as error:
+    raise ImportError("this module needs the package limits: pip install limits") from error
+
+PREFIX = "_limits/"
+INDEX = PREFIX + "~"  # sorts after all counters
+TIMEOUT_S = 0.8  # without a quorum, a web request must not hang
+RESET_KEYS_MAX = 1_000  # in one request, because other requests wait for a delete
+
+
+class _Requests:
+    """The part that both storages share."""
+
+    def __init__(self, counters_max: int) -> None:
+        self._counters_max = counters_max
+        self.hit("", 1, 0)  # checks the option
+
+    def hit(self, key: str, expiry: int, amount: int, limit: int | None = None) -> ops.Operation:
+        return ops.hit(
+            PREFIX,
+            _name(key),
+            amount,
+            window_s=expiry,
+            limit=limit,
+            counters_max=self._counters_max,
+        )
+
+    def read(self, key: str) -> ops.Operation:
+        """A full store accepts this request, which also deletes expired counters."""
+        return self.hit(key, 1, 0)
+
+
+class MetastoreStorage(storage.Storage, storage.SlidingWindowCounterSupport):
+    """Keeps the counters of the fixed window and the sliding window counter in MetaStore.
+
+    Args:
+        uri: `metastore:///path` opens this folder, as `metastore.open` does. `metastore://` uses
+            the cluster of `url`, or that of the METASTORE_* variables.
+        wrap_exceptions: Raises `limits.errors.StorageError` in place of a MetastoreError.
+        url: The URL or the addresses of a cluster.
+        namespace: The prefix of all keys, for a token that may use only these.
+        timeout_s: The time limit of a hit in seconds. Default: 0.8.
+        counters_max: With so many counters, a hit that needs a new one raises RequestRefused.
+            Default: 250,000.
+
+    Attributes:
+        client: The client, which is closed at the end of the program.
+    """
+
+    STORAGE_SCHEME = ["metastore"]  # noqa: RUF012
+
+    def __init__(
+        self,
+        uri: str = "metastore://",
+        wrap_exceptions: bool = False,
+        *,
+        url: str | None = None,
+        namespace: str = "",
+        timeout_s: float = TIMEOUT_S,
+        counters_max: int = COUNTERS_MAX,
+    ) -> None:
+        super().__init__(uri, wrap_exceptions)
+        self._requests = _Requests(counters_max)
+        self.client = open_store(uri, url, timeout_s=timeout_s)
+        self._store = self.client.namespace(namespace) if namespace else self.client
+
+    @property
+    def base_exceptions(self) -> type[Exception]:
+        """The errors that `wrap_exceptions` wraps."""
+        return MetastoreError
+
+    def incr(self, key: str, expiry: int, amount: int = 1) -> int:
+        """Adds to the counter of a fixed window of `expiry` seconds, and returns its count."""
+        return self._send(self._requests.hit(key, expiry, amount)).count
+
+    def get(self, key: str) -> int:
+        """Returns the count of the current window."""
+        return self._send(self._requests.read(key)).count
+
+    def get_expiry(self, key: str) -> float:
+        """Returns the end of the current window, by the clock of this machine."""
+        return self._send(self._requests.read(key)).reset_in_s + time.time()
+
+    def acquire_sliding_window_entry(
+        self, key: str, limit: int, expiry: int, amount: int = 1
+    ) -> bool:
+        """Counts the hit and returns True, unless it would exceed the limit."""
+        return self._send(self._requests.hit(key, expiry, amount, limit)).is_allowed
+
+    def get_sliding_window(self, key: str, expiry: int) -> tuple[int, float, int, float]:
+        """Returns the count and the remaining seconds of the previous and the current window."""
+        return _windows(self._send(self._requests.read(key)), expiry)
+
+    def clear(self, key: str) -> None:
+        """Deletes one counter."""
+        self._store.delete(PREFIX + _name(key))
+
+    def clear_sliding_window(self, key: str, expiry: int) -> None:
+        """Deletes one counter."""
+        self.clear(key)
+
+    def check(self) -> bool:
+        """Returns whether the store has a quorum."""
+        try:
+            self._store.get(INDEX)
+        except OperationalError:
+            return False
+        return True
+
+    def reset(self) -> int:
+        """Deletes all counters, and returns their number."""
+        self._delete(INDEX, INDEX + "~")  # first, so that no new counter is left without its entry
+        return self._delete(PREFIX, INDEX)
+
+    def _delete(self, start: str | bytes, end: str) -> int:
+        deleted, store = 0, self._store
+        while page := store.range(start, end, **_PAGE).items:
+            start = page[-1].key + b"\0"
+            deleted += store.delete_range(page[0].key, start).deleted
+        return deleted
+
+    def _send(self, operation: ops.Operation) -> HitResult:
+        try:
+            return _only(self._store.batch([operation]))
+        except BatchError as error:
+            cause = error.failures[0].error
+        if isinstance(cause, RequestRefused):  # expired counters must not keep the store full
+            self._store.batch([self._requests.read("")], return_errors=True)
+        raise cause
+
+
+class AsyncMetastoreStorage(aio_storage.Storage, aio_storage.SlidingWindowCounterSupport):
+    """The storage for `limits.aio`, with the arguments and the methods of MetastoreStorage."""
+
+    STORAGE_SCHEME = ["async+metastore"]  # noqa: RUF012
+
+    def __init__(
+        self,
+        uri: str = "async+metastore://",
+        wrap_exceptions: bool = False,
+        *,
+        url: str | None = None,
+        namespace: str = "",
+        timeout_s: float = TIMEOUT_S,
+        counters_max: int = COUNTERS_MAX,
+    ) -> None:
+        super().__init__(uri, wrap_exceptions)
+        self._requests = _Requests(counters_max)
+        self.client = open_async_store(uri.removeprefix("async+"), url, timeout_s=timeout_s)
+        self._store = self.client.namespace(namespace) if namespace else self.client
+
+    @property
+    def base_exceptions(self) -> type[Exception]:
+        """The errors that `wrap_exceptions` wraps."""
+        return MetastoreError
+
+    async def incr(self, key: str, expiry: int, amount: int = 1) -> int:
+        """Adds to the counter of a fixed window of `expiry` seconds, and returns its count."""
+        return (await self._send(self._requests.hit(key, expiry, amount))).count
+
+    async def get(self, key: str) -> int:
+        """Returns the count of the current window."""
+        return (await self._send(self._requests.read(key))).count
+
+    async def get_expiry(self, key: str) -> float:
+        """Returns the end of the current window, by the clock of this machine."""
+        return (await self._send(self._requests.read(key))).reset_in_s + time.time()
+
+    async def acquire_sliding_window_entry(
+        self, key: str, limit: int, expiry: int, amount: int = 1
+    ) -> bool:
+        """Counts the hit and returns True, unless it would exceed the limit."""
+        return (await self._send(self._requests.hit(key, expiry, amount, limit))).is_allowed
+
+    async def get_sliding_window(self, key: str, expiry: int) -> tuple[int, float, int, float]:
+        """Returns the count and the remaining seconds of the previous and the current window."""
+        return _windows(await self._send(self._requests.read(key)), expiry)
+
+    async def clear(self, key: str) -> None:
+        """Deletes one counter."""
+        await self._store.delete(PREFIX + _name(key))
+
+    async def clear_sliding_window(self, key: str, expiry: int) -> None:
+        """Deletes one counter."""
+        await self.clear(key)
+
+    async def check(self) -> bool:
+        """Returns whether the store has a quorum."""
+        try:
+            await self._store.get(INDEX)
+        except OperationalError:
+            return False
+        return True
+
+    async def reset(self) -> int:
+        """Deletes all counters, and returns their number."""
+        await self._delete(INDEX, INDEX + "~")
+        return await self._delete(PREFIX, INDEX)
+
+    async def _delete(self, start: str | bytes, end: str) -> int:
+        deleted, store = 0, self._store
+        while page := (await store.range(start, end, **_PAGE)).items:
+            start = page[-1].key + b"\0"
+            deleted += (await store.delete_range(page[0].key, start)).deleted
+        return deleted
+
+    async def _send(self, operation: ops.Operation) -> HitResult:
+        try:
+            return _only(await self._store.batch([operation]))
+        except BatchError as error:
+            cause = error.failures[0].error
+        if isinstance(cause, RequestRefused):
+            await self._store.batch([self._requests.read("")], return_errors=True)
+        raise cause
+
+
+_PAGE: dict[str, Any] = {"limit": RESET_KEYS_MAX, "keys_only": True, "no_count": True}
+
+
+def _name(key: str) -> str:
+    """A visitor can choose the key. Its hash is short, and shows no API key to an operator."""
+    return hashlib.sha256(key.encode(errors="surrogatepass")).hexdigest()[:32]
+
+
+def _only(results: Sequence[BatchResult]) -> HitResult:
+    return cast(HitResult, results[0])
+
+
+def _windows(result: HitResult, expiry: int) -> tuple[int, float, int, float]:
+    previous_s = result.reset_in_s if result.previous_count else 0.0
+    current_s = result.reset_in_s + expiry if result.count else 0.0
+    return result.previous_count, previous_s, result.count, current_s

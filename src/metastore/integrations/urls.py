@@ -1,0 +1,54 @@
+"""Finds the store of a library that is configured with a URL such as `metastore:///var/lib/shop`.
+
+Such a URL names only a folder. Libraries print their URLs, and that of a cluster contains a token.
+"""
+
+import os
+from urllib.parse import unquote
+
+from metastore.client.aio.client import Client as AsyncClient
+from metastore.client.client import TIMEOUT_S, Client
+from metastore.client.errors import SettingsInvalid
+from metastore.client.target import ENDPOINTS_VARIABLE, URL_VARIABLE, url_of_environment_or_none
+from metastore.embedded import aio, opening
+
+SCHEME = "metastore://"
+
+
+def open_store(url: str, cluster: str | None, *, timeout_s: float = TIMEOUT_S) -> Client:
+    """Returns a new client of `cluster`, which is a URL or addresses. Without it, the METASTORE_*
+    variables and the folder count as for `metastore.open`, whose errors this function raises."""
+    if folder := folder_or_none(url, cluster):
+        return opening.open(folder, timeout_s=timeout_s)
+    return Client(cluster or None, timeout_s=timeout_s)
+
+
+def open_async_store(url: str, cluster: str | None, *, timeout_s: float = TIMEOUT_S) -> AsyncClient:
+    """Returns an asyncio client, as `open_store`."""
+    if folder := folder_or_none(url, cluster):
+        return aio.open(folder, timeout_s=timeout_s)
+    return AsyncClient(cluster or None, timeout_s=timeout_s)
+
+
+def folder_or_none(url: str, cluster: str | None, option: str = "url") -> str | None:
+    """Returns the folder to open, or None for a cluster. Raises SettingsInvalid, which never quotes
+    the URL. `option` is the name under which the library takes `cluster`."""
+    advice = (
+        f"name a folder, as in {SCHEME}/var/lib/shop, or put the URL of a cluster into "
+        f"{URL_VARIABLE} or into the option {option!r}"
+    )
+    if not names_folder_or_nothing(url):
+        raise SettingsInvalid(f"this URL cannot have a host, a token or a query; {advice}")
+    folder = unquote(url.removeprefix(SCHEME))
+    if not (
+        folder or cluster or url_of_environment_or_none() or os.environ.get(ENDPOINTS_VARIABLE)
+    ):
+        raise SettingsInvalid(f"{SCHEME} names no store; {advice}")
+    return None if cluster else folder or None
+
+
+def names_folder_or_nothing(url: str) -> bool:
+    """A host must not pass for a relative folder: each machine would get a store of its own."""
+    rest = url.removeprefix(SCHEME)
+    is_path = not rest or rest.startswith(("/", "~/", "./", "../"))
+    return url.startswith(SCHEME) and is_path and "?" not in rest
