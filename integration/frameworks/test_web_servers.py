@@ -290,6 +290,7 @@ def test_a_development_server_without_a_reloader_runs_the_job_itself(
 @pytest.mark.parametrize("framework", ["flask", "fastapi"])
 def test_the_tests_of_an_example_pass_with_pytest(shop: Shop, framework: str) -> None:
     shop.write(framework, job="every(5, report)")
+    shop.append("pytest.ini", "[pytest]")  # the folder can be below our own settings
     output = shop.run_tests("-m pytest --disable-plugin-autoload -p metastore --metastore-nodes 1")
     assert "2 passed" in output, output
 
