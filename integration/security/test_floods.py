@@ -66,12 +66,15 @@ def test_every_socket_limits_its_unfinished_handshakes(
     cluster = make_cluster(1, ("--request-bytes-max", str(10 << 20)))
     cluster.start()
 
-    def is_limited(name: str, stack: ExitStack) -> bool:
+    def is_limited(name: str) -> bool:
         count = {"peer": 6, "client": 19}.get(name, limits.HANDSHAKES_MAX)
-        for _ in range(count + 8):
-            connect(stack, cluster.address(1, name), GREETING)
-        return f"{name} socket from {LOOPBACK}: too many connections" in cluster.log(1)
+        with ExitStack() as stack:  # the connections of several attempts must not add up
+            for connection in [
+                connect(stack, cluster.address(1, name), GREETING) for _ in range(count + 8)
+            ]:
+                with suppress(ConnectionError):
+                    connection.recv(1)  # the node has accepted it
+            return f"{name} socket from {LOOPBACK}: too many connections" in cluster.log(1)
 
     for name in SOCKETS:
-        with ExitStack() as stack:
-            eventually(f"the {name} socket closes connections", partial(is_limited, name, stack))
+        eventually(f"the {name} socket closes connections", partial(is_limited, name))

@@ -37,7 +37,10 @@ def test_large_values_are_written_watched_backed_up_and_sent_to_a_new_member(
     make_gateways: Callable[..., GatewayCluster], tmp_path: Path
 ) -> None:
     """Only the leader and node 2 accept such values. The others must carry them nevertheless."""
-    cluster = make_gateways(3, ("--snapshot-bytes", str(16 * MIB)))
+    # On a machine with a free processor, the nodes have the default election timeout.
+    slowdown = max(1.0, os.getloadavg()[0] / (os.cpu_count() or 1))
+    timeout = ("--election-timeout-ms", str(round(1000 * slowdown)))
+    cluster = make_gateways(3, ("--snapshot-bytes", str(16 * MIB), *timeout))
     for node_id in (1, 2):
         cluster.give_gateway(node_id, "--request-bytes-max", str(10 * MIB))
     cluster.start_with_gateways()
