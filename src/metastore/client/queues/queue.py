@@ -70,6 +70,7 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
     """The part that the queues of the threaded and the asyncio client share."""
 
     _message_class: type[AnyMessage]
+    _is_interrupted = False
 
     def __init__(
         self,
@@ -104,7 +105,11 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
         return namespace.short_key(decode_only(results, PutResult).key or b"")
 
     async def _take(
-        self, count: int, timeout_s: float | None, others: Sequence[Self] = ()
+        self,
+        count: int,
+        timeout_s: float | None,
+        others: Sequence[Self] = (),
+        done: Sequence[AnyMessage] = (),
     ) -> list[AnyMessage]:
         check_number("count", count, minimum=1)
         check_timeout(timeout_s)
@@ -112,11 +117,17 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
         backend, has_warned = self._backend, False
         deadline = math.inf if timeout_s is None else backend.now() + timeout_s
         outlooks = [WatchingOutlook(queue._backend, queue._rules) for queue in (self, *others)]
+        ended = self._end_as_done("done", done)
+        if first_request(ended) < len(ended):
+            await self._settle(ended)
+            ended.clear()
         while True:
             try:
-                return await self._take_until(count, outlooks, deadline)
+                return await self._take_until(count, outlooks, deadline, ended)
             except (Unavailable, OutcomeUnknown, LeaseLost) as error:
-                if backend.keeper.is_closing or backend.now() + RETRY_S >= deadline:
+                was_interrupted, self._is_interrupted = self._is_interrupted, False
+                is_late = backend.now() + RETRY_S >= deadline
+                if backend.keeper.is_closing or is_late or was_interrupted:
                     raise
                 if not has_warned:
                     has_warned = True
@@ -124,17 +135,20 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
             await backend.sleep(RETRY_S)
 
     async def _take_until(
-        self, count: int, outlooks: Sequence[WatchingOutlook], deadline: float
+        self, count: int, outlooks: Sequence[WatchingOutlook], deadline: float, ended: list[Ended]
     ) -> list[AnyMessage]:
+        """The first request sends `ended`, and empties this list."""
         backend, taken = self._backend, list[AnyMessage]()
         try:
             while not taken and (due := await self._next_due(outlooks, deadline)):
                 # A random choice, so that a busy queue does not starve the others.
                 chosen = due.pop(backend.keeper.environment.randbelow(len(due)))
-                exchange = Exchange[AnyMessage](chosen.backend)
+                exchange = Exchange[AnyMessage](chosen.backend, ended[:])
+                ended.clear()
                 taken = exchange.taken
                 await exchange.claim(self._message_class, count, chosen, due)
                 await self._bury_exhausted(taken)
+            self._is_interrupted = False
             for outlook in outlooks:
                 outlook.reset()
             for message in taken:  # from now on, the attempt counts
@@ -149,13 +163,15 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
     async def _next_due(
         self, outlooks: Sequence[WatchingOutlook], deadline: float
     ) -> list[WatchingOutlook]:
-        """Waits until a claim is due in one of the queues. Returns [] at the deadline."""
+        """Waits until a claim is due in one of the queues. Returns [] if the wait is over."""
         now = self._backend.now
         while not (due := [one for one in outlooks if one.claim_at <= now()]) and now() < deadline:
+            if self._is_interrupted:
+                break
             try:
                 feeds = [await outlook.watch() for outlook in outlooks]
                 until = min(deadline, *(outlook.claim_at for outlook in outlooks))
-                await (self._wait_for_one_of(feeds, until) if feeds[1:] else feeds[0].wait(until))
+                await self._wait_for_one_of(feeds, until)
                 for outlook in outlooks:
                     outlook.read()
             except Compacted:
@@ -170,15 +186,15 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
         taken[:] = [one for one in taken if one._entry is not None]
         await self._settle(ended)
 
-    async def _done_many(self, messages: Sequence[AnyMessage]) -> list[AnyMessage]:
-        self._check_own("messages", messages, self._message_class)
+    def _end_as_done(self, argument: str, messages: Sequence[AnyMessage]) -> list[Ended]:
+        self._check_own(argument, messages, self._message_class)
         with self._backend.keeper.lock:
             entries = {message: message._held for message in messages}
-            ended = [
-                end(one, held, one._ending(held, Ending.DONE)) for one, held in entries.items()
-            ]
-        lost = await self._settle(ended)
-        return [message for message in entries if message in lost]
+            return [end(one, held, one._ending(held, Ending.DONE)) for one, held in entries.items()]
+
+    async def _done_many(self, messages: Sequence[AnyMessage]) -> list[AnyMessage]:
+        lost = await self._settle(self._end_as_done("messages", messages))
+        return [message for message in dict.fromkeys(messages) if message in lost]
 
     async def _settle(self, ended: Sequence[Ended]) -> set[BaseMessage]:
         """Returns the messages that another worker may have taken."""
@@ -352,7 +368,12 @@ class Queue(BaseQueue[QueueMessage]):
         return taken[0] if taken else None
 
     def take_many(
-        self, count: int, timeout_s: float | None = None, *, others: Sequence[Self] = ()
+        self,
+        count: int,
+        timeout_s: float | None = None,
+        *,
+        others: Sequence[Self] = (),
+        done: Sequence[QueueMessage] = (),
     ) -> list[QueueMessage]:
         """Waits like `take`, and takes up to `count` messages with one request.
 
@@ -364,8 +385,18 @@ class Queue(BaseQueue[QueueMessage]):
             timeout_s: The seconds to wait. None means no limit.
             others: Further queues of this client. The messages then come from a random one of the
                 queues that have any, and `message.queue` names it.
+            done: Finished messages, which the first request removes. Unlike `done_many`, the call
+                does not report those that another worker may have taken.
         """
-        return run(self._take(count, timeout_s, others))
+        return run(self._take(count, timeout_s, others, done))
+
+    def interrupt(self) -> None:
+        """Ends the wait of `take` or `take_many` in another thread, as if its time were over.
+
+        If no thread is in such a call of this object, the next call does not wait.
+        """
+        self._is_interrupted = True
+        self._backend.keeper.driver.wake()
 
     def done_many(self, messages: Sequence[QueueMessage]) -> list[QueueMessage]:
         """Calls `done` for messages of any queues of this client, with one request.
@@ -403,7 +434,9 @@ class Queue(BaseQueue[QueueMessage]):
         return run(self._end_dead(message, is_requeued=False))
 
     async def _wait_for_one_of(self, feeds: Sequence[Feed], deadline: float) -> None:
-        await feeds[0].wait(deadline, lambda: any(feed.has_news() for feed in feeds))
+        await feeds[0].wait(
+            deadline, lambda: self._is_interrupted or any(feed.has_news() for feed in feeds)
+        )
         for feed in feeds:
             if feed.has_news():
                 await feed.wait(deadline)  # returns at once, or raises the error of the watch
@@ -458,13 +491,18 @@ class AsyncQueue(BaseQueue[AsyncQueueMessage]):
         return taken[0] if taken else None
 
     async def take_many(
-        self, count: int, timeout_s: float | None = None, *, others: Sequence[Self] = ()
+        self,
+        count: int,
+        timeout_s: float | None = None,
+        *,
+        others: Sequence[Self] = (),
+        done: Sequence[AsyncQueueMessage] = (),
     ) -> list[AsyncQueueMessage]:
         """Waits like `take`, and takes up to `count` messages with one request.
 
         `metastore.Queue.take_many` has the details.
         """
-        return await self._take(count, timeout_s, others)
+        return await self._take(count, timeout_s, others, done)
 
     async def done_many(self, messages: Sequence[AsyncQueueMessage]) -> list[AsyncQueueMessage]:
         """Calls `done` for messages of any queues of this client, with one request.
@@ -500,6 +538,9 @@ class AsyncQueue(BaseQueue[AsyncQueueMessage]):
         return await self._end_dead(message, is_requeued=False)
 
     async def _wait_for_one_of(self, feeds: Sequence[Feed], deadline: float) -> None:
+        if not feeds[1:]:
+            await feeds[0].wait(deadline)
+            return
         waits = [asyncio.ensure_future(feed.wait(deadline)) for feed in feeds]
         try:
             await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)

@@ -250,3 +250,20 @@ def test_take_without_a_limit_waits_through_an_outage(simulated: SimulatedCluste
 def test_a_wrong_time_or_name_is_refused(options: dict[str, Any]) -> None:
     with pytest.raises(InvalidRequest):
         ops.enqueue(**{"queue": "mails", "value": ""} | options)
+
+
+def test_one_request_ends_messages_and_takes_the_next_ones(simulated: SimulatedCluster) -> None:
+    client = simulated.client()
+    queue = client.queue("mails")
+    client.batch([ops.enqueue("mails", str(number)) for number in range(4)])
+    first, requests = queue.take_many(2), count_requests(client)
+    second = queue.take_many(2, done=first)
+    assert ([message.text for message in second], requests()) == (["2", "3"], 1)
+    assert (queue.take_many(2, 1, done=second), keys_of(client)) == ([], [])
+
+
+def test_an_interruption_ends_one_wait(simulated: SimulatedCluster) -> None:
+    queue, began_at = simulated.client().queue("mails"), simulated.now
+    queue.interrupt()
+    assert (queue.take(60), round(simulated.now - began_at)) == (None, 0)
+    assert (queue.take(60), round(simulated.now - began_at)) == (None, 60)
