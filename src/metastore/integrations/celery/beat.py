@@ -4,16 +4,15 @@ The thread of the leadership sends the tasks. Beat handles SIGTERM with an excep
 thread, which could otherwise come between the record of a run and its message.
 """
 
+from celery.beat import ScheduleEntry, Scheduler
+
 from metastore.client.client import Client
 from metastore.client.recipes.contender import TTL_S
 from metastore.client.recipes.leader import Leader
 from metastore.embedded.opening import open as open_folder
+from metastore.integrations.celery.stores import open_store
 from metastore.integrations.last_runs import LastRuns, lead
-
-try:
-    from celery.beat import ScheduleEntry, Scheduler
-except ModuleNotFoundError as error:
-    raise ImportError("this module needs Celery: pip install celery") from error
+from metastore.integrations.urls import SCHEME
 
 
 class LeaderScheduler(Scheduler):  # type: ignore[misc]
@@ -22,7 +21,8 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]
     The next leader continues after the last run of each entry. These settings of the Celery app
     apply:
 
-    * `metastore_folder` is the argument of `metastore.open`. Default: "celerybeat-store".
+    * `metastore_folder` is the argument of `metastore.open`. Default: the store of the broker if
+      that is MetaStore, and otherwise "celerybeat-store".
     * `metastore_name` is the prefix of the keys. Default: "celery-beat/" and the name of the app.
     * `metastore_ttl_s` is the time in seconds after which a leader that hangs or is cut off is
       replaced. Default: 10.
@@ -33,7 +33,10 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]
 
     def open_store(self) -> Client:
         """Returns the client. A subclass can return another one, such as a namespace."""
-        return open_folder(self.app.conf.get("metastore_folder", "celerybeat-store"))
+        conf = self.app.conf
+        if "metastore_folder" not in conf and str(conf.broker_write_url).startswith(SCHEME):
+            return open_store(conf.broker_write_url, conf.broker_transport_options)
+        return open_folder(conf.get("metastore_folder", "celerybeat-store"))
 
     def setup_schedule(self) -> None:
         # In the order of the base class, the merge would remove the default entries again.

@@ -1,0 +1,321 @@
+"""Celery with MetaStore as its broker and result backend, with real workers."""
+
+import json
+import os
+import runpy
+import signal
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Any
+
+import kombu
+import pytest
+from celery import Celery, chord, group, states
+from celery.app.task import Context
+from celery.exceptions import TaskRevokedError
+from celery.exceptions import TimeoutError as CeleryTimeoutError
+from celery_workers import Workers, running_workers
+from opened_folders import Programs
+from tenants import add_token, url_of
+
+from metastore import Client, InvalidRequest, RequestRefused, SettingsInvalid, ops
+from metastore.testing import LocalCluster
+from metastore.testing.waiting import eventually
+
+WAIT_S = 90
+TASKS = """
+import json, os, pathlib, time
+from celery import Celery
+from celery.exceptions import Reject
+import metastore.integrations.celery
+
+ROOT = pathlib.Path(__file__).parent
+app = Celery("tasks", broker=f"metastore://{ROOT}/data", backend=f"metastore://{ROOT}/data")
+app.conf.update(task_acks_late=True, task_reject_on_worker_lost=True)
+app.conf.task_routes = {"total": "sums"}
+app.conf.update(json.loads((ROOT / "settings.json").read_text()))
+
+@app.task(name="add", shared=False)
+def add(a, b):
+    return a + b
+
+@app.task(name="total", shared=False)
+def total(numbers):
+    return sum(numbers)
+
+@app.task(name="stubborn", bind=True, shared=False)
+def stubborn(self):
+    if not self.request.retries:
+        raise self.retry(countdown=0.1)
+    if not self.request.delivery_info["redelivered"]:
+        raise Reject(requeue=True)
+    return "at last"
+
+@app.task(name="hold", shared=False)
+def hold():
+    with open(ROOT / "runs", "a") as runs:
+        print(os.getpid(), file=runs)
+    while not (ROOT / "go").exists():
+        time.sleep(0.02)
+    return "done"
+"""
+ALONE = ("--without-mingle", "--without-gossip", "-Q", "celery,sums")
+
+
+@contextmanager
+def application(root: Path, **settings: object) -> Iterator[tuple[Any, Workers]]:
+    (root / "tasks.py").write_text(TASKS)
+    (root / "settings.json").write_text(json.dumps(settings))
+    (root / "runs").touch()
+    with running_workers(root) as workers, runpy.run_path(str(root / "tasks.py"))["app"] as app:
+        yield app, workers
+
+
+def runs(workers: Workers, count: int) -> list[int]:
+    """Waits for this number of runs of the task `hold`, and returns their processes."""
+
+    def read() -> list[int]:
+        return [int(line) for line in (workers.root / "runs").read_text().split()]
+
+    eventually(f"the task has begun {count} times", lambda: len(read()) >= count, WAIT_S)
+    return read()
+
+
+@pytest.fixture(scope="module")
+def folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Programs, Client]]:
+    with closing(Programs(tmp_path_factory.mktemp("celery"))) as programs:
+        yield programs, programs.open()
+
+
+@pytest.fixture
+def store(folder: tuple[Programs, Client]) -> Client:
+    folder[1].delete("_", prefix=True)
+    return folder[1]
+
+
+@pytest.fixture
+def idle(folder: tuple[Programs, Client], store: Client) -> Iterator[Celery]:
+    """An application without a worker."""
+    with application(folder[0].root) as (app, _):
+        yield app
+
+
+@pytest.mark.parametrize(
+    "pool", ["prefork", *(pytest.param(one, marks=pytest.mark.long) for one in ("threads", "solo"))]
+)
+def test_a_worker_runs_tasks_and_workflows_and_obeys_commands(
+    programs: Programs, pool: str
+) -> None:
+    with application(programs.root) as (app, workers):
+        worker = workers.start("-P", pool, "-c", "2", "--task-events", "-Q", "celery,sums")
+        add, total, store = app.tasks["add"], app.tasks["total"], programs.open()
+        expired = add.apply_async((1, 1), expires=0.001)
+        assert (add.s(1, 2) | add.s(4)).delay().get(WAIT_S) == 7
+        assert group(add.s(n, n) for n in range(20)).delay().get(WAIT_S) == list(range(0, 40, 2))
+        assert chord([add.s(n, 1) for n in range(10)], total.s()).delay().get(WAIT_S) == 55
+        with pytest.raises(TypeError):
+            chord([add.s(1, 1), add.s(1, "")], total.s()).delay().get(WAIT_S)
+        assert app.tasks["stubborn"].delay().get(WAIT_S) == "at last"
+        with pytest.raises(TaskRevokedError, match="expired"):
+            expired.get(WAIT_S)
+
+        assert app.control.ping(["celery@w0"], WAIT_S) == [{"celery@w0": {"ok": "pong"}}]
+        revoked = add.s(1, 1).set(countdown=0.1)
+        app.control.revoke(revoked.freeze().id, destination=["celery@w0"], reply=True, timeout=60)
+        with app.connection() as connection:
+            gossip = store.registry("_celery/exchanges/celeryev").workers().keys()
+            events: list[dict[str, Any]] = []
+            receiver = app.events.Receiver(connection, handlers={"task-revoked": events.append})
+            receiver.on_consume_ready = lambda *_, **__: revoked.delay()
+            next(None for _ in receiver.consume(timeout=WAIT_S) if events)
+            assert not store.registry("_celery/exchanges/celeryev").workers().keys() - gossip
+        assert events[0]["uuid"] == revoked.id
+
+        worker.terminate()
+        assert worker.wait(WAIT_S) == 0
+        assert store.queue("celery").count() == store.queue("sums").count() == 0
+        left = [item.key for item in store.scan("_celery/", prefix=True)]
+        assert not [key for key in left if b"/results/" not in key and b"/bindings/" not in key]
+
+
+@pytest.mark.long
+def test_the_task_of_a_killed_process_returns_without_the_end_of_a_lease(
+    programs: Programs,
+) -> None:
+    with application(programs.root, broker_transport_options={"ttl_s": 3600}) as (app, workers):
+        result, first = app.tasks["hold"].delay(), workers.start("-c", "1", *ALONE)
+        os.kill(runs(workers, 1)[0], signal.SIGKILL)  # the process of the pool
+        runs(workers, 2)
+        workers.start("-c", "1", *ALONE)
+        workers.kill(first)
+        runs(workers, 3)
+        (programs.root / "go").touch()
+        assert result.get(WAIT_S) == "done"
+        eventually("the listener of the first worker is gone", lambda: listeners(programs) == 1)
+
+
+def listeners(programs: Programs) -> int:
+    return len(programs.open().registry("_celery/exchanges/celery.pidbox").workers())
+
+
+@pytest.mark.long
+def test_a_task_that_takes_longer_than_the_lease_runs_once(programs: Programs) -> None:
+    with application(programs.root, broker_transport_options={"ttl_s": 5}) as (app, workers):
+        result = app.tasks["hold"].delay()
+        workers.start("-c", "2", *ALONE)
+        runs(workers, 1)
+        assert app.tasks["add"].apply_async((1, 1), countdown=12).get(WAIT_S) == 2
+        (programs.root / "go").touch()
+        assert (result.get(WAIT_S), len(runs(workers, 1))) == ("done", 1)
+
+
+@pytest.mark.long
+def test_a_worker_continues_after_an_outage_and_never_shows_its_token(tmp_path: Path) -> None:
+    with LocalCluster(1, secret=True) as cluster:
+        url = url_of(cluster, add_token(cluster.client(), "shop", write=["_queues/", "_celery/"]))
+        token = url.partition("://")[2].partition("@")[0]
+        options = {"secret_url": url, "ttl_s": 2}
+        with application(tmp_path, broker_transport_options=options) as (app, workers):
+            result, worker = app.tasks["hold"].delay(), workers.start("-c", "2")
+            runs(workers, 1)
+            cluster.kill(1)
+            (tmp_path / "go").touch()
+            workers.wait_for_log(worker, "cannot store a result")
+            cluster.start(1)
+            assert result.get(WAIT_S) == "done"
+            assert app.tasks["add"].delay(1, 2).get(WAIT_S) == 3
+            inspect = app.control.inspect(["celery@w0"], timeout=WAIT_S)
+            shown = [inspect.stats(), inspect.conf(), inspect.report(), workers.log(worker)]
+            assert all(shown)
+            assert token not in repr(shown)
+            assert not (tmp_path / "data").exists()
+
+
+@pytest.mark.long
+def test_a_full_store_refuses_tasks_and_a_new_worker_empties_it(
+    programs: Programs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("METASTORE_QUOTA_BYTES", str(4 << 20))
+    with application(programs.root) as (app, workers):
+
+        def fill() -> None:
+            for _ in range(1000):
+                app.tasks["total"].delay([0] * 50_000)
+
+        with pytest.raises(RequestRefused, match="space"):
+            fill()
+        workers.wait_for_log(workers.start("-c", "1", "-Q", "celery"))
+        assert app.control.ping(["celery@w0"], WAIT_S)
+        workers.start("-c", "1", "-Q", "sums")
+        store = programs.open()
+        eventually("the queue is empty", lambda: store.queue("sums").count() == 0, WAIT_S)
+        eventually("the alarm has ended", lambda: not store.batch([ops.alarms()])[0].alarms)
+        assert app.tasks["total"].delay([1, 2]).get(WAIT_S) == 3
+
+
+def test_a_channel_takes_its_prefetch_count_and_returns_what_it_has_not_acknowledged(
+    idle: Celery, store: Client
+) -> None:
+    for number in range(5):
+        idle.send_task("add", [number])
+    messages: list[Any] = []
+    with idle.connection() as connection:
+        queues = [kombu.Queue("celery")]
+        kombu.Consumer(connection, queues, on_message=messages.append, prefetch_count=2).consume()
+        connection.drain_events(timeout=WAIT_S)
+        connection.drain_events(timeout=WAIT_S)
+        with pytest.raises(TimeoutError):
+            connection.drain_events(timeout=0.2)
+        messages[0].ack()
+        connection.drain_events(timeout=WAIT_S)
+        messages[1].reject()
+    assert [message.payload[0] for message in messages] == [[0], [1], [2]]
+    left = store.queue("celery").take_many(9, 0)
+    assert [message.attempts for message in left] == [1, 1, 1]
+    store.queue("celery").done_many(left)
+
+
+def test_a_countdown_waits_in_the_store_and_can_be_purged(idle: Celery, store: Client) -> None:
+    idle.send_task("add", countdown=30 * 86400)
+    assert store.queue("celery").take(0) is None
+    assert idle.control.purge() == 1
+
+
+def test_a_sender_routes_by_bindings_that_another_connection_has_declared(
+    idle: Celery, store: Client
+) -> None:
+    exchange = kombu.Exchange("shop", "topic")
+    with idle.connection() as connection:
+        for name, routing_key in {"all": "order.#", "paid": "*.paid"}.items():
+            kombu.Queue(name, exchange, routing_key)(connection).declare()
+    with idle.connection() as connection:
+        for routing_key in ("order", "order.paid", "order.paid.twice", "orders"):
+            connection.Producer().publish("", exchange="shop", routing_key=routing_key)
+    assert (store.queue("all").count(), store.queue("paid").count()) == (3, 1)
+
+
+def test_a_foreign_message_is_deleted_and_ends_no_consumer(idle: Celery, store: Client) -> None:
+    store.queue("mails").put("no JSON")
+    with idle.connection() as connection, connection.SimpleQueue("mails") as queue:
+        queue.put("hello")
+        assert queue.get(timeout=WAIT_S).payload == "hello"
+    assert store.queue("mails").count() == 1
+
+
+def test_a_message_that_is_too_large_is_refused(idle: Celery, store: Client) -> None:
+    with pytest.raises(InvalidRequest, match="request_bytes_max"):
+        idle.send_task("add", ["x" * 2_000_000])
+    assert store.queue("celery").count() == 0
+
+
+def test_the_url_of_a_cluster_is_refused_without_its_token() -> None:
+    with kombu.Connection("metastore://the-token@a,b,c") as connection:
+        with pytest.raises(SettingsInvalid, match="METASTORE_URL") as refused:
+            connection.connect()
+        assert "the-token" not in f"{refused.value} {connection.as_uri()} {connection!r}"
+
+
+def test_results_share_a_lease_and_expire(idle: Celery, store: Client) -> None:
+    for number in range(20):
+        idle.backend.store_result(str(number), number, states.SUCCESS)
+    assert len({item.lease for item in store.scan("_celery/results/", prefix=True)} - {0}) in (1, 2)
+    store.batch([ops.lease_revoke(store.get("_celery/results/19").lease)])
+    idle.backend.store_result("after the end of the lease", 1, states.SUCCESS)
+    idle.backend.expires = 1
+    idle.backend.store_result("brief", 1, states.SUCCESS)
+    eventually("the result has expired", lambda: idle.AsyncResult("brief").state == states.PENDING)
+
+
+def test_a_second_run_does_not_overwrite_a_success(idle: Celery) -> None:
+    for state in (states.STARTED, states.SUCCESS, states.STARTED):
+        idle.backend.store_result("task", 1, state)
+    assert idle.AsyncResult("task").state == states.SUCCESS
+
+
+def test_a_wait_for_a_result_gets_every_state_from_a_watch(idle: Celery) -> None:
+    seen, later = [], [states.RETRY, states.SUCCESS]
+
+    def on_message(meta: dict[str, Any]) -> None:
+        seen.append(meta["status"])
+        while later:
+            idle.backend.store_result("task", None, later.pop(0))
+
+    with pytest.raises(CeleryTimeoutError):
+        idle.AsyncResult("task").get(0.05)
+    idle.backend.store_result("task", None, states.STARTED)
+    idle.AsyncResult("task").get(WAIT_S, interval=3600, on_message=on_message)
+    assert seen == [states.STARTED, states.RETRY, states.SUCCESS]
+
+
+def test_a_task_that_runs_twice_counts_once_in_its_chord(idle: Celery, store: Client) -> None:
+    idle.backend.set_chord_size("group", 2)
+    sent = []
+    for index in (1, 1, 0, 0):
+        body = idle.signature("total")
+        request = Context(id=f"task{index}", group="group", group_index=index, chord=body)
+        idle.backend.on_chord_part_return(request, states.SUCCESS, index)
+        sent.append(store.queue("sums").count())
+    assert sent == [0, 0, 1, 1]
+    with idle.connection() as connection:
+        assert connection.default_channel.basic_get("sums", no_ack=True).payload[0] == [[0, 1]]

@@ -1,0 +1,26 @@
+"""Celery on MetaStore. Importing this package makes the scheme `metastore://` known to Celery.
+
+    stores      finds the store of a URL
+    transport   the broker: kombu's connections and channels
+    routing     exchanges, their bindings, and the listeners for control commands and events
+    prefetch    the thread that takes and acknowledges the tasks of a worker
+    inbox       hands received messages to Celery's event loop
+    results     the result backend, with chords
+    expiry      the leases that results share
+    beat        a scheduler with which `celery beat` can run on every machine
+
+docs/decisions/0038-celery.md has the reasons.
+"""
+
+try:
+    from celery.app.backends import BACKEND_ALIASES
+    from kombu.transport import TRANSPORT_ALIASES
+except ModuleNotFoundError as error:
+    raise ImportError("this module needs Celery: pip install 'metastore-raft[celery]'") from error
+
+from metastore.integrations.celery.beat import LeaderScheduler
+
+__all__ = ["LeaderScheduler"]
+
+TRANSPORT_ALIASES["metastore"] = f"{__name__}.transport:Transport"
+BACKEND_ALIASES["metastore"] = f"{__name__}.results:ResultBackend"

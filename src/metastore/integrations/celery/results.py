@@ -1,0 +1,289 @@
+"""The result backend of Celery.
+
+    _celery/results/<task>                the state and the result of a task
+    _celery/groups/<group>                a saved group
+    _celery/chords/<group>/size           the number of tasks in the header of a chord
+    _celery/chords/<group>/added/<task>   a task that was added to the header later
+    _celery/chords/<group>/parts/<task>   the result of a task of the header
+
+A chord counts keys, and not returns. So a task that runs twice cannot start the body too early.
+"""
+
+import math
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import cached_property
+from typing import Any, TypeVar
+
+from celery import states
+from celery.backends.base import KeyValueStoreBackend
+from celery.canvas import maybe_signature
+from celery.exceptions import ChordError
+from celery.exceptions import TimeoutError as CeleryTimeoutError
+from celery.result import GroupResult, allow_join_result
+
+from metastore.client import ops
+from metastore.client.client import Client
+from metastore.client.comparisons import mod_revision
+from metastore.client.errors import (
+    BatchError,
+    Compacted,
+    OutcomeUnknown,
+    ResponseTooLarge,
+    Unavailable,
+)
+from metastore.client.results import KeyValue
+from metastore.integrations.celery.expiry import SharedLeases
+from metastore.integrations.celery.routing import LOG, RETRY_S
+from metastore.integrations.celery.stores import KEYS, open_store, shown
+
+CHORD_S_MIN = 86400  # a chord can take longer than its results are kept
+KEYS_PER_READ = 500
+
+T = TypeVar("T")
+Meta = dict[str, Any]  # what Celery stores about a task
+
+
+class ResultBackend(KeyValueStoreBackend):  # type: ignore[misc]
+    """Stores results, and waits for them with a watch."""
+
+    task_keyprefix = f"{KEYS}results/"
+    group_keyprefix = f"{KEYS}groups/"
+    chord_keyprefix = f"{KEYS}chords/"
+    supports_autoexpire = True
+    supports_native_join = True
+    supports_result_compression = True
+
+    @cached_property
+    def store(self) -> Client:
+        conf = self.app.conf
+        inherited = conf.broker_transport_options if self.url == conf.broker_url else {}
+        return open_store(self.url, {**inherited, **conf.result_backend_transport_options})
+
+    @cached_property
+    def _leases(self) -> SharedLeases:
+        return SharedLeases(self.store)
+
+    def as_uri(self, include_password: bool = False) -> str:
+        return str(self.url) if include_password else shown(self.url)
+
+    def __reduce__(self, args: tuple[Any, ...] = (), kwargs: Meta | None = None) -> Any:
+        return super().__reduce__(args, {**(kwargs or {}), "url": self.url})
+
+    def exception_safe_to_retry(self, error: Exception) -> bool:
+        return isinstance(error, Unavailable | OutcomeUnknown)
+
+    def get(self, key: bytes) -> bytes | None:
+        found = self.store.get(key)
+        return found.value if found else None
+
+    def mget(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        if len(keys) <= KEYS_PER_READ:
+            try:
+                results: list[Any] = self.store.batch([ops.get(key) for key in keys])
+                return [result.items[0].value if result.items else None for result in results]
+            except (ResponseTooLarge, BatchError):
+                if len(keys) == 1:
+                    raise
+        return self.mget(keys[: len(keys) // 2]) + self.mget(keys[len(keys) // 2 :])
+
+    def set(self, key: bytes, value: str | bytes) -> None:
+        self._leases.write(self.expires, lambda lease: self.store.put(key, value, lease=lease))
+
+    def delete(self, key: bytes) -> None:
+        self.store.delete(key)
+
+    def _store_result(
+        self, task_id: str, result: Any, state: str, traceback: Any = None, **options: Any
+    ) -> Any:
+        request, key = options.get("request"), self.get_key_for_task(task_id)
+        meta = self._get_result_meta(result, state, traceback, request)
+        value = self.encode({**meta, "task_id": str(task_id)})
+
+        def replace(lease: int) -> None:
+            # A second run must not overwrite a success. Most tasks have no earlier state, and
+            # need one request.
+            put, revision = ops.put(key, value, lease=lease), 0
+            while not (txn := self.store.txn(mod_revision(key) == revision, [put], [ops.get(key)])):
+                found: Any = txn.results[0]
+                if found.items and self.decode(found.items[0].value)["status"] == states.SUCCESS:
+                    return
+                revision = found.items[0].mod_revision if found.items else 0
+
+        _through_outage(lambda: self._leases.write(self.expires, replace))
+        return result
+
+    def wait_for_pending(
+        self, result: Any, callback: Any = None, propagate: bool = True, **options: Any
+    ) -> Any:
+        for _, meta in self.get_many([result.id], **options):
+            result._maybe_set_cache(meta)
+        if on_interval := options.get("on_interval"):
+            on_interval()  # raises the error of a parent, in place of the ChordError that it causes
+        return result.maybe_throw(propagate=propagate, callback=callback)
+
+    def wait_for(self, task_id: str, timeout: float | None = None, **options: Any) -> Meta:
+        return dict(self.get_many([task_id], timeout, **options))[task_id]
+
+    def get_many(
+        self,
+        task_ids: Iterable[str],
+        timeout: float | None = None,
+        interval: float | None = 0.5,
+        on_message: Callable[[Meta], object] | None = None,
+        on_interval: Callable[[], object] | None = None,
+        max_iterations: int | None = None,
+        READY_STATES: frozenset[str] = states.READY_STATES,
+        **_: Any,
+    ) -> Iterator[tuple[str, Meta]]:
+        """Yields each task when it is ready. `interval` only applies to `on_interval`."""
+        self._ensure_not_eager()
+        pending = {self.get_key_for_task(task_id): task_id for task_id in task_ids}
+        deadline = math.inf if timeout is None else time.monotonic() + timeout
+        if max_iterations:
+            deadline = min(deadline, time.monotonic() + (max_iterations - 1) * (interval or 0))
+        for change in self._changes(pending, deadline, interval or 0.5):
+            if change is None:
+                if on_interval:
+                    on_interval()
+                continue
+            key, meta = change[0], self.decode_result(change[1])
+            if on_message:
+                on_message(meta)
+            if meta["status"] in READY_STATES:
+                yield pending.pop(key), meta
+        if pending and not max_iterations:
+            raise CeleryTimeoutError("The operation timed out.")
+
+    def _changes(
+        self, pending: dict[bytes, str], deadline: float, interval_s: float
+    ) -> Iterator[tuple[bytes, bytes] | None]:
+        """Yields the present and all later values of the keys, and None after each interval. Ends
+        at the deadline, or when the caller has removed all keys."""
+        while pending:
+            try:
+                keys = list(pending)
+                first = self.store.range(keys[0])
+                values = [first.items[0].value if first.items else None]
+                values += self.mget(keys[1:]) if keys[1:] else []
+                yield from ((key, value) for key, value in zip(keys, values, strict=True) if value)
+                if pending and time.monotonic() < deadline:
+                    yield from self._later_changes(pending, first.revision, deadline, interval_s)
+                return
+            except (Unavailable, Compacted):
+                if time.monotonic() >= deadline:
+                    raise
+                time.sleep(RETRY_S)
+
+    def _later_changes(
+        self, pending: dict[bytes, str], revision: int, deadline: float, interval_s: float
+    ) -> Iterator[tuple[bytes, bytes] | None]:
+        # One watch for a group of any size. It also receives results of other tasks.
+        keys, interval_at = (min(pending), max(pending) + b"\0"), time.monotonic() + interval_s
+        with self.store.watch(*keys, start_revision=revision + 1, filters="delete") as watch:
+            while pending and (now := time.monotonic()) < deadline:
+                if now >= interval_at:
+                    yield None
+                    interval_at = time.monotonic() + interval_s
+                    continue
+                event = watch.get(min(deadline, interval_at) - now)
+                if event is not None and event.item.key in pending:
+                    yield event.item.key, event.item.value
+
+    @property
+    def _chord_s(self) -> float | None:
+        given = self.app.conf.get("result_chord_expires")
+        if given is not None:
+            return float(self.prepare_expires(given))
+        return max(self.expires, CHORD_S_MIN) if self.expires else None
+
+    def _put_for_chord(self, key: bytes, value: str | bytes) -> None:
+        self._leases.write(self._chord_s, lambda lease: self.store.put(key, value, lease=lease))
+
+    def set_chord_size(self, group_id: str, chord_size: int) -> None:
+        self._put_for_chord(self.get_key_for_chord(group_id, "/size"), str(chord_size))
+
+    def add_to_chord(self, group_id: str, result: Any) -> None:
+        self._put_for_chord(self.get_key_for_chord(group_id, f"/added/{result.id}"), "")
+
+    def apply_chord(self, header_result_args: Any, body: Any, **_: Any) -> None:
+        # The parts are a flat list, so a header with groups in it needs its structure. A header
+        # from a generator is a subclass of list, and must not be read yet.
+        group_id, results = header_result_args
+        if type(results) in (list, tuple) and any(isinstance(one, GroupResult) for one in results):
+            header = self.app.GroupResult(group_id, results).as_tuple()
+            self._put_for_chord(self.get_key_for_group(group_id), self.encode({"result": header}))
+
+    def on_chord_part_return(self, request: Any, state: str, result: Any, **_: Any) -> None:
+        if not request.group or not request.id:
+            return
+        chord = self.get_key_for_chord(request.group, "/")
+        part = self.encode(
+            [request.group_index, request.id, state, self.encode_result(result, state)]
+        )
+
+        def add_part(lease: int) -> Any:
+            put = ops.put(chord + f"parts/{request.id}".encode(), part, lease=lease)
+            kinds = (b"parts/", b"added/")
+            counts = [ops.range(chord + kind, prefix=True, count_only=True) for kind in kinds]
+            return self.store.txn([], [put, ops.get(chord + b"size"), *counts]).results[1:]
+
+        size, parts, added = _through_outage(lambda: self._leases.write(self._chord_s, add_part))
+        if size.items and parts.count == int(size.items[0].value) + added.count:
+            self._finish_chord(request, chord)
+            # Only now, so that a second run of this task starts the body if this process is killed.
+            _through_outage(lambda: self.store.delete(chord, prefix=True))
+
+    def _finish_chord(self, request: Any, chord: bytes) -> None:
+        body = maybe_signature(request.chord, app=self.app)
+        try:
+            values = _through_outage(lambda: self._header_values(request.group, chord))
+            if values is not None:
+                body.delay(values)
+        except ChordError as error:
+            LOG.exception("the chord %s has failed: %r", request.group, error)
+            self.chord_error_from_stack(body, error)
+        except Exception as error:
+            LOG.exception("the chord %s has failed: %r", request.group, error)
+            self.chord_error_from_stack(body, _chord_error(f"Join error: {error!r}", error))
+
+    def _header_values(self, group_id: str, chord: bytes) -> list[Any] | None:
+        """Returns None if a second run of a task has finished the chord in the meantime."""
+        if (header := GroupResult.restore(group_id, backend=self, app=self.app)) is not None:
+            with allow_join_result():
+                return list(header.join_native(timeout=self.app.conf.result_chord_join_timeout))
+        items = sorted(self.store.scan(chord + b"parts/", prefix=True), key=_by_age)
+        parts = [self.decode(item.value) for item in items]
+        values = []
+        for _, task_id, state, value in sorted(parts, key=_by_position):
+            if state in states.EXCEPTION_STATES:
+                value = self.exception_to_python(value)
+            if state in states.PROPAGATE_STATES:
+                raise _chord_error(f"Dependency {task_id} raised {value!r}", value)
+            values.append(value)
+        return values or None
+
+
+def _by_age(item: KeyValue) -> int:
+    return item.create_revision
+
+
+def _by_position(part: Sequence[Any]) -> float:
+    """Tasks that were added later have no position, and come last."""
+    return math.inf if part[0] is None else float(part[0])
+
+
+def _chord_error(text: str, cause: object) -> Any:
+    error = ChordError(text)
+    error.__cause__ = cause if isinstance(cause, BaseException) else None
+    return error
+
+
+def _through_outage(call: Callable[[], T]) -> T:
+    """Repeats the call until the cluster replies. An error would let a finished task fail."""
+    while True:
+        try:
+            return call()
+        except (Unavailable, OutcomeUnknown) as error:
+            LOG.warning("cannot store a result; trying again: %s", error)
+            time.sleep(RETRY_S)

@@ -1,0 +1,144 @@
+"""Exchanges and their bindings, which are stored, so that a sender needs to know no queue.
+
+A queue that ends with its only listener, such as those for control commands, replies and events,
+is not stored. The sender writes and deletes one key for all listeners, and each of them reads the
+message from a watch. So a listener that has departed leaves nothing behind.
+
+    _celery/exchanges/<exchange>/bindings/<queue>/<pattern>    a binding of a queue
+    _celery/exchanges/<exchange>/#...                          the registry of the listeners
+    _celery/broadcasts/<exchange>/.<routing key>               a message for listeners
+"""
+
+import json
+import logging
+import re
+import threading
+import time
+import uuid
+from collections.abc import Callable
+from contextlib import suppress
+from urllib.parse import quote, unquote
+
+from metastore.client import ops
+from metastore.client.client import Client
+from metastore.client.errors import ClientClosed, Compacted, OperationalError, RequestRefused
+from metastore.client.recipes.registry import Registration
+from metastore.client.results import ErrorResult
+from metastore.client.watch import Watch
+from metastore.integrations.celery.stores import KEYS
+
+LOG = logging.getLogger("metastore.celery")
+RETRY_S = 1.0
+
+
+def pattern_of(exchange_type: str, routing_key: str) -> str:
+    """Returns the regular expression of a binding, for a routing key with a dot before it."""
+    if exchange_type == "fanout":
+        return ".*"
+    wildcards = {"*": r"\.[^.]*", "#": r"(\..*)?"} if exchange_type == "topic" else {}
+    return "".join(wildcards.get(word, re.escape(f".{word}")) for word in routing_key.split("."))
+
+
+def _matches(pattern: str, routing_key: str) -> bool:
+    return re.fullmatch(pattern, f".{routing_key}") is not None
+
+
+class Exchange:
+    """The keys of one exchange."""
+
+    def __init__(self, store: Client, name: str) -> None:
+        self.store = store
+        self.name = f"{KEYS}exchanges/{quote(name, safe='')}"
+        self.broadcasts = f"{KEYS}broadcasts/{quote(name, safe='')}/"
+
+    def bind(self, queue: str, pattern: str) -> None:
+        if self.store.get(key := self._key(queue, pattern)) is None:
+            try:
+                self.store.put(key, binding := json.dumps([queue, pattern]))
+            except RequestRefused:
+                # A worker must start in a full store. This binding ends with the process.
+                self.store.registry(self.name).register(uuid.uuid4().hex, binding)
+
+    def unbind(self, queue: str, pattern: str) -> None:
+        self.store.delete(self._key(queue, pattern))
+
+    def route(self, routing_key: str) -> tuple[list[str], bool]:
+        """Returns the queues that get a message, and whether listeners get it."""
+        bindings = [item.json(list) for item in self.store.range(f"{self.name}/", prefix=True)]
+        queues = {queue for queue, pattern in bindings if _matches(pattern, routing_key)}
+        return sorted(queues - {None}), None in queues
+
+    def broadcast(self, routing_key: str, message: bytes) -> None:
+        key = f"{self.broadcasts}.{quote(routing_key, safe='')}"
+        put, _ = self.store.batch([ops.put(key, message), ops.delete(key)], return_errors=True)
+        if isinstance(put, ErrorResult):
+            # A full store accepts a registration. A new worker must reach the others to empty it.
+            self.store.registry(key).register(uuid.uuid4().hex, message).close()
+
+    def _key(self, queue: str, pattern: str) -> str:
+        return f"{self.name}/bindings/{quote(queue, safe='')}/{pattern}"
+
+
+class Listener:
+    """Receives the messages of an exchange from its first binding on, also across a failover."""
+
+    def __init__(self, exchange: Exchange, ttl_s: int) -> None:
+        self._exchange, self._ttl_s = exchange, ttl_s
+        self._registrations: dict[str, Registration] = {}
+        self._revision = exchange.store.range(exchange.broadcasts).revision
+        self._lock = threading.Lock()
+        self._watch: Watch | None = None
+        self._thread: threading.Thread | None = None
+
+    def bind(self, pattern: str) -> None:
+        if pattern not in self._registrations:
+            registry = self._exchange.store.registry(self._exchange.name)
+            binding = json.dumps([None, pattern])
+            self._registrations[pattern] = registry.register(
+                uuid.uuid4().hex, binding, ttl_s=self._ttl_s
+            )
+
+    def unbind(self, pattern: str) -> None:
+        if registration := self._registrations.pop(pattern, None):
+            registration.close()
+
+    def start(self, on_message: Callable[[bytes], object]) -> None:
+        """Calls `on_message` in a thread, from the first message that it has not got yet."""
+        if self._thread is None:
+            self._thread = threading.Thread(
+                target=self._run, args=[on_message], name="metastore-celery-listener", daemon=True
+            )
+            self._thread.start()
+
+    def close(self) -> None:
+        with self._lock:
+            self._thread = None
+            if self._watch is not None:
+                self._watch.close()
+        for pattern in list(self._registrations):
+            self.unbind(pattern)
+
+    def _run(self, on_message: Callable[[bytes], object]) -> None:
+        with suppress(ClientClosed):
+            while self._thread is not None:
+                try:
+                    self._listen(on_message)
+                except Compacted as error:
+                    LOG.warning("a listener has missed messages key=%r", self._exchange.name)
+                    self._revision = error.revision
+                except OperationalError as error:
+                    LOG.warning("cannot listen key=%r: %s", self._exchange.name, error)
+                    time.sleep(RETRY_S)
+
+    def _listen(self, on_message: Callable[[bytes], object]) -> None:
+        store, prefix, first = self._exchange.store, self._exchange.broadcasts, self._revision + 1
+        with store.watch(prefix, prefix=True, start_revision=first, filters="delete") as watch:
+            with self._lock:
+                if self._thread is None:
+                    return
+                self._watch = watch
+            for event in watch:
+                self._revision = event.item.mod_revision
+                routing_key = unquote(event.item.key.decode()[len(prefix) + 1 :].partition("/")[0])
+                if any(_matches(pattern, routing_key) for pattern in list(self._registrations)):
+                    on_message(event.item.value)

@@ -1,0 +1,326 @@
+"""The broker: a transport of kombu. Each of its queues is a queue of the store.
+
+Threads receive the messages, and add them to the inbox of the connection. The inbox has a socket
+for Celery's event loop, which calls the consumers.
+"""
+
+import atexit
+import os
+import uuid
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import datetime
+from functools import partial
+from typing import Any, NamedTuple
+
+from kombu.transport import base, virtual
+from kombu.utils import json
+
+import metastore
+from metastore.client.client import Client
+from metastore.client.errors import OutcomeUnknown, Unavailable
+from metastore.client.queues.message import QueueMessage
+from metastore.client.queues.queue import Queue
+from metastore.client.recipes.contender import TTL_S
+from metastore.integrations.celery.inbox import Delivery, Inbox
+from metastore.integrations.celery.prefetch import Outcome, Prefetcher
+from metastore.integrations.celery.routing import LOG, Exchange, Listener, pattern_of
+from metastore.integrations.celery.stores import KEYS, URL_OPTION, HiddenUrl, open_store, shown
+
+
+class Subscription(NamedTuple):
+    queue: str
+    no_ack: bool
+    callback: Callable[[virtual.Message], object]
+
+
+class Channel(virtual.Channel):  # type: ignore[misc]
+    """A channel. Its messages stay claimed until they are acknowledged or the channel closes."""
+
+    def __init__(self, connection: "Transport", **options: Any) -> None:
+        super().__init__(connection, **options)
+        self._transport = connection
+        self._subscriptions: dict[str, Subscription] = {}
+        self._unacknowledged: dict[str, QueueMessage] = {}
+        self._prefetch_count = 0
+        self._prefetcher: Prefetcher | None = None
+
+    def prepare_queue_arguments(self, arguments: Any, **options: Any) -> Any:
+        return base.to_rabbitmq_queue_arguments(arguments or {}, expires=options.get("expires"))
+
+    def _new_queue(self, queue: str, **options: Any) -> None:
+        if not options.get("passive") and "auto_delete" in options:
+            self._transport.declarations[queue] = options
+
+    def _is_for_one_listener(self, queue: str, exchange: str) -> bool:
+        """Several workers can share a queue that only has `auto_delete`."""
+        options = self._transport.declarations.get(queue, {})
+        expires = "x-expires" in (options.get("arguments") or {})
+        is_temporary = expires or self.typeof(exchange).type == "fanout"
+        return bool(options.get("exclusive") or (options.get("auto_delete") and is_temporary))
+
+    def queue_bind(self, queue: str, exchange: str = "", routing_key: str = "", **_: Any) -> None:
+        if not exchange:
+            return
+        transport, pattern = self._transport, pattern_of(self.typeof(exchange).type, routing_key)
+        keys = Exchange(transport.store, exchange)
+        if self._is_for_one_listener(queue, exchange):
+            listeners = transport.listeners.setdefault(queue, {})
+            if exchange not in listeners:
+                listeners[exchange] = Listener(keys, transport.ttl_s)
+            listeners[exchange].bind(pattern)
+        else:
+            keys.bind(queue, pattern)
+        transport.bindings.setdefault(queue, set()).add((exchange, pattern))
+
+    def queue_unbind(self, queue: str, exchange: str = "", routing_key: str = "", **_: Any) -> None:
+        pattern = pattern_of(self.typeof(exchange).type, routing_key)
+        if listener := self._transport.listeners.get(queue, {}).get(exchange):
+            listener.unbind(pattern)
+        else:
+            Exchange(self._transport.store, exchange).unbind(queue, pattern)
+
+    def queue_delete(self, queue: str, if_empty: bool = False, **_: Any) -> None:
+        transport = self._transport
+        if if_empty and self._size(queue):
+            return
+        transport.declarations.pop(queue, None)
+        bindings = transport.bindings.pop(queue, ())
+        transport.close_listeners(queue)
+        if transport.listeners.pop(queue, None) is None:
+            for exchange, pattern in bindings:
+                Exchange(transport.store, exchange).unbind(queue, pattern)
+            self._purge(queue)
+
+    def _size(self, queue: str) -> int:
+        self._flush()
+        return self._transport.queue(queue).count()
+
+    def _purge(self, queue: str) -> int:
+        self._flush()
+        return self._transport.queue(queue).purge()
+
+    def basic_publish(self, message: Any, exchange: str, routing_key: str, **_: Any) -> None:
+        self._inplace_augment_message(message, exchange, routing_key)
+        store, value = self._transport.store, json.dumps(message).encode()
+        queues = [routing_key]
+        if exchange:
+            keys = Exchange(store, exchange)
+            queues, has_listeners = keys.route(routing_key or "")
+            if has_listeners:
+                keys.broadcast(routing_key or "", value)
+        for queue in queues:
+            self._transport.queue(queue).put(value, at=_eta_or_none(message))
+
+    def basic_qos(
+        self, prefetch_size: int = 0, prefetch_count: int = 0, *_: Any, **__: Any
+    ) -> None:
+        self._prefetch_count = prefetch_count
+        self._configure()
+
+    def basic_consume(
+        self, queue: str, no_ack: bool, callback: Any, consumer_tag: str, **_: Any
+    ) -> None:
+        self._subscriptions[consumer_tag] = Subscription(queue, no_ack, callback)
+        transport = self._transport
+        for listener in transport.listeners.get(queue, {}).values():
+            listener.start(partial(transport.on_broadcast, transport.inbox, queue))
+        self._configure()
+
+    def basic_cancel(self, consumer_tag: str) -> None:
+        if (ended := self._subscriptions.pop(consumer_tag, None)) and self._transport.is_own:
+            self._on_unsubscribed(ended.queue)
+            self._configure()
+            self._flush()
+            for delivery in self._transport.inbox.remove(self, ended.queue):
+                delivery.call()  # returns the message to its queue
+            self._flush()
+
+    def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
+        self._flush()
+        taken = self._transport.queue(queue).take(timeout_s=0)
+        return None if taken is None else self._receive(taken, no_ack)
+
+    def basic_ack(self, delivery_tag: str, multiple: bool = False) -> None:
+        self._end(delivery_tag, "done")
+
+    def basic_reject(self, delivery_tag: str, requeue: bool = False) -> None:
+        self._end(delivery_tag, "requeue" if requeue else "done")
+
+    def basic_recover(self, requeue: bool = False) -> None:
+        for delivery_tag in list(self._unacknowledged):
+            self._end(delivery_tag, "requeue")
+
+    def close(self) -> None:
+        ended, self._subscriptions = self._subscriptions, {}
+        for subscription in ended.values() if self._transport.is_own else ():
+            self._on_unsubscribed(subscription.queue)
+        if self._prefetcher is not None and self._transport.is_own and not self.closed:
+            atexit.unregister(self.close)
+            self._prefetcher.close()
+            self._transport.inbox.remove(self)
+        self._unacknowledged.clear()
+        super().close()
+
+    def subscription_or_none(self, queue: str) -> Subscription | None:
+        return next((one for one in self._subscriptions.values() if one.queue == queue), None)
+
+    def _on_unsubscribed(self, queue: str) -> None:
+        """A connection of a pool stays open, and must not collect messages without a consumer."""
+        transport = self._transport
+        is_used = any(channel.subscription_or_none(queue) for channel in transport.channels)
+        if not is_used and transport.declarations.get(queue, {}).get("auto_delete"):
+            transport.close_listeners(queue)
+
+    def _started(self) -> Prefetcher:
+        if self._prefetcher is None:
+            inbox, queue = self._transport.inbox, self._transport.queue("celery")
+            self._prefetcher = Prefetcher(queue, partial(self._on_taken, inbox), inbox.fail)
+            atexit.register(self.close)  # sends the last acknowledgements
+        return self._prefetcher
+
+    def _configure(self) -> None:
+        names = {
+            one.queue for one in self._subscriptions.values()
+        } - self._transport.listeners.keys()
+        if names or self._prefetcher is not None:
+            queues = [self._transport.queue(name) for name in names]
+            self._started().configure(queues, self._prefetch_count)
+
+    def _flush(self) -> None:
+        if self._prefetcher is not None:
+            self._prefetcher.flush()
+
+    def _on_taken(self, inbox: Inbox, messages: list[QueueMessage]) -> None:
+        inbox.add([Delivery(self, one.queue, partial(self._deliver, one)) for one in messages])
+
+    def _deliver(self, taken: QueueMessage) -> None:
+        subscription = self.subscription_or_none(taken.queue)
+        if subscription is None or not taken.is_held:
+            self._started().end(taken, "release")
+        elif (message := self._receive(taken, subscription.no_ack)) is not None:
+            subscription.callback(message)
+
+    def _receive(self, taken: QueueMessage, no_ack: bool) -> Any:
+        self._started().hold(taken)
+        # After the loss of a lease, this channel can have two deliveries of one message.
+        delivery_tag = str(uuid.uuid4())
+        self._unacknowledged[delivery_tag] = taken
+        try:
+            payload = json.loads(taken.value)
+            payload["properties"]["delivery_tag"] = delivery_tag
+            payload["properties"]["delivery_info"]["redelivered"] = taken.attempts > 1
+            message = self.Message(payload, channel=self)
+        except (ValueError, LookupError, TypeError, AttributeError):
+            # Like Celery with an unknown message. Otherwise, it would end one worker after another.
+            LOG.error("deleting a message that is not from kombu: %.200r", taken.value)
+            message = None
+        if no_ack or message is None:
+            self._end(delivery_tag, "done")
+        return message
+
+    def _end(self, delivery_tag: str, outcome: Outcome) -> None:
+        if (taken := self._unacknowledged.pop(delivery_tag, None)) is not None:
+            self._started().end(taken, outcome)
+
+
+def _eta_or_none(message: Any) -> datetime | None:
+    """Returns when a task is due. Until then, it waits in the store and not in a worker."""
+    with suppress(LookupError, TypeError, ValueError):
+        if (eta := datetime.fromisoformat(message["headers"]["eta"])).utcoffset() is not None:
+            return eta
+    return None
+
+
+class Transport(virtual.Transport):  # type: ignore[misc]
+    """A connection of kombu. docs/python/integrations/celery.md lists the transport options."""
+
+    Channel = Channel
+    can_parse_url = True
+    driver_name = "metastore"
+    # Names the model of exchanges and bindings. Only with a type that Celery knows, a new worker
+    # asks the others for the revoked tasks.
+    driver_type = "amqp"
+    implements = virtual.Transport.implements.extend(
+        asynchronous=True, exchange_type=frozenset(["direct", "topic", "fanout"])
+    )
+    connection_errors = (*virtual.Transport.connection_errors, Unavailable, OutcomeUnknown)
+    recoverable_connection_errors = connection_errors
+
+    store: Client
+
+    def __init__(self, client: Any, **options: Any) -> None:
+        super().__init__(client, **options)
+        if url := client.transport_options.get(URL_OPTION):
+            client.transport_options = {**client.transport_options, URL_OPTION: HiddenUrl.of(url)}
+        self.ttl_s: int = client.transport_options.get("ttl_s", TTL_S)
+        self.declarations: dict[str, dict[str, Any]] = {}
+        self.bindings: dict[str, set[tuple[str, str]]] = {}
+        self.listeners: dict[str, dict[str, Listener]] = {}
+        self._process_id = os.getpid()
+        self._inbox: Inbox | None = None
+        self._hub: Any = None
+
+    @property
+    def is_own(self) -> bool:
+        """False after a fork. kombu then closes the connections of the parent process."""
+        return self._process_id == os.getpid()
+
+    def as_uri(self, uri: str, include_password: bool = False, mask: str = "**") -> str:
+        return uri if include_password else shown(uri)
+
+    def driver_version(self) -> str:
+        return metastore.__version__
+
+    @property
+    def default_connection_params(self) -> dict[str, Any]:
+        return {}
+
+    def establish_connection(self) -> Any:
+        self._process_id = os.getpid()
+        self.store = open_store(self.client.hostname, self.client.transport_options)
+        self.store.get(KEYS)  # raises Unavailable, so that Celery logs it and tries again
+        return super().establish_connection()
+
+    def close_connection(self, connection: Any) -> None:
+        super().close_connection(connection)
+        for queue in list(self.listeners) if self.is_own else ():
+            self.close_listeners(queue)
+        inbox, self._inbox = self._inbox, None
+        if inbox is not None and self.is_own:
+            if self._hub is not None:
+                self._hub.remove(inbox)
+            inbox.close()
+
+    def queue(self, name: str) -> Queue:
+        # Retries are the business of Celery.
+        return self.store.queue(name, ttl_s=self.ttl_s, max_attempts=None, retry_delay_s=0)
+
+    def close_listeners(self, queue: str) -> None:
+        listeners = self.listeners.get(queue, {})
+        while listeners:
+            listeners.popitem()[1].close()
+
+    @property
+    def inbox(self) -> Inbox:
+        if self._inbox is None:
+            self._inbox = Inbox()
+        return self._inbox
+
+    def on_broadcast(self, inbox: Inbox, queue: str, value: bytes) -> None:
+        def deliver() -> None:
+            for channel in self.channels:
+                if subscription := channel.subscription_or_none(queue):
+                    subscription.callback(channel.Message(json.loads(value), channel=channel))
+                    return
+
+        inbox.add([Delivery(self, queue, deliver)])
+
+    def drain_events(self, connection: Any, timeout: float | None = None) -> None:
+        if not self.inbox.deliver_one(timeout):
+            raise TimeoutError
+
+    def register_with_event_loop(self, connection: Any, loop: Any) -> None:
+        # One message in each turn, so that the loop sends acknowledgements between two tasks.
+        self._hub = loop
+        loop.add_reader(self.inbox, self.inbox.deliver_one, 0)
