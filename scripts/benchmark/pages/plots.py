@@ -70,14 +70,16 @@ def _programs(rows: Mapping[str, Samples]) -> Figure:
         (True, "no"): (LIGHT_BLUE, "MetaStore, one node"),
         (False, "no"): (LIGHT_GREY, "others, one server"),
     }
-    figure = Figure(figsize=(10, 10), layout="constrained")
-    grid = figure.subplots(len(columns[0]), 2)
+    count = max(map(len, columns))
+    figure = Figure(figsize=(10, 2 * count), layout="constrained")
+    grid = figure.add_gridspec(count, 2)
     for column, names in enumerate(columns):
-        for axes, name in zip(grid[:, column], names, strict=True):
+        for place, name in enumerate(names):
+            axes = figure.add_subplot(grid[place, column])
             peers = [peer for peer in programs.PEERS if peer.name in rows[name]]
             medians = [statistics.median(rows[name][peer.name]) for peer in peers]
             bars = axes.barh(
-                [peer.name.strip("`") for peer in peers],
+                [peer.name.replace("`", "") for peer in peers],
                 medians,
                 color=[colors[peer.module == "metastore", peer.replicates][0] for peer in peers],
             )

@@ -45,7 +45,8 @@ The best figure of the replicated systems is bold, and so is that of the single 
 Figures within a tenth of the best are bold, too, because the rounds are too short to rank them.
 {skipped}
 * The replicated systems have three nodes. MetaStore uses the memory engine, and `metastore.open`
-  has one node. All servers have their default settings. Each system is warmed up, the JVM longest.
+  has one node. All servers have their default settings, except the Redis that syncs. Each system is
+  warmed up, the JVM longest.
 * **The floor** is a put through three Python processes with pyzmq, msgpack and a synced log, but
   without Raft and without a store. It is the limit for a single put of MetaStore.
 * A get of MetaStore and of etcd is linearizable, so the leader asks a majority. With
@@ -53,6 +54,7 @@ Figures within a tenth of the best are bold, too, because the rounds are too sho
   which can be outdated.
 * The tasks share one client. kazoo has no asyncio, so they await its `set_async` and `get_async`.
   redis-py and psycopg open one connection for each task.
+* The hits of a rate limit use the fixed window of `limits`, with 1,000 visitors in turn.
 * The delay of a watch counts from the beginning of the put. Redis uses keyspace notifications.
   Postgres uses a trigger with `NOTIFY`, and its locks are advisory locks.
 * A waiting lock of redis-py polls ten times a second. That of python-etcd3 0.12 fails with the

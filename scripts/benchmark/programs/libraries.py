@@ -5,6 +5,8 @@ adapter imports its library when it opens, in a process of its own (program.py).
 """
 
 import asyncio
+import inspect
+import itertools
 import logging
 import os
 import queue
@@ -16,11 +18,22 @@ VALUE = b"v" * 128
 TASKS = 64
 TTL_S = 4  # of locks; ZooKeeper's default settings allow no shorter session
 ATTEMPT_S = 0.1  # see `attempt`
+LIMIT, VISITORS = "100/second", 1_000  # a counter often expires between two hits
 
 
 def _host_and_port(address: str) -> tuple[str, int]:
     host, _, port = address.removeprefix("http://").rpartition(":")
     return host, int(port)
+
+
+def _storage(uri: str, **options: Any) -> Any:
+    from limits.storage import storage_from_string
+
+    if "metastore" in uri:
+        import metastore.integrations.limits  # noqa: F401
+
+        options["timeout_s"] = 5  # a pause of the machine must not end the benchmark
+    return storage_from_string(uri, **options)
 
 
 class Library:
@@ -31,6 +44,7 @@ class Library:
     _client: Any
     _lock: Any
     _events: Any
+    _limiter: Any = None
 
     async def open(self, addresses: Sequence[str]) -> None:
         """Connects. A library that uses one server at a time takes the first address."""
@@ -71,6 +85,26 @@ class Library:
     async def next_event(self) -> None:
         next(self._events)
 
+    def limit_storage(self, addresses: Sequence[str]) -> Any:
+        """Returns a storage of the package `limits`."""
+        raise NotImplementedError
+
+    async def open_limit(self, addresses: Sequence[str]) -> None:
+        if self._limiter is None:
+            storage = self.limit_storage(addresses)
+            import limits
+
+            kind = limits.aio if isinstance(storage, limits.aio.storage.Storage) else limits
+            self._limiter = kind.strategies.FixedWindowRateLimiter(storage)
+            self._limit = limits.parse(LIMIT)
+            self._visitors = itertools.cycle(map(str, range(VISITORS)))
+            await self.hit()  # connects
+
+    async def hit(self) -> None:
+        result = self._limiter.hit(self._limit, next(self._visitors))
+        if inspect.isawaitable(result):
+            await result
+
 
 class Ours(Library):
     async def open(self, addresses: Sequence[str]) -> None:
@@ -91,12 +125,18 @@ class Ours(Library):
     async def watch(self) -> None:
         self._events = self._client.watch(KEY)
 
+    def limit_storage(self, addresses: Sequence[str]) -> Any:
+        return _storage("metastore://", url=",".join(addresses))
+
 
 class OursInFolder(Ours):
     async def open(self, addresses: Sequence[str]) -> None:
         import metastore
 
         self._client = metastore.open(addresses[0])
+
+    def limit_storage(self, addresses: Sequence[str]) -> Any:
+        return _storage(f"metastore://{addresses[0]}")
 
 
 class _Awaited(Library):
@@ -120,12 +160,18 @@ class OursAsync(_Awaited):
 
         self._client = aio.Client(addresses)
 
+    def limit_storage(self, addresses: Sequence[str]) -> Any:
+        return _storage("async+metastore://", url=",".join(addresses))
+
 
 class OursInFolderAsync(OursAsync):
     async def open(self, addresses: Sequence[str]) -> None:
         from metastore import aio
 
         self._client = aio.open(addresses[0])
+
+    def limit_storage(self, addresses: Sequence[str]) -> Any:
+        return _storage(f"async+metastore://{addresses[0]}")
 
 
 class Aetcd(_Awaited):
@@ -233,6 +279,9 @@ class RedisPy(Library):
         self._events = subscription.listen()
         next(self._events)  # the confirmation
 
+    def limit_storage(self, addresses: Sequence[str]) -> Any:
+        return _storage(f"redis://{addresses[0]}")
+
 
 class RedisPyAsync(_Awaited):
     async def open(self, addresses: Sequence[str]) -> None:
@@ -246,6 +295,9 @@ class RedisPyAsync(_Awaited):
 
     async def put(self) -> None:
         await self._client.set(KEY, VALUE)
+
+    def limit_storage(self, addresses: Sequence[str]) -> Any:
+        return _storage(f"async+redis://{addresses[0]}", implementation="redispy")
 
 
 class Psycopg(Library):

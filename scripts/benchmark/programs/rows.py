@@ -70,6 +70,15 @@ PEERS = (
         "Redis, redis-py", "redis", "Redis", libraries.RedisPy, libraries.RedisPyAsync, "no", "no"
     ),
     Peer(
+        "Redis with `appendfsync always`, redis-py",
+        "redis",
+        "syncing Redis",
+        libraries.RedisPy,
+        libraries.RedisPyAsync,
+        "no",
+        "yes",
+    ),
+    Peer(
         "Postgres, psycopg",
         "psycopg",
         "Postgres",
@@ -99,6 +108,14 @@ def rate_of_tasks(method: str, programs: Programs, seconds: float) -> float:
     if programs.with_tasks is None:
         raise NotImplementedError
     return float(programs.with_tasks.call("rate", [method], TASKS, seconds).result)
+
+
+def rate_of_hits(tasks: int, programs: Programs, seconds: float) -> float:
+    program = programs.first if tasks == 1 else programs.with_tasks
+    if program is None or not find_spec("limits"):
+        raise NotImplementedError
+    program.call("open_limit", programs.servers.addresses)
+    return float(program.call("rate", ["hit"], tasks, seconds).result)
 
 
 def handover_ms(programs: Programs, _: float) -> float:
@@ -164,6 +181,8 @@ ROWS: dict[str, Callable[[Programs, float], float]] = {
     PUT_BY_TASKS: partial(rate_of_tasks, "put"),
     f"get by {TASKS} tasks, per second": partial(rate_of_tasks, "get"),
     LOCK: partial(rate, ["acquire", "release"]),
+    "hit of a rate limit, per second": partial(rate_of_hits, 1),
+    f"hit of a rate limit by {TASKS} tasks, per second": partial(rate_of_hits, TASKS),
     "delay of a watch, ms": watch_delay_ms,
     "hand-over of a lock, ms": handover_ms,
     f"hand-over after kill -9 of the holder (TTL {TTL_S} s), ms": handover_after_kill_ms,
@@ -195,7 +214,7 @@ def _measure(name: str, running: dict[Peer, Programs], rounds: int, seconds: flo
             samples.setdefault(peer.name, []).append(sample)
     print(name)
     for peer_name, values in samples.items():
-        print(f"    {peer_name:20} {statistics.median(values):10,.1f}", flush=True)
+        print(f"    {peer_name:42} {statistics.median(values):10,.1f}", flush=True)
     return samples
 
 
@@ -206,11 +225,12 @@ def _versions(running: dict[Peer, Programs]) -> list[str]:
             versions.append(f"{peer.servers} {found[0]}")
         if peer.module not in ("metastore", "zmq"):
             versions.append(f"{peer.name.partition(', ')[2]} {version(peer.module)}")
-    return versions
+    return list(dict.fromkeys(versions))
 
 
 def _start(stack: ExitStack) -> tuple[dict[Peer, Programs], list[str]]:
-    others = (systems.ZooKeeper, systems.Folder, systems.Redis, systems.Postgres, systems.Floor)
+    others = [systems.ZooKeeper, systems.Folder, systems.Redis, systems.SyncingRedis]
+    others += [systems.Postgres, systems.Floor]
     by_name = {one.name: one for one in (MetaStore("memory"), Etcd(), *(new() for new in others))}
     running, skipped = {}, []
     for peer in PEERS:

@@ -1,4 +1,4 @@
-"""The servers that only Python programs use. All have the default settings of their packages."""
+"""The servers that only Python programs use. All but one have the defaults of their packages."""
 
 import os
 import shutil
@@ -6,6 +6,7 @@ import signal
 import socket
 import subprocess
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 
 from benchmark.servers import LOOPBACK, Member, Servers
@@ -56,21 +57,29 @@ class ZooKeeper(Servers):
 
 
 class Redis(Servers):
-    def __init__(self) -> None:
-        super().__init__("Redis")
+    def __init__(self, name: str = "Redis", options: Sequence[str] = ()) -> None:
+        super().__init__(name)
+        self._settings = options
         if shutil.which("redis-server") is None:
             self.missing = "apt install redis-server"
 
     def _prepare(self, folder: Path) -> list[list[str]]:
         (port,) = random_ports(1)
         self.addresses = [f"{LOOPBACK}:{port}"]
-        return [["redis-server", "--bind", LOOPBACK, "--port", str(port)]]
+        return [["redis-server", "--bind", LOOPBACK, "--port", str(port), *self._settings]]
 
     def _member_or_none(self, place: int) -> Member | None:
         return Member(True) if b"PONG" in _reply(self.addresses[0], b"PING\nQUIT\n") else None
 
     def version_text(self) -> str:
         return subprocess.check_output(["redis-server", "--version"], text=True)
+
+
+class SyncingRedis(Redis):
+    """Syncs each write before its reply, as MetaStore does."""
+
+    def __init__(self) -> None:
+        super().__init__("syncing Redis", ("--appendonly", "yes", "--appendfsync", "always"))
 
 
 class Postgres(Servers):
