@@ -166,7 +166,7 @@ def test_the_history_keeps_the_last_runs_and_the_last_tracebacks(first: Client) 
     failures = history(first, "failures")
     assert [run.number for run in failures] == list(range(2, FAILURES_KEPT + 2))
     assert "raise ValueError" in failures[0].traceback
-    assert "calls.py" not in failures[0].traceback
+    assert "client/jobs/" not in failures[0].traceback
     assert (stored(first).failures_in_row, stored(first).failures_count) == (0, FAILURES_KEPT + 1)
 
 

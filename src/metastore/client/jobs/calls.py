@@ -147,7 +147,7 @@ class Call:
         """Returns the place at which the function is now, as the traceback of an exception."""
         found = None
         for frame in self._frames():
-            if frame.f_globals is globals():
+            if _is_ours(frame):
                 break
             found = TracebackType(found, frame, frame.f_lasti, frame.f_lineno or 0)
         return found
@@ -297,11 +297,15 @@ def traceback_of(failure: BaseException | None) -> str:
     if failure is None:
         return ""
     frames = failure.__traceback__
-    while frames is not None and frames.tb_frame.f_globals is globals():
+    while frames is not None and _is_ours(frames.tb_frame):
         frames = frames.tb_next
     # A long message must not displace the frames.
     parts = traceback.format_exception(type(failure), failure, frames)
     return _storable([part[:REASON_CHARACTERS_MAX] for part in parts])[-TRACEBACK_CHARACTERS_MAX:]
+
+
+def _is_ours(frame: FrameType) -> bool:
+    return frame.f_globals.get("__name__") in (__name__, Function.__module__)
 
 
 def _storable(lines: list[str]) -> str:
