@@ -157,6 +157,11 @@ class BaseClient(ProcessBound):
         closed = " closed" if self._keeper.is_closing else ""
         return f"<{type(self).__name__} of {self._discovery.addresses}{scope}{closed}>"
 
+    @property
+    def is_closed(self) -> bool:
+        """Whether `close` was called, or the program is ending."""
+        return self._keeper.is_closing
+
     def namespace(self, prefix: str | bytes) -> Self:
         """Returns a client that sees only the keys that start with `prefix`, and sees them without
         it.

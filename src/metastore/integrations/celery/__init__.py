@@ -6,7 +6,6 @@
     prefetch    the thread that takes and acknowledges the tasks of a worker
     inbox       hands received messages to Celery's event loop
     results     the result backend, with chords
-    expiry      the leases that results share
     beat        a scheduler with which `celery beat` can run on every machine
 
 docs/decisions/0038-celery.md has the reasons.

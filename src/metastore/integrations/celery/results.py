@@ -33,9 +33,9 @@ from metastore.client.errors import (
     Unavailable,
 )
 from metastore.client.results import KeyValue
-from metastore.integrations.celery.expiry import SharedLeases
 from metastore.integrations.celery.routing import LOG, RETRY_S
 from metastore.integrations.celery.stores import KEYS, open_store, shown
+from metastore.integrations.expiry import SharedLeases
 
 CHORD_S_MIN = 86400  # a chord can take longer than its results are kept
 KEYS_PER_READ = 500

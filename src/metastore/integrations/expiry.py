@@ -49,7 +49,7 @@ class SharedLeases:
 
     def _grant(self, ttl_s: int, period: int) -> int:
         for user in range(USERS_MAX):
-            digest = hashlib.sha256(f"celery {ttl_s} {period} {user}".encode()).digest()
+            digest = hashlib.sha256(f"results {ttl_s} {period} {user}".encode()).digest()
             lease = int.from_bytes(digest[:8]) >> 1
             # The grant fails if the lease exists.
             both = [ops.lease_grant(ttl_s, lease), ops.lease_keep_alive(lease)]

@@ -2,6 +2,9 @@
 
 servers.py finds Django, so the connections need no configuration. testing/django.py has the test
 runner.
+
+tasks       a backend for `django.tasks`
+management  the command `run_tasks`
 """
 
 import sys
@@ -20,9 +23,10 @@ except ModuleNotFoundError as error:
 
 
 class Metastore(AppConfig):  # type: ignore[misc]
-    """Keeps `manage.py test` away from the real store. Must be the first of INSTALLED_APPS.
+    """Keeps `manage.py test` away from the real store, and adds `manage.py run_tasks`.
 
-    Django imports the models before its test runner, and they may open the store.
+    Must be the first of INSTALLED_APPS. Django imports the models before its test runner, and they
+    may open the store.
     """
 
     name = __name__

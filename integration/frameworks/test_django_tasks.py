@@ -1,0 +1,183 @@
+"""The backend for Django's tasks, in a new project with the settings of its page."""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from opened_folders import Programs
+
+from metastore.testing.waiting import eventually
+
+ROOT = Path(__file__).resolve().parents[2]
+PAGE = (ROOT / "docs/python/integrations/django-tasks.md").read_text("utf-8")
+SETTINGS, _, IN_WSGI, _ = re.findall(r"```python\n(.*?)```", PAGE, re.S)
+WAIT_S = 60
+
+TASKS = """
+import asyncio, os, pathlib, time
+
+@task(takes_context=True)
+async def add(context, first, *, second):
+    await asyncio.sleep(0)
+    return [first + second, context.attempt, context.task_result.id]
+
+@task
+def fail(kind):
+    return {"set": {1}, "large": "x" * 2_000_000}[kind]
+
+@task(takes_context=True)
+def wait_for(context, name):
+    pathlib.Path(f"started-{context.attempt}").write_text(str(os.getpid()))
+    while not os.path.exists(name):
+        time.sleep(0.01)
+    return context.attempt
+"""
+
+TESTS = """
+import json, os
+from unittest import mock
+import metastore
+from metastore.integrations.django import tasks as backend
+from metastore.testing.waiting import eventually
+from shop.tasks import add, fail
+
+DoesNotExist = backend._exceptions.TaskResultDoesNotExist
+
+def run(*results):
+    with Clock() as clock:
+        start_workers()
+        failures = clock.drain(raises=False)
+    for result in results:
+        result.refresh()
+    return failures
+
+class BackendTests(TestCase):
+    async def test_a_coroutine_gets_its_arguments_and_its_context(self):
+        result = await add.aenqueue(1, second=2)
+        assert (await add.aget_result(result.id)).status == "READY"
+        await backend.asyncio.to_thread(run, result)
+        assert result.return_value == [3, 1, result.id]
+        assert result.enqueued_at <= result.started_at <= result.finished_at
+
+    def test_a_failure_is_a_result_and_is_logged(self):
+        results = [fail.enqueue(kind) for kind in ("missing", "set", "large")]
+        with self.assertLogs(backend._PACKAGE, "ERROR") as logs:
+            assert run(*results) == []
+        found = [(one.status, one.attempts, one.errors[0].exception_class) for one in results]
+        assert found == [("FAILED", 1, k) for k in (KeyError, TypeError, metastore.InvalidRequest)]
+        assert "KeyError: 'missing'" in "".join(logs.output)
+
+    def test_an_id_cannot_be_guessed_and_a_purge_leaves_nothing(self):
+        result, store = fail.enqueue(""), metastore.Client()
+        for guess in ("", result.id[:21] + "0" * 32):
+            self.assertRaises(DoesNotExist, fail.get_result, guess)
+        store.queue("tasks/default/default").purge()
+        self.assertRaises(DoesNotExist, result.refresh)
+        assert not store.range("_tasks/", prefix=True)
+
+    def test_a_message_can_name_only_a_task(self):
+        store = metastore.Client()
+        fail.enqueue("")
+        with store.queue("tasks/default/default").take() as message:
+            record = message.json() | {"task": "os.mkdir", "args": ["called"]}
+        store.queue("tasks/default/default").put(json=record)
+        assert [str(one) for one in run()] == ["os.mkdir is no task"]
+
+    def test_a_finished_task_does_not_run_again_and_its_result_expires(self):
+        options = fail.get_backend()._options
+        result = send_ticket.enqueue("ann@example.com", 17)
+        message = metastore.Client().queue("tasks/default/default").take()
+        for _ in range(2):
+            send_ticket.get_backend()._run(message)
+        assert len(mail.outbox) == 1
+        with mock.patch.dict(options, result_ttl_s=1):
+            short = add.enqueue(1, second=2)
+            run()
+        gone = lambda: not store.range(f"_tasks/{short.id}", prefix=True)
+        store = metastore.Client()
+        eventually("the result expires", gone, 60)
+        self.assertRaises(DoesNotExist, short.refresh)
+        result.refresh()
+
+    def test_a_task_that_ends_its_workers_fails(self):
+        result, queue = fail.enqueue(""), metastore.Client().queue("tasks/default/default")
+        for _ in range(backend.STARTS_MAX):
+            message = queue.take()
+            fail.get_backend()._start(message, result.id)
+            message.release()
+        assert fail.get_result(result.id).status == "RUNNING"
+        run(result)
+        assert (result.attempts, result.errors[0].exception_class) == (5, backend.WorkerLost)
+"""
+
+
+class Project:
+    def __init__(self, root: Path) -> None:
+        self.root = root
+        self.servers: list[subprocess.Popen[bytes]] = []
+        variables = {k: v for k, v in os.environ.items() if not k.startswith(("PYTEST", "COV_"))}
+        self._options = {"cwd": root, "env": variables | {"HOME": str(root)}}
+        self.run("-m", "django", "startproject", "shop", ".")
+        shutil.copytree(ROOT / "examples/django-tasks", root, dirs_exist_ok=True)
+        added = {"settings": SETTINGS, "wsgi": IN_WSGI, "tasks": TASKS, "tests": TESTS}
+        for name, code in added.items():
+            with (root / f"shop/{name}.py").open("a") as file:
+                file.write(code)
+
+    def run(self, *arguments: str) -> str:
+        command = [sys.executable, *arguments]
+        done = subprocess.run(command, capture_output=True, text=True, **self._options)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout + done.stderr
+
+    def shell(self, code: str) -> str:
+        return self.run("manage.py", "shell", "-v0", "-c", f"from shop.tasks import *; {code}")
+
+    def start(self, arguments: str) -> "subprocess.Popen[bytes]":
+        with (self.root / "output").open("a") as output:
+            command = [sys.executable, *arguments.split()]
+            self.servers.append(subprocess.Popen(command, stdout=output, **self._options))
+        return self.servers[-1]
+
+    def started_by(self, attempt: int) -> int:
+        path = self.root / f"started-{attempt}"
+        return int(
+            eventually("the task starts", lambda: path.exists() and path.read_text(), WAIT_S)
+        )
+
+
+@pytest.fixture
+def project(programs: Programs) -> Iterator[Project]:
+    made = Project(programs.root)
+    yield made
+    (made.root / "end").touch()
+    for server in made.servers:
+        server.terminate()
+        server.wait()
+
+
+def test_tasks_run_in_the_tests_of_a_project(project: Project) -> None:
+    assert "Ran 7 tests" in project.run("manage.py", "test")
+    assert not (project.root / "shop-store").exists()
+
+
+@pytest.mark.long
+def test_the_command_continues_the_task_of_a_killed_web_worker(project: Project) -> None:
+    server = project.start("-m gunicorn shop.wsgi --preload --bind 127.0.0.1:0")
+    result_id = project.shell("print(wait_for.enqueue('end').id)").split()[-1]
+    worker = project.started_by(1)
+    assert worker != server.pid
+    server.kill()
+    os.kill(worker, 9)
+    command = project.start("manage.py run_tasks")
+    assert project.started_by(2) == command.pid
+    command.terminate()
+    eventually("it waits", lambda: "Waiting" in (project.root / "output").read_text(), WAIT_S)
+    (project.root / "end").touch()
+    assert command.wait(WAIT_S) == 0
+    assert project.shell(f"print(wait_for.get_result({result_id!r}).return_value)").strip() == "2"

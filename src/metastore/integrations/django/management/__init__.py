@@ -1,0 +1,1 @@
+"""Django looks for the folder `commands` here."""

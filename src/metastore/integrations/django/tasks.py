@@ -1,0 +1,323 @@
+"""A backend for `django.tasks`, or for its backport `django-tasks` before Django 6.
+
+A task that waits is only a message, so a purge of its queue leaves nothing behind. Its id contains
+the number of this message. Workers write these keys, which expire:
+
+    _tasks/<id>/run/<number>    one for each start, until the task has finished
+    _tasks/<id>/end             the task with its starts and its outcome; the first one stays
+"""
+
+import asyncio
+import json
+import logging
+import os
+import re
+import secrets
+import socket
+import traceback
+from collections.abc import Callable, Sequence
+from datetime import datetime
+from importlib import import_module
+from typing import Any, NamedTuple, TypeVar, cast
+
+import django
+from django.core.exceptions import ImproperlyConfigured
+from django.utils import timezone
+from django.utils.module_loading import import_string
+
+from metastore.client import ops
+from metastore.client.arguments import to_queue_prefix
+from metastore.client.client import Client
+from metastore.client.comparisons import version
+from metastore.client.errors import InvalidRequest, OutcomeUnknown, RequestRefused, Unavailable
+from metastore.client.queues.consumed import ConsumedMessage
+from metastore.client.queues.consumer import Consumer
+from metastore.client.results import KeyValue, RangeResult
+from metastore.integrations.expiry import SharedLeases
+from metastore.integrations.urls import SCHEME, open_store
+from metastore.transport.protocol.queue_keys import BODIES
+
+_PACKAGE = "django.tasks" if django.VERSION >= (6,) else "django_tasks"
+try:
+    _tasks, _base, _backends, _signals, _exceptions = (
+        import_module(_PACKAGE + part)
+        for part in ("", ".base", ".backends.base", ".signals", ".exceptions")
+    )
+    _json = import_module("django.utils.json" if django.VERSION >= (6,) else "django_tasks.utils")
+except ModuleNotFoundError as error:
+    raise ImportError("this module needs Django 6, or: pip install django-tasks") from error
+
+LOG = logging.getLogger("metastore.jobs")
+CONCURRENCY = 4
+DAY_S = 86_400
+STARTS_MAX = 5  # below the attempts of the queue, so that such a task gets a result
+RETRY_S = 0.5  # between two attempts to store a result
+TRACEBACK_CHARACTERS_MAX = 20_000
+DEFAULTS: dict[str, Any] = {"store": SCHEME, "url": None, "namespace": "", "result_ttl_s": DAY_S}
+NUMBER_DIGITS = 20  # at the end of the key of a message
+_ID = re.compile(r"([0-9]{20})-([0-9a-f]{32})")
+
+T = TypeVar("T")
+Record = dict[str, Any]
+
+
+class WorkerLost(Exception):
+    """The error of a task that was started five times, and whose worker ended each time."""
+
+
+class _Store(NamedTuple):
+    origin: Client
+    client: Client  # with the namespace
+    leases: SharedLeases
+
+
+# Django makes a backend for each thread.
+_stores: dict[tuple[str, str | None, str], _Store] = {}
+
+
+def start_workers(
+    backend: str = "default", *, queues: Sequence[str] | None = None, concurrency: int = CONCURRENCY
+) -> list[Consumer]:
+    """Runs tasks in threads of this process, and returns at once. Call it in `wsgi.py`.
+
+    Args:
+        backend: The name of the backend in the setting TASKS.
+        queues: The queues to run. Default: all QUEUES of the backend.
+        concurrency: How many tasks of each queue run at the same time. Default: 4.
+
+    Returns:
+        A consumer for each queue. They stop at the end of the program.
+
+    Raises:
+        ImproperlyConfigured: The backend is no MetastoreBackend, or does not have such a queue.
+    """
+    found = _tasks.task_backends[backend] if backend in _tasks.task_backends.settings else None
+    if not isinstance(found, MetastoreBackend):
+        raise ImproperlyConfigured(f"TASKS[{backend!r}] must have {__name__}.MetastoreBackend")
+    if unknown := sorted(set(queues or ()) - found.queues):
+        raise ImproperlyConfigured(f"add {unknown[0]!r} to the QUEUES of TASKS[{backend!r}]")
+    return [
+        found._store.client.queue(found._queue(name)).consume(found._run, concurrency=concurrency)
+        for name in sorted(set(queues or found.queues))
+    ]
+
+
+class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-defined]
+    """Keeps tasks and their results in MetaStore. The setting TASKS can give it these OPTIONS:
+
+    * `store`: `metastore:///path` opens this folder, as `metastore.open` does. The default is the
+      cluster of `url`, or that of the METASTORE_* variables.
+    * `url`: The URL or the addresses of a cluster.
+    * `namespace`: The prefix of all keys.
+    * `result_ttl_s`: A result is deleted after this number of seconds. Default: a day.
+    """
+
+    supports_defer = True
+    supports_async_task = True
+    supports_get_result = True
+
+    def __init__(self, alias: str, params: dict[str, Any]) -> None:
+        super().__init__(alias, params)
+        self._options, where = DEFAULTS | self.options, f"TASKS[{alias!r}]"
+        if unknown := sorted(self.options.keys() - DEFAULTS.keys()):
+            raise ImproperlyConfigured(
+                f"{where} has the option {unknown[0]!r}; the options are {', '.join(DEFAULTS)}"
+            )
+        ttl_s = self._options["result_ttl_s"]
+        if type(ttl_s) not in (int, float) or not 1 <= ttl_s <= 3650 * DAY_S:
+            raise ImproperlyConfigured(f"result_ttl_s of {where} must be from 1 s to 10 years")
+        if not self.queues:
+            raise ImproperlyConfigured(f"the QUEUES of {where} must name all queues")
+
+    def enqueue(self, task: Any, args: Sequence[object], kwargs: dict[str, object]) -> Any:
+        """Adds the task to its queue with one request, and returns its TaskResult.
+
+        Raises:
+            InvalidRequest: The arguments are too large.
+            RequestRefused: The store is full.
+            Unavailable: The store has no quorum.
+            OutcomeUnknown: The task may have been added.
+        """
+        self.validate_task(task)
+        at = task.run_after
+        record = {
+            "task": task.module_path,
+            "args": _json.normalize_json(args),
+            "kwargs": _json.normalize_json(kwargs),
+            "queue": task.queue_name,
+            "run_after": at and at.isoformat(),
+            "enqueued_at": timezone.now().isoformat(),
+            "random": secrets.token_hex(16),  # a visitor must not guess the id of another's result
+        }
+        key = self._store.client.queue(self._queue(task.queue_name)).put(
+            json.dumps(record), at=timezone.make_aware(at) if at and timezone.is_naive(at) else at
+        )
+        result = self._result(_id(key, record), record, task)
+        _signals.task_enqueued.send(type(self), task_result=result)
+        return result
+
+    def get_result(self, result_id: str) -> Any:
+        """Returns the TaskResult. Raises TaskResultDoesNotExist, also if the result has expired."""
+        if not (parts := _ID.fullmatch(result_id)):
+            raise _exceptions.TaskResultDoesNotExist(result_id)
+        body = BODIES + parts[1].encode()
+        reads = [ops.get(to_queue_prefix(self._queue(name)) + body) for name in self.queues]
+        reads.append(ops.range(_keys(result_id), prefix=True))
+        *messages, written = cast(list[RangeResult], self._store.client.batch(reads))
+        if (record := _end_or_none(written.items)) is None:
+            waiting = (json.loads(item.value) for found in messages for item in found.items)
+            record = next((one for one in waiting if one["random"] == parts[2]), None)
+            if record is None:
+                raise _exceptions.TaskResultDoesNotExist(result_id)
+            record["starts"] = [json.loads(item.value) for item in written.items]
+        return self._result(result_id, record, self._task(record))
+
+    @property
+    def _store(self) -> _Store:
+        store, url, namespace = key = tuple(self._options[n] for n in ("store", "url", "namespace"))
+        if key in _stores and _stores[key].origin.is_closed:  # by the end of a test
+            _stores.pop(key, None)
+        if key not in _stores:
+            origin = open_store(store, url)
+            client = origin.namespace(namespace) if namespace else origin
+            new = _Store(origin, client, SharedLeases(client))
+            if _stores.setdefault(key, new) is not new:  # another thread was faster
+                origin.close()
+        return _stores[key]
+
+    def _queue(self, name: str) -> str:
+        return f"tasks/{self.alias}/{name}"
+
+    def _task(self, record: Record) -> Any:
+        task = import_string(record["task"])
+        if not isinstance(task, _base.Task):  # write access to a queue must not run any function
+            raise TypeError(f"{record['task']} is no task")
+        run_after = _time(record["run_after"])
+        return task.using(queue_name=record["queue"], run_after=run_after, backend=self.alias)
+
+    def _result(self, result_id: str, record: Record, task: Any) -> Any:
+        starts, error = record.get("starts", []), record.get("error")
+        status = "RUNNING" if starts else "READY"
+        if "finished_at" in record:
+            status = "FAILED" if error else "SUCCESSFUL"
+        result = _base.TaskResult(
+            task=task,
+            id=result_id,
+            status=_base.TaskResultStatus(status),
+            enqueued_at=_time(record["enqueued_at"]),
+            started_at=_time(starts[0]["at"]) if starts else None,
+            last_attempted_at=_time(starts[-1]["at"]) if starts else None,
+            finished_at=_time(record.get("finished_at")),
+            args=record["args"],
+            kwargs=record["kwargs"],
+            backend=self.alias,
+            errors=[_base.TaskError(**error)] if error else [],
+            worker_ids=[start["worker"] for start in starts],
+        )
+        object.__setattr__(result, "_return_value", record.get("value"))
+        return result
+
+    # In a worker
+
+    def _run(self, message: ConsumedMessage) -> None:
+        """An exception lets the queue try again. During a deployment, for example, only the new
+        workers can import a new task."""
+        record = json.loads(message.value)
+        task, result_id = self._task(record), _id(message.key, record)
+        if (starts := self._start(message, result_id)) is None:
+            return  # the last worker has stored the result, but could not end the message
+        record["starts"] = starts[:STARTS_MAX]
+
+        def finish(**outcome: object) -> None:
+            record.update(outcome, finished_at=timezone.now().isoformat())
+            self._finish(message, result_id, record)
+            finished = self._result(result_id, record, task)
+            _signals.task_finished.send_robust(type(self), task_result=finished)
+
+        try:
+            if len(starts) > STARTS_MAX:
+                raise WorkerLost(f"the worker of this task has ended {STARTS_MAX} times")
+            result = self._result(result_id, record, task)
+            _signals.task_started.send_robust(type(self), task_result=result)
+            context = [_base.TaskContext(task_result=result)] if task.takes_context else []
+            value = _json.normalize_json(task.call(*context, *result.args, **result.kwargs))
+            json.dumps(value)  # normalize_json lets some keys pass that JSON cannot have
+        except (Exception, SystemExit, asyncio.CancelledError) as error:
+            if message.stop.is_set():
+                raise  # the end of this process can be the cause
+            finish(error=_described(error))  # Django logs the exception that is being handled
+        else:
+            finish(value=value)
+
+    def _start(self, message: ConsumedMessage, result_id: str) -> list[Record] | None:
+        """Records a start, and returns all starts. Returns None if the task has finished."""
+        keys, client = _keys(result_id), self._store.client
+        start = {
+            "worker": f"{socket.gethostname()}:{os.getpid()}",
+            "at": timezone.now().isoformat(),
+        }
+        run, read = f"{keys}run/{message.fencing_token:020d}", ops.range(keys, prefix=True)
+
+        def write(lease: int) -> Sequence[KeyValue]:
+            put = ops.put(run, json=start, lease=lease)
+            done = client.txn(version(keys + "end") == 0, [put, read], [read])
+            return cast(RangeResult, done.results[-1]).items
+
+        try:
+            items = self._write(message, max(self._options["result_ttl_s"], DAY_S), write)
+        except RequestRefused:  # workers must be able to empty a full store
+            items = client.range(keys, prefix=True).items
+            return None if _end_or_none(items) else [start]
+        return None if _end_or_none(items) else [json.loads(item.value) for item in items]
+
+    def _finish(self, message: ConsumedMessage, result_id: str, record: Record) -> None:
+        """Stores the result. If it is too large, changes `record` to a failure."""
+        keys, ttl_s = _keys(result_id), self._options["result_ttl_s"]
+
+        def write(lease: int) -> None:
+            end = ops.put(keys + "end", json.dumps(record), lease=lease, if_absent=True)
+            self._store.client.txn([], [end, ops.delete(keys + "run/", prefix=True)])
+
+        try:
+            try:
+                self._write(message, ttl_s, write)
+            except InvalidRequest as error:
+                LOG.error("the result of a task is too large id=%s: %s", result_id, error)
+                record.update(
+                    args=[], kwargs={}, value=None, error=record.get("error") or _described(error)
+                )
+                self._write(message, ttl_s, write)
+        except RequestRefused as error:
+            LOG.error("the result of a task is not stored id=%s: %s", result_id, error)
+
+    def _write(self, message: ConsumedMessage, ttl_s: float, write: Callable[[int], T]) -> T:
+        """Waits through an outage for as long as this worker holds the message."""
+        while True:
+            try:
+                return self._store.leases.write(ttl_s, write)
+            except (Unavailable, OutcomeUnknown):
+                message.stop.wait(RETRY_S)
+                message.check()
+
+
+def _id(message_key: bytes, record: Record) -> str:
+    return f"{message_key[-NUMBER_DIGITS:].decode()}-{record['random']}"
+
+
+def _keys(result_id: str) -> str:
+    return f"_tasks/{result_id}/"
+
+
+def _end_or_none(items: Sequence[KeyValue]) -> Record | None:
+    return json.loads(items[0].value) if items and items[0].key.endswith(b"/end") else None
+
+
+def _time(text: str | None) -> datetime | None:
+    return datetime.fromisoformat(text) if text else None
+
+
+def _described(error: BaseException) -> Record:
+    return {
+        "exception_class_path": f"{type(error).__module__}.{type(error).__qualname__}",
+        "traceback": "".join(traceback.format_exception(error))[-TRACEBACK_CHARACTERS_MAX:],
+    }
