@@ -1,8 +1,10 @@
 """Runs of `every` that hang, block their event loop, are interrupted, or end too late."""
 
 import asyncio
+import logging
 import threading
 import traceback
+from contextlib import suppress
 
 import pytest
 from job_runs import WAIT_S, Clock, Runs, job_of, revoke_leader, stored, wait_for_waiters
@@ -97,7 +99,13 @@ def test_a_wrong_limit_is_refused(first: Client, limit: float) -> None:
 
 
 def test_a_coroutine_is_cancelled_at_its_limit(node: LocalCluster, first: Client) -> None:
+    async def fail() -> None:
+        raise ValueError
+
     async def hang() -> None:
+        with suppress(ExceptionGroup):  # leaves the task marked as cancelled, before Python 3.13
+            async with asyncio.TaskGroup() as group:
+                group.create_task(fail())
         try:
             await asyncio.Event().wait()
         finally:
@@ -181,3 +189,44 @@ def test_a_run_that_outlasts_close_keeps_its_job_until_its_lease_ends(
     eventually("the runner ends", lambda: not runner.is_alive())
     assert job_of(second).state == "running"
     runs.gate.set()
+
+
+def test_a_logging_filter_that_raises_stops_no_job(
+    first: Client, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def work(tick: Tick) -> None:
+        runs(tick)
+        raise ValueError("no report")
+
+    runs = Runs()
+    monkeypatch.setattr(logging.getLogger("metastore.jobs"), "filters", [lambda _: 1 / 0])
+    with first.every(PERIOD_S, work):
+        runs.wait_for(2)
+    assert "ValueError: no report" in capsys.readouterr().err
+
+
+class Panic(BaseException):
+    """As an extension in Rust raises it."""
+
+
+class Unprintable:
+    def __repr__(self) -> str:
+        raise ValueError("detached")
+
+
+@pytest.mark.parametrize("error", [Panic(), KeyError(Unprintable())], ids=["panic", "unprintable"])
+def test_any_exception_of_a_coroutine_is_a_failure(
+    node: LocalCluster, first: Client, error: BaseException
+) -> None:
+    async def work(tick: aio.Tick) -> None:
+        attempts.put_nowait(tick.attempt)
+        raise error
+
+    async def main() -> None:
+        async with asyncio.timeout(WAIT_S), node.aio_client() as client:
+            client.every(PERIOD_S, work, name="job")
+            assert [await attempts.get(), await attempts.get()] == [1, 1]
+
+    attempts: asyncio.Queue[int] = asyncio.Queue()
+    asyncio.run(main())
+    assert type(error).__name__ in stored(first).last.error

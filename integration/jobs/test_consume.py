@@ -1,8 +1,10 @@
 """`consume` on a real node: batches, failures, time limits, stops, and processes that die."""
 
 import asyncio
+import gc
 import logging
 import threading
+import weakref
 from typing import Any
 
 import pytest
@@ -218,3 +220,32 @@ def test_a_coroutine_runs_in_the_event_loop_of_the_program(node: LocalCluster) -
 def test_wrong_arguments_are_refused(first: Client, options: dict[str, Any]) -> None:
     with pytest.raises(InvalidRequest):
         first.queue("q").consume(**{"function": print} | options)
+
+
+def test_an_executor_that_is_shut_down_fails_a_message_while_the_consumer_goes_on(
+    first: Client,
+) -> None:
+    def handle(message: ConsumedMessage) -> None:
+        raise RuntimeError("cannot schedule new futures after interpreter shutdown")
+
+    queue = first.queue("mails", max_attempts=1)
+    queue.put("x")
+    with queue.consume(handle):
+        eventually("the message is dead", queue.dead_messages)
+
+
+def test_the_variables_of_a_failed_call_are_freed_at_once(
+    first: Client, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest
+) -> None:
+    def handle(message: ConsumedMessage) -> None:
+        large = threading.Event()
+        references.append(weakref.ref(large))
+        raise ValueError
+
+    monkeypatch.setattr(logging.getLogger("metastore.jobs"), "disabled", True)  # pytest keeps logs
+    request.addfinalizer(gc.enable)
+    gc.disable()
+    queue, references = first.queue("mails", max_attempts=1), list[Any]()
+    queue.put("x")
+    with queue.consume(handle):
+        eventually("it is freed", lambda: references and references[0]() is None)

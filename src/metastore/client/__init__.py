@@ -14,6 +14,7 @@
     target              selects the cluster from arguments or variables
     namespace, paging   adds a prefix to all keys; reads many keys at one revision
     ops, comparisons    operations and conditions; members and tokens have those of `admin`
+    log                 the loggers
     results, errors     what calls return and raise
     arguments           checks keys, ranges and other arguments
     coroutine_runner    lets the threaded client run the coroutines that both clients share

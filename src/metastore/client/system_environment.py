@@ -3,7 +3,6 @@
 This module implements the interfaces of connections/environment.py and leases/background.py.
 """
 
-import logging
 import os
 import queue
 import secrets
@@ -26,9 +25,9 @@ from metastore.client.connections.sockets import NO_ROOM, SocketChannel, SocketP
 from metastore.client.errors import ClientClosed, Unavailable
 from metastore.client.leases.background import Background
 from metastore.client.leases.lease_state import LeaseState
+from metastore.client.log import LOG
 from metastore.transport.encryption.curve_keys import CurveClient
 
-LOG = logging.getLogger("metastore.client")
 RETRY_S = 0.1
 
 

@@ -5,7 +5,6 @@ node ends. A thread waits for this end, so a member of a cluster comes back even
 only to other nodes.
 """
 
-import logging
 import os
 import select
 import socket
@@ -23,11 +22,11 @@ from metastore.base import file_locks
 from metastore.base.system import peer_process_id
 from metastore.client.errors import BindFailed, MetastoreError, NodeStopped, SettingsInvalid
 from metastore.client.leases.lease_state import LeaseState
+from metastore.client.log import LOG
 from metastore.client.process_bound import ForkAware, abandon
 from metastore.embedded import files
 from metastore.transport.addresses import parse_connect_address, parse_node_address
 
-LOG = logging.getLogger("metastore.client")
 START_S_MAX = 60.0  # a node with much data reads it first
 TURN_S_MAX = 2.0  # after this time, a process no longer waits for another one that starts the node
 FORK_S_MAX = 0.1  # that the first connection of a forked process waits for its link

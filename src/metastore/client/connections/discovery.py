@@ -8,11 +8,10 @@ import logging
 from collections.abc import Callable, Sequence
 
 from metastore.client.errors import MetastoreError, WrongCluster
+from metastore.client.log import LOG
 from metastore.transport.addresses import address_for_client
 from metastore.transport.limits import RequestLimits
 from metastore.transport.protocol.envelope import HistoryId, MemberAddresses
-
-LOG = logging.getLogger("metastore.client")
 
 PAUSE_S_MIN = 0.02  # seconds of the first pause after a failure
 PAUSE_S_MAX = 0.5  # seconds; the pause doubles up to this value

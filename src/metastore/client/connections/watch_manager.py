@@ -5,17 +5,17 @@ delivers this revision when it has received it. The driver's lock is held during
 method blocks.
 """
 
-import logging
 from collections.abc import Iterator, Sequence
 
 from metastore.client.connections.connection import Connection, PendingRequest, refusal_error
 from metastore.client.connections.pool import ConnectionPool
 from metastore.client.connections.watch_state import EventBatch, WatchState
 from metastore.client.errors import Compacted, InvalidRequest, MetastoreError, Unavailable
+from metastore.client.log import SafeLogger
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import Canceled, ErrorCode, Events, Watched, WatchEvent
 
-LOG = logging.getLogger("metastore.client.watches")
+LOG = SafeLogger("metastore.client.watches")
 
 # Seconds without a frame for a watch; a node sends a progress notification every 5 s.
 SILENCE_S_MAX = 12.0

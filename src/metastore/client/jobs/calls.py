@@ -46,6 +46,7 @@ class RunContext(Protocol):
 
 
 RUN_CONTEXTS: list[RunContext] = []  # of the test kit, inside those of the frameworks
+_REACTIONS = (LeaseLost, ClientClosed, asyncio.CancelledError, KeyboardInterrupt)
 _CALLING: contextvars.ContextVar[tuple["Call", ...]] = contextvars.ContextVar("calling", default=())
 
 
@@ -71,9 +72,11 @@ class Call:
         self.stop = threading.Event()
         self.started_at = entry.lease.now()  # set again when it begins
         self.duration_s: float | None = None  # until it has ended
-        self.failure: BaseException | None = None
+        # Whether the function has given up because of its process, and not because of its work.
+        self.was_interrupted = False
         self.has_begun = False  # False after `withdraw`, too
         self.is_cancelled = False
+        self._failure: BaseException | None = None
         self._function = function
         self._make_argument = make_argument
         self._gate = threading.Lock()  # taken by the begin, or by `withdraw`
@@ -92,17 +95,15 @@ class Call:
         """Whether the current thread or task is inside this call."""
         return self in _CALLING.get()
 
-    @property
-    def was_interrupted(self) -> bool:
-        """Whether the function has given up because of its process, and not because of its work."""
-        failure = self.failure
-        if failure is None:
-            return False
-        is_reaction = isinstance(failure, LeaseLost | ClientClosed) or not isinstance(
-            failure, Exception | SystemExit
-        )
-        is_stopped = self.stop.is_set() or self.entry.is_lost
-        return (is_stopped and is_reaction) or _is_caused_by_exit(failure)
+    def take_failure(self) -> BaseException | None:
+        """Returns the exception of a call that is done, and sets `was_interrupted`. The call does
+        not keep it, because the two would form a cycle with the variables of the function."""
+        failure, self._failure, self._coroutine = self._failure, None, None
+        if failure is not None:
+            is_reaction = isinstance(failure, _REACTIONS)
+            is_stopped = self.stop.is_set() or self.entry.is_lost
+            self.was_interrupted = (is_stopped and is_reaction) or _is_caused_by_exit(failure)
+        return failure
 
     def check(self) -> None:
         """Raises LeaseLost if the function must end."""
@@ -169,7 +170,7 @@ class Call:
         return True
 
     def _end(self, failure: BaseException | None) -> None:
-        self.failure, self._on_interrupt = failure, bool
+        self._failure, self._on_interrupt = failure, bool
         if os.getpid() != self.entry.process_id and failure is not None:
             raise failure  # the function has forked, and this is the child
         self.duration_s = self.entry.lease.now() - self.started_at
@@ -207,7 +208,10 @@ class Call:
         def end(task: "asyncio.Task[Any]") -> None:
             if task.cancelled() and task.cancelling():  # perhaps by the end of the loop
                 self.stop.set()
-            self._end(asyncio.CancelledError() if task.cancelled() else task.result())
+            is_cancelled = task.cancelled()
+            self._end(
+                asyncio.CancelledError() if is_cancelled else task.exception() or task.result()
+            )
             self._on_end()
 
         async def run() -> BaseException | None:
@@ -219,12 +223,13 @@ class Call:
     async def _await(self, made: Awaitable[object] | None) -> BaseException | None:
         """Awaits the coroutine function, or the awaitable that a plain function has `made`. Returns
         its exception."""
-        loop, task, stop = asyncio.get_running_loop(), asyncio.current_task(), AsyncSignal()
+        loop, stop = asyncio.get_running_loop(), AsyncSignal()
+        tasks = [*filter(None, [asyncio.current_task()])]
 
         def pass_on() -> None:
             stop.set()
-            if self.is_cancelled and task is not None and not task.cancelling():
-                task.cancel()
+            if self.is_cancelled and tasks:
+                tasks.pop().cancel()  # only once, so that the function can clean up
 
         def pass_on_soon() -> None:
             with suppress(RuntimeError):  # the loop is closed
@@ -242,6 +247,8 @@ class Call:
                 await self._coroutine  # type: ignore[misc]
         except (Exception, SystemExit) as error:  # SystemExit would end the event loop
             return error
+        finally:
+            tasks.clear()
         return None
 
 
@@ -318,8 +325,9 @@ def _is_caused_by_exit(failure: BaseException | None) -> bool:
         if failure is None:
             break
         texts = ("interpreter shutdown", "atexit after shutdown")
-        if type(failure).__module__ == "builtins" and any(one in str(failure) for one in texts):
-            return isinstance(failure, RuntimeError)
+        first = failure.args[0] if type(failure) is RuntimeError and failure.args else None
+        if isinstance(first, str) and any(one in first for one in texts):
+            return True
         failure = failure.__cause__ or failure.__context__
     return False
 

@@ -6,7 +6,6 @@ ends those that take too long, reports errors, and stops with its client or its 
 
 import asyncio
 import contextvars
-import logging
 import math
 import os
 from abc import ABC, abstractmethod
@@ -30,10 +29,11 @@ from metastore.client.jobs.calls import Call
 from metastore.client.jobs.function import Function
 from metastore.client.jobs.runner import Runner, RunnerBackend
 from metastore.client.leases.background import pause
+from metastore.client.log import SafeLogger
 from metastore.client.recipes.backend import HasBackend
 
 # This logger has no handler, so Python prints its warnings if the program has not set up logging.
-LOG = logging.getLogger("metastore.jobs")
+LOG = SafeLogger("metastore.jobs")
 RETRY_S = 0.2  # after a request without a result
 BACKOFF_S_MIN, BACKOFF_S_MAX = 1.0, 60.0  # after the cluster has refused a request
 ABANDONED_MAX = 3  # calls that go on after their time limit, because a thread cannot be killed
@@ -281,7 +281,7 @@ class Dispatcher(ABC):
         for call, late_at in self._calls.items():
             age_s = now - call.started_at
             if call.is_done:
-                ended.append((call, call.failure))
+                ended.append((call, call.take_failure()))
             elif (call.stop.is_set() or call.entry.is_lost) and call.withdraw():
                 ended.append((call, None))
             elif age_s >= self.ttl_s and call.withdraw():

@@ -88,7 +88,9 @@ class Once:
         process_id = os.getpid()
         cancellation = await self._make(call)
         check_process(process_id)  # the function has forked, and returned in the child
-        failure = call.failure if call.has_begun else LeaseLost(entry.lease.id, "it did not begin")
+        failure = call.take_failure()
+        if not call.has_begun:
+            failure = LeaseLost(entry.lease.id, "it ended before the run began")
         result = result_of(run, call, failure)
         store = partial(self._stored.update, partial(_with_result, result), ended=result)
         if failure is None and cancellation is None:
@@ -101,8 +103,10 @@ class Once:
                 MetastoreError
             ):  # only one try, because the caller waits for an exception
                 await store()
-        if error := cancellation or (None if is_replaced else failure):
-            raise error
+        if cancellation is not None:
+            raise cancellation
+        if failure is not None and not is_replaced:
+            raise failure
 
     async def _claim(self, entry: LeaseEntry) -> Run | None:
         """Returns the run that may begin, or None if the job is done."""

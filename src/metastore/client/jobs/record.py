@@ -160,8 +160,7 @@ def wall_ms(backend: Backend) -> int:
 
 def result_of(run: Run, call: Call, failure: BaseException | None) -> Run:
     """Returns the run with the result of its call."""
-    is_interrupted = failure is call.failure and call.was_interrupted
-    outcome = OK if failure is None else INTERRUPTED if is_interrupted else FAILED
+    outcome = OK if failure is None else INTERRUPTED if call.was_interrupted else FAILED
     duration_s = call.duration_s or call.entry.lease.now() - call.started_at
     return replace(
         run,

@@ -6,7 +6,6 @@ and a program can block or close it.
 """
 
 import asyncio
-import logging
 import math
 import types
 from collections import deque
@@ -20,10 +19,9 @@ from metastore.client.connections.driver import TURN_S_MAX, Driver
 from metastore.client.connections.environment import ClientEnvironment
 from metastore.client.errors import OutcomeUnknown
 from metastore.client.leases.lease_state import LeaseState
+from metastore.client.log import LOG
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.operations import Operation
-
-LOG = logging.getLogger("metastore.client")
 
 Work: TypeAlias = Callable[[], Coroutine[Any, Any, None]]
 

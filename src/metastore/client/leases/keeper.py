@@ -7,7 +7,6 @@ whatever has left it behind. An entry without its key is reported as lost.
 """
 
 import atexit
-import logging
 import re
 import threading
 import weakref
@@ -37,6 +36,7 @@ from metastore.client.leases.background import (
     pause,
 )
 from metastore.client.leases.lease_state import CLOSED, ENDED, NEW_HISTORY, LeaseEntry, LeaseState
+from metastore.client.log import LOG
 from metastore.client.process_bound import ForkAware, abandon
 from metastore.client.results import (
     BatchResult,
@@ -50,7 +50,6 @@ from metastore.transport.protocol.operations import Ending, Operation, Settle, S
 from metastore.transport.protocol.queue_keys import TAKEN, parse_place
 from metastore.transport.protocol.results import Code
 
-LOG = logging.getLogger("metastore.client")
 RETRY_S = 0.1  # after a failed keep-alive, until the next one
 KEYS_POLL_S = 4.0  # between two checks of the keys of a lease whose keep-alives are rarer
 RELEASE_S = 1.0  # the longest time that `close` waits for the cluster

@@ -9,7 +9,6 @@ Any thread can use these objects. keeper.py sends the requests.
 """
 
 import itertools
-import logging
 import math
 import os
 import threading
@@ -20,9 +19,9 @@ from typing import Protocol
 
 from metastore.client.comparisons import Comparison, create_revision, lease_of
 from metastore.client.errors import LeaseLost
+from metastore.client.log import LOG
 from metastore.transport.protocol.operations import Operation
 
-LOG = logging.getLogger("metastore.client")
 KEEP_ALIVES_PER_TTL = 3
 ENDED = "it expired or was revoked"
 NEW_HISTORY = "the store was restored or replaced"

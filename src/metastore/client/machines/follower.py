@@ -6,7 +6,6 @@ the state. The others compare their digests with the saved one when it arrives.
 """
 
 import asyncio
-import logging
 from collections import deque
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, contextmanager
@@ -14,6 +13,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from metastore.client.errors import Compacted, MachineStopped, MetastoreError
+from metastore.client.log import LOG
 from metastore.client.machines.command_log import CommandLog, SavedState
 from metastore.client.machines.machine import declarations_of, decode, digest_of, encode
 from metastore.client.recipes.backend import Backend, EventSource
@@ -24,7 +24,6 @@ SAVE_BYTES = 4 << 20
 RECORD_BYTES = 64  # that the store needs for a command besides its value
 WATCH_S = 15.0  # until the log is read without the watch; a failover can take a second
 ARRIVED_S_MAX = 1.0  # for applying commands, if they arrive faster than they are applied
-LOG = logging.getLogger("metastore.client")
 
 
 @dataclass(frozen=True, slots=True)

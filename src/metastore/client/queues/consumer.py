@@ -289,7 +289,7 @@ class MessageDispatcher(Dispatcher):
                 duration_s = call.duration_s or 0
                 self._late_after_s = max(self._late_after_s, LATE_FACTOR * duration_s)
                 self._end_message(message, entry, message._ending(entry, Ending.DONE))
-            elif failure is not call.failure or not call.was_interrupted:
+            elif not (call.was_interrupted and (call.stop.is_set() or entry.is_lost)):
                 text, key = "a message has failed queue=%r key=%r attempt=%d", message.key
                 LOG.error(text, self.name, os.fsdecode(key), message.attempts, exc_info=failure)
                 self._end_message(message, entry, message._failure(entry, failure))

@@ -25,8 +25,9 @@ from metastore.client.errors import (
     TimedOut,
     Unavailable,
 )
-from metastore.client.leases.background import LOG, AsyncSignal, Signal
+from metastore.client.leases.background import AsyncSignal, Signal
 from metastore.client.leases.lease_state import LeaseEntry
+from metastore.client.log import LOG
 from metastore.client.process_bound import AsyncOnly, ProcessBound
 from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.election import BaseElection

@@ -21,8 +21,9 @@ from metastore.client import ops
 from metastore.client.arguments import check_flag, check_number, check_timeout
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import ClientMisused, InvalidRequest, Unavailable
-from metastore.client.leases.background import LOG, AsyncSignal
+from metastore.client.leases.background import AsyncSignal
 from metastore.client.leases.lease_state import LeaseEntry
+from metastore.client.log import LOG
 from metastore.client.process_bound import AsyncOnly, ForkAware, ProcessBound
 from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.contender import Contender, LockOptions

@@ -23,9 +23,10 @@ from metastore.client.errors import (
     MetastoreError,
     OperationalError,
 )
-from metastore.client.leases.background import LOG, pause
+from metastore.client.leases.background import pause
 from metastore.client.leases.keeper import Perform
 from metastore.client.leases.lease_state import LeaseEntry
+from metastore.client.log import LOG
 from metastore.client.process_bound import AsyncOnly, ProcessBound
 from metastore.client.recipes.backend import Backend, HasBackend
 from metastore.client.recipes.contender import TTL_S

@@ -1,0 +1,27 @@
+"""The loggers of the client, which never raise an exception.
+
+The filters and handlers belong to the program. Some fail outside of a web request, and that must
+not end the thread that renews the leases or runs the jobs.
+"""
+
+import logging
+from contextlib import suppress
+from typing import Any
+
+
+class SafeLogger(logging.LoggerAdapter[logging.Logger]):
+    def __init__(self, name: str) -> None:
+        super().__init__(logging.getLogger(name))
+
+    def log(self, level: int, msg: object, *args: object, **options: Any) -> None:
+        try:
+            self.logger.log(level, msg, *args, stacklevel=2, **options)
+        except Exception as error:
+            with suppress(Exception):
+                text = f"{msg} (the logging of the program has failed: %r)"
+                # Outside of the program's logging, and with the exception of the original record.
+                stderr = logging.Logger(self.logger.name)
+                stderr.log(level, text, *args, error, **options)
+
+
+LOG = SafeLogger("metastore.client")
