@@ -44,6 +44,10 @@ def add(a, b):
 def total(numbers):
     return sum(numbers)
 
+@app.task(name="large", shared=False)
+def large():
+    return "x" * 2_000_000
+
 @app.task(name="stubborn", bind=True, shared=False)
 def stubborn(self):
     if not self.request.retries:
@@ -117,6 +121,8 @@ def test_a_worker_runs_tasks_and_workflows_and_obeys_commands(
         with pytest.raises(TypeError):
             chord([add.s(1, 1), add.s(1, "")], total.s()).delay().get(WAIT_S)
         assert app.tasks["stubborn"].delay().get(WAIT_S) == "at last"
+        with pytest.raises(InvalidRequest, match="request_bytes_max"):
+            app.tasks["large"].delay().get(WAIT_S)
         with pytest.raises(TaskRevokedError, match="expired"):
             expired.get(WAIT_S)
 

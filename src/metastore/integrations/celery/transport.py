@@ -188,7 +188,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             self._started().configure(queues, self._prefetch_count)
 
     def _flush(self) -> None:
-        if self._prefetcher is not None:
+        if self._prefetcher is not None and self._transport.is_own:
             self._prefetcher.flush()
 
     def _on_taken(self, inbox: Inbox, messages: list[QueueMessage]) -> None:
