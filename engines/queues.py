@@ -10,11 +10,12 @@ a message that is not due, apart from the next one.
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from metastore.engines.alarms import Alarms
 from metastore.engines.leases import Leases
 from metastore.engines.mvcc import KeySpace
 from metastore.engines.records import CREATE, KEY, LEASE, VALUE, VERSION, KeyValue, Sliced
 from metastore.engines.validation import NO_KEY, NO_SUCH_LEASE, invalid
-from metastore.transport.protocol.operations import Claim, Ending, Put, Settle, prefix_end
+from metastore.transport.protocol.operations import Alarm, Claim, Ending, Put, Settle, prefix_end
 from metastore.transport.protocol.queue_keys import (
     BODIES,
     DEAD,
@@ -74,7 +75,11 @@ class Search:
         while page := self._records.select(self.key, end, limit):
             for record in page:
                 self.key, place = record[KEY], record[KEY][len(self._queue) :]
-                if self._records.get(claims + place) is None and (parsed := parse_place(place)):
+                if (parsed := parse_place(place)) is None:
+                    # The claim removes it like a place without a body. Otherwise, foreign keys
+                    # would cost every claim a walk that no budget limits.
+                    yield FreePlace(record, place, b"", 0)
+                elif self._records.get(claims + place) is None:
                     yield FreePlace(record, place, *parsed)
                 self.skipped += 1
             self.key += b"\0"
@@ -84,7 +89,8 @@ class Search:
 class QueueOperations:
     """Carries out the operations on the keys of one state."""
 
-    def __init__(self, keys: KeySpace, leases: Leases) -> None:
+    def __init__(self, keys: KeySpace, leases: Leases, alarms: Alarms) -> None:
+        self._alarms = alarms
         self._keys = keys
         self._leases = leases
         # By queue and kind of place. Cursors only save time, and never change a result. So they are
@@ -115,7 +121,8 @@ class QueueOperations:
         self._keep_cursor(queue, READY, ready)
         self._keep_cursor(queue, TIMED, timed)
         due_ms = keys.now_ms if ready.head else timed.head and timed.head.due_ms
-        return ClaimOk(keys.revision, keys.now_ms, due_ms, messages)
+        is_full = Alarm.NOSPACE in self._alarms.active
+        return ClaimOk(keys.revision, keys.now_ms, due_ms, messages, is_full)
 
     def _choose(
         self, operation: Claim, ready: Search, timed: Search
@@ -132,7 +139,8 @@ class QueueOperations:
             search = timed if timed.head and timed.head.due_ms <= limit_ms else ready
             if (free := search.head) is None:
                 break
-            body = keys.records.get(operation.queue + BODIES + free.message_id)
+            body_key = operation.queue + BODIES + free.message_id
+            body = keys.records.get(body_key) if free.message_id else None
             for record in filter(None, (free.record, body)):
                 size += len(record[KEY]) + len(record[VALUE])
                 if budget is not None:

@@ -112,7 +112,7 @@ class State:
         self.history = scalars.history
         self.leases.salt = self.history.began_us
         self.keys = KeySpace(records, self.leases, scalars)
-        self.queues = QueueOperations(self.keys, self.leases)
+        self.queues = QueueOperations(self.keys, self.leases, self.alarms)
         self._lease_operations = LeaseOperations(self.leases, self.keys)
         self._auth_operations = AuthOperations(self.auth, self.keys)
         self.authorizer = Authorizer(self.auth, self.leases, self.sessions)

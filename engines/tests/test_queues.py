@@ -64,7 +64,7 @@ def test_messages_are_claimed_in_the_order_in_which_they_became_due(machine: Tim
     machine.run(schema.txn([], [add(b"new"), add(b"newer")]))
     assert machine.bodies() == [b"first", b"past", b"soon", b"new", b"newer"]
     machine.now_ms += 299
-    assert machine.one(Claim(QUEUE, 1, LEASE))[2:] == (1_000_499, 1_000_500, ())
+    assert machine.one(Claim(QUEUE, 1, LEASE))[2:] == (1_000_499, 1_000_500, (), False)
     machine.now_ms += 1
     assert machine.bodies() == [b"late"]
 
@@ -109,6 +109,7 @@ def test_keys_of_other_programs_do_not_stop_a_queue(machine: Timed) -> None:
     without_body = machine.one(add(b"deleted"))[3]
     machine.run(schema.delete_range(without_body), schema.put(QUEUE + b"ready/0", b""), add(b"a"))
     assert machine.bodies() == [b"a"]
+    assert machine.state.keys.records.get(QUEUE + b"ready/0") is None, "each claim would skip it"
 
 
 def test_a_claim_is_limited_in_bytes(machine: Timed, monkeypatch: pytest.MonkeyPatch) -> None:

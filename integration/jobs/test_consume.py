@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import logging
+import shutil
 import threading
 import weakref
 from typing import Any
@@ -10,13 +11,14 @@ from typing import Any
 import pytest
 from job_runs import WAIT_S
 
-from metastore import Client, ConsumedMessage, InvalidRequest, TimedOut, aio, ops
+from metastore import Client, ConsumedMessage, InvalidRequest, RequestRefused, TimedOut, aio, ops
 from metastore.client.coroutine_runner import run
 from metastore.client.jobs.runner import RunnerBackend
 from metastore.client.queues.advancing import advance_messages
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 from metastore.transport.protocol.operations import Claim
+from metastore.transport.protocol.queue_keys import SHORT_NOTE_BYTES
 
 
 class Calls:
@@ -249,3 +251,50 @@ def test_the_variables_of_a_failed_call_are_freed_at_once(
     queue.put("x")
     with queue.consume(handle):
         eventually("it is freed", lambda: references and references[0]() is None)
+
+
+def test_a_coroutine_that_cancels_itself_has_failed(node: LocalCluster, first: Client) -> None:
+    async def handle(message: aio.ConsumedMessage) -> None:
+        asyncio.current_task().cancel()
+        await asyncio.sleep(WAIT_S)
+
+    async def main() -> None:
+        async with node.aio_client() as client:
+            client.queue("mails", max_attempts=1).consume(handle)
+            await asyncio.to_thread(eventually, "it is dead", first.queue("mails").dead_messages)
+
+    first.queue("mails").put("x")
+    asyncio.run(main())
+
+
+def test_a_late_success_deletes_no_message_of_a_new_store() -> None:
+    def handle(message: ConsumedMessage) -> None:
+        has_begun.set()
+        assert may_end.wait(WAIT_S)
+
+    has_begun, may_end = threading.Event(), threading.Event()
+    with LocalCluster(1) as cluster:
+        queue = cluster.client(timeout_s=WAIT_S).queue("mails", ttl_s=600)
+        key = queue.put("old")
+        consumer = queue.consume(handle)
+        assert has_begun.wait(WAIT_S)
+        cluster.kill(1)
+        shutil.rmtree(cluster.data_dir(1))
+        cluster.start(1)
+        client = cluster.client(timeout_s=WAIT_S)
+        assert client.queue("mails").put("new", delay_s=600) == key
+        may_end.set()
+        consumer.stop()
+        assert client.get(key).text == "new"
+
+
+def test_failures_in_a_full_store_have_short_notes() -> None:
+    with LocalCluster(1, settings={"quota_bytes": 1 << 20}) as cluster:
+        client = cluster.client(timeout_s=WAIT_S)
+        queue = client.queue("mails", max_attempts=1)
+        queue.put("x")
+        with pytest.raises(RequestRefused, match="space exceeded"):
+            [client.put(f"big/{number}", bytes(200_000)) for number in range(10_000)]
+        queue.take().fail('"\\' * 500)
+        (dead,) = client.range("_queues/mails/#dead/", prefix=True)
+        assert len(dead.value) <= SHORT_NOTE_BYTES

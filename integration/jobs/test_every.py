@@ -299,16 +299,54 @@ def test_two_clients_of_a_process_cannot_give_one_name_to_two_functions(
     second.namespace("shop/").every(60, print, name="job")
 
 
-def test_a_function_that_is_defined_again_replaces_its_job(first: Client) -> None:
+def test_a_function_that_is_defined_again_replaces_its_job(first: Client, second: Client) -> None:
     cell = "@store.every(0.02)\ndef report(): versions.add({})\n"
     notebook: dict[str, Any] = {"__name__": "notebook", "store": first, "versions": set()}
-    for version in (1, 2):
+    for version, notebook["store"] in enumerate((first, first, second)):
         exec(cell.format(version), notebook)
         eventually("it runs", lambda version=version: version in notebook["versions"])
     assert job_of(first).waiters == ()
     assert notebook["report"]() is None, "the decorator has not returned the function"
     with pytest.raises(InvalidRequest, match="another job named 'report'"):
         exec(cell.format(3) + cell.format(4), notebook)
+
+
+def test_a_tick_after_a_pause_runs_even_if_no_process_had_the_job(first: Client) -> None:
+    runs, clock = Runs(), Clock(first)
+    with first.every(HOUR_S, runs, name="job"):
+        job_of(first)
+    for missed_s, count in ((0, 0), (HOUR_S, 1)):
+        first.job("job").pause()
+        clock.move(5 * HOUR_S)
+        first.job("job").resume()
+        clock.move(missed_s)
+        with first.every(HOUR_S, runs, name="job"):
+            clock.move(0)
+        assert len(runs.ticks) == count
+
+
+def test_a_requested_run_of_a_paused_job_is_repeated(first: Client, second: Client) -> None:
+    mine, others = Runs(is_open=False), Runs()
+    first.every(YEAR_S, mine, name="job")
+    job_of(first)
+    first.job("job").pause()
+    first.job("job").run_now()
+    mine.wait_for(1)
+    second.every(YEAR_S, others, name="job")
+    revoke_leader(second)
+    assert others.wait_for(1).attempt == 2
+    mine.gate.set()
+
+
+def test_a_tick_that_is_due_also_serves_a_request(first: Client) -> None:
+    runs, clock = Runs(), Clock(first)
+    with first.every(HOUR_S, runs, name="job"):
+        job_of(first)
+    first.job("job").run_now()
+    clock.move(HOUR_S)
+    first.every(HOUR_S, runs, name="job")
+    clock.move(0)
+    assert len(runs.ticks) == 1
 
 
 def test_fields_of_another_version_are_kept(first: Client) -> None:

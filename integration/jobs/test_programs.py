@@ -150,6 +150,23 @@ def hang():
     assert (process.returncode, errors.count("waiting at most")) == (0, 1), errors
 
 
+def test_a_signal_handler_can_stop_a_job_while_the_client_waits(start: Start) -> None:
+    program = start("""
+import signal
+
+def stop(*_):
+    job.stop()
+    store.close()
+
+job = store.every(3600, note)
+signal.signal(signal.SIGALRM, stop)
+with store.watch("never") as watch:
+    signal.alarm(1)
+    watch.get()
+""")
+    assert "Unavailable" in program.communicate(timeout=WAIT_S)[1]
+
+
 def test_another_function_of_another_process_causes_a_warning(
     start: Start, first: Client, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -20,13 +20,13 @@ from metastore.transport.protocol import schema, versions
 from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.operations import (
     AtomicOperation,
-    Claim,
     Flag,
     Operation,
     Put,
     Settle,
     with_nested,
 )
+from metastore.transport.protocol.queue_keys import SHORT_NOTE_BYTES
 
 # While this many appends are not durable, new writes wait. The waiting writes are then proposed
 # together.
@@ -224,8 +224,11 @@ class WriteRequests:
 
 
 def _may_use_reserve(operations: Sequence[Operation]) -> bool:
+    """Workers must always be able to empty the store. What their claims and short notes add is
+    limited by the number of messages."""
     return any(
-        isinstance(one, AtomicOperation | Claim) or (isinstance(one, Settle) and bool(one.note))
+        isinstance(one, AtomicOperation)
+        or (isinstance(one, Settle) and len(one.note) > SHORT_NOTE_BYTES)
         for one in with_nested(operations)
     )
 

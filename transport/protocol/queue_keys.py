@@ -19,6 +19,7 @@ Only clients read notes; see activity/queues.py.
 import re
 
 BODIES, READY, TIMED, TAKEN, DEAD = b"bodies/", b"ready/", b"timed/", b"taken/", b"dead/"
+SHORT_NOTE_BYTES = 320  # a full store accepts such notes without a limit, so that workers go on
 TIME_MS_MAX = 10**15 - 1
 
 _PLACE = re.compile(rb"ready/([0-9]{20})-([0-9]{15})|timed/([0-9]{15})-([0-9]{20})")

@@ -67,6 +67,7 @@ class ClaimOk(StoreOk, frozen=True):
     now_ms: int  # by the clock of the leader
     due_ms: int | None  # of the next free message, if there is one
     messages: Sequence[tuple[bytes, int, bytes, bytes]]  # (place, claims with this one, note, body)
+    is_full: bool  # the store, so that only short notes are certain to be accepted
 
 
 class SettleOk(StoreOk, frozen=True):

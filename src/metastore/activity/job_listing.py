@@ -209,7 +209,7 @@ def _info(
         current_run=_run_info(current) if current else None,
         last_run=_run_info(last) if last else None,
         next_tick=utc_time(record.next_tick_ms)
-        if record.next_tick_ms and not record.is_paused
+        if record.next_tick_ms and not (record.is_paused or record.resumed_ms)
         else None,
         runs_count=record.runs_count,
         failures_count=record.failures_count,

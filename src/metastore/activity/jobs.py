@@ -77,7 +77,8 @@ class Record(Stored, frozen=True, kw_only=True):
     schedule: str = ""
     leading_since_ms: int = 0
     last_tick_ms: int = 0  # the last tick of the schedule that has begun
-    next_tick_ms: int = 0  # 0 makes the leader skip all ticks until now
+    next_tick_ms: int = 0
+    resumed_ms: int = 0  # the end of a pause, until the leader has skipped the ticks before it
     settled_tick_ms: int = 0  # a run of this tick has succeeded or failed
     usual_ms: int = 0  # the duration of the last run that has succeeded
     is_paused: bool = False

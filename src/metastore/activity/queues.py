@@ -40,6 +40,7 @@ CONSUMERS = b"consumers/"
 CONSUMER_ROLE = "consumer"  # in the Label of a consumer
 REASONS_KEPT = 50
 TRACEBACKS_KEPT = 3
+SHORT_REASON_CHARACTERS = 70
 REASON_CHARACTERS_MAX = 1000
 NO_RESULT = "its worker has ended or lost its lease, without a result"
 
@@ -97,6 +98,18 @@ class History(Stored, frozen=True, kw_only=True):
         for position in traced[:-TRACEBACKS_KEPT]:
             failures[position] = replace(failures[position], traceback="")
         return replace(self, attempts=failure.attempt, failures=tuple(failures[-REASONS_KEPT:]))
+
+    def shortened(self) -> "History":
+        """Returns the history for a full store, which fits into SHORT_NOTE_BYTES."""
+        reason = self.reason.encode("ascii", "replace").decode()[:SHORT_REASON_CHARACTERS]
+        reason = "".join(one if one.isprintable() else " " for one in reason)
+        last = [
+            FailedAttempt(attempt=one.attempt, reason=reason, at_ms=one.at_ms)
+            for one in self.failures[-1:]
+        ]
+        return History(
+            attempts=self.attempts, interruptions=self.interruptions, failures=tuple(last)
+        )
 
     def with_interruptions(self, count: int, now_ms: int) -> Self:
         """Returns the history after this many attempts without a result."""

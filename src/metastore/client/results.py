@@ -166,6 +166,7 @@ class ClaimResult:
     now_ms: int
     due_ms: int | None
     messages: Sequence[tuple[bytes, int, bytes, bytes]]
+    is_full: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -478,7 +479,9 @@ def _of_store(result: StoreOk) -> BatchResult:
         case SettleOk():
             return SettleResult(revision, result.is_settled)
         case ClaimOk():
-            return ClaimResult(revision, result.now_ms, result.due_ms, result.messages)
+            return ClaimResult(
+                revision, result.now_ms, result.due_ms, result.messages, result.is_full
+            )
         case GrantOk():
             return LeaseGrant(revision, result.lease, result.ttl_s)
         case KeepAliveOk():

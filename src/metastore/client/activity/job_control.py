@@ -3,6 +3,7 @@
 An action only changes the record of the job. The leader of the job watches the record, and acts.
 """
 
+import time
 from collections.abc import Callable
 
 from msgspec.structs import replace
@@ -32,11 +33,16 @@ class JobControl:
     """The actions as coroutines, which Job describes. They need the permissions of the keys."""
 
     def __init__(
-        self, requests: Requests, namespace: bytes, name: str | bytes, kind: JobKind | None = None
+        self,
+        requests: Requests,
+        namespace: bytes,
+        name: str | bytes,
+        kind: JobKind | None = None,
+        wall_time: Callable[[], float] = time.time,
     ) -> None:
         if kind not in (None, *FOLDER_OF):
             raise InvalidRequest(f'kind must be "every", "once" or None, not {kind!r:.60}')
-        self._requests = requests
+        self._requests, self._wall_time = requests, wall_time
         self._namespace, self._name = namespace, to_name(name)
         self._kinds = [kind] if kind else list(FOLDER_OF)
         self.shown = repr((namespace + self._name).decode(errors="backslashreplace"))
@@ -57,7 +63,8 @@ class JobControl:
     async def resume(self) -> None:
         def resumed(record: Record) -> Record:
             # A job that was not paused must keep a tick that is due.
-            return replace(record, is_paused=False, next_tick_ms=0) if record.is_paused else record
+            changed = replace(record, is_paused=False, resumed_ms=round(self._wall_time() * 1000))
+            return changed if record.is_paused else record
 
         await self._change(resumed)
 

@@ -525,7 +525,8 @@ class Client(BaseClient, AsyncOnly):
         `metastore.Client.job` has the details.
         """
         backend = self._make_backend()
-        return AsyncJob(JobControl(backend, backend.namespace.prefix, name, kind))
+        clock = self._environment.wall_time
+        return AsyncJob(JobControl(backend, backend.namespace.prefix, name, kind, clock))
 
     async def activity(self) -> Activity:
         """Returns the jobs and the queues of this namespace and of those within it.

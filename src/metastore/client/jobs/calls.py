@@ -206,8 +206,6 @@ class Call:
 
     def _start_task(self, made: Awaitable[object] | None) -> None:
         def end(task: "asyncio.Task[Any]") -> None:
-            if task.cancelled() and task.cancelling():  # perhaps by the end of the loop
-                self.stop.set()
             is_cancelled = task.cancelled()
             self._end(
                 asyncio.CancelledError() if is_cancelled else task.exception() or task.result()

@@ -151,6 +151,9 @@ class Dispatcher(ABC):
     def has_ended(self) -> bool:
         return self not in _DISPATCHERS or self.process_id != os.getpid()
 
+    def has_store_of(self, other: "Dispatcher") -> bool:
+        return not {*self.keeper.driver.endpoints}.isdisjoint(other.keeper.driver.endpoints)
+
     @property
     def is_calling_here(self) -> bool:
         """Whether the current thread or task is inside the function, and cannot wait for it."""

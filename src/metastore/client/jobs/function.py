@@ -51,7 +51,7 @@ class Function:
     def replaces(self, old: "Function") -> bool:
         """Returns whether this is a new definition of `old`, as in a notebook or after a reload.
         Closures, methods and partials are not: they can share their code, but not their data."""
-        if not (inspect.isfunction(self.given) and inspect.isfunction(old.given)):
+        if self.given is old.given or not all(map(inspect.isfunction, (self.given, old.given))):
             return False
         code = getattr(inspect.unwrap(old.given), "__code__", None)
         # A file that defines one name twice, perhaps in a loop, means two functions.

@@ -46,7 +46,7 @@ class BaseHandle(ProcessBound, Generic[Started]):
         dispatcher.stop()
         deadline = math.inf if timeout_s is None else time.monotonic() + timeout_s
         while not dispatcher.has_ended and time.monotonic() < deadline:
-            if dispatcher.is_calling_here:
+            if dispatcher.is_calling_here or dispatcher.keeper.driver.is_interrupted():
                 return
             yield POLL_INTERVAL_S
 
@@ -67,7 +67,8 @@ class Handle(BaseHandle[Started]):
         """Stops the work in this process, so that other processes continue it.
 
         If the function is running, sets `stop` of its argument, and waits until it has returned.
-        The function itself can call this method, too, which then returns False at once.
+        The function itself can call this method, too, which then returns False at once. A signal
+        handler that has interrupted the client does not wait either.
 
         Args:
             timeout_s: The seconds to wait. None means no limit.
@@ -100,10 +101,13 @@ class AsyncHandle(BaseHandle[Started], AsyncOnly):
                 loop.call_soon_threadsafe(ended.set)
 
         async def wait() -> None:
-            await ended.wait()
+            try:
+                await ended.wait()
+            finally:  # before the runs report their cancellation, which then is no failure
+                dispatcher.stop()
 
         dispatcher.call_at_end(report_end)
-        # `asyncio.run` cancels this task at its end.
+        # `asyncio.run` cancels this task at its end, perhaps before it has begun.
         start_task(wait()).add_done_callback(lambda _: dispatcher.stop())
         dispatcher.start()
 

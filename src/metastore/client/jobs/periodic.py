@@ -142,11 +142,15 @@ class Scheduler(Dispatcher):
         """Takes one step, or returns the seconds until the next one is due."""
         record, now_ms = self._stored.record, wall_ms(self.backend)
         self.due_ms = math.inf if record.is_paused else self._due_ms(record, now_ms)
-        interrupted = None if record.is_paused else record.interrupted
+        interrupted = record.interrupted
+        if record.is_paused and interrupted and interrupted.tick_ms == record.last_tick_ms:
+            interrupted = None  # a pause holds back the ticks of the schedule, but no requested run
         self._repeat = self._repeat if interrupted else None
         if record.writer != entry.revision:
             await self._update(entry, partial(self._taken_over, entry, now_ms))
             self._compare_origin(record.function)
+        elif record.resumed_ms:
+            await self._store_next_tick(entry, record, now_ms)
         elif record.current is not None:
             await self._store_interruption(entry, replace(record.current, error=NO_RESULT))
         elif interrupted is not None:
@@ -156,23 +160,28 @@ class Scheduler(Dispatcher):
         elif self.due_ms <= now_ms:  # one run stands for all ticks that were missed
             tick_ms = max(int(self.due_ms), self.schedule.latest(now_ms))
             ticks = {"last_tick_ms": tick_ms, "next_tick_ms": self.schedule.after(now_ms)}
-            await self._tick(election, entry, tick_ms, 1, **ticks)
+            await self._tick(election, entry, tick_ms, 1, is_requested=False, **ticks)
         elif record.is_requested:
             tick_ms = now_ms + (now_ms == record.settled_tick_ms)
             await self._tick(election, entry, tick_ms, 1, is_requested=False)
         elif not record.is_paused and record.next_tick_ms != self.due_ms:
-            changed = replace(record, next_tick_ms=self.due_ms)
-            await self._update(entry, lambda found: changed if found == record else None)
+            await self._store_next_tick(entry, record, now_ms)
         else:
             self._report_clock(record, now_ms)
             return (self.due_ms - now_ms) / 1000
         return 0
 
+    async def _store_next_tick(self, entry: LeaseEntry, record: Record, now_ms: int) -> None:
+        changed = replace(record, next_tick_ms=self._due_ms(record, now_ms), resumed_ms=0)
+        await self._update(entry, lambda found: changed if found == record else None)
+
     def _due_ms(self, record: Record, now_ms: int) -> int:
         """Returns the next tick. It is in the past if ticks were missed."""
-        due_ms = self.schedule.after(now_ms)
-        if 0 < record.next_tick_ms < due_ms:  # a later one comes from a clock that was ahead
-            due_ms = record.next_tick_ms
+        due_ms, stored_ms = self.schedule.after(now_ms), record.next_tick_ms
+        if record.resumed_ms:
+            stored_ms = self.schedule.after(min(record.resumed_ms, now_ms))
+        if 0 < stored_ms < due_ms:  # a later one comes from a clock that was ahead
+            due_ms = stored_ms
         if due_ms <= record.last_tick_ms <= now_ms + AHEAD_MS_MAX:
             due_ms = self.schedule.after(record.last_tick_ms)
         return due_ms
@@ -356,21 +365,18 @@ def every(
 def _start(kind: type[BasePeriodicJob], new: Scheduler) -> BasePeriodicJob:
     """Starts the job, or returns the same job if its client already has it. Raises InvalidRequest
     if this process has another function with this name."""
-    known = _JOBS.get(new.key, [])
+    given, known = new.function.given, _JOBS.get(new.key, [])
     known = [job for job in known if not (job._dispatcher.is_stopped or job._dispatcher.has_ended)]
     for job in known:
         old = job._dispatcher
-        if old.keeper is not new.keeper:
-            shared_nodes = {*old.keeper.driver.endpoints} & {*new.keeper.driver.endpoints}
-            if shared_nodes and not new.function.has_origin(old.function.origin):
-                raise _name_in_use(old)
-        elif old.function.given == new.function.given:
-            if old.settings != new.settings:
-                raise _name_in_use(old)
-            return job
-        elif new.function.replaces(old.function):
+        is_same_client = old.keeper is new.keeper
+        if not old.has_store_of(new):
+            continue
+        if new.function.replaces(old.function):
             old.stop()
-        else:
+        elif is_same_client and (old.function.given, old.settings) == (given, new.settings):
+            return job
+        elif is_same_client or not new.function.has_origin(old.function.origin):
             raise _name_in_use(old)
     started = kind(new)
     _JOBS[new.key] = [*known, started]

@@ -75,6 +75,7 @@ class Keeper(ForkAware):
         self.timeout_s = timeout_s
         self.now = driver.now
         self.driver = driver
+        self.new_histories = 0  # how often the client has seen its store restored or replaced
         self._start()
         driver.on_new_history(self._lose_all)
 
@@ -206,6 +207,7 @@ class Keeper(ForkAware):
 
     def _lose_all(self) -> None:
         """A new history can have a lease without its newest keys, and give these to others."""
+        self.new_histories += 1
         for lease in list(self._leases):
             if lease.is_granted:
                 lease.lose(NEW_HISTORY)

@@ -109,7 +109,7 @@ class Exchange(Holder, Generic[AnyMessage]):
     ) -> None:
         lease, claims = pending.lease, rules.prefix + TAKEN
         for row in claimed.messages:
-            message = kind(self._backend, rules, row, claimed.revision)
+            message = kind(self._backend, rules, row, claimed)
             self.taken.append(message)
             entry = message._entry = LeaseEntry(message, lease, pending.caller)
             entry.confirm(claims + row[0], claimed.revision)

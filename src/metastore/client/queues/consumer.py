@@ -244,6 +244,8 @@ class MessageDispatcher(Dispatcher):
     async def _confirm(self, exchange: Exchange[BaseMessage], count: int) -> None:
         """Forgets the first `count` endings, which the exchange has sent."""
         for message, entry, ending in exchange.lost:
+            if message._new_histories != self.keeper.new_histories:
+                continue  # its key can belong to another message now
             if ending.ending == Ending.DONE:
                 # The next claim removes a place without a body, so no further attempt begins.
                 body = self.namespace.whole_key(message.key)
@@ -330,12 +332,9 @@ def consume(
     def start(given: Callable[..., object]) -> BaseConsumer:
         new = MessageDispatcher(client, rules, given, is_async=kind is AsyncConsumer, **options)
         for old in dispatchers():
-            if isinstance(old, MessageDispatcher) and old.keeper is new.keeper:
-                is_defined_again = given is not old.function.given and new.function.replaces(
-                    old.function
-                )
-                if old.rules.prefix == rules.prefix and is_defined_again:
-                    old.stop()
+            is_same_queue = isinstance(old, MessageDispatcher) and old.rules.prefix == rules.prefix
+            if is_same_queue and old.has_store_of(new) and new.function.replaces(old.function):
+                old.stop()
         return kind(new)
 
     def decorate(given: Callable[..., object]) -> Callable[..., object]:

@@ -22,7 +22,7 @@ from metastore.client.leases.lease_state import LeaseEntry
 from metastore.client.process_bound import AsyncOnly
 from metastore.client.recipes.backend import Backend
 from metastore.client.recipes.holder import Holder
-from metastore.client.results import HasValue
+from metastore.client.results import ClaimResult, HasValue
 from metastore.transport.protocol.operations import Ending, Settle
 from metastore.transport.protocol.queue_keys import BODIES, parse_place
 
@@ -84,9 +84,13 @@ class BaseMessage(Holder, HasValue):
     """Greater than the tokens of all earlier workers of this message."""
 
     def __init__(
-        self, backend: Backend, rules: QueueRules, row: tuple[bytes, int, bytes, bytes], token: int
+        self,
+        backend: Backend,
+        rules: QueueRules,
+        row: tuple[bytes, int, bytes, bytes],
+        claimed: ClaimResult,
     ) -> None:
-        """`row` is one of the messages of a ClaimResult."""
+        """`row` is one of the messages of `claimed`."""
         super().__init__(backend)
         self._rules = rules
         self._place, claims, note, self.value = row
@@ -98,7 +102,8 @@ class BaseMessage(Holder, HasValue):
         message_id, _ = parse_place(self._place) or (b"", 0)
         self.key = backend.namespace.short_key(rules.prefix + BODIES + message_id)
         self.queue, self.attempts = rules.name, self._history.attempts + 1
-        self.fencing_token = token
+        self.fencing_token, self._is_store_full = claimed.revision, claimed.is_full
+        self._new_histories = self._keeper.new_histories
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.key!r} attempts={self.attempts} {self._state_text}>"
@@ -146,7 +151,8 @@ class BaseMessage(Holder, HasValue):
 
     def _postponement(self, entry: LeaseEntry) -> Settle:
         """Returns the ending that stores the history, and lets the message wait or die."""
-        attempts, note = self._history.attempts, self._history.encode()
+        history = self._history.shortened() if self._is_store_full else self._history
+        attempts, note = history.attempts, history.encode()
         if self._rules.is_last(attempts):
             return self._ending(entry, Ending.DEAD, note=note)
         return self._ending(entry, Ending.RETRY, self._rules.delay_s(attempts), note)

@@ -36,7 +36,7 @@ def test_an_action_changes_only_its_own_fields(simulated: SimulatedCluster) -> N
         (job.resume, {}),
         (job.pause, {"is_paused": True}),
         (job.run_now, {"is_paused": True, "is_requested": True}),
-        (job.resume, {"is_paused": False, "is_requested": True, "next_tick_ms": 0}),
+        (job.resume, {"is_paused": False, "is_requested": True, "next_tick_ms": 5}),
     ):
         action()
         stored, expected = shop.get(KEY).json(dict), RECORD | changed

@@ -61,7 +61,7 @@ def test_each_problem_of_a_job_has_its_finding(simulated: SimulatedCluster) -> N
         "every/long": {"current": a_run(5, late_after_ms=9 * MINUTE_MS), "next_tick_ms": past_ms},
         "every/overdue": {"next_tick_ms": past_ms},
         "every/paused": failed | {"is_paused": True, "has_process": False},
-        "every/resumed": {"next_tick_ms": 0},
+        "every/resumed": {"next_tick_ms": past_ms, "resumed_ms": NOW_MS},
         "every/stopped": {"has_process": False, "current": a_run(5, late_after_ms=1)},
         "once/crashed": {"has_process": False, "current": a_run(5)},
         "once/done": {"has_process": False, "last": a_run(5, outcome="ok")},
