@@ -55,6 +55,9 @@ Figures within a tenth of the best are bold, too, because the rounds are too sho
 * The tasks share one client. kazoo has no asyncio, so they await its `set_async` and `get_async`.
   redis-py and psycopg open one connection for each task.
 * The hits of a rate limit use the fixed window of `limits`, with 1,000 visitors in turn.
+* Celery has one prefork worker with two processes and `task_acks_late`, which empties a backlog of
+  empty tasks. After a kill, a cluster waits for the lease of 10 s. Redis has no figure there: it
+  waits for its visibility timeout of an hour, and the benchmark gives up after 20 s.
 * The delay of a watch counts from the beginning of the put. Redis uses keyspace notifications.
   Postgres uses a trigger with `NOTIFY`, and its locks are advisory locks.
 * A waiting lock of redis-py polls ten times a second. That of python-etcd3 0.12 fails with the

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 from benchmark import failover
 from benchmark.comparison import Samples
 from benchmark.contenders import Etcd, MetaStore
-from benchmark.programs import libraries, systems
+from benchmark.programs import celery_rows, libraries, systems
 from benchmark.programs.libraries import TASKS, TTL_S, Library
 from benchmark.programs.program import Program
 from benchmark.servers import Servers
@@ -118,6 +118,14 @@ def rate_of_hits(tasks: int, programs: Programs, seconds: float) -> float:
     return float(program.call("rate", ["hit"], tasks, seconds).result)
 
 
+def rate_of_celery(has_results: bool, programs: Programs, seconds: float) -> float:
+    return celery_rows.tasks_per_s(programs.servers, seconds, has_results=has_results)
+
+
+def return_of_task_ms(programs: Programs, _: float) -> float:
+    return celery_rows.return_after_kill_ms(programs.servers)
+
+
 def handover_ms(programs: Programs, _: float) -> float:
     """Returns the time from the beginning of a release until the waiting program has the lock."""
     delays_s = []
@@ -183,9 +191,12 @@ ROWS: dict[str, Callable[[Programs, float], float]] = {
     LOCK: partial(rate, ["acquire", "release"]),
     "hit of a rate limit, per second": partial(rate_of_hits, 1),
     f"hit of a rate limit by {TASKS} tasks, per second": partial(rate_of_hits, TASKS),
+    "Celery tasks, per second": partial(rate_of_celery, False),
+    "Celery tasks with results, per second": partial(rate_of_celery, True),
     "delay of a watch, ms": watch_delay_ms,
     "hand-over of a lock, ms": handover_ms,
     f"hand-over after kill -9 of the holder (TTL {TTL_S} s), ms": handover_after_kill_ms,
+    "kill -9 of a Celery worker until its task runs again, ms": return_of_task_ms,
     CRASH: partial(failover_ms, signal.SIGKILL),
     SILENCE: partial(failover_ms, signal.SIGSTOP),
 }
