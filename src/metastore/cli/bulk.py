@@ -119,7 +119,7 @@ class Loader:
         try:
             future = self._pipeline.batch(operations, return_errors=True)
         except InvalidRequest as error:
-            raise LoadFailed(f"line {batch.first_line}: {error}") from None
+            raise LoadFailed(f"line {batch.line_numbers[0]}: {error}") from None
         self._pipeline.send()
         self._under_way.append((batch, future))
 
@@ -131,6 +131,8 @@ class Loader:
             try:
                 results = future.result()
                 break
+            except InvalidRequest as error:  # only the node knows its limit for a request
+                raise LoadFailed(f"line {batch.line_numbers[0]}: {error}", error.code) from None
             except (OutcomeUnknown, Unavailable) as error:
                 self._check_deadline(batch, error)
                 self.repeated_count += 1
