@@ -109,4 +109,10 @@ def _newest_backup_or_none(folder: Path) -> tuple[float, Path] | None:
     command that still runs or was killed. Raises OSError."""
     finished = (path for path in folder.iterdir() if path.suffix != UNFINISHED and path.is_file())
     files = sorted(((path.stat().st_mtime, path) for path in finished), reverse=True)
-    return next((file for file in files if is_snapshot(file[1]) or is_etcd_snapshot(file[1])), None)
+    return next((file for file in files if _is_backup(file[1])), None)
+
+
+def _is_backup(path: Path) -> bool:
+    if not path.stat().st_size:  # `COMMAND > FILE` leaves an empty file if the command fails
+        return not path.name.startswith(".")
+    return is_snapshot(path) or is_etcd_snapshot(path)

@@ -101,7 +101,7 @@ def test_an_old_backup_is_reported(run: Run, tmp_path: Path) -> None:
     assert f"the newest backup, {folder}/monday, is 2 d 2 h old" in done.stdout
 
 
-@pytest.mark.parametrize("kept_bytes", [20, -3])
+@pytest.mark.parametrize("kept_bytes", [0, 20, -3])
 def test_a_damaged_backup_is_reported_unless_it_is_still_being_written(
     run: Run, tmp_path: Path, kept_bytes: int
 ) -> None:
@@ -109,6 +109,7 @@ def test_a_damaged_backup_is_reported_unless_it_is_still_being_written(
     folder.mkdir()
     write_backup(folder / "monday")
     os.utime(folder / "monday", (time.time() - 60,) * 2)
+    (folder / ".lock").touch()
     unfinished = folder / "tuesday.0123abcd.unfinished"
     unfinished.write_bytes((folder / "monday").read_bytes()[:kept_bytes])
     assert run("doctor", "--backups", str(folder)).exit_code == 0
