@@ -241,6 +241,7 @@ def _symptoms(node: Node, need_snapshot: Container[int]) -> Symptoms:
         refuses_clients=bool(node.cluster.split_guard.waits_for),
         has_no_data=not membership.index,
         keeps_history=not node.services.quota.is_compacted_automatically,
+        replaces_etcd=bool(node.settings.etcd_peer_urls) or node.settings.serves_only_gateway,
         snapshot_error=health.snapshot_error,
         gateway_error=health.gateway_problem(),
         secret_error="" if node.security is None else node.security.problem,

@@ -144,9 +144,12 @@ def store_full(cluster: Statuses) -> Findings:
     for n in full or cluster.running:
         store = cluster.running[n].get("store", {})
         used, quota = store.get("used_bytes", 0), store.get("quota_bytes", 0)
-        compact = " and run `metastore compact REVISION` with the revision of the last deletion"
+        command, setting = "metastore compact", "quota_bytes"
+        if cluster.symptoms[n].replaces_etcd:
+            command, setting = "etcdctl compaction", "--quota-backend-bytes"
+        compact = f" and run `{command} REVISION` with the revision of the last deletion"
         compact = compact if cluster.symptoms[n].keeps_history else ""
-        advice = f"delete keys{compact}, or raise quota_bytes on all nodes"
+        advice = f"delete keys{compact}, or raise {setting} on all nodes"
         size = f"the store has {used} bytes"
         if full:
             text = f"NOSPACE: {size}, quota_bytes is {quota}, and writes are refused"

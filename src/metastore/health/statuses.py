@@ -37,6 +37,7 @@ class Symptoms(NamedTuple):
     refuses_clients: bool = False  # until it has what `waits_for` in its status names
     has_no_data: bool = False
     keeps_history: bool = False  # whether the history is compacted only on request
+    replaces_etcd: bool = False  # its operator has the flags of etcd, and perhaps only etcdctl
     snapshot_error: str = ""
     gateway_error: str = ""
     secret_error: str = ""

@@ -211,6 +211,13 @@ def test_the_advice_for_a_full_store_has_a_compaction_only_if_it_is_not_automati
         assert ("`metastore compact" in finding.advice) == keeps_history
 
 
+def test_the_advice_for_a_full_store_in_the_place_of_etcd_needs_only_the_tools_of_etcd() -> None:
+    full = {"store": store(99), "symptoms": {"keeps_history": True, "replaces_etcd": True}}
+    (finding,) = judge(cluster(n1=full), NOW).findings
+    assert "`etcdctl compaction REVISION`" in finding.advice
+    assert "raise --quota-backend-bytes" in finding.advice
+
+
 def test_clocks_that_differ_more_than_the_answers_can_are_reported() -> None:
     def findings(*times: float) -> list[tuple[str, tuple[int, ...]]]:
         changes = {f"n{n}": {"process": {"time_s": time_s}} for n, time_s in enumerate(times, 1)}
