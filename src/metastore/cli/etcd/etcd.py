@@ -82,8 +82,8 @@ def etcd(ctx: click.Context, /, **given: tuple[str, ...]) -> None:
     and +3000 also serves the clients of MetaStore.
     """
     flags = read_flags(given, os.environ)
-    layout = layout_of(flags)
     directory = Path(data_dir(flags))
+    layout = layout_of(flags, has_data=(directory / IDENTITY_FILE).exists())
     secret_file = os.environ.get("METASTORE_SECRET_FILE") or None
     settings = node_settings(flags, layout, *_member_ids(layout, directory, secret_file))
     flags.remarks += _replaced_variables(settings, os.environ)

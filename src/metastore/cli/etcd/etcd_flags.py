@@ -9,7 +9,8 @@ security or durability, or change the cluster of the node. Every other flag has 
 a remark. Many flags lost the prefix `experimental-` in 3.6, and are accepted with it, too.
 """
 
-from collections.abc import Mapping, Sequence
+import re
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -57,6 +58,7 @@ USED: Mapping[str, str] = {
 }
 USED_SWITCHES: Mapping[str, str] = {
     "client-cert-auth": "false",
+    "auto-tls": "false",
     "peer-auto-tls": "false",
     "unsafe-no-fsync": "false",
     "initial-corrupt-check": "false",
@@ -98,7 +100,6 @@ _WITHOUT_EFFECT = (
         "peer-trusted-ca-file peer-crl-file peer-cert-allowed-cn peer-cert-allowed-hostname",
         "peer-client-cert-auth",
     ),
-    Topic("https client URLs need --cert-file and --key-file", "", "auto-tls"),
     Topic(
         "only the dashboard of the cluster may use the API from a browser", "cors host-whitelist"
     ),
@@ -161,7 +162,10 @@ REFUSED: Mapping[str, Fixed] = {
     "discovery-endpoints": _NO_DISCOVERY,
     "force-new-cluster": Fixed("false", "run `metastore recover` on the data directory"),
     "client-crl-file": Fixed("", "revoked certificates are not checked; change --trusted-ca-file"),
-    "client-cert-allowed-hostname": Fixed("", "any certificate of --trusted-ca-file is accepted"),
+    "client-cert-allowed-hostname": Fixed(
+        "",
+        "any certificate of --trusted-ca-file would be accepted; give these clients their own CA",
+    ),
     "proxy": Fixed(
         "off", "the node would become a member; `metastore gateway` serves without data"
     ),
@@ -196,7 +200,26 @@ ENVIRONMENT = "ETCD_"
 _TRUE, _FALSE = ("true", "1", "t"), ("false", "0", "f")
 
 _EXPERIMENTAL = "experimental-"
-_SECTIONS = {"client-transport-security": "", "peer-transport-security": "peer-"}
+_TLS_KEYS = (
+    "cert-file key-file client-cert-file client-key-file client-cert-auth trusted-ca-file auto-tls"
+)
+# The flag that each key of a section in the configuration file stands for.
+_SECTIONS: Mapping[str, Mapping[str, str]] = {
+    "client-transport-security": {
+        **{key: key for key in _TLS_KEYS.split()},
+        "allowed-cn": "client-cert-allowed-hostname",  # has no flag, and the same reason applies
+        "allowed-hostname": "client-cert-allowed-hostname",
+        "skip-client-san-verification": "peer-skip-client-san-verification",
+    },
+    "peer-transport-security": {
+        **{key: f"peer-{key}" for key in _TLS_KEYS.split()},
+        "allowed-cn": "peer-cert-allowed-cn",
+        "allowed-hostname": "peer-cert-allowed-hostname",
+        "skip-client-san-verification": "peer-skip-client-san-verification",
+    },
+}
+_EMPTY: tuple[object, ...] = (None, "", [])
+_EXPONENT = re.compile(r"[0-9]+(\.[0-9]*)?[eE]\+?[0-9]+")  # PyYAML takes 8e9 for a text
 
 
 @dataclass(slots=True)
@@ -222,6 +245,7 @@ def options() -> list[click.Parameter]:
         name: "As in etcd." + (f"  [default: {default}]" if default else "")
         for name, default in {**USED, **USED_SWITCHES}.items()
     }
+    texts["auto-tls"] = "Refused for https client URLs without --cert-file and --key-file."
     texts[CONFIG_FILE] = "Read all flags from this YAML file of etcd."
     for name, fixed in REFUSED.items():
         texts[name] = f"Refused unless it is {fixed.default or 'empty'}: {fixed.advice}."
@@ -283,28 +307,57 @@ def _take_file(flags: EtcdFlags, path: Path) -> None:
         raise click.UsageError(f"--config-file {path} cannot be read: {text}") from None
     if not isinstance(document, dict):
         raise click.UsageError(f"--config-file {path}: expected settings like `name: node1`")
-    settings = {stable_name(str(name)): value for name, value in document.items()}
-    for section, prefix in _SECTIONS.items():
-        values = settings.pop(section, None) or {}
-        settings |= {f"{prefix}{name}": value for name, value in dict(values).items()}
-    for name, value in settings.items():
-        if name not in NAMES:
+    for key, value in document.items():
+        name = stable_name(str(key))
+        if name.endswith("-transport-security"):
+            for flag, inner, source in _section(name, value, f"{path}: {name}"):
+                _take(flags, flag, _to_text(flag, inner), source)
+        elif name not in NAMES:
             flags.remarks.append(f"{path}: {name} is not a setting of etcd and has no effect")
-        elif value not in (None, "", []):
-            unit = "ns" if name in DURATIONS and isinstance(value, int) else ""
-            _take(flags, name, _to_text(value) + unit, f"{path}: {name}")
+        elif value not in _EMPTY:
+            _take(flags, name, _to_text(name, value), f"{path}: {name}")
 
 
-def _to_text(value: object) -> str:
+def _section(name: str, section: object, source: str) -> Iterator[tuple[str, object, str]]:
+    """Yields the flag, the value and the source of each key. An unknown key is refused, because it
+    may be meant to keep somebody out."""
+    if section in _EMPTY:
+        return
+    if name not in _SECTIONS:
+        raise click.UsageError(f"{source}: expected {' or '.join(_SECTIONS)}")
+    if not isinstance(section, dict):
+        raise click.UsageError(f"{source}: expected settings like `cert-file: server.pem`")
+    for key, value in section.items():
+        if value in _EMPTY:
+            continue
+        if key not in _SECTIONS[name]:
+            raise click.UsageError(
+                f"{source}: {key} is unknown, and ignoring it could weaken security; expected one "
+                f"of {', '.join(_SECTIONS[name])}"
+            )
+        yield _SECTIONS[name][key], value, f"{source}: {key}"
+
+
+def _to_text(name: str, value: object) -> str:
     """Converts a value of the configuration file to the format of its flag."""
     if isinstance(value, list):
         return ",".join(map(str, value))
-    return str(value).lower() if isinstance(value, bool) else str(value)
+    if isinstance(value, bool):
+        return str(value).lower()
+    is_numeric = name in DURATIONS or USED.get(name, "").isdecimal()
+    if is_numeric and isinstance(value, str) and _EXPONENT.fullmatch(value):
+        value = float(value)
+    if isinstance(value, float) and value.is_integer():  # as Helm writes large numbers
+        value = int(value)
+    return f"{value}ns" if name in DURATIONS and isinstance(value, int) else str(value)
 
 
 def _take(flags: EtcdFlags, name: str, value: str, source: str) -> None:
     if name in SWITCHES:
         value = _to_switch(value, source)
+    elif name == "initial-cluster" or name.endswith("-urls"):
+        # A loop in a template leaves a comma at the end.
+        value = ",".join(filter(None, map(str.strip, value.split(",")))) or value
     if name == "feature-gates":
         _take_gates(flags, value, source)
     elif name in USED or name in USED_SWITCHES:

@@ -83,15 +83,25 @@ class MemberLayout:
         return tuple(f"{ids[name]}={place.addresses}" for name, place in self.members.items())
 
 
-def layout_of(flags: EtcdFlags) -> MemberLayout:
+def layout_of(flags: EtcdFlags, *, has_data: bool = False) -> MemberLayout:
     """Derives the layout of a member from the flags. Raises click.UsageError if the flags are
-    inconsistent."""
+    inconsistent. As in etcd, --initial-cluster may be out of date if the member has data."""
     name, urls = flags["name"], _advertised_peer_urls(flags)
     advertised = _places("initial-advertise-peer-urls", urls)
+    alone = ",".join(f"{name}={url}" for url in urls.split(","))
     text = flags["initial-cluster"]
     if text in ("", DEFAULT_CLUSTER):  # as in etcd, the default depends on the other flags
-        text = ",".join(f"{name}={url}" for url in urls.split(","))
+        text = alone
     members = _parse_cluster(text, flags)
+    if has_data and members.get(name) not in advertised:
+        if "initial-advertise-peer-urls" in flags.given or urls == flags["listen-peer-urls"]:
+            # The other entries may be as old, and the node would wait for a majority of them.
+            flags.remarks.append(
+                f"--initial-cluster has no effect: it lacks {alone}, and the data name the members"
+            )
+            text, members = alone, {name: advertised[0]}
+        else:  # only the list has an address, and the member must not move to localhost
+            advertised = list(members.values())
     if name not in members:
         raise click.UsageError(f"--initial-cluster has no member of this node's --name, {name!r}")
     if members[name] not in advertised:
@@ -110,10 +120,35 @@ def layout_of(flags: EtcdFlags) -> MemberLayout:
         flags["initial-cluster-token"],
         members,
         members[name],
-        _places("listen-peer-urls", flags["listen-peer-urls"])[0],
+        _listen_place(flags, members[name]),
         state == "new",
         ",".join(part.partition("=")[2] for part in text.split(",") if part.startswith(f"{name}=")),
     )
+
+
+def _listen_place(flags: EtcdFlags, own: PeerHostPort) -> PeerHostPort:
+    """Returns the one of --listen-peer-urls that serves the advertised address, because a node
+    binds only one. A host name or NAT can hide which one that is, so the most similar one wins."""
+
+    def distance(place: PeerHostPort) -> tuple[bool, ...]:
+        address = Address(*place)
+        return (
+            not address.is_wildcard and address.is_loopback != Address(*own).is_loopback,
+            place.port != own.port,
+            place.host != own.host,
+            (":" in place.host) != (":" in own.host),
+            not address.is_wildcard,
+        )
+
+    urls = flags["listen-peer-urls"].split(",")
+    by_place = {_place("listen-peer-urls", url): url for url in urls}
+    chosen = min(by_place, key=distance)
+    flags.remarks += (
+        f"--listen-peer-urls {url} has no effect: a node listens only at {by_place[chosen]}"
+        for place, url in by_place.items()
+        if place != chosen
+    )
+    return chosen
 
 
 def _check_peer_tls(flags: EtcdFlags, has_https: bool) -> None:
@@ -228,7 +263,7 @@ def _gateway_settings(flags: EtcdFlags) -> dict[str, Any]:
     ):
         for url in filter(None, flags[flag].split(",")):
             settings.setdefault(setting, []).append(url)
-            has_tls |= url.startswith(("https:", "unixs:"))
+            has_tls |= url.lower().startswith(("https:", "unixs:"))
     if "advertise-client-urls" in flags.given or "listen-client-urls" not in flags.given:
         settings["etcd_advertise"] = flags["advertise-client-urls"]
     if flags["listen-client-http-urls"]:
@@ -236,12 +271,20 @@ def _gateway_settings(flags: EtcdFlags) -> dict[str, Any]:
     for flag, setting in _SAME_VALUES.items():
         if flag in flags.given and flags[flag]:
             settings[setting] = flags[flag]
-    if flags.is_on("client-cert-auth"):
+    if has_tls and flags.is_on("client-cert-auth"):
         settings["etcd_client_cert_auth"] = True
     if not flags.is_on("strict-reconfig-check"):
         settings["etcd_force_member_changes"] = True
     if not has_tls and (flags["cert-file"] or flags.is_on("client-cert-auth")):
         flags.remarks.append("no client URL begins with https, so certificates have no effect")
+    if flags.is_on("auto-tls"):
+        if has_tls and not flags["cert-file"]:
+            raise click.UsageError(
+                "--auto-tls: a node makes no certificate. Give --cert-file and --key-file; this "
+                "makes a self-signed pair: `openssl req -x509 -newkey rsa:2048 -nodes -days 365 "
+                "-subj /CN=etcd -out cert.pem -keyout key.pem`"
+            )
+        flags.remarks.append("--auto-tls has no effect: only https uses TLS, with --cert-file")
     return settings
 
 

@@ -106,8 +106,14 @@ def test_a_harmless_flag_without_its_effect_starts_with_one_warning(flag: str) -
 
 
 def test_auto_tls_does_not_start_without_encryption() -> None:
-    with pytest.raises(NodeSettingsInvalid, match="etcd_cert_file"):
+    with pytest.raises(click.UsageError, match=r"--auto-tls: .* Give --cert-file"):
         settings("--auto-tls", "--listen-client-urls=https://localhost:2379")
+
+
+def test_client_cert_auth_applies_only_with_tls() -> None:
+    assert not settings("--client-cert-auth").etcd_client_cert_auth
+    reported = options("--client-cert-auth", "--listen-client-urls=http://h:1, HTTPS://h:2")
+    assert reported["etcd_client_cert_auth"]
 
 
 @pytest.mark.parametrize(
@@ -160,6 +166,43 @@ def test_listen_urls_set_the_bind_addresses_and_advertise_urls_the_advertised_on
     ]
     assert reported["data_dir"] == "b.etcd"
     assert [option for option in reported if "insecure" in option] == ["insecure_plaintext"]
+
+
+@pytest.mark.parametrize(
+    ("host", "other", "serving"),
+    [
+        ("10.0.0.1", "10.0.0.9:2380", "10.0.0.1:2380"),
+        ("10.0.0.1", "10.0.0.1:7001", "0.0.0.0:2380"),
+        ("10.0.0.1", "[::]:2380", "0.0.0.0:2380"),
+        ("a.example", "localhost:2380", "10.0.0.1:2380"),
+    ],
+)
+def test_a_node_listens_at_the_peer_url_that_serves_the_advertised_one(
+    host: str, other: str, serving: str
+) -> None:
+    listen = f"--listen-peer-urls=http://{other},http://{serving}"
+    flags = flags_of([listen, f"--initial-advertise-peer-urls=http://{host}:2380"], {})
+    assert "{}:{}".format(*layout_of(flags).listen) == serving
+    (remark,) = flags.remarks
+    assert remark.startswith(f"--listen-peer-urls http://{other} has no effect")
+
+
+@pytest.mark.parametrize("name", ["a", "renamed"])
+def test_a_member_with_data_ignores_an_initial_cluster_that_is_out_of_date(name: str) -> None:
+    moved = layout_of(flags_of(of_three(name, "10.0.0.9"), {}), has_data=True)
+    assert (moved.own, moved.peer_urls) == (("10.0.0.9", 2380), "http://10.0.0.9:2380")
+    assert not moved.others
+
+
+def test_a_member_with_data_and_without_an_advertised_url_keeps_its_listed_address() -> None:
+    arguments = ["--name=a", f"--initial-cluster={THREE}", "--listen-peer-urls=http://0.0.0.0:2380"]
+    assert layout_of(flags_of(arguments, {}), has_data=True).own == ("10.0.0.1", 2380)
+
+
+def test_a_list_may_end_with_a_comma() -> None:
+    urls = "--initial-advertise-peer-urls=http://10.0.0.1:2380,"
+    made = layout("--name=a", f"--initial-cluster={THREE},", urls)
+    assert made == layout(*of_three("a", "10.0.0.1"))
 
 
 def test_a_node_for_an_existing_cluster_joins_and_does_not_bootstrap() -> None:
@@ -331,6 +374,7 @@ listen-peer-urls: http://127.0.0.1:12380
 client-transport-security:
   cert-file: server.pem
   client-cert-auth: false
+  allowed-cn:
 peer-transport-security:
   auto-tls: true
 log-outputs: [stderr, /tmp/x]
@@ -351,6 +395,37 @@ experimental-watch-progress-notify-interval: 5000000000
     file.write_text("- no settings")
     with pytest.raises(click.UsageError, match="expected settings like"):
         flags_of([], {"ETCD_CONFIG_FILE": str(file)})
+
+
+def flags_of_file(folder: Path, text: str) -> EtcdFlags:
+    (folder / "etcd.yaml").write_text(text)
+    return flags_of(["--config-file", str(folder / "etcd.yaml")], {})
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("client-transport-security: {allowed-cn: [a]}", "allowed-cn: any certificate"),
+        ("client-transport-security: {allowed-hostname: a}", "allowed-hostname: any certificate"),
+        ("client-transport-security: {trusted-ca: ca.pem}", "trusted-ca is unknown"),
+        ("peer-transport-security: {name: a}", "name is unknown"),
+        ("peer-transport-security: tls", "expected settings like"),
+        ("clients-transport-security: {cert-file: a}", "expected client-transport-security"),
+    ],
+)
+def test_a_security_section_is_refused_unless_all_its_keys_are_understood(
+    tmp_path: Path, text: str, message: str
+) -> None:
+    with pytest.raises(click.UsageError, match=message):
+        flags_of_file(tmp_path, text)
+
+
+@pytest.mark.parametrize("number", ["8.5e+09", "8.5e9", "85e8", "8500000000.0"])
+def test_a_whole_number_in_the_file_may_be_written_as_a_float(tmp_path: Path, number: str) -> None:
+    text = f"quota-backend-bytes: {number}\ncorrupt-check-time: {number}\nname: 1e3"
+    flags = flags_of_file(tmp_path, text)
+    assert (flags["quota-backend-bytes"], flags["name"]) == ("8500000000", "1e3")
+    assert flags["corrupt-check-time"] == "8500000000ns"
 
 
 # Traffic between nodes
