@@ -242,8 +242,8 @@ def watch(
     """
     outages = logging.StreamHandler()  # otherwise an outage would look like a time without changes
     outages.setFormatter(logging.Formatter("metastore: %(message)s"))
-    LOG.addHandler(outages)
-    ctx.call_on_close(lambda: LOG.removeHandler(outages))
+    LOG.logger.addHandler(outages)
+    ctx.call_on_close(lambda: LOG.logger.removeHandler(outages))
     start, end = range_of(ctx, key, is_prefix, range_end)
     with until_interrupted(), while_read(), open_client(ctx) as client:
         events = client.watch(start, end, start_revision=revision, prev_kv=prev)
