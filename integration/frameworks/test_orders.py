@@ -23,6 +23,7 @@ from tenants import add_token, url_of
 
 from metastore import Client
 from metastore.client.client import TIMEOUT_S
+from metastore.client.recipes.contender import TTL_S
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 from metastore.transport.free_ports import random_ports
@@ -31,6 +32,7 @@ from metastore.transport.protocol.queue_keys import BODIES
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples" / "orders" / "orders.py"
 ORDERS = 2000
 WAIT_S = 300
+HELD_MAX = 32  # two workers, each with 8 prefetched tasks and as many unsent acknowledgements
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
@@ -96,6 +98,13 @@ def kill_during_a_task(
     return begun
 
 
+def outage_after(kill_leader: Callable[[], None], store: Client) -> float:
+    killed_at = time.monotonic()
+    kill_leader()
+    store.get("_celery/", timeout_s=WAIT_S)
+    return time.monotonic() - killed_at
+
+
 def is_up(web: httpx.Client) -> bool:
     with suppress(httpx.TransportError):
         return web.get("/tasks/none").is_success
@@ -124,7 +133,8 @@ def test_every_order_is_shipped_and_only_unacknowledged_ones_twice(
         eventually("orders are shipped", lambda: shipped(workers), WAIT_S)
         sending = [senders.submit(customers.order_until, ORDERS) for _ in range(2)]
         interrupted = kill_during_a_task(workers, first, store)
-        kill_leader()
+        waiting = unacknowledged(store)
+        outage_s = outage_after(kill_leader, store)
         before = len(shipped(workers))
         eventually("the work continues", lambda: len(shipped(workers)) > before + 50, WAIT_S)
         interrupted |= kill_during_a_task(workers, second, store)
@@ -137,7 +147,10 @@ def test_every_order_is_shipped_and_only_unacknowledged_ones_twice(
         assert len(customers.tasks) >= ORDERS
         assert runs.keys() == customers.tasks.keys()
         twice = {order for order, count in runs.items() if count > 1}
-        assert twice <= interrupted | customers.uncertain
+        others = twice - interrupted - customers.uncertain
+        # On a busy machine, the restart of a folder's node can outlast the leases of the workers.
+        assert others <= waiting
+        assert len(others) <= (HELD_MAX if outage_s > TTL_S / 2 else 0)
         for order in interrupted:
             shown = web.get(f"/tasks/{customers.tasks[order]}").json()
             assert shown == {"state": "SUCCESS", "parcel": f"parcel-{order}"}
@@ -148,6 +161,3 @@ def test_every_order_is_shipped_and_only_unacknowledged_ones_twice(
         eventually("the last worker sends the periodic task", has_checked_again, WAIT_S)
         assert last.poll() is None
         assert not (programs.root / "celerybeat-store").exists()
-        sys.stdout.write(
-            f"{len(runs)} orders, {len(interrupted)} interrupted, {len(twice)} twice\n"
-        )
