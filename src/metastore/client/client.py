@@ -865,8 +865,8 @@ class Client(BaseClient):
             kind: "every" or "once". It is needed only if both have a job with this name.
         """
         backend = self._make_backend()
-        clock = self._environment.wall_time
-        return Job(JobControl(backend, backend.namespace.prefix, name, kind, clock))
+        clock, first = self._environment.wall_time, partial(periodic.first_record_or_none, backend)
+        return Job(JobControl(backend, backend.namespace.prefix, name, kind, clock, first))
 
     def activity(self) -> Activity:
         """Returns the jobs and the queues of this namespace and of those within it.

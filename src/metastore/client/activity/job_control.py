@@ -39,10 +39,12 @@ class JobControl:
         name: str | bytes,
         kind: JobKind | None = None,
         wall_time: Callable[[], float] = time.time,
+        first_record: Callable[[bytes], Record | None] = lambda _key: None,
     ) -> None:
         if kind not in (None, *FOLDER_OF):
             raise InvalidRequest(f'kind must be "every", "once" or None, not {kind!r:.60}')
         self._requests, self._wall_time = requests, wall_time
+        self._first_record = first_record
         self._namespace, self._name = namespace, to_name(name)
         self._kinds = [kind] if kind else list(FOLDER_OF)
         self.shown = repr((namespace + self._name).decode(errors="backslashreplace"))
@@ -70,7 +72,9 @@ class JobControl:
 
     async def remove(self) -> None:
         while True:
-            kind, item = await self._find()
+            if (stored := await self._find_or_none()) is None:
+                raise self._no_job()
+            kind, item = stored
             entries = entries_of(item.key)
             found = decode_only(await self._requests.perform([entries]), RangeResult)
             if processes := entries_by_name(map(item_of, found)).get(item.key):
@@ -88,30 +92,38 @@ class JobControl:
                 return
 
     async def _change(self, change: Callable[[Record], Record]) -> None:
+        key = self._namespace + FOLDER_OF["every"] + self._name
         while True:
-            kind, item = await self._find()
-            if kind == "once":
-                text = f"{self.shown} is a job of once(), which runs only when a program calls it"
-                raise RequestRefused(f"{text}; remove it to make the next call run it again")
-            try:
-                record = Record.decode(item.value)
-            except ValueError:
-                raise RequestRefused(f"the key {item.key!r} is not the record of a job") from None
+            record, revision = await self._read_record(key)
             if (changed := change(record)) == record:
                 return
             # A person must be able to pause the job that has filled the store.
-            put = from_reserve(ops.put(item.key, changed.encode()))
-            if await self._txn([mod_revision(item.key) == item.mod_revision], [put]):
+            put = from_reserve(ops.put(key, changed.encode()))
+            if await self._txn([mod_revision(key) == revision], [put]):
                 return
+
+    async def _read_record(self, key: bytes) -> tuple[Record, int]:
+        """Returns the record of a job of `every`, and its revision."""
+        if (found := await self._find_or_none()) is None:
+            # `every` does not wait for the cluster, so a job of this process may have no record.
+            if "every" in self._kinds and (first := self._first_record(key)) is not None:
+                return first, 0
+            raise self._no_job()
+        kind, item = found
+        if kind == "once":
+            text = f"{self.shown} is a job of once(), which runs only when a program calls it"
+            raise RequestRefused(f"{text}; remove it to make the next call run it again")
+        try:
+            return Record.decode(item.value), item.mod_revision
+        except ValueError:
+            raise RequestRefused(f"the key {item.key!r} is not the record of a job") from None
 
     async def _txn(self, conditions: list[Comparison], changes: list[Operation]) -> bool:
         results = await self._requests.perform([ops.txn(conditions, changes)])
         return decode_only(results, TxnResult).succeeded
 
-    async def _find(self) -> tuple[JobKind, KeyValue]:
-        if (found := await self._find_or_none()) is None:
-            raise RequestRefused(f"there is no job {self.shown}; `metastore jobs` lists the jobs")
-        return found
+    def _no_job(self) -> RequestRefused:
+        return RequestRefused(f"there is no job {self.shown}; `metastore jobs` lists the jobs")
 
     async def _find_or_none(self) -> tuple[JobKind, KeyValue] | None:
         reads = [ops.get(self._namespace + FOLDER_OF[kind] + self._name) for kind in self._kinds]
@@ -137,7 +149,8 @@ class Job(BaseJob):
     """A job of the cluster, which any process can run.
 
     An action returns when it is stored, and does not wait for the process that has the job. All
-    actions raise RequestRefused if the job does not exist. For a job of `once`, only `remove` is
+    actions raise RequestRefused if the job does not exist. `run_now`, `pause` and `resume` also
+    find a job of this process that has not started yet. For a job of `once`, only `remove` is
     possible.
     """
 

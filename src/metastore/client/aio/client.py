@@ -525,8 +525,8 @@ class Client(BaseClient, AsyncOnly):
         `metastore.Client.job` has the details.
         """
         backend = self._make_backend()
-        clock = self._environment.wall_time
-        return AsyncJob(JobControl(backend, backend.namespace.prefix, name, kind, clock))
+        clock, first = self._environment.wall_time, partial(periodic.first_record_or_none, backend)
+        return AsyncJob(JobControl(backend, backend.namespace.prefix, name, kind, clock, first))
 
     async def activity(self) -> Activity:
         """Returns the jobs and the queues of this namespace and of those within it.

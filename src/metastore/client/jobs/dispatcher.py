@@ -30,7 +30,7 @@ from metastore.client.jobs.function import Function
 from metastore.client.jobs.runner import Runner, RunnerBackend
 from metastore.client.leases.background import pause
 from metastore.client.log import SafeLogger
-from metastore.client.recipes.backend import HasBackend
+from metastore.client.recipes.backend import Backend, HasBackend
 
 # This logger has no handler, so Python prints its warnings if the program has not set up logging.
 LOG = SafeLogger("metastore.jobs")
@@ -151,7 +151,7 @@ class Dispatcher(ABC):
     def has_ended(self) -> bool:
         return self not in _DISPATCHERS or self.process_id != os.getpid()
 
-    def has_store_of(self, other: "Dispatcher") -> bool:
+    def has_store_of(self, other: "Dispatcher | Backend") -> bool:
         return not {*self.keeper.driver.endpoints}.isdisjoint(other.keeper.driver.endpoints)
 
     @property

@@ -26,7 +26,7 @@ from metastore.client.jobs.runner import RunnerWatch
 from metastore.client.jobs.schedule import Schedule, to_datetime, to_schedule
 from metastore.client.jobs.tick import make_tick
 from metastore.client.leases.lease_state import LeaseEntry
-from metastore.client.recipes.backend import HasBackend
+from metastore.client.recipes.backend import Backend, HasBackend
 
 ATTEMPTS_MAX = 3  # of one tick
 REPEAT_DELAY_S = 1.0  # before the second attempt; it doubles for each further one
@@ -381,6 +381,15 @@ def _start(kind: type[BasePeriodicJob], new: Scheduler) -> BasePeriodicJob:
     started = kind(new)
     _JOBS[new.key] = [*known, started]
     return started
+
+
+def first_record_or_none(backend: Backend, key: bytes) -> Record | None:
+    """Returns a record for the job with this whole key, if this process has declared the job."""
+    for job in _JOBS.get(key, []):
+        one = job._dispatcher
+        if not (one.is_stopped or one.has_ended) and one.has_store_of(backend):
+            return Record(writer=0, function=one.function.origin, schedule=one.schedule.text)
+    return None
 
 
 def _name_in_use(old: Scheduler) -> InvalidRequest:

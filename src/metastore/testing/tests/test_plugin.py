@@ -170,6 +170,17 @@ def test_the_job_of_a_module_runs_with_the_clock(metastore_clock, turn):
 
     metastore_clock.advance(0.02)
     assert len(late.ticks) == 2 * turn
+
+def test_the_job_of_a_module_runs_on_request(store, metastore_clock):
+    import late
+
+    late.ticks.clear()
+    for wrong in (store.job("note", kind="once"), store.namespace("other/").job("note")):
+        with pytest.raises(metastore.RequestRefused, match="there is no job"):
+            wrong.run_now()
+    store.job("note").run_now()
+    metastore_clock.drain()
+    assert len(late.ticks) == 1
 """
 
 
@@ -179,7 +190,7 @@ def test_a_store_that_is_opened_at_an_import_is_redirected_and_works_in_each_tes
     (tmp_path / "conftest.py").write_text(CONFTEST)
     (tmp_path / "late.py").write_text(LATE)
     done = run(tmp_path, AT_IMPORT, "--metastore-nodes", "1")
-    assert "6 passed" in done.stdout, done.stdout
+    assert "7 passed" in done.stdout, done.stdout
     assert not (tmp_path / "data").exists()
 
 
