@@ -316,9 +316,20 @@ orders = store.queue("orders")
 orders.consume(add)
 """
 ORDER_TESTS = """
+import asyncio
 from shop.models import Order, counts, orders
 
 class OrderTests(TestCase):
+    def setUp(self):
+        counts.clear()
+
+    async def test_runs_see_the_transaction_of_an_async_test(self):
+        await Order.objects.acreate()
+        orders.put("")
+        with Clock() as clock:
+            await asyncio.to_thread(clock.advance, 86400)
+        assert counts == [1, 1] and await Order.objects.acount() == 1
+
     def test_runs_see_the_transaction_of_the_test(self):
         assert store.get("tickets") is None
         Order.objects.create()
@@ -338,7 +349,7 @@ def test_the_tests_of_the_django_example_pass(shop: Shop, options: str) -> None:
     shop.append("shop/models.py", MODELS)
     shop.append("shop/tests.py", ORDER_TESTS)
     output = shop.run_tests(f"manage.py test {options}")
-    assert re.search(r"Ran 3 tests.*\s+OK", output), output
+    assert re.search(r"Ran 4 tests.*\s+OK", output), output
     assert "Traceback" not in output
 
 

@@ -20,5 +20,9 @@ class Redirection(Protocol):
         """Returns True if this new job or consumer must not start now."""
         ...
 
+    def frozen_s(self) -> float | None:
+        """Returns the time of the test's Clock in seconds since 1970, or None without a Clock."""
+        ...
+
 
 active: Redirection | None = None

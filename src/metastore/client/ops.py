@@ -11,6 +11,7 @@ from datetime import datetime, timedelta
 from enum import IntEnum
 from typing import Literal, Protocol, TypeAlias, TypeVar
 
+from metastore.base import redirection
 from metastore.client.arguments import (
     INT64_MAX,
     NOT_GIVEN,
@@ -172,6 +173,9 @@ def enqueue(
         raise InvalidRequest(f"at must be a datetime with a time zone, not {at!r:.60}")
     delay_ms = 0 if delay_s is None else math.ceil(to_delay_s("delay_s", delay_s) * 1000)
     at_ms = 0 if at is None else max(0, math.ceil(at.timestamp() * 1000))
+    if at_ms and redirection.active and (now_s := redirection.active.frozen_s()) is not None:
+        # The nodes do not know the Clock of a test, so they get the time that is left.
+        delay_ms, at_ms = max(0, at_ms - int(now_s * 1000)), 0
     return Enqueue(to_queue_prefix(queue), to_value(value, json), delay_ms, at_ms)
 
 

@@ -4,9 +4,10 @@ import asyncio
 import math
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import datetime, timedelta
+from functools import cache, partial
 from typing import Self
 
 from metastore import Client, ClientMisused, InvalidRequest
@@ -15,7 +16,7 @@ from metastore.client.coroutine_runner import run
 from metastore.client.jobs.calls import RUN_CONTEXTS, Call
 from metastore.client.jobs.dispatcher import CALL_OBSERVERS, Dispatcher
 from metastore.client.jobs.periodic import Scheduler
-from metastore.client.jobs.schedule import to_datetime
+from metastore.client.jobs.schedule import Schedule, to_datetime
 from metastore.client.queues.advancing import advance_messages, delayed_messages
 from metastore.testing.redirection import Redirection
 
@@ -85,8 +86,9 @@ class Clock:
     def advance(self, seconds: float | timedelta, *, raises: bool = True) -> list[BaseException]:
         """Lets time pass, and returns when the jobs and consumers have done the work of this time.
 
-        Ticks, delayed messages and retries come in their order. A job that has more than 100 ticks
-        in this time runs for only some of them, as after an outage.
+        Ticks, delayed messages and retries come in their order. A job runs for each of its last 100
+        ticks in this time. It misses earlier ones as in an outage: they cause one run whenever the
+        clock stops for another job or a message.
 
         Args:
             seconds: The time to pass.
@@ -103,10 +105,11 @@ class Clock:
         if not isinstance(seconds, int | float) or not 0 <= seconds < math.inf:
             raise InvalidRequest(f"seconds must be at least 0, or a timedelta, not {seconds!r}")
         start_ms, end_ms = self._now_ms, self._now_ms + round(seconds * 1000)
+        first_visit_ms = cache(partial(_first_visit_ms, start_ms=start_ms, end_ms=end_ms))
         with self._running():
             self._settle()
             while self._now_ms < end_ms and not (raises and self._failures):
-                self._step(min([end_ms, *self._due_ticks(start_ms, end_ms)]))
+                self._step(int(min([end_ms, *self._due_ticks(first_visit_ms)])))
         failures, self._failures = self._failures, []
         if raises and failures:
             raise failures[0]
@@ -140,12 +143,10 @@ class Clock:
         with self._program.held_running():
             yield
 
-    def _due_ticks(self, start_ms: int, end_ms: int) -> Iterator[int]:
+    def _due_ticks(self, first_visit_ms: Callable[..., int]) -> Iterator[float]:
         for one in self._program.dispatchers():
-            if isinstance(one, Scheduler):
-                due_ms = one.due_ms
-                if self._now_ms < due_ms < end_ms and not _is_frequent(one, start_ms, end_ms):
-                    yield int(due_ms)
+            if isinstance(one, Scheduler) and (due_ms := one.due_ms) > self._now_ms:
+                yield max(due_ms, first_visit_ms(one.schedule))
 
     def _step(self, next_ms: int) -> None:
         """Goes to this time, or only to the next delayed message."""
@@ -178,8 +179,10 @@ class Clock:
             time.sleep(POLL_INTERVAL_S)
 
 
-def _is_frequent(job: Scheduler, start_ms: int, end_ms: int) -> bool:
-    tick_ms, count = job.schedule.after(start_ms), 0
-    while tick_ms <= end_ms and count <= TICKS_MAX:
-        tick_ms, count = job.schedule.after(tick_ms), count + 1
-    return count > TICKS_MAX
+def _first_visit_ms(schedule: Schedule, start_ms: int, end_ms: int) -> int:
+    """Returns the time from which on `advance` stops at each tick of this schedule."""
+    tick_ms = end_ms + 1
+    for _ in range(TICKS_MAX):
+        if (tick_ms := schedule.latest(tick_ms - 1)) <= start_ms:
+            break
+    return tick_ms

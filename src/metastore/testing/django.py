@@ -1,5 +1,6 @@
 """The test runner for Django, and the database connections of runs in a test."""
 
+import asyncio
 import functools
 import sys
 import threading
@@ -8,7 +9,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import ExitStack, asynccontextmanager, contextmanager
 from typing import Any
 
-from asgiref.sync import sync_to_async
+from asgiref.sync import AsyncToSync, sync_to_async
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.test import runner
@@ -87,12 +88,23 @@ class TestRunner(runner.DiscoverRunner):  # type: ignore[misc]
         super().teardown_test_environment(**options)
 
 
+def _connections_of_test() -> Any:
+    """Django runs an async test in a new thread, but its transaction stays in the first one, which
+    waits in `async_to_sync`. `sync_to_async` leads there, too, but would have to be awaited."""
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return connections.all()
+    first_thread = getattr(AsyncToSync.executors, "current", None)
+    return first_thread.submit(connections.all).result() if first_thread else connections.all()
+
+
 class SharedConnections:
-    """Lets runs use the database connections of the thread that has created this object. A TestCase
+    """Lets runs use the database connections of the test that has created this object. A TestCase
     commits nothing, so other connections would not see its rows."""
 
     def __init__(self) -> None:
-        self._connections = connections.all()
+        self._connections = _connections_of_test()
         self._lock = threading.RLock()  # the transactions of two runs must not mix
 
     @contextmanager

@@ -134,6 +134,10 @@ class Redirection:
         """Returns True for a job or a consumer that a module declares during its import."""
         return _importer() is not None and self.program.hold(dispatcher)
 
+    def frozen_s(self) -> float | None:
+        """Returns the time of the Clock, if the test has one."""
+        return None if self._program is None else self._program.frozen_s
+
     @contextmanager
     def _activated(self) -> Iterator[None]:
         variables = {name: text for name, text in os.environ.items() if name.startswith(PREFIX)}

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from metastore import Client, ClientMisused, ConsumedMessage, Tick, aio
+from metastore import Client, ClientMisused, ConsumedMessage, Tick, TimedOut, aio
 from metastore.testing import Clock
 
 pytestmark = pytest.mark.metastore(nodes=1)
@@ -20,19 +20,58 @@ def clock(store: Client) -> Iterator[Clock]:
 
 
 def test_ticks_and_delayed_messages_come_in_their_order(store: Client, clock: Clock) -> None:
-    mails, seen, frequent = store.namespace("shop/").queue("mails"), [], []
+    mails, seen = store.namespace("shop/").queue("mails"), []
 
     def digest(tick: Tick) -> None:
         seen.append(f"digest {tick.time:%d %H}")
         mails.put("mail", delay_s=7.5 * 3600)
 
     store.every("0 6 * * *", digest)
-    store.every(1, frequent.append, name="frequent")
     mails.consume(lambda _: seen.append(f"mail {clock.now:%d %H}"))
     clock.advance(timedelta(days=3))
     assert seen == ["digest 02 06", "mail 02 13", "digest 03 06", "mail 03 13", "digest 04 06"]
-    assert frequent[-1].time == clock.now == START + timedelta(days=3)
-    assert len(frequent) < 100
+    assert clock.now == START + timedelta(days=3)
+
+
+def test_a_frequent_job_runs_for_its_last_ticks(
+    store: Client, clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("metastore.testing.clock.TICKS_MAX", 3)
+    minutes = []
+    store.every(60, lambda tick: minutes.append(tick.time.minute), name="frequent")
+    clock.advance(3 * 60)
+    clock.advance(4 * 60)
+    assert minutes == [1, 2, 3, 5, 6, 7]
+    store.queue("mails").put("", delay_s=10.5 * 60)
+    clock.advance(50 * 60)
+    assert minutes[6:] == [17, 55, 56, 57]
+
+
+@pytest.mark.parametrize("year", [2020, 2100])
+def test_the_time_of_a_message_is_that_of_the_clock(store: Client, year: int) -> None:
+    mails, seen = store.queue("mails"), []
+    with Clock(START.replace(year=year)) as clock:
+        mails.consume(lambda message: seen.append(message.text))
+        mails.put("now", at=clock.now)
+        mails.put("later", at=clock.now + timedelta(hours=1))
+        clock.advance(1800)
+        assert seen == ["now"]
+        clock.advance(1800)
+        assert seen == ["now", "later"]
+
+
+def test_drain_reports_each_run_that_exceeds_its_time(aio_store: aio.Client, clock: Clock) -> None:
+    async def hang(_message: object) -> None:
+        await asyncio.Event().wait()
+
+    async def main() -> list[BaseException]:
+        mails = aio_store.queue("mails", max_attempts=1)
+        for _ in range(12):
+            await mails.put("")
+        mails.consume(hang, timeout_s=0.1, concurrency=4)
+        return await asyncio.to_thread(clock.drain, raises=False)
+
+    assert [type(failure) for failure in asyncio.run(main())] == [TimedOut] * 12
 
 
 def test_drain_follows_messages_through_several_queues(store: Client, clock: Clock) -> None:
