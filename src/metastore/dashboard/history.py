@@ -91,7 +91,7 @@ def _periods(replies: Mapping[int, Reply]) -> list[_Period]:
     holding: set[Condition] = set()
     for age_s, node_id, situation in sorted(changes, key=lambda change: -change[0]):
         situations[node_id] = situation
-        before, holding = holding, set(_conditions(situations))
+        before, holding = holding, set(_conditions(situations, holding))
         for condition in before - holding:
             latest[condition].end_age_s = age_s
         for condition in sorted(holding - before):
@@ -108,12 +108,13 @@ def _periods(replies: Mapping[int, Reply]) -> list[_Period]:
     return periods
 
 
-def _conditions(situations: Mapping[int, Situation]) -> Iterator[Condition]:
+def _conditions(situations: Mapping[int, Situation], before: set[Condition]) -> Iterator[Condition]:
     """Yields the state of the cluster. If the leader has a record, its view counts, because all
     other nodes are silent to a node that is cut off.
 
     Otherwise, the records of a minority prove no outage. The other voters may have served clients,
-    and lost their records in a later restart."""
+    and lost their records in a later restart. Nor do they prove that a silent node is
+    back, so a silence in `before`, the previous state, continues."""
     newest = max(situations.values(), key=lambda one: (one.term, one.leader_id))
     leader_id, voters = newest.leader_id, set(newest.voters)
     views = {n: one for n, one in situations.items() if one.leader_id == leader_id}
@@ -127,6 +128,8 @@ def _conditions(situations: Mapping[int, Situation]) -> Iterator[Condition]:
         yield from (("alone", str(node_id), 0) for node_id in views)
     if is_conclusive and all(view.is_stalled for view in views.values()):
         yield ("stalled", "", 0)
+    if not is_conclusive:
+        yield from (condition for condition in before if condition[0] == "silent")
     for view in views.values():
         yield from (("silent", str(node_id), 0) for node_id in view.silent if is_conclusive)
         yield from (("alarm", Alarm(alarm).name, 0) for alarm in view.alarms)

@@ -35,7 +35,8 @@ export function brief(seconds) {
 
 export const time = (ms) => new Date(ms).toLocaleTimeString("en-GB");
 
-export const sentence = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1)}.`;
+export const sentence = (text) =>
+  `${text.charAt(0).toUpperCase()}${text.slice(1)}${/[.?]$/.test(text) ? "" : "."}`;
 
 /** Returns "1 key" or "2 keys". */
 export const counted = (count, noun) => `${number(count)} ${noun}${count === 1 ? "" : "s"}`;

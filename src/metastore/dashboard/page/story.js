@@ -1,7 +1,7 @@
 // Puts the verdict and the findings of the cluster into words. The page does not judge the health.
 
 import { $, el, setText, update } from "./dom.js";
-import { list } from "./format.js";
+import { list, sentence } from "./format.js";
 
 const TONES = { healthy: "good", degraded: "warn", unavailable: "bad" };
 const VERDICTS = { good: "Healthy", warn: "Needs attention", bad: "Unavailable" };
@@ -14,7 +14,6 @@ function names(nodes) {
 }
 
 export const within = (name) => name.replace(/^Node/, "node");
-const capital = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
 /** Returns {tone, verdict, headline, detail}. `health` is the verdict of the overview, and
  * `formerId` is a missing node that has led, or null. */
@@ -60,8 +59,8 @@ export function showFindings(findings, model) {
       el(
         "p",
         {},
-        el("strong", {}, withCode(`${named(capital(text))}.`)),
-        advice ? [" ", withCode(`${capital(advice)}.`)] : null,
+        el("strong", {}, withCode(named(sentence(text)))),
+        advice ? [" ", withCode(sentence(advice))] : null,
       ),
       el(
         "p",

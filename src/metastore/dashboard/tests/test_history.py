@@ -51,6 +51,15 @@ def test_the_only_record_of_a_time_proves_no_outage_of_the_cluster() -> None:
     ]
 
 
+def test_a_silence_does_not_end_when_the_last_node_loses_its_majority() -> None:
+    last = node(100, (100, 1, 1, []), (50, 1, 1, [2]), (40, 1, 0, []), (30, 1, 0, [2, 3]))
+    assert periods(last) == [
+        ("leader", "1", 100, 40),
+        ("silent", "2", 50, None),
+        ("alone", "1", 40, None),
+    ]
+
+
 def test_writes_are_stalled_if_the_leader_reports_it_and_not_only_a_follower() -> None:
     leader, follower = node(100, (100, 1, 1, [])), node(100, (100, 1, 1, []))
     follower["situations"].append((10, 1, 1, [], [], True, VOTERS))
