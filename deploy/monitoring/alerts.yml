@@ -16,11 +16,30 @@ groups:
           description: "Every node that answers reports that writes fail."
           action: "Run `metastore status`. It shows each finding and what to do."
 
+      # A node that is cut off misses all others, so only the leader can tell who is missing.
+      - record: metastore:missing_members
+        expr: >
+          max by (job, rule, nodes) (
+            metastore_finding{job=~"metastore.*", rule="member_missing"}
+            and on (job, instance) etcd_server_is_leader == 1
+          )
+
+      # One cause gives one alert. Lost links and a lost leader follow from a missing member. The
+      # member itself is left out if it names the cause, or if MetaStoreNodeDown reports it.
       - alert: MetaStoreNeedsAttention
         expr: >
           max by (job, rule, nodes) (
-            metastore_finding{job=~"metastore.*", severity!="note"}
+            metastore_finding{job=~"metastore.*", severity!="note", rule!~"member_missing|link_broken|no_leader"}
             or metastore_finding{job=~"metastore.*", rule="disk_space"}
+            or (
+              metastore_finding{job=~"metastore.*", rule=~"link_broken|no_leader"}
+              unless on (job) metastore:missing_members
+            )
+            or (
+              metastore:missing_members
+              unless on (job, nodes) metastore_finding{rule=~"loop_hangs|clients_refused|data_missing|node_refused"}
+              unless on (job) count by (job) (up == 0) >= count by (job) (metastore:missing_members)
+            )
           ) unless on (job) max by (job) (metastore_available) == 0
         for: 2m
         labels: {severity: warning}
@@ -91,10 +110,11 @@ groups:
           action: "Read the last line of the log of this node. It has the reason and what to do."
 
       - alert: MetaStoreManyElections
-        expr: increase(etcd_server_leader_changes_seen_total{job=~"metastore.*"}[15m]) > 3
+        # `increase` extrapolates, so three elections give a little more than 3.
+        expr: round(max by (job) (increase(etcd_server_leader_changes_seen_total{job=~"metastore.*"}[15m]))) > 3
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has seen {{ $value | humanize }} elections in 15 minutes"
+          summary: "{{ $labels.job }}: {{ $value }} elections in 15 minutes"
           description: "During an election, clients wait. Elections without restarts mean that heartbeats arrive late."
           action: "Check the syncs, the round trips and the load of the machines. If the network is slow, increase election_timeout_ms."
 

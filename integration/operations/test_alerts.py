@@ -23,21 +23,54 @@ def failing_jobs(*values: int) -> Series:
     return {(name, node, 'rule="job_failing"'): f"{value}x300" for node, value in pairs}
 
 
-# The series, the time between their values, the time of the check, and the alerts that fire.
+def found(node: str, *findings: str) -> Series:
+    """Each finding is a rule and its nodes, such as "no_reserve 1,3"."""
+    labels = ('rule="{}",severity="warning",nodes="{}"'.format(*one.split()) for one in findings)
+    return {("metastore_finding", node, one): "1x300" for one in labels}
+
+
+def elections(count: int) -> Series:
+    name = "etcd_server_leader_changes_seen_total"
+    return {(name, node, ""): f"1x20 {1 + count}x20" for node in "abc"}
+
+
+LED = UP | available(1, 1, 1) | {("etcd_server_is_leader", "a", ""): "1x300"}
+# What the other nodes report if node 2, the instance b, does not answer them.
+WITHOUT_B = LED | found("a", "member_missing 2", "no_reserve 1,3") | found("c", "link_broken 2,3")
+NO_RESERVE = "MetaStoreNeedsAttention 1,3"
+
+# The series, the time between their values, the time of the check, and the alerts that fire, each
+# with the nodes that it names.
 CASES: list[tuple[Series, str, str, list[str]]] = [
     (UP | available(1, 1, 1), "15s", "30m", []),
     (
         UP | available(0, 0, 0) | {("metastore_finding", "a", STALLED): "1x300"},
         "15s",
         "15s",
-        ["MetaStoreUnavailable"],
+        ["MetaStoreUnavailable 2,3"],
     ),
     (
         UP | available(0, 1, 1) | {("metastore_finding", "a", STALLED): "1x300"},
         "15s",
         "3m",
-        ["MetaStoreNeedsAttention"],
+        ["MetaStoreNeedsAttention 2,3"],
     ),
+    (
+        WITHOUT_B | found("b", "member_missing 1", "member_missing 3", "no_leader 1,3"),
+        "15s",
+        "3m",
+        ["MetaStoreNeedsAttention 2", NO_RESERVE],
+    ),
+    (WITHOUT_B | {("up", "b", ""): "0x300"}, "15s", "3m", ["MetaStoreNodeDown", NO_RESERVE]),
+    (
+        WITHOUT_B | found("b", "loop_hangs 2"),
+        "15s",
+        "3m",
+        ["MetaStoreNeedsAttention 2", NO_RESERVE],
+    ),
+    (LED | found("c", "link_broken 2,3"), "15s", "3m", ["MetaStoreNeedsAttention 2,3"]),
+    (UP | elections(3), "1m", "30m", []),
+    (UP | elections(4), "1m", "30m", ["MetaStoreManyElections"]),
     (dict.fromkeys(UP, "1x10 stale"), "15s", "4m", ["MetaStoreJobVanished"]),
     (UP | failing_jobs(1, 1, 2), "15s", "6m", ["MetaStoreJobsNeedAttention"]),
     (UP | failing_jobs(0, 0, 1), "15s", "6m", []),
@@ -58,10 +91,14 @@ def write_case(file: Path, series: Series, interval: str, time: str, alerts: lis
         {"series": f'{name}{{job="metastore",instance="{node}",{labels}}}', "values": values}
         for (name, node, labels), values in series.items()
     ]
+    expected = (alert.partition(" ") for alert in alerts)
+    labels = (
+        f'alertname="{name}"' + f',nodes="{nodes}"' * bool(nodes) for name, _, nodes in expected
+    )
     check = {
-        "expr": 'count by (alertname) (ALERTS{alertstate="firing"})',
+        "expr": 'count by (alertname, nodes) (ALERTS{alertstate="firing"})',
         "eval_time": time,
-        "exp_samples": [{"labels": f'{{alertname="{name}"}}', "value": 1} for name in alerts],
+        "exp_samples": [{"labels": f"{{{one}}}", "value": 1} for one in labels],
     }
     test = {"interval": interval, "input_series": inputs, "promql_expr_test": [check]}
     file.write_text(
