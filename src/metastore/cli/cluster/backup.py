@@ -3,6 +3,7 @@
 Uses the offline tools of the node only to verify the complete file before it gets its final name.
 """
 
+from collections import deque
 from pathlib import Path
 
 import click
@@ -19,7 +20,7 @@ from metastore.cli.terminal.outputs import (
 )
 from metastore.cli.terminal.printing import TABLE, output_option, progress_bar, write_document
 from metastore.client import ops
-from metastore.client.cluster.backups import BackupFacts, fetch_backup
+from metastore.client.cluster.backups import BackupFacts, NotCurrent, fetch_backup
 from metastore.client.errors import Unavailable
 from metastore.client.target import parse_endpoints
 from metastore.node.offline.directory import BAD, is_damage
@@ -85,7 +86,13 @@ def _fetch_from_any_node(
     reasons = []
     security = find_security(ctx)
     addresses = find_endpoints(ctx)
-    for address, endpoint in zip(addresses, parse_endpoints(addresses), strict=True):
+    timeout_s = global_options(ctx).timeout_s
+    # A node that is cut off never catches up. So each node gets all of `wait_s` for that only after
+    # the others were tried.
+    pairs = zip(addresses, parse_endpoints(addresses), strict=True)
+    attempts = deque((address, endpoint, timeout_s) for address, endpoint in pairs)
+    while attempts:
+        address, endpoint, catch_up_s = attempts.popleft()
         try:
             with progress_bar() as show:
                 return fetch_backup(
@@ -94,13 +101,17 @@ def _fetch_from_any_node(
                     file,
                     check=_check,
                     is_current=is_current,
-                    silence_s=global_options(ctx).timeout_s,
+                    silence_s=timeout_s,
                     wait_s=wait_s,
+                    catch_up_s=catch_up_s,
                     security=security,
                     progress=lambda done, total: show("fetching", done, total),
                 )._replace(endpoint=address)
         except Unavailable as error:
-            reasons.append(str(error))
+            if isinstance(error, NotCurrent) and catch_up_s < wait_s:
+                attempts.append((address, endpoint, wait_s))
+            else:
+                reasons.append(str(error))
     raise Unavailable("; ".join(reasons))
 
 

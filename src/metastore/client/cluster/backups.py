@@ -5,6 +5,7 @@ node, and never repeats a request on another node.
 """
 
 import hashlib
+import math
 import time
 from collections import deque
 from collections.abc import Callable
@@ -53,6 +54,14 @@ class BackupFacts(NamedTuple):
     sha256: bytes
 
 
+class NotCurrent(Unavailable):
+    """The node answers, but has not confirmed in time that it has all acknowledged writes."""
+
+
+class _TooLate(Unavailable):
+    """The node answers, but has not served the request before the deadline."""
+
+
 class _RetryLater(Exception):
     """The node refused the request, but the client can repeat it later."""
 
@@ -66,6 +75,7 @@ def fetch_backup(
     is_current: bool = False,
     silence_s: float = 5.0,
     wait_s: float = 60.0,
+    catch_up_s: float = math.inf,
     progress: Callable[[int, int], None] = lambda done, total: None,
     security: ClientSecurity | None = None,
     private_id: bytes = b"",
@@ -78,6 +88,7 @@ def fetch_backup(
         requires a majority of the voters. If False, the backup contains the state of the node.
     silence_s: the seconds to wait for any reply.
     wait_s: the seconds to wait until the node has created the backup.
+    catch_up_s: the part of `wait_s` in which the node must become current, or NotCurrent is raised.
     progress: called with (received bytes, total bytes). Until the backup is ready, the arguments
         are (0, 0) about once a second. The function can raise an exception to stop the download.
     private_id: for the gateway of a node that serves no other client.
@@ -87,8 +98,12 @@ def fetch_backup(
     """
     with _connect(context, endpoint, security, silence_s, private_id) as client:
         connection = _BackupRequests(client, endpoint, silence_s)
-        deadline = time.monotonic() + wait_s
-        ready = _wait_until_ready(connection, is_current, deadline, lambda: progress(0, 0))
+        started_s, look = time.monotonic(), lambda: progress(0, 0)
+        if is_current:
+            _wait_until_current(connection, started_s + min(catch_up_s, wait_s), look)
+        ready = connection.insist(connection.ask_backup, started_s + wait_s, look)
+        if not isinstance(ready, BackupReady):
+            raise Unavailable(f"{connection.address} sent an unexpected reply")
         with atomic_write(target, check) as file:
             if _fetch(connection, ready, file.write, progress) != ready.sha256:
                 text = "the backup was damaged in transit (SHA-256 differs)"
@@ -98,29 +113,16 @@ def fetch_backup(
     )
 
 
-def _wait_until_ready(
-    connection: "_BackupRequests", is_current: bool, deadline: float, look: Callable[[], None]
-) -> BackupReady:
-    """Waits until the node has created the backup. If the node is behind, or busy with other
-    backups, the request is repeated until the deadline."""
+def _wait_until_current(
+    connection: "_BackupRequests", deadline: float, look: Callable[[], None]
+) -> None:
     # A backup contains everything that its node had applied at the time of the request. A node that
     # has answered a linearizable read has applied all writes that were acknowledged before. This
     # includes leases, users and sessions, which do not change the revision.
-    while True:
-        look()
-        try:
-            if is_current:
-                connection.wait_alive(connection.ask_question(), deadline, look)
-            ready = connection.wait_alive(connection.ask_backup(), deadline, look)
-        except _RetryLater as reason:
-            text = str(reason)
-        else:
-            if not isinstance(ready, BackupReady):
-                raise Unavailable(f"{connection.address} sent an unexpected reply")
-            return ready
-        if time.monotonic() + RETRY_S > deadline:
-            raise Unavailable(text)
-        time.sleep(RETRY_S)
+    try:
+        connection.insist(connection.ask_question, deadline, look)
+    except _TooLate as error:
+        raise NotCurrent(str(error)) from None
 
 
 def _fetch(
@@ -230,13 +232,24 @@ class _BackupRequests:
             raise Unavailable(f"{self.address} does not answer; is the port of the node right?")
         return reply
 
-    def wait_alive(self, request_id: int, deadline: float, look: Callable[[], None]) -> Reply:
+    def insist(self, ask: Callable[[], int], deadline: float, look: Callable[[], None]) -> Reply:
+        """Returns the reply to the request that `ask` sends. If the node is behind, or busy with
+        other backups, the request is repeated until the deadline."""
+        while True:
+            try:
+                return self._wait_alive(ask(), deadline, look)
+            except _RetryLater as reason:
+                if time.monotonic() + RETRY_S > deadline:
+                    raise _TooLate(str(reason)) from None
+            time.sleep(RETRY_S)
+
+    def _wait_alive(self, request_id: int, deadline: float, look: Callable[[], None]) -> Reply:
         """Returns the reply of a busy node. During the wait, HELLO frames check that the node still
         runs. Raises Unavailable at the deadline."""
         while True:
             look()
             if time.monotonic() > deadline:
-                raise Unavailable(f"{self.address} has not made the backup in time")
+                raise _TooLate(f"{self.address} has not made the backup in time")
             self.wait(self._send(envelope.Hello))
             reply = self._receive(request_id, min(deadline - time.monotonic(), GREETING_S))
             if reply is not None:

@@ -6,8 +6,10 @@ import stat
 import tempfile
 import threading
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
+from unittest.mock import MagicMock
 
 import pytest
 import zmq
@@ -62,6 +64,19 @@ def read_from(fifo: Path) -> Callable[[], bytes]:
         return found[0]
 
     return wait
+
+
+def test_a_backup_does_not_wait_for_a_node_that_is_cut_off(
+    node: BackupNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The scripted nodes serve no client, which would only check that there is a majority.
+    monkeypatch.setattr("metastore.cli.cluster.backup.open_client", MagicMock())
+    with closing(BackupNode(zmq.Context.instance())) as cut_off:
+        cut_off.on_question = lambda request: None
+        first, second = (address_for_client(one.address) for one in (cut_off, node))
+        options = ("--endpoints", f"{first},{second}", "--timeout", 1)
+        done = command(*options, "backup", "--wait", 3600, "new")
+    assert (done.exit_code, f" of {second}," in done.stdout) == (0, True), done.output
 
 
 def test_a_backup_to_the_standard_output_prints_its_messages_to_the_standard_error(
