@@ -101,6 +101,8 @@ class StatusBoard:
             "engine": settings.engine,
             "durability": settings.sync,
             "election_timeout_ms": settings.election_timeout_ms,
+            "request_bytes_max": settings.request_bytes_max,
+            "txn_operations_max": settings.txn_operations_max,
             "encrypted": settings.secret_file is not None,
             "open_gateway": settings.has_open_gateway,
         }

@@ -389,20 +389,19 @@ def members_setting(cluster: Statuses) -> Findings:
 
 @_rule
 def nodes_differ(cluster: Statuses) -> Findings:
+    same = "give all nodes the same value; until then, a request can fail after a change of leader"
     for field, text, advice in (
         ("version", "the nodes run different versions", "finish the upgrade"),
-        ("secrets", "the secret files differ", "copy the newest one to every node"),
+        ("request_bytes_max", "the setting request_bytes_max differs", same),
+        ("txn_operations_max", "the setting txn_operations_max differs", same),
     ):
-        groups: dict[str, list[int]] = {}
-        for n, status in cluster.running.items():
-            if status.get(field):
-                groups.setdefault(str(status[field]), []).append(n)
-        if len(groups) > 1:
-            parts = (
-                f"{value} on {names(ids)}" if field == "version" else f"one on {names(ids)}"
-                for value, ids in groups.items()
-            )
-            yield Finding(WARNING, f"{text}: {', '.join(parts)}", advice, tuple(cluster.running))
+        if len(groups := cluster.grouped_by(field)) > 1:
+            parts = ", ".join(f"{value} on {names(ids)}" for value, ids in groups.items())
+            yield Finding(WARNING, f"{text}: {parts}", advice, tuple(cluster.running))
+    if len(groups := cluster.grouped_by("secrets")) > 1:
+        parts = ", ".join(f"one on {names(ids)}" for ids in groups.values())
+        advice = f"copy the file of node {cluster.with_newest_secret()} to the other nodes"
+        yield Finding(WARNING, f"the secret files differ: {parts}", advice, tuple(cluster.running))
 
 
 # The machine and the process of each node
@@ -413,14 +412,14 @@ def node_slow(cluster: Statuses) -> Findings:
     for n, symptoms in cluster.symptoms.items():
         syncs = cluster.running[n].get("sync_latency_ms", {})
         if symptoms.slow_syncs_s >= LOST_S_MAX:
-            text = f"slow syncs of the log took {symptoms.slow_syncs_s:.1f} s within a minute"
+            text = f"slow syncs of the log took {symptoms.slow_syncs_s:.1f} s recently"
             yield _of(n, text, _DISK)
         elif syncs.get("count", 0) >= 200 and syncs["p99"] > findings.SYNC_MS_MAX:
             text = f"the disk is slow: one sync in a hundred takes {syncs['p99']:.0f} ms"
             advice = "find what else uses this disk, or move data_dir to a faster one"
             yield _of(n, text, advice, NOTE)
         if symptoms.paused_s >= LOST_S_MAX:
-            text = f"it was paused for {symptoms.paused_s:.1f} s within a minute"
+            text = f"it was paused for {symptoms.paused_s:.1f} s recently"
             yield _of(n, text, "check the load of its machine, and whether it was suspended")
 
 

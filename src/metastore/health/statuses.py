@@ -23,8 +23,8 @@ class Symptoms(NamedTuple):
 
     stalled_s: float = 0.0  # for so long, entries have waited and none was applied
     sync_running_s: float = 0.0
-    slow_syncs_s: float = 0.0  # their total duration within a minute
-    paused_s: float = 0.0  # within a minute
+    slow_syncs_s: float = 0.0  # the total duration of those that have ended within a minute
+    paused_s: float = 0.0  # likewise
     unreached_peers: Sequence[tuple[int, float]] = ()  # node ids, and for how many seconds
     unreached_snapshots: Sequence[tuple[int, float]] = ()
     refused_by: Sequence[tuple[int, str]] = ()  # node ids, and their reasons
@@ -109,6 +109,24 @@ class Statuses:
         """Returns the nodes that have had a symptom for too long, with its duration in seconds."""
         found = {n: getattr(symptoms, symptom) for n, symptoms in self.symptoms.items()}
         return {n: seconds for n, seconds in found.items() if seconds >= self.grace_s}
+
+    def grouped_by(self, field: str) -> dict[str, list[int]]:
+        """Returns the nodes by the value of a field of their status, if they have one."""
+        groups: dict[str, list[int]] = {}
+        for n, status in self.running.items():
+            if status.get(field):
+                groups.setdefault(str(status[field]), []).append(n)
+        return groups
+
+    def with_newest_secret(self) -> int:
+        """Returns a node whose secret file is furthest in a rotation, which goes from [old] over
+        [old, next] to [next]. If the files show no order, that of the leader counts."""
+        files = {n: one["secrets"] for n, one in self.running.items() if one.get("secrets")}
+
+        def is_outdated(file: Sequence[str]) -> bool:
+            return any(other != file and other[0] == file[-1] for other in files.values())
+
+        return min(files, key=lambda n: (is_outdated(files[n]), n != self.leader_id))
 
     def hanging(self) -> list[int]:
         """Returns the nodes whose main loop does not run. Another thread sends the status."""

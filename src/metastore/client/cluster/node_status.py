@@ -50,6 +50,8 @@ class StatusReply(TypedDict):
     engine: str
     durability: str
     election_timeout_ms: int
+    request_bytes_max: int
+    txn_operations_max: int
     encrypted: bool
     open_gateway: bool
     bootstrap: list[int]

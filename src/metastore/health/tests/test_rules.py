@@ -144,6 +144,11 @@ def test_the_verdict_needs_only_the_six_basic_status_fields() -> None:
             "the nodes run different versions: 1.2 on node 1 and 3, 1.3 on node 2",
         ),
         (
+            {"n1": {"request_bytes_max": 8000}, "n2": {"request_bytes_max": 2000}},
+            Health.DEGRADED,
+            "the setting request_bytes_max differs: 8000 on node 1, 2000 on node 2",
+        ),
+        (
             {f"n{n}": {"secrets": [digest]} for n, digest in ((1, "a"), (2, "b"), (3, "a"))},
             Health.DEGRADED,
             "the secret files differ: one on node 1 and 3, one on node 2",
@@ -216,6 +221,16 @@ def test_the_advice_for_a_full_store_in_the_place_of_etcd_needs_only_the_tools_o
     (finding,) = judge(cluster(n1=full), NOW).findings
     assert "`etcdctl compaction REVISION`" in finding.advice
     assert "raise --quota-backend-bytes" in finding.advice
+
+
+@pytest.mark.parametrize(
+    ("files", "newest"),
+    [("a ab a", 2), ("a ab b", 3), ("ab b bc", 3), ("b ab ab", 1), ("a b b", 1)],
+)
+def test_the_advice_names_the_node_with_the_newest_secret_file(files: str, newest: int) -> None:
+    changes = {f"n{n}": {"secrets": list(file)} for n, file in enumerate(files.split(), 1)}
+    (finding,) = judge(cluster(**changes), NOW).findings
+    assert finding.advice == f"copy the file of node {newest} to the other nodes"
 
 
 def test_clocks_that_differ_more_than_the_answers_can_are_reported() -> None:
