@@ -57,6 +57,9 @@ RECONNECT_MS = 20
 RECONNECT_MS_MAX = 40  # a node that has started waits this long for the connections of its peers
 CONNECT_TIMEOUT_MS = 1_000  # limits the wait if the network drops the first packet (SYN)
 HANDSHAKE_TIMEOUT_MS = 2_000  # a connection without a ZMTP handshake is closed
+# libzmq reports this timeout like a wrong key, so only the duration shows that a node hangs. The
+# two sides do not start their timers together.
+HANDSHAKE_SLOW_S = 0.9 * HANDSHAKE_TIMEOUT_MS / 1000
 UNACKNOWLEDGED_MS_MAX = 3_000  # TCP gives up on a silent peer, instead of retrying for minutes
 KEEPALIVE_IDLE_SECONDS = 5
 KEEPALIVE_INTERVAL_SECONDS = 2

@@ -105,7 +105,7 @@ def test_a_url_of_the_rotation_works_at_once_and_an_older_one_until_the_end(
         shutil.copy(own_copy, ring.file)
         eventually("the node has finished", lambda: "secret replaced" in cluster.log(1))
         new.put("jobs/1", "after the rotation")
-        with pytest.raises(Unavailable, match="was the secret rotated"):
+        with pytest.raises(Unavailable, match="it has another secret"):
             old.get("jobs/1", timeout_s=1)
 
         first, second = json.loads(run("token", "list", "-o", "json"))

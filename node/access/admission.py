@@ -251,7 +251,8 @@ class RequestAdmission:
         if is_confirmed and not (denial == UNKNOWN_TOKEN and identity.startswith(FORWARDED)):
             self._refuse(message, "permission", denial)
         elif is_confirmed is not None or not self.held.hold(message):
-            self._refuse(message, "unconfirmed", f"{UNCONFIRMED} ({denial})")
+            doubt = "it may not know this token yet" if denial == UNKNOWN_TOKEN else denial
+            self._refuse(message, "unconfirmed", f"{UNCONFIRMED} ({doubt})")
         return None
 
     def _of_stranger(self, message: ClientMessage, membership: Membership) -> ClientFrame | None:

@@ -115,5 +115,6 @@ def check_successor(node_id: int, membership: Membership, alive: Collection[int]
         raise ChangeDenied(f"{node} does not vote and so cannot lead; promote it first")
     if node_id not in alive:
         raise ChangeDenied(
-            f"{node} does not answer; start it first, or choose another one", is_temporary=True
+            f"{node} does not answer the leader; check that it runs and can be reached",
+            is_temporary=True,
         )

@@ -39,6 +39,7 @@ from metastore.node.wake_queue import WakeQueue
 from metastore.transport.addresses import address_for_client
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.errors import BadAddress
+from metastore.transport.limits import HANDSHAKE_SLOW_S
 from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import Error, ErrorCode, Results, Welcome
@@ -438,9 +439,11 @@ class Registrar:
         for curve in self._ordered_curves():
             try:
                 with connect_to_node(self._context, address, curve, self._poll) as client:
+                    started_s = time.monotonic()
                     greeting = client.greet(self._cluster_id, timeout_s)
                     if greeting is None:
-                        reason = _failure_or_none(client.handshake_event()) or reason
+                        if time.monotonic() - started_s < HANDSHAKE_SLOW_S:
+                            reason = _failure_or_none(client.handshake_event()) or reason
                         continue  # try the next key that the node may have
                     self._accepted_curve = curve
                     if isinstance(greeting, Error):

@@ -108,6 +108,7 @@ def test_without_a_confirmation_the_error_allows_a_retry(keyed: Admitter) -> Non
     for _ in range(ELECTION_TICKS):
         keyed.held.on_tick()
     assert (keyed.release(), codes(keyed)) == ([], [UNAVAILABLE])
+    assert "revoked" not in keyed.answers[0][1].message
 
 
 @pytest.mark.parametrize("is_cut_off", [True, False])

@@ -46,7 +46,7 @@ def test_a_transfer_without_a_target_prefers_the_highest_priority_then_the_longe
         (
             5,
             Code.FAILED_PRECONDITION,
-            "metastore: node 5 does not answer; start it first, or choose another one",
+            "metastore: node 5 does not answer the leader; check that it runs and can be reached",
         ),
     ],
 )

@@ -85,6 +85,18 @@ def test_registration_waits_for_a_node_to_answer_and_logs_the_reason_once(
     assert isinstance(asked.reports.get(timeout=REPORT_S), Registered)
 
 
+def test_a_handshake_that_fails_late_is_no_sign_of_another_secret(
+    asking: Any, log: Recorder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(registration, "HANDSHAKE_SLOW_S", 0.0)
+    # After a timeout, libzmq reports whichever error its thread has had last.
+    event = request_client.HandshakeEvent(zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL, errno.ECONNREFUSED)
+    monkeypatch.setattr(request_client.RequestClient, "handshake_event", lambda _: event)
+    address = free_address()
+    asking([address]).registrar.ask()
+    assert log.reasons.get(timeout=REPORT_S) == f"no node answers at {shown(address)}"
+
+
 def test_registration_is_retried_after_the_process_had_no_free_file_descriptors(
     node: Any, asking: Any, log: Recorder, monkeypatch: pytest.MonkeyPatch
 ) -> None:

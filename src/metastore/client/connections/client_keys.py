@@ -10,18 +10,19 @@ from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.encryption.secret import FilePath, SecretFile, curves_of
 from metastore.transport.encryption.tokens import Token
 from metastore.transport.errors import SecretFileInvalid
-from metastore.transport.limits import HANDSHAKE_TIMEOUT_MS
+from metastore.transport.limits import HANDSHAKE_SLOW_S
 
 CANNOT_CHECK = "it could not check our key; is it just starting or ending?"
-OTHER_KEY = "it has another secret or none, or it disconnected; was the secret rotated?"
+OTHER_KEY = (
+    "it has another secret or none, or it disconnected; after a rotation, every node needs the new "
+    "secret file, and every client that file or a new URL"
+)
 TOO_SLOW = "the handshake took too long; is the node paused, or the network very slow?"
 # libzmq does not always report whether the node uses keys or the port belongs to another program.
 NO_HANDSHAKE = (
     "the handshake failed; is this the right port? A cluster with a secret needs a URL with a "
     "token, or the secret file"
 )
-
-_SLOW_S = 0.9 * HANDSHAKE_TIMEOUT_MS / 1000  # the two sides do not start their timers together
 
 
 class ClientSecurity:
@@ -54,7 +55,7 @@ def why_failed(event: int, curve: CurveClient | None, took_s: float) -> str:
     """Returns the reason of a failed handshake, for an event of the connecting socket. `took_s` is
     the duration of the handshake. A node ends a slow handshake in the same way as one with a wrong
     key."""
-    if event == zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL and took_s >= _SLOW_S:
+    if event == zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL and took_s >= HANDSHAKE_SLOW_S:
         return TOO_SLOW
     if curve is None:
         return NO_HANDSHAKE

@@ -186,7 +186,7 @@ def test_a_handshake_that_takes_too_long_is_not_blamed_on_the_secret(
     context: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The server ends the connection during the handshake, as a node does after its time limit."""
-    monkeypatch.setattr(client_keys, "_SLOW_S", 0.0)
+    monkeypatch.setattr(client_keys, "HANDSHAKE_SLOW_S", 0.0)
     with socket.create_server(("127.0.0.1", 0)) as server:
         address = f"tcp://127.0.0.1:{server.getsockname()[1]}"
         thread = threading.Thread(target=lambda: server.accept()[0].close())
