@@ -109,14 +109,14 @@ class QueueOperations:
             for kind in (READY, TIMED)
         )
         chosen = self._choose(operation, ready, timed)
-        revision, messages = keys.revision + 1, []
+        revision, messages, now = keys.revision + 1, [], b"%d" % keys.now_ms
         for free, body in chosen:
             if body is None:
                 yield from keys.delete_at([free.record], revision)
                 continue
             claims, note = split_value(free.record[VALUE])
             keys.put_at(Put(free.record[KEY], join_value(claims + 1, note), 0, 0), revision)
-            keys.put_at(Put(queue + TAKEN + free.place, b"", operation.lease, 0), revision)
+            keys.put_at(Put(queue + TAKEN + free.place, now, operation.lease, 0), revision)
             messages.append((free.place, claims + 1, note, body[VALUE]))
         self._keep_cursor(queue, READY, ready)
         self._keep_cursor(queue, TIMED, timed)

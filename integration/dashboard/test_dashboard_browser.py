@@ -376,6 +376,7 @@ def test_dead_messages_are_requeued_at_once_and_discarded_after_a_confirmation(
         with mails.take() as message:
             assert message.text == "third"
             shows(page, "queues", "", "", "^0", "^1$", "^1$", "^2$", "")
+            api.expect(page.locator("#list-of-queues")).to_contain_text("ago by lease")
         page.get_by_role("button", name="Discard dead").click()
         page.get_by_role("button", name="Discard the messages").click()
         mails.consume(lambda message: None, concurrency=3)

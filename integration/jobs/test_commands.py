@@ -75,7 +75,8 @@ def test_dead_messages_are_shown_requeued_and_discarded(node: LocalCluster, firs
     shown = json.loads(command(node, "queues", "shop/mails", "-o", "json", code=1).stdout)
     bob = str(shown["dead_messages"][1]["id"])
 
-    command(node, "queues", "shop/mails", "--discard", bob)
+    command(node, "queues", "shop/mails", "--discard", f"_queues/bills/#bodies/{bob}", code=2)
+    command(node, "queues", "shop/mails", "--discard", f"_queues/mails/#bodies/{bob:0>20}")
     command(node, "queues", "shop/mails", "--requeue", bob, code=1)
     assert "requeued 2" in command(node, "queues", "shop/mails", "--requeue", "all").stdout
     command(node, "queues")
@@ -99,6 +100,20 @@ def test_a_consumer_is_shown_with_the_messages_that_it_will_retry(
         assert "no lock" in command(node, "locks").stderr
     (consumer,), (retried,) = shown["consumers"], shown["retried_messages"]
     assert (consumer["concurrency"], shown["delayed_count"], retried["body"]) == (3, 1, "ann")
+
+
+def test_a_taken_message_is_shown_with_its_process(node: LocalCluster, first: Client) -> None:
+    queue = first.queue("mails", retry_delay_s=0)
+    queue.put("ann")
+    queue.take().fail("no mail server")
+    with queue.consume(lambda message: message.stop.wait(), timeout_s=7200):
+        eventually("it is taken", lambda: first.range("_queues/mails/#taken/", prefix=True))
+        shown = json.loads(command(node, "queues", "mails", "-o", "json").stdout)
+        table = command(node, "queues", "mails").stdout
+    (consumer,), (taken,) = shown["consumers"], shown["taken_messages"]
+    assert (taken["body"], taken["attempts"], shown["retried_messages"]) == ("ann", 2, [])
+    assert (taken["claim"]["pid"], consumer["late_after_s"]) == (consumer["pid"], 7500)
+    assert f":{consumer['pid']}" in table.partition("taken message")[2]
 
 
 def test_an_action_needs_the_permission_to_write_the_job() -> None:

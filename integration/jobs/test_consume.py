@@ -14,6 +14,7 @@ from job_runs import WAIT_S
 from metastore import Client, ConsumedMessage, InvalidRequest, RequestRefused, TimedOut, aio, ops
 from metastore.client.coroutine_runner import run
 from metastore.client.jobs.runner import RunnerBackend
+from metastore.client.queues import consumer as consumers
 from metastore.client.queues.advancing import advance_messages
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
@@ -194,6 +195,40 @@ def test_messages_whose_process_has_died_run_alone(
     queue = first.queue("q", max_attempts=max_attempts, retry_delay_s=0)
     settle(queue.consume(work, concurrency=8))
     assert (seen, queue.count()) == ([(deaths + 1, 1)] * 5, 0)
+
+
+def test_a_suspect_does_not_begin_beside_a_long_last_attempt(
+    first: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(consumers, "ALONE_S_MAX", 0.05)
+    queue, calls = first.queue("q", max_attempts=2, retry_delay_s=0), Calls()
+    fill(first, 2)
+    interrupt_all(first)
+    with queue.consume(calls, concurrency=8):
+        eventually("one is put off", lambda: first.range("_queues/q/#timed/", prefix=True))
+        calls.wait_for(1)
+        assert len(calls.messages) == 1
+        calls.gate.set()
+        calls.wait_for(2)
+    assert [message.attempts for message in calls.messages] == [2, 2]
+
+
+def test_a_very_late_call_is_logged_with_its_message_and_its_success_raises_the_limit(
+    first: Client, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    def limits() -> list[int]:
+        return [one.late_after_s for queue in first.activity().queues for one in queue.consumers]
+
+    monkeypatch.setattr(consumers, "LATE_S_MIN", 1)
+    queue, calls = first.queue("q"), Calls()
+    key = queue.put("").decode()
+    with queue.consume(calls):
+        eventually("it is logged", lambda: f"very late queue='q' key='{key}'" in caplog.text)
+        assert (
+            eventually("it is found", lambda: first.activity().findings)[0].rule == "queue_hanging"
+        )
+        calls.gate.set()
+        eventually("the limit has grown", lambda: min(limits(), default=0) >= 3)
 
 
 def test_a_coroutine_runs_in_the_event_loop_of_the_program(node: LocalCluster) -> None:

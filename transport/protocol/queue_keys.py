@@ -5,7 +5,7 @@ Each key is the prefix of its queue, followed by one of these:
     bodies/<id>         the content of a message, which never moves
     ready/<id>-<ms>     the place of a message without a delay, which was added at <ms>
     timed/<ms>-<id>     the place of a message that is due at <ms>
-    taken/<place>       the claim of a worker, under its lease
+    taken/<place>       the claim of a worker, under its lease; the value is its time
     dead/<id>           the note of a message that has no place any more
 
 Ids grow with the revision. Times are milliseconds since 1970, by the clock of the leader. Both have

@@ -27,6 +27,7 @@ Rule: TypeAlias = Literal[
     "job_without_process",
     "queue_dead_messages",
     "queue_backlog",
+    "queue_hanging",
 ]
 
 
@@ -37,7 +38,7 @@ class ActivityFinding:
     Attributes:
         subject: "job" or "queue". `namespace` and `name` identify it.
         rule: "job_failing", "job_hanging", "job_overdue", "job_without_process",
-            "queue_dead_messages" or "queue_backlog".
+            "queue_dead_messages", "queue_backlog" or "queue_hanging".
         text: What is wrong, as a sentence that contains the name.
         advice: What to do.
     """
@@ -70,7 +71,13 @@ def _job_problems(job: JobInfo, now: datetime) -> Iterator[tuple[Rule, str, str]
         text += f" {job.failures_in_row} times in a row" if job.failures_in_row > 1 else ""
         if last is not None and last.error:
             text += f" ({last.error.splitlines()[0][:ERROR_CHARACTERS_MAX]})"
-        yield "job_failing", text, "read its traceback, and run it again after the repair"
+        advice = "read its traceback, and run it again after the repair"
+        if last is not None and last.duration_s is None:  # its process has stored no result
+            advice = (
+                f"read the log of {last.host}:{last.pid}, which shows the place of a crash if the "
+                "program runs with PYTHONFAULTHANDLER=1"
+            )
+        yield "job_failing", text, advice
     if current is not None:
         running_s = (now - current.started).total_seconds()
         if running_s > (current.late_after_s or LATE_S):
@@ -100,6 +107,16 @@ def _queue_problems(queue: QueueInfo, now: datetime) -> Iterator[tuple[Rule, str
         text = f"has a message that has waited for {duration(waited_s)}"
         advice = "add consumers" if queue.taken_count else "start a consumer"
         yield "queue_backlog", text, advice
+    if claim := queue.oldest_claim:
+        # What is usual for one consumer is also right for another one that has just started.
+        taken_s = (now - claim.since).total_seconds()
+        if taken_s > max(one.late_after_s for one in queue.consumers):
+            text = (
+                f"has had the message {claim.id} running for {duration(taken_s)} on "
+                f"{claim.host}:{claim.pid}, and its call probably hangs"
+            )
+            advice = "look for its stack in the log of that process, and give it a timeout_s"
+            yield "queue_hanging", text, advice
 
 
 def _finding(

@@ -1,14 +1,16 @@
-"""Reads the queues of a namespace, and the failed messages of one queue."""
+"""Reads the queues of a namespace, and the taken and the failed messages of one queue."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
+from heapq import nsmallest
 
 from metastore.activity.entries import label_or_none, utc_time
 from metastore.activity.queues import (
     CONSUMERS,
     NAME_END,
     QUEUES,
+    ConsumerRecord,
     Counts,
     FailedAttempt,
     counted_ranges,
@@ -19,7 +21,15 @@ from metastore.activity.queues import (
 from metastore.activity.reader import Item, Reader, first_keys
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import Range, prefix_end
-from metastore.transport.protocol.queue_keys import BODIES, DEAD, READY, TAKEN, TIMED, parse_place
+from metastore.transport.protocol.queue_keys import (
+    BODIES,
+    DEAD,
+    READY,
+    TAKEN,
+    TIMED,
+    parse_place,
+    split_value,
+)
 
 NAME_PAGE_KEYS = 50
 CLAIMS_MAX = 2000  # behind more claims, the oldest waiting message is not searched
@@ -30,13 +40,30 @@ TIME_MS_LAST = 10**14  # a datetime ends soon after it
 
 @dataclass(frozen=True, slots=True)
 class ConsumerInfo:
-    """A process that has called `consume`. A loop around `take` leaves no such trace."""
+    """A process that has called `consume`. A loop around `take` leaves no such trace.
+
+    Attributes:
+        late_after_s: A call that takes longer probably hangs.
+    """
 
     host: str
     pid: int
     since: datetime
     concurrency: int
     function: str
+    late_after_s: int
+    lease: int
+
+
+@dataclass(frozen=True, slots=True)
+class ClaimInfo:
+    """Who has taken the message `id`, and when. Only a consumer has a `host` and a `pid`."""
+
+    id: int
+    since: datetime
+    host: str | None
+    pid: int | None
+    lease: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,13 +81,14 @@ class AttemptInfo:
 
 @dataclass(frozen=True, slots=True)
 class MessageInfo:
-    """A message that has failed.
+    """A message that is taken, or has failed.
 
     Attributes:
         id: Identifies the message in its queue.
         body: The first 2000 bytes of the message.
         reason: The reason of the last failure.
         failures: The last failures, the oldest first.
+        claim: None unless the message is taken.
     """
 
     id: int
@@ -68,6 +96,7 @@ class MessageInfo:
     attempts: int
     reason: str
     failures: tuple[AttemptInfo, ...]
+    claim: ClaimInfo | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,8 +107,10 @@ class QueueInfo:
         ready_count: The messages that are due, and wait for a worker.
         delayed_count: The messages that are not due yet, or wait for a retry.
         waiting_since: The time since which the oldest ready message has waited.
+        oldest_claim: That of the message which a consumer has had for the longest time.
         dead_messages: The first dead messages. Only a listing of a single queue reads them.
         retried_messages: Some messages that will be tried again. They are read likewise.
+        taken_messages: The messages that have been taken for the longest time. Likewise.
     """
 
     namespace: bytes
@@ -90,8 +121,10 @@ class QueueInfo:
     dead_count: int
     waiting_since: datetime | None
     consumers: tuple[ConsumerInfo, ...]
+    oldest_claim: ClaimInfo | None = None
     dead_messages: tuple[MessageInfo, ...] = ()
     retried_messages: tuple[MessageInfo, ...] = ()
+    taken_messages: tuple[MessageInfo, ...] = ()
 
 
 async def read_queue_names(
@@ -126,9 +159,7 @@ async def read_queues(
     now_ms = round(now.timestamp() * 1000)
     prefixes = [queue_prefix(namespace, name) for name in names]
     consumers = await reader.read([_first(one + CONSUMERS, CONSUMERS_MAX) for one in prefixes])
-    claims = await reader.read(
-        [_first(one + TAKEN, CLAIMS_MAX, keys_only=True) for one in prefixes]
-    )
+    claims = await reader.read([_first(one + TAKEN, CLAIMS_MAX) for one in prefixes])
     ranges: list[Range] = []
     for prefix, taken in zip(prefixes, claims, strict=True):
         limit = len(taken.items) + 1
@@ -148,45 +179,77 @@ async def read_queues(
         since_ms = None if taken.more else waiting_since_ms(prefix, keys, now_ms)
         counts = Counts.of([page.total for page in counted])
         since = None if since_ms is None else utc_time(since_ms)
-        found = filter(None, map(_consumer_or_none, consumers[position].items))
-        queues.append(QueueInfo(namespace, name, *counts, since, tuple(found)))
+        found = tuple(filter(None, map(_consumer_or_none, consumers[position].items)))
+        leases = {one.lease for one in found}
+        consumed = [item for item in taken.items if item.lease in leases]
+        oldest = next(iter(_oldest_claims(prefix, consumed, found, 1).values()), None)
+        queues.append(QueueInfo(namespace, name, *counts, since, found, oldest))
     return queues
 
 
 async def with_messages(reader: Reader, queue: QueueInfo, messages_max: int) -> QueueInfo:
-    """Returns the queue with its first dead messages, and with those among its first messages that
-    have failed before."""
+    """Returns the queue with its first dead messages, its oldest taken ones, and those among its
+    first free messages that have failed before."""
     prefix = queue_prefix(queue.namespace, queue.name)
     kinds = (DEAD, TIMED, READY)
-    dead, timed, ready = await reader.read([_first(prefix + one, messages_max) for one in kinds])
+    taken, dead, timed, ready = await reader.read(
+        [_first(prefix + TAKEN, CLAIMS_MAX), *(_first(prefix + one, messages_max) for one in kinds)]
+    )
+    claimed = {prefix + item.key.removeprefix(prefix + TAKEN) for item in taken.items}
     retried = [
         item
         for item in (*timed.items, *ready.items)
-        if history_of(prefix, item.key, item.value).failures
+        if item.key not in claimed and history_of(prefix, item.key, item.value).failures
     ]
+    claims = _oldest_claims(prefix, taken.items, queue.consumers, messages_max)
+    places = await reader.read([schema.range_(key) for key in claims])
     return replace(
         queue,
         dead_messages=await _messages(reader, prefix, dead.items),
         retried_messages=await _messages(reader, prefix, retried[:messages_max]),
+        taken_messages=await _messages(
+            reader, prefix, [item for page in places for item in page.items], claims
+        ),
     )
 
 
+def _oldest_claims(
+    prefix: bytes, items: Sequence[Item], consumers: Sequence[ConsumerInfo], count: int
+) -> dict[bytes, ClaimInfo]:
+    """Returns at most `count` claims by the keys of their places, the oldest first."""
+    processes = {one.lease: (one.host, one.pid) for one in consumers}
+    timed = (item for item in items if item.value.isdigit() and len(item.value) <= 14)
+    claims = {}
+    for item in nsmallest(count, timed, key=lambda item: int(item.value)):
+        if parsed := parse_place(place := item.key.removeprefix(prefix + TAKEN)):
+            host, pid = processes.get(item.lease, (None, None))
+            since = utc_time(int(item.value))
+            claims[prefix + place] = ClaimInfo(int(parsed[0]), since, host, pid, item.lease)
+    return claims
+
+
 async def _messages(
-    reader: Reader, prefix: bytes, items: Sequence[Item]
+    reader: Reader,
+    prefix: bytes,
+    items: Sequence[Item],
+    claims: dict[bytes, ClaimInfo] | None = None,
 ) -> tuple[MessageInfo, ...]:
     by_id = {_id_of(item.key.removeprefix(prefix)): item for item in items}
     ids = [one for one in by_id if one.isdigit() and len(one) == 20]
     bodies = await reader.read([schema.range_(prefix + BODIES + one) for one in ids])
     messages: list[MessageInfo] = []
     for message_id, page in zip(ids, bodies, strict=True):
-        history = history_of(prefix, by_id[message_id].key, by_id[message_id].value)
+        item = by_id[message_id]
+        history = history_of(prefix, item.key, item.value)
+        claim = claims[item.key] if claims else None
         messages += (
             MessageInfo(
                 int(message_id),
                 body.value[:BODY_BYTES_MAX],
-                history.attempts,
+                history.attempts + (split_value(item.value)[0] if claim else 0),
                 history.reason,
                 tuple(map(_attempt_info, history.failures)),
+                claim,
             )
             for body in page.items  # none if the message has ended in between
         )
@@ -212,5 +275,11 @@ def _first(prefix: bytes, limit: int, *, keys_only: bool = False) -> Range:
 def _consumer_or_none(item: Item) -> ConsumerInfo | None:
     if (label := label_or_none(item.key)) is None:
         return None
-    function = item.value[:BODY_BYTES_MAX].decode(errors="replace")
-    return ConsumerInfo(label.host, label.pid, utc_time(label.since_ms), label.places, function)
+    try:
+        record = ConsumerRecord.decode(item.value)
+    except ValueError:  # another program has written the key
+        return None
+    since, function = utc_time(label.since_ms), record.function[:BODY_BYTES_MAX]
+    return ConsumerInfo(
+        label.host, label.pid, since, label.places, function, record.late_after_s, item.lease
+    )

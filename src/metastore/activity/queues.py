@@ -4,7 +4,7 @@ All keys of a queue begin with `_queues/<name>/#`. No name contains "/#", so a r
 queues by skipping from one such prefix to the next. transport/protocol/queue_keys.py describes the
 keys of the messages. The note of a place, and the value of a dead message, is a History.
 
-Each consumer has a key `consumers/<entry>` under its lease, with the name of its function as the
+Each consumer has a key `consumers/<entry>` under its lease, with a ConsumerRecord as the
 value. The entry ends with a Label (client/recipes/lock_queue.py) whose `places` is the concurrency.
 
 A reader needs no body, and no list of all places:
@@ -118,6 +118,13 @@ class History(Stored, frozen=True, kw_only=True):
             failure = FailedAttempt(attempt=attempt, reason=NO_RESULT, at_ms=now_ms)
             history = history.with_failure(failure)
         return replace(history, interruptions=self.interruptions + count) if count else self
+
+
+class ConsumerRecord(Stored, frozen=True, kw_only=True):
+    """The value of the key of a consumer."""
+
+    function: str  # its module and qualified name
+    late_after_s: int  # a message that the consumer keeps for longer probably hangs
 
 
 class Counts(NamedTuple):

@@ -10,6 +10,7 @@ import click
 
 from metastore.activity.entries import Participant
 from metastore.activity.findings import ActivityFinding, Subject
+from metastore.activity.queue_listing import ClaimInfo
 from metastore.activity.survey import Activity
 from metastore.cli.exit_codes import ExitCode, warn
 from metastore.cli.terminal.printing import make_table, printable, table_text
@@ -97,7 +98,7 @@ def plain(value: Any, name: str = "") -> Any:
     return f"{value:x}" if name == "lease" else value
 
 
-def who(one: Participant) -> str:
+def who(one: Participant | ClaimInfo) -> str:
     return f"lease {one.lease:x}" if one.host is None else f"{one.host}:{one.pid}"
 
 

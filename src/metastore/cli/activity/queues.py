@@ -15,6 +15,7 @@ from metastore.cli.activity.listing import (
     report_findings,
     text_of,
     when,
+    who,
     write_facts,
     write_rows,
     write_section,
@@ -22,19 +23,13 @@ from metastore.cli.activity.listing import (
 from metastore.cli.addresses import open_client
 from metastore.cli.exit_codes import fail
 from metastore.cli.terminal.printing import TABLE, output_option, write_document
-from metastore.client.activity.dead_messages import end_dead_messages
+from metastore.client.activity.dead_messages import end_dead_messages, to_message_id
 from metastore.client.activity.reading import RequestReader, Requests
 from metastore.client.coroutine_runner import run
+from metastore.client.errors import InvalidRequest
 
 ALL = "all"
 CHARACTERS_SHOWN = 60  # of a body or a reason in a table
-
-
-def _check_ids(_: click.Context, __: click.Parameter, given: tuple[str, ...]) -> tuple[str, ...]:
-    for one in given:
-        if one != ALL and not (one.isascii() and one.isdigit() and len(one) <= 20):
-            raise click.BadParameter(f"{one!r} is neither the id of a message nor {ALL!r}")
-    return given
 
 
 @click.command()
@@ -44,14 +39,12 @@ def _check_ids(_: click.Context, __: click.Parameter, given: tuple[str, ...]) ->
     "--requeue",
     metavar="ID",
     multiple=True,
-    callback=_check_ids,
     help="Give this dead message of NAME new attempts, or `all` of them. Repeatable.",
 )
 @click.option(
     "--discard",
     metavar="ID",
     multiple=True,
-    callback=_check_ids,
     help="Delete this dead message of NAME, or `all` of them. Repeatable.",
 )
 @click.option(
@@ -60,7 +53,7 @@ def _check_ids(_: click.Context, __: click.Parameter, given: tuple[str, ...]) ->
     default=20,
     show_default=True,
     metavar="COUNT",
-    help="The most dead messages of NAME to show.",
+    help="The most messages of each kind to show for NAME.",
 )
 @output_option
 @click.pass_context
@@ -74,8 +67,8 @@ def queues(
     limit: int,
     output: str,
 ) -> None:
-    """Show the queues, and what is wrong with them. With NAME, show the consumers and the failed
-    messages of one queue, or act on its dead messages.
+    """Show the queues, and what is wrong with them. With NAME, show the consumers and the taken and
+    failed messages of one queue, or act on its dead messages.
 
     \b
     metastore queues
@@ -84,10 +77,11 @@ def queues(
     metastore queues mails --discard 1207
 
     A message is ready (it waits for a worker), delayed (it is not due yet, or waits for a retry),
-    taken, or dead (it has used up its attempts).
+    taken, or dead (it has used up its attempts). An ID can also be the key of the message, as the
+    log of a worker shows it.
 
-    Exit codes: 0 all is well, or the action is done; 1 a queue has dead messages or a message that
-    has been ready for 15 minutes, or there is no such queue or message.
+    Exit codes: 0 all is well, or the action is done; 1 a queue has dead messages, a message that
+    has been ready for 15 minutes or a consumer that hangs, or there is no such queue or message.
     """
     if requeue and discard:
         ctx.fail("give either --requeue or --discard")
@@ -121,7 +115,11 @@ def _read_or_none(requests: Requests, namespace: bytes, name: bytes) -> QueueInf
 def _end_dead(
     requests: Requests, queue: QueueInfo, given: Sequence[str], output: str, *, is_requeued: bool
 ) -> None:
-    ids = None if ALL in given else sorted(set(map(int, given)))
+    try:
+        named = {to_message_id(one, queue.namespace, queue.name) for one in given if one != ALL}
+    except InvalidRequest as error:
+        raise click.UsageError(str(error)) from None
+    ids = None if ALL in given else sorted(named)
     ending = end_dead_messages(requests, queue.namespace, queue.name, ids, is_requeued=is_requeued)
     count, done = run(ending), "requeued" if is_requeued else "discarded"
     if output == TABLE:
@@ -168,16 +166,28 @@ def _show_one(queue: QueueInfo) -> None:
         for one in queue.consumers
     ]
     write_rows(("consumer", "function", "concurrency", "since"), rows)
+    _show_taken(queue.taken_messages)
     _show_messages("to be retried", queue.retried_messages)
     _show_messages("dead message", queue.dead_messages)
     if (hidden := queue.dead_count - len(queue.dead_messages)) > 0:
         click.echo(f"and {hidden} more; --limit shows them")
     shown = set()  # many messages fail in the same way
-    for message in (*queue.dead_messages, *queue.retried_messages):
+    for message in (*queue.dead_messages, *queue.retried_messages, *queue.taken_messages):
         text = next((one.traceback for one in reversed(message.failures) if one.traceback), "")
         if text and (stack := text.rstrip().rpartition("\n")[0]) not in shown:
             shown.add(stack)
             write_section(f"message {message.id} failed:", text)
+
+
+def _show_taken(messages: Sequence[MessageInfo]) -> None:
+    if messages:
+        click.echo()
+    rows = [
+        (one.id, one.attempts, text_of(one.body)[:CHARACTERS_SHOWN], who(claim), when(claim.since))
+        for one in messages
+        if (claim := one.claim)
+    ]
+    write_rows(("taken message", "attempts", "body", "process", "since"), rows)
 
 
 def _show_messages(title: str, messages: Sequence[MessageInfo]) -> None:

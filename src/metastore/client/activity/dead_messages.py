@@ -1,5 +1,7 @@
 """Requeues or discards dead messages by their ids, for a caller that has only listed them."""
 
+import os
+import re
 import time
 from collections.abc import Sequence
 
@@ -8,11 +10,25 @@ from metastore.activity.reader import first_keys
 from metastore.client import ops
 from metastore.client.activity.reading import RequestReader, Requests
 from metastore.client.comparisons import create_revision
+from metastore.client.errors import InvalidRequest
 from metastore.client.results import RangeResult, TxnResult, decode_only
 from metastore.transport.protocol.operations import Operation, prefix_end
 from metastore.transport.protocol.queue_keys import BODIES, DEAD, join_value, ready_place
 
 BATCH_MESSAGES = 100
+
+
+def to_message_id(given: object, namespace: bytes, name: bytes) -> int:
+    """Accepts the id that a listing shows, and the key that `put` returns and the log shows, with
+    or without its namespace. Raises InvalidRequest for all else, such as a key of another queue."""
+    text = os.fsencode(given) if isinstance(given, str | bytes) else b""
+    if isinstance(given, int) and not isinstance(given, bool):
+        text = b"%d" % given
+    bodies = re.escape(queue_prefix(b"", name) + BODIES)
+    found = re.fullmatch(rb"(?:(?:%s)?%s)?([0-9]{1,20})" % (re.escape(namespace), bodies), text)
+    if found is None:
+        raise InvalidRequest(f"{given!r:.200} is not the id or the key of a message of this queue")
+    return int(found[1])
 
 
 async def end_dead_messages(

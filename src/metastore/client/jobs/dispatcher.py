@@ -295,13 +295,18 @@ class Dispatcher(ABC):
             elif now >= late_at:
                 self._calls[call] = math.inf
                 late = TimedOut(f"it has been running for {age_s:.0f} s, and is here now")
-                text = "a run of a %s is very late name=%r; if it hangs, give it a timeout_s"
-                LOG.error(text, self.kind, self.name, exc_info=late.with_traceback(call.stack()))
+                text = "a run of a %s is very late %s; if it hangs, give it a timeout_s"
+                late = late.with_traceback(call.stack())
+                LOG.error(text, self.kind, self.describe(call), exc_info=late)
         for call, failure in ended:
             del self._calls[call]
             for observe in CALL_OBSERVERS:
                 observe(call, failure)
         return ended
+
+    def describe(self, call: Call) -> str:
+        """Names a running call in the log."""
+        return f"name={self.name!r}"
 
     def _abandon(self, call: Call) -> TimedOut:
         error = TimedOut(f"the run has not ended within its timeout_s of {self.timeout_s:g} s")

@@ -4,7 +4,8 @@ A consumer has one request in flight. It ends all messages whose calls have retu
 claims as many as it can begin. So the batches grow with the load, and no timer delays a message.
 
 A message that kills its process interrupts all others of this process, too. A *suspect* is a
-message that was interrupted before, and could die that way. It runs alone in its consumer.
+message that was interrupted before, and could die that way. It runs alone in its consumer,
+unless another call is very long. It never begins beside the last attempt of another message.
 """
 
 import math
@@ -15,7 +16,7 @@ from functools import partial
 from typing import Any
 
 from metastore.activity.entries import Label
-from metastore.activity.queues import CONSUMER_ROLE, CONSUMERS, NO_RESULT
+from metastore.activity.queues import CONSUMER_ROLE, CONSUMERS, NO_RESULT, ConsumerRecord
 from metastore.client import ops
 from metastore.client.arguments import NOT_GIVEN, check_number
 from metastore.client.comparisons import create_revision
@@ -42,6 +43,7 @@ SUSPECT_INTERRUPTIONS = 2
 ALONE_S_MAX = 60.0  # a suspect and the other calls wait at most this long for each other
 # A call is very late if it takes this long, and so many times as long as any that has succeeded.
 LATE_S_MIN, LATE_FACTOR = 300.0, 3
+LATE_S_MAX = 10**9
 
 
 class Presence(Holder):
@@ -49,18 +51,20 @@ class Presence(Holder):
 
     _kind = "consumer"
     _protects_work = False
+    _since_ms = 0
+    record: ConsumerRecord | None = None  # the last one that was announced
 
-    async def announce(self, rules: QueueRules, concurrency: int, origin: str) -> None:
-        environment = self._keeper.environment
-        now_ms = round(environment.wall_time() * 1000)
-        label = Label(CONSUMER_ROLE, concurrency, *environment.process(), now_ms).encode()
+    async def announce(self, rules: QueueRules, concurrency: int, record: ConsumerRecord) -> None:
+        environment, self.record = self._keeper.environment, record
+        self._since_ms = self._since_ms or round(environment.wall_time() * 1000)
+        label = Label(CONSUMER_ROLE, concurrency, *environment.process(), self._since_ms).encode()
 
         async def write(entry: LeaseEntry) -> bool:
             def make() -> list[Operation]:
                 lease, prefix = entry.lease, rules.prefix + CONSUMERS
                 entry.key = b"%s%x-%x%s" % (prefix, lease.id, next(lease.numbers), label)
                 entry.ending = ops.delete(entry.key)
-                put = ops.put(entry.key, origin.encode(errors="replace"), lease=lease)
+                put = ops.put(entry.key, record.encode(), lease=lease)
                 return [from_reserve(put)]
 
             results = await self._keeper.write(entry, make, self._backend.perform)
@@ -105,7 +109,16 @@ class MessageDispatcher(Dispatcher):
         self._watching = AsyncExitStack()
         self._seen_refreshes = 0
         self._alone_until: float | None = None  # while the next message is probably a suspect
-        self._late_after_s = LATE_S_MIN
+        # A call with a time limit fails by itself, so its message is late only well after that.
+        limit_s = 0 if self.timeout_s == math.inf else self.timeout_s
+        self._set_late_after(limit_s + LATE_S_MIN)
+
+    def _set_late_after(self, seconds: float) -> None:
+        late_after_s = math.ceil(min(seconds, LATE_S_MAX))
+        self._record = ConsumerRecord(function=self.function.origin, late_after_s=late_after_s)
+
+    def describe(self, call: Call) -> str:
+        return f"queue={self.name!r} key={os.fsdecode(self._running[call].key)!r}"
 
     async def dispatch(self) -> None:
         self._outlook, presence = Outlook(self.backend, self.rules), Presence(self.backend)
@@ -132,8 +145,10 @@ class MessageDispatcher(Dispatcher):
         self._collect()
         await self._follow_changes()
         room, now = self._room(), self.keeper.now()
+        if presence.record is not self._record:
+            presence.withdraw()
         if not (presence._is_valid or self._ended):
-            await presence.announce(self.rules, self.concurrency, self.function.origin)
+            await presence.announce(self.rules, self.concurrency, self._record)
             self._outlook.reset()
         elif self._ended or (room and self._outlook.claim_at <= now):
             await self._exchange(room if presence._is_valid else 0)
@@ -239,7 +254,7 @@ class MessageDispatcher(Dispatcher):
                 call = Call(self.function, partial(make_argument, message), entry)
                 message._report = partial(call.interrupt, cancels=True)
                 self._running[call] = message
-                self.begin(call, self._late_after_s)
+                self.begin(call, self._record.late_after_s)
 
     async def _confirm(self, exchange: Exchange[BaseMessage], count: int) -> None:
         """Forgets the first `count` endings, which the exchange has sent."""
@@ -272,6 +287,9 @@ class MessageDispatcher(Dispatcher):
                 history.interruptions >= SUSPECT_INTERRUPTIONS
                 or self.rules.is_last(message.attempts)
             ):
+                if any(self.rules.is_last(one.attempts) for one in self._running.values()):
+                    self._end_message(message, entry, message._postponement(entry, ALONE_S_MAX))
+                    continue
                 self._alone_until = self.keeper.now() + ALONE_S_MAX
                 if not is_alone:
                     self._end_message(message, entry, message._ending(entry, Ending.RELEASE))
@@ -288,8 +306,9 @@ class MessageDispatcher(Dispatcher):
             if not call.has_begun:
                 self._end_message(message, entry, message._ending(entry, Ending.RELEASE))
             elif failure is None:
-                duration_s = call.duration_s or 0
-                self._late_after_s = max(self._late_after_s, LATE_FACTOR * duration_s)
+                late_after_s = LATE_FACTOR * (call.duration_s or 0)
+                if late_after_s > self._record.late_after_s and self.timeout_s == math.inf:
+                    self._set_late_after(late_after_s)
                 self._end_message(message, entry, message._ending(entry, Ending.DONE))
             elif not (call.was_interrupted and (call.stop.is_set() or entry.is_lost)):
                 text, key = "a message has failed queue=%r key=%r attempt=%d", message.key

@@ -149,13 +149,15 @@ class BaseMessage(Holder, HasValue):
         self._history = self._history.with_failure(failure)
         return self._postponement(entry)
 
-    def _postponement(self, entry: LeaseEntry) -> Settle:
+    def _postponement(self, entry: LeaseEntry, delay_s_min: float = 0) -> Settle:
         """Returns the ending that stores the history, and lets the message wait or die."""
         history = self._history.shortened() if self._is_store_full else self._history
         attempts, note = history.attempts, history.encode()
         if self._rules.is_last(attempts):
             return self._ending(entry, Ending.DEAD, note=note)
-        return self._ending(entry, Ending.RETRY, self._rules.delay_s(attempts), note)
+        return self._ending(
+            entry, Ending.RETRY, max(delay_s_min, self._rules.delay_s(attempts)), note
+        )
 
     def _on_settled(self, ending: Settle) -> None:
         if ending.ending == Ending.DEAD:

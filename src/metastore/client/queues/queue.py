@@ -11,7 +11,7 @@ from typing import Any, Generic, Self, overload
 
 from metastore.activity.queues import History
 from metastore.client import ops
-from metastore.client.activity.dead_messages import end_dead_messages
+from metastore.client.activity.dead_messages import end_dead_messages, to_message_id
 from metastore.client.arguments import (
     NOT_GIVEN,
     check_number,
@@ -64,6 +64,8 @@ from metastore.transport.protocol.queue_keys import BODIES, DEAD, READY, TAKEN, 
 ATTEMPTS_MAX = 10
 RETRY_DELAY_S = 2
 MESSAGES_PER_REQUEST = 200  # that are purged, or whose bodies are read
+
+DeadMessageOrId = DeadMessage | int | str | bytes
 
 
 class BaseQueue(ProcessBound, Generic[AnyMessage]):
@@ -270,19 +272,10 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
                 raise
         return await self._get_all(keys[:half]) + await self._get_all(keys[half:])
 
-    async def _end_dead(self, message: DeadMessage, *, is_requeued: bool) -> bool:
-        namespace, bodies = self._backend.namespace, self._prefix + BODIES
-        key = namespace.whole_key(message.key) if isinstance(message, DeadMessage) else b""
-        if not (message_id := key.removeprefix(bodies)).isdigit():
-            raise InvalidRequest(
-                f"message must be one of dead_messages() of this queue, not {message!r:.60}"
-            )
-        name, ids = to_name(self._name), [int(message_id)]
-        return bool(
-            await end_dead_messages(
-                self._backend, namespace.prefix, name, ids, is_requeued=is_requeued
-            )
-        )
+    async def _end_dead(self, message: DeadMessageOrId, *, is_requeued: bool) -> bool:
+        queue = self._backend.namespace.prefix, to_name(self._name)
+        ids = [to_message_id(message.key if isinstance(message, DeadMessage) else message, *queue)]
+        return bool(await end_dead_messages(self._backend, *queue, ids, is_requeued=is_requeued))
 
 
 class Queue(BaseQueue[QueueMessage]):
@@ -421,16 +414,19 @@ class Queue(BaseQueue[QueueMessage]):
         """Returns the messages that have used up their attempts, in the order of their addition."""
         return run(self._dead_messages())
 
-    def requeue(self, message: DeadMessage) -> bool:
+    def requeue(self, message: DeadMessageOrId) -> bool:
         """Returns a dead message to the queue, with all its attempts.
+
+        Args:
+            message: One of `dead_messages()`, its key, or the id that `metastore queues` shows.
 
         Returns:
             False if another client has already requeued or discarded it.
         """
         return run(self._end_dead(message, is_requeued=True))
 
-    def discard(self, message: DeadMessage) -> bool:
-        """Deletes a dead message. Returns False if it does not exist any more."""
+    def discard(self, message: DeadMessageOrId) -> bool:
+        """Deletes a dead message, given as for `requeue`. Returns False if it does not exist."""
         return run(self._end_dead(message, is_requeued=False))
 
     async def _wait_for_one_of(self, feeds: Sequence[Feed], deadline: float) -> None:
@@ -526,15 +522,15 @@ class AsyncQueue(BaseQueue[AsyncQueueMessage]):
         """Returns the messages that have used up their attempts, in the order of their addition."""
         return await self._dead_messages()
 
-    async def requeue(self, message: DeadMessage) -> bool:
+    async def requeue(self, message: DeadMessageOrId) -> bool:
         """Returns a dead message to the queue, with all its attempts.
 
         `metastore.Queue.requeue` has the details.
         """
         return await self._end_dead(message, is_requeued=True)
 
-    async def discard(self, message: DeadMessage) -> bool:
-        """Deletes a dead message. Returns False if it does not exist any more."""
+    async def discard(self, message: DeadMessageOrId) -> bool:
+        """Deletes a dead message, given as for `requeue`. Returns False if it does not exist."""
         return await self._end_dead(message, is_requeued=False)
 
     async def _wait_for_one_of(self, feeds: Sequence[Feed], deadline: float) -> None:

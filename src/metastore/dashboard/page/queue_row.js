@@ -1,4 +1,4 @@
-// One queue: the numbers of its messages, its consumers, and the messages that have failed.
+// One queue: the numbers of its messages, its consumers, and the taken and failed messages.
 
 import { el, oneLine } from "./dom.js";
 import { counted, keyText, number } from "./format.js";
@@ -10,6 +10,7 @@ export function queueRow(queue, { title, href, isOpen }) {
   const { dead_count: dead, waiting_since: waitedS, consumers } = queue;
   const count = (value) => el("span", { class: value ? "count" : "count zero" }, number(value));
   const isOld = queue.rules.includes("queue_backlog");
+  const hung = queue.rules.includes("queue_hanging") && queue.oldest_claim;
   const consumer = (one) =>
     line(oneLine(processOf(one)), note(`${number(one.concurrency)} at a time`));
   const buttons = dead > 0 && [
@@ -22,7 +23,7 @@ export function queueRow(queue, { title, href, isOpen }) {
     consumers.count ? lines(consumers, consumer) : none(),
     [count(queue.ready_count), waitedS >= 1 && note(`oldest ${age(waitedS)}`, isOld && "warn")],
     count(queue.delayed_count),
-    count(queue.taken_count),
+    [count(queue.taken_count), hung && note(`oldest ${age(hung.since)}`, "warn")],
     dead ? el("a", { class: "count bad", href }, number(dead)) : count(0),
     el("div", { class: "buttons" }, buttons),
   ];
@@ -30,14 +31,18 @@ export function queueRow(queue, { title, href, isOpen }) {
 }
 
 function detailsOf(queue) {
-  const { dead_messages: dead, retried_messages: retried } = queue;
-  if (!dead.count && !retried.count) return note("None of the first messages has failed.");
+  const { dead_messages: dead, retried_messages: retried, taken_messages: taken } = queue;
+  if (!dead.count && !retried.count && !taken.count) {
+    return note("No message is taken, and none of the first ones has failed.");
+  }
   const buttons = ({ id }) => [
     actionButton("Requeue", "requeue", queue, id),
     actionButton("Discard", "discard", queue, id),
   ];
   const part = queue.dead_count > dead.count ? `, the first ${dead.count}` : "";
   return [
+    taken.count > 0 && el("h3", {}, "Taken messages, the oldest first"),
+    taken.rows.map((one) => messageOf(one, [])),
     dead.count > 0 && el("h3", {}, `Dead messages${part}`),
     dead.rows.map((one) => messageOf(one, buttons(one))),
     retried.count > 0 && el("h3", {}, "Messages that will be tried again"),
@@ -45,12 +50,13 @@ function detailsOf(queue) {
   ];
 }
 
-function messageOf({ id, body, attempts, failures }, buttons) {
+function messageOf({ id, body, attempts, failures, claim }, buttons) {
   const failed = (one) => {
     const where = one.host ? ` on ${processOf(one)}` : "";
     const when = one.time === null ? "" : `, ${age(one.time)} ago`;
     return failure(one.reason, `attempt ${one.attempt}${when}${where}`, one.traceback, false);
   };
+  const holder = claim ? `, taken ${age(claim.since)} ago by ${processOf(claim)}` : "";
   const text = el("span", { class: "text", title: keyText(body) }, keyText(body));
   return el(
     "div",
@@ -58,7 +64,7 @@ function messageOf({ id, body, attempts, failures }, buttons) {
     el(
       "div",
       {},
-      line(text, note(`id ${id}, ${counted(attempts, "attempt")}`)),
+      line(text, note(`id ${id}, ${counted(attempts, "attempt")}${holder}`)),
       failures.count > 0 && lines(failures, failed),
     ),
     el("div", { class: "buttons" }, buttons),

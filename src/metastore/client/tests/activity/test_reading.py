@@ -9,6 +9,7 @@ import pytest
 from metastore import Activity, Client, ops
 from metastore.activity import search, survey
 from metastore.activity.jobs import Record, Run
+from metastore.activity.queues import ConsumerRecord
 from metastore.client.activity.reading import read_activity
 from metastore.client.coroutine_runner import run
 from metastore.testing import SimulatedCluster
@@ -101,6 +102,38 @@ def test_a_queue_has_a_backlog_only_if_a_due_message_waits(simulated: SimulatedC
         (b"due", "queue_backlog"),
         (b"old", "queue_backlog"),
     ]
+
+
+def test_a_job_that_has_crashed_leads_to_the_log_of_its_process(
+    simulated: SimulatedCluster,
+) -> None:
+    client = simulated.client()
+    for name, duration_ms in (("crashed", None), ("raised", 0)):
+        last = a_run(1, outcome="failed", duration_ms=duration_ms)
+        put_job(client, f"_jobs/every/{name}", failures_in_row=1, last=last)
+    crashed, raised = (one.advice for one in Counting(client).activity().findings)
+    assert ("log of web:7" in crashed, "traceback" in crashed) == (True, False)
+    assert "traceback" in raised
+
+
+def test_a_taken_message_hangs_only_after_the_limit_of_its_consumer(
+    simulated: SimulatedCluster,
+) -> None:
+    client = simulated.client()
+    consumer, other = client.lease(600), client.lease(600)
+    for name, late_after_s, holder in (
+        (b"hung", 300, consumer),
+        (b"long", 3600, consumer),
+        (b"take", 300, other),
+    ):
+        prefix, place = b"_queues/%s/#" % name, ready_place(ID, 0)
+        record = ConsumerRecord(function="send", late_after_s=late_after_s)
+        client.put(prefix + b"consumers/1-1@consumer,web,9,1", record.encode(), lease=consumer)
+        client.put(prefix + b"taken/" + place, str(NOW_MS - 10 * MINUTE_MS), lease=holder)
+    (finding,) = Counting(client).activity().findings
+    assert (finding.name, finding.rule) == (b"hung", "queue_hanging")
+    assert "message 7 running for 10 min" in finding.text
+    assert "web:9" in finding.text
 
 
 def test_namespaces_are_found_between_large_folders(

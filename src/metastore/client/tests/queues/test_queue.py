@@ -267,3 +267,15 @@ def test_an_interruption_ends_one_wait(simulated: SimulatedCluster) -> None:
     queue.interrupt()
     assert (queue.take(60), round(simulated.now - began_at)) == (None, 0)
     assert (queue.take(60), round(simulated.now - began_at)) == (None, 60)
+
+
+def test_a_dead_message_can_be_named_by_its_key_or_its_id(simulated: SimulatedCluster) -> None:
+    queue = simulated.client().namespace("shop/").queue("mails", max_attempts=1)
+    key = queue.put("")
+    number = int(key[-20:])
+    for given in (key, key.decode(), b"shop/" + key, number, str(number)):
+        take(queue).fail()
+        assert queue.requeue(given)
+    for wrong in (b"other/" + key, key.replace(b"mails", b"bills"), -1, True, ""):
+        with pytest.raises(InvalidRequest, match="of this queue"):
+            queue.discard(wrong)
