@@ -2,10 +2,12 @@
 
 A socket keeps the IP address to which it was bound. After a change, the node could still send, but
 would receive nothing. So the node stops, and listens at the new address after its restart. If a
-restart would not help, the node continues, because the old address can return.
+restart would not help, the node continues, because the old address can return. All nodes ask the
+same DNS server, so a wrong conclusion stops all of them. Any doubt keeps the node running.
 """
 
 import threading
+from collections import deque
 from collections.abc import Iterator
 
 from metastore.node.settings import this_machine
@@ -13,6 +15,7 @@ from metastore.node.settings.schema import Settings
 from metastore.transport.addresses import Address, parse_bind_address, socket_path_or_none
 
 CHECK_S = 5.0
+STEADY_CHECKS = 4  # in a row that must find the same change
 
 
 class AddressChanged(Exception):
@@ -30,10 +33,9 @@ class AddressCheck:
         names = {at.host for at in map(parse_bind_address, places) if _is_public_name(at)}
         self._bound = {name: ips[0] for name in names if (ips := this_machine.bindable(name))}
         self._joined = [parse_bind_address(text) for text in settings.join]
-        # A node that joins without a name has the IP address of its route to the cluster.
         own = parse_bind_address(settings.own_member.peer)
-        is_routed = self._joined and not (own.is_name or own.is_loopback)
-        self._routed_ip = own.host if is_routed and this_machine.has_address(own.host) else ""
+        self._routed_ip = own.host if settings.is_address_routed and not own.is_loopback else ""
+        self._findings: deque[str] = deque(maxlen=STEADY_CHECKS)
         self._change = ""
         self._stopping = threading.Event()
 
@@ -53,8 +55,7 @@ class AddressCheck:
     def changes(self) -> Iterator[str]:
         """Looks up the addresses, and yields a description of each change."""
         for name, old in self._bound.items():
-            # Some resolvers return a loopback address for the own name while DNS is down.
-            found = [ip for ip in this_machine.resolve(name) if not Address(ip, 0).is_loopback]
+            found = [ip for ip in this_machine.resolve(name) if _can_replace(ip, old)]
             if not found or old in found:
                 continue
             # If only the name has moved to another machine, peers can still use the old address.
@@ -62,12 +63,25 @@ class AddressCheck:
                 yield f"the address of {name} has changed from {old} to {found[0]}"
         if self._routed_ip and not this_machine.has_address(self._routed_ip):
             new = this_machine.host_towards(self._joined)
-            if new not in ("", self._routed_ip):
+            if new not in ("", self._routed_ip) and _can_replace(new, self._routed_ip):
                 yield f"the address of this machine has changed from {self._routed_ip} to {new}"
+
+    def look(self) -> None:
+        """Looks up the addresses once. A change counts when it has been steady."""
+        self._findings.append(change := next(self.changes(), ""))
+        if self._findings.count(change) == STEADY_CHECKS:
+            self._change = change
 
     def _run(self) -> None:
         while not self._change and not self._stopping.wait(CHECK_S):
-            self._change = next(self.changes(), "")
+            self.look()
+
+
+def _can_replace(ip: str, old: str) -> bool:
+    """Each IP version has its own lookup and its own routes, which can fail alone. Some resolvers
+    return a loopback address for the own name while DNS is down."""
+    address = Address(ip, 0)
+    return address.is_ipv6 == Address(old, 0).is_ipv6 and not address.is_loopback
 
 
 def _is_public_name(address: Address) -> bool:

@@ -207,10 +207,16 @@ def placed(settings: Settings, origins: Origins) -> Settings:
     Raises NodeSettingsInvalid."""
     listed = _own_entry_or_none(settings, origins)
     node_id = settings.node_id if listed is None else listed.node_id
+    is_routed = False
     if settings.address:
         address = parse_listen_address(settings.address)
+    elif listed is not None:
+        address = listed.addresses
     else:
-        address = _default_address(settings, origins) if listed is None else listed.addresses
+        address = parse_listen_address(settings.listen or DEFAULT_ADDRESS)
+        has_host = settings.listen and not parse_bind_address(address.peer).is_wildcard
+        if is_routed := bool(settings.join and not has_host):
+            address = NodeAddress.at(_routed_host(settings, origins), address.ports)
     if settings.listen:
         binds = parse_listen_address(settings.listen, address.ports)
     else:
@@ -219,6 +225,7 @@ def placed(settings: Settings, origins: Origins) -> Settings:
         settings,
         node_id=node_id if node_id or settings.join else 1,
         demanded_id=settings.node_id,
+        is_address_routed=is_routed,
         address=str(address),
         listen=str(binds),
     )
@@ -283,18 +290,15 @@ def _of(members: Sequence[ListedMember]) -> str:
     return ",".join(str(member.addresses) for member in members)
 
 
-def _default_address(settings: Settings, origins: Origins) -> NodeAddress:
-    """Returns the address of a node that is not listed in `members`."""
-    binds = parse_listen_address(settings.listen or DEFAULT_ADDRESS)
-    if not settings.join or (settings.listen and not parse_bind_address(binds.peer).is_wildcard):
-        return binds
+def _routed_host(settings: Settings, origins: Origins) -> str:
+    """Returns the IP address of this machine on its route to the nodes in `join`."""
     others = [parse_bind_address(socket) for socket in settings.join]
     host = this_machine.host_towards(others)
     if not host:
         expected = "a node that this machine can resolve and has a route to, or --address"
         hosts = ",".join(other.host for other in others)
         raise NetworkMissing(origins.get("join", "default"), "join", hosts, expected)
-    return NodeAddress.at(host, binds.ports)
+    return host
 
 
 def _default_binds(address: NodeAddress) -> NodeAddress:

@@ -414,6 +414,8 @@ class Settings(EtcdSettings):
 
     # No setting: `node_id` as it was given. checks.complete may fill in `node_id` from `members`.
     demanded_id: int = 0
+    # No setting: `address` is that of the route to `join`, so the next start can find another one.
+    is_address_routed: bool = False
 
     @property
     def initial_members(self) -> tuple[ListedMember, ...]:

@@ -47,6 +47,7 @@ def check_of(**flags: Any) -> AddressCheck:
         ([OLD, NEW], [NEW, OLD], False),
         ([OLD], [], False),  # DNS is down
         ([OLD], ["127.0.1.1"], False),
+        ([OLD, "fd00::1"], ["fd00::1"], False),  # only the lookup of IPv4 addresses fails
         ([], [OLD], False),  # the network is down
         ([OLD], [OTHER], False),  # another machine has the name
     ],
@@ -57,6 +58,26 @@ def test_a_node_with_a_name_follows_the_address_of_that_name(
     check = check_of(members="b")
     machine.own, machine.named = own, named
     assert any(check.changes()) == stops
+
+
+def test_only_a_steady_change_stops_the_node(machine: Machine) -> None:
+    check = check_of(members="b")
+    machine.own = [OLD, NEW]
+    almost = [NEW] * (address_check.STEADY_CHECKS - 1)
+    for ip in (*almost, OLD, *almost):
+        machine.named = [ip]
+        check.look()
+        check.check()
+    check.look()
+    with pytest.raises(AddressChanged):
+        check.check()
+
+
+@pytest.mark.parametrize("given", ["address", "listen", "members"])
+def test_a_node_with_a_given_ip_address_waits_for_its_return(machine: Machine, given: str) -> None:
+    check = check_of(join=OTHER, **{given: OLD})
+    machine.own = [NEW]
+    assert not any(check.changes())
 
 
 def test_a_node_that_joined_with_its_ip_address_stops_with_the_code_for_a_restart(
