@@ -276,6 +276,10 @@ class Store(ABC):
         found = self._state.leases.get(lease)
         return 0 if found is None or found.is_own else found.ttl_s
 
+    @property
+    def has_tokens(self) -> bool:
+        return bool(self._state.auth.tokens)
+
     def user_of_token(self, key: str) -> str | None:
         """Returns the user of the token with this public key (Z85), or None if the applied state
         has no such token. Any thread may call this method."""

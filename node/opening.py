@@ -129,7 +129,8 @@ def open_loops(
     The first loop of a node without data only asks for its place in a cluster. Its id and the
     beginning of its log follow from the answer, so the node is then opened a second time."""
     check_secret(settings, directory.identity)
-    directory.note_secret(has_secret=settings.secret_file is not None)
+    if settings.secret_file is not None:
+        directory.note_secret(has_secret=True)
     enrolled = alone_or_none(settings, directory.identity)
     while True:
         if enrolled is not None:
@@ -150,8 +151,8 @@ def check_secret(settings: Settings, identity: Identity) -> None:
     is_allowed = settings.secret_file is not None or settings.insecure
     if identity.has_secret and identity.has_place and not is_allowed:
         expected = (
-            f"the file of the secret with which {settings.data_dir} last ran, or insecure = true "
-            "in order to serve its data to everybody"
+            f"the file of the secret with which the data in {settings.data_dir} were last served, "
+            "or insecure = true in order to serve its data to everybody"
         )
         raise NodeSettingsInvalid("settings", "secret_file", None, expected)
 
@@ -229,7 +230,9 @@ def make_gateway(
     return gateway
 
 
-def log_start(settings: Settings, directory: DataDirectory, logger: Logger) -> None:
+def note_start(settings: Settings, directory: DataDirectory, logger: Logger) -> None:
+    """Records a start that has succeeded. Only such a start ends the demand for a secret."""
+    directory.note_secret(has_secret=settings.secret_file is not None)
     if directory.identity.incarnation == 1:
         logger.info("data directory created", path=str(settings.data_dir))
     logger.info(

@@ -40,7 +40,7 @@ from metastore.node.offline.directory import LOG_FOLDERS, check_protobuf
 from metastore.node.offline.etcd.bolt import check_hash, is_etcd_snapshot
 from metastore.node.raft.model import NO_NODE
 from metastore.node.settings.values import NODE_ID_MAX, number_from, parse_member, split_list
-from metastore.node.storage.identity import Identity, new_data_directory
+from metastore.node.storage.identity import DataDirectory, Identity, new_data_directory
 from metastore.transport.protocol.member_ops import Role
 from metastore.transport.snapshots.partial_file import digest_of
 
@@ -71,9 +71,11 @@ class Restored(NamedTuple):
     keys_without_lease: int = 0  # keys of an etcd snapshot whose lease is not in the snapshot
 
 
-def new_identity(cluster_id: int, node_id: int, engine: str) -> Identity:
+def new_identity(
+    cluster_id: int, node_id: int, engine: str, *, has_secret: bool = False
+) -> Identity:
     """Returns the identity of a node that has not started yet, but already has a log."""
-    return Identity(cluster_id, node_id, engine, has_log=True)
+    return Identity(cluster_id, node_id, engine, has_log=True, has_secret=has_secret)
 
 
 def initial_members_in(value: str | Sequence[str]) -> list[MemberRecord]:
@@ -108,35 +110,31 @@ def restore(
     _check_listed(identity.node_id, members)
     if not is_etcd_snapshot(backup):
         start = _new_start(check_backup(backup, progress), backup, members, bump_revision)
-        with new_data_directory(data_dir, identity):
-            return _fill(data_dir, identity, backup, start, progress)
+        with new_data_directory(data_dir, identity) as directory:
+            return _fill(directory, backup, start, progress)
     check_protobuf()
     from metastore.node.offline.etcd.adoption import adopt_snapshot
 
     if not skip_hash_check:
         check_hash(backup, progress)
-    with new_data_directory(data_dir, identity):
+    with new_data_directory(data_dir, identity) as directory:
         adopted_file = data_dir / _ADOPTED
         adopted = adopt_snapshot(backup, adopted_file, progress)
         start = _new_start(adopted.header, backup, members, bump_revision)
         start = start._replace(keeps_revision=not bump_revision)
-        filled = _fill(data_dir, identity, adopted_file, start, progress)
+        filled = _fill(directory, adopted_file, start, progress)
         adopted_file.unlink()
         return filled._replace(keys_without_lease=adopted.keys_without_lease)
 
 
-def _fill(
-    data_dir: Path,
-    identity: Identity,
-    backup: Path,
-    start: NewStart,
-    progress: Progress,
-) -> Restored:
-    restored = data_dir / _RESTORED
+def _fill(directory: DataDirectory, backup: Path, start: NewStart, progress: Progress) -> Restored:
+    restored = directory.path / _RESTORED
     with SnapshotReader(backup, ReadingFiles(progress)) as reader:
         largest_bytes = write_new_history(reader, restored, Files(), start)
-    with opened_engine(data_dir, identity) as (store, log):
+    with opened_engine(directory.path, directory.identity) as (store, log):
         install_state(store, log, start.meta, restored)
+        if store.has_tokens:  # only a cluster with a secret has them
+            directory.identity = replace(directory.identity, has_secret=True)
         return Restored(
             start.meta, store.revision, store.compacted_revision, store.key_count, largest_bytes
         )

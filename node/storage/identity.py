@@ -155,7 +155,7 @@ class Identity(Struct, frozen=True, array_like=True):
     bootstraps or joins another one. `node_id` can be 0 until the node has its place in a cluster.
     `confirmed_list` is a digest of the setting `members` of which the store has had a majority, or
     of the setting `join` that it has followed (membership/split_guard.py). `has_secret` is True if
-    the node last ran with a secret.
+    the node last ran with a secret, or was restored for a cluster with one.
     """
 
     cluster_id: int
@@ -269,13 +269,14 @@ def open_data_directory(path: Path, cluster_id: int, node_id: int, engine: str) 
 
 
 @contextmanager
-def new_data_directory(path: Path, identity: Identity) -> Iterator[None]:
+def new_data_directory(path: Path, identity: Identity) -> Iterator[DataDirectory]:
     """Creates and locks a data directory, which the `with` block fills before the node's first
     start.
 
     The directory may exist if it is empty. After the block, the directory gets its identity file,
-    with a new directory_id. If the block raises an exception, the directory is emptied. No node can
-    start in the directory before the end of the block. Raises the same exceptions as
+    with a new directory_id. Until then, the block may replace `identity` of the yielded
+    directory. If the block raises an exception, the directory is emptied. No node can start in
+    the directory before the end of the block. Raises the same exceptions as
     open_data_directory."""
     try:
         _create(path)
@@ -285,8 +286,8 @@ def new_data_directory(path: Path, identity: Identity) -> Iterator[None]:
     except OSError as error:
         raise _unusable(path, error) from None
     try:
-        yield
-        _write(path, replace(identity, directory_id=_draw_directory_id()))
+        yield (directory := DataDirectory(path, lock_file, identity))
+        _write(path, replace(directory.identity, directory_id=_draw_directory_id()))
     except BaseException:
         _empty(path)
         raise

@@ -116,15 +116,18 @@ def test_a_start_that_fails_at_a_used_port_leaks_no_descriptors_or_threads(
 def test_a_node_that_has_run_with_a_secret_starts_without_one_only_if_it_is_insecure(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def start(**changes: Any) -> None:
+    def start(*, succeeds: bool = True, **changes: Any) -> None:
         own = replace(settings, **changes)
         with opening.open_directory(own) as directory:
             next(opening.open_loops(own, directory, read_security(own))).end()
+            if succeeds:
+                opening.note_start(own, directory, logs.get_logger())
 
     monkeypatch.setattr(gc_tuning, "freeze_and_enable", gc.enable)
     create_secret_file(tmp_path / "secret")
     settings = load([f"--data-dir={tmp_path / 'data'}", "--address=127.0.0.1:0"], {})
     start(secret_file=tmp_path / "secret")
+    start(insecure=True, succeeds=False)
     with pytest.raises(NodeSettingsInvalid, match="secret_file"):
         start()
     start(insecure=True)

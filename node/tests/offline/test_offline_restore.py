@@ -320,6 +320,14 @@ def with_users(backup: Path, path: Path) -> Path:
     return path
 
 
+def test_a_backup_with_tokens_makes_a_node_that_demands_a_secret(
+    backup: Path, tmp_path: Path
+) -> None:
+    for file, has_secret in ((backup, False), (with_users(backup, tmp_path / "tokens"), True)):
+        make(file, path := tmp_path / f"new-{has_secret}")
+        assert read_identity(path / "identity").has_secret == has_secret
+
+
 def test_users_and_roles_come_from_the_backup(tmp_path: Path) -> None:
     backup = with_users(make_backup(tmp_path / "plain", tmp_path / "old"), tmp_path / "backup")
     identity = new_identity(NEW_CLUSTER, 1, "memory")

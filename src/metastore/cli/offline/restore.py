@@ -41,6 +41,7 @@ class _Target(NamedTuple):
     members: Sequence[str]
     etcd_name: str | None = None
     request_bytes_max: int = DEFAULT_LIMITS.size_bytes
+    has_secret: bool = False
 
 
 class _Command(click.Command):
@@ -138,7 +139,10 @@ def restore(
     """
     target = _target(ctx, {name: value for name, value in flags.items() if value})
     try:
-        identity = new_identity(parse_cluster_id(target.cluster_id), target.node_id, target.engine)
+        cluster_id = parse_cluster_id(target.cluster_id)
+        identity = new_identity(
+            cluster_id, target.node_id, target.engine, has_secret=target.has_secret
+        )
         initial_members = initial_members_in(target.members or str(target.node_id))
     except ValueError as error:
         raise click.UsageError(f"expected {error}", ctx) from None
@@ -185,10 +189,11 @@ def _target(ctx: click.Context, flags: Mapping[str, Any]) -> _Target:
         written = {key: raw for _, source in sources for key, raw in source.items()} | dict(flags)
         engine = written.get("engine", "memory")
         size_max = values.get("request_bytes_max", DEFAULT_LIMITS.size_bytes)
+        has_secret = bool(values.get("secret_file") or global_options(ctx).secret_file)
         data_dir = flags.get("data_dir", values.get("data_dir"))
         if flags.keys() & _OF_ETCD or not written.keys() & _OF_SERVE:
             return _target_for_etcd(ctx, flags, data_dir, engine)._replace(
-                request_bytes_max=size_max
+                request_bytes_max=size_max, has_secret=has_secret
             )
         if data_dir is None:
             ctx.fail("--data-dir is needed, as a flag or as a setting")
@@ -201,7 +206,7 @@ def _target(ctx: click.Context, flags: Mapping[str, Any]) -> _Target:
     if not node_id:
         ctx.fail("--node-id is needed for a node with the setting `join`")
     cluster_id = str(written.get("cluster_id", DEFAULT_CLUSTER))
-    return _Target(data_dir, engine, cluster_id, node_id, members, request_bytes_max=size_max)
+    return _Target(data_dir, engine, cluster_id, node_id, members, None, size_max, has_secret)
 
 
 def _target_for_etcd(
