@@ -7,8 +7,9 @@ import logging
 from functools import partialmethod
 from typing import Any
 
-from metastore.base.log_lines import LogEvent
+from metastore.base.log_lines import ADMINISTRATION_LOGGER, LogEvent
 from metastore.node.raft.events import EventKind, Tracer
+from metastore.transport.protocol.administration import EVENT
 
 # Events of the core that are logged for operators: the event name and the fields of each line.
 _FOR_OPERATORS = {EventKind.SNAPSHOT_RESTORED: ("snapshot received", ("index", "term"))}
@@ -27,6 +28,11 @@ class Logger:
         if self._logger.isEnabledFor(level):
             message = LogEvent({**self._fields, **fields, "event": event})
             self._logger.log(level, message, exc_info=has_traceback)
+
+    def administration(self, /, **fields: Any) -> None:
+        """Logs an act of administration, whatever the setting `log_level` is."""
+        message = LogEvent({**self._fields, **fields, "event": EVENT})
+        logging.getLogger(ADMINISTRATION_LOGGER).info(message)
 
     debug = partialmethod(_log, logging.DEBUG, False)
     info = partialmethod(_log, logging.INFO, False)

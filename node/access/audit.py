@@ -19,7 +19,7 @@ from metastore.node.logs import Logger
 from metastore.node.replies import DecodedRequest, Replies
 from metastore.transport.client_socket import OWN_GATEWAY
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.administration import EVENT, actions_of, shortened
+from metastore.transport.protocol.administration import actions_of, shortened
 from metastore.transport.protocol.auth_ops import TokenHeader, TokensOk, UserHeader
 from metastore.transport.protocol.operations import Header, Operation
 from metastore.transport.protocol.results import Failure
@@ -53,21 +53,27 @@ class AuditLog:
         self._replies.observe(request.waiter, partial(self._on_reply, request.operations, sender))
 
     def on_backup(self, key: str) -> None:
-        self._log.info(EVENT, action="backup", outcome="requested", **self._sender(key, ()))
+        self._log.administration(action="backup", outcome="requested", **self._sender(key, ()))
 
     def _sender(self, key: str, operations: Sequence[Operation]) -> dict[str, str]:
         """Returns `who`, and in `via` how the node knows this. No user can choose `via`."""
         if self._is_node is not None and not self._is_node(key):
             return {"who": shortened(self._user_of_token(key) or UNKNOWN), "via": "token"}
+        named = self._named_user(operations)
+        if self._is_node is None and key != OWN_GATEWAY:  # every client can send a header
+            return {"who": ANYBODY, "via": "plaintext"} | ({"claimed": named} if named else {})
+        if self._is_node is not None and not named:
+            return {"who": ADMINISTRATOR, "via": "secret"}
+        return {"who": named or ANYBODY, "via": "gateway"}
+
+    def _named_user(self, operations: Sequence[Operation]) -> str:
+        """Returns the user in the header that a gateway adds, or "" if there is no such header."""
         for header in operations[:2]:
             if isinstance(header, UserHeader):
-                return {"who": shortened(header.user or ANYBODY), "via": "gateway"}
+                return shortened(header.user or ANYBODY)
             if isinstance(header, TokenHeader):
-                user = self._user_of_token(header.key) or UNKNOWN
-                return {"who": shortened(user), "via": "gateway"}
-        if self._is_node is not None:
-            return {"who": ADMINISTRATOR, "via": "secret"}
-        return {"who": ANYBODY, "via": "gateway" if key == OWN_GATEWAY else "plaintext"}
+                return shortened(self._user_of_token(header.key) or UNKNOWN)
+        return ""
 
     def _on_reply(
         self, operations: Sequence[Operation], sender: dict[str, str], data: bytes | None
@@ -86,7 +92,7 @@ class AuditLog:
             if isinstance(result, TokensOk):
                 more["token_ids"] = [token.id for token in result.tokens[:IDS_SHOWN_MAX]]
             for fields in () if isinstance(result, Failure) else actions_of(operation):
-                self._log.info(EVENT, **fields, **sender, **more)
+                self._log.administration(**fields, **sender, **more)
 
 
 def user_name(user_id: int) -> str:
@@ -112,7 +118,7 @@ def log_notes(data_dir: Path, logger: Logger) -> None:
     file = data_dir / NOTE_FILE
     try:
         for line in file.read_text().splitlines():
-            logger.info(EVENT, **json.loads(line))
+            logger.administration(**json.loads(line))
         file.unlink()
     except FileNotFoundError:
         pass

@@ -27,7 +27,6 @@ from metastore.transport.encryption.curve_keys import (
 )
 from metastore.transport.encryption.secret import Secret, SecretFile, curves_of
 from metastore.transport.handshakes import HandshakeMonitor, ZapHandler
-from metastore.transport.protocol.administration import EVENT
 from metastore.transport.sockets import MonitorHook
 
 _NODES_ONLY = frozenset((PEER_DOMAIN, SNAPSHOT_DOMAIN))
@@ -99,8 +98,8 @@ class NodeSecurity:
                 who = user_name(self.file.path.stat().st_uid)
         action = "secret replaced" if replaced else "secret file read again"
         fingerprints = [secret.fingerprint for secret in secrets]
-        self._log.info(
-            EVENT, action=action, who=who, via=via, outcome="done", fingerprints=fingerprints
+        self._log.administration(
+            action=action, who=who, via=via, outcome="done", fingerprints=fingerprints
         )
 
 

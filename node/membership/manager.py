@@ -373,12 +373,26 @@ class MembershipManager:
                 configuration, put=put, removed=removed, seal=seal, index=entry.index
             )
             before = _members_and_voters(self.membership)
+            if was_leader:
+                self._log_joins(changed)
             self._set_membership(changed, was_leader)
             members, voters = _members_and_voters(changed)
             if (members, voters) != before:  # other changes, such as new addresses, are not logged
                 self._log.info("members changed", index=entry.index, members=members, voters=voters)
         self._complete_pending(entry, refused)
         return self.membership.encode()
+
+    def _log_joins(self, changed: Membership) -> None:
+        """Logs the nodes that get the data from now on. A node repeats its requests at each start,
+        so access/audit.py cannot tell from them that it is new."""
+        old, new = self.membership.configuration, changed.configuration
+        entered = {*new.voters, *new.learners} - {*old.voters, *old.learners}
+        for member in changed.members:
+            if member.node_id in entered:
+                fields = {"member": member.node_id, "role": str(member.role), "peer": member.peer}
+                self._log.administration(
+                    action="member join", who="(another node)", via="peer", outcome="done", **fields
+                )
 
     def on_installed(self, encoded: bytes) -> None:
         """Replaces the member list after a snapshot was installed. Raises RecordDamaged."""

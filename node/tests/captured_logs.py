@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from metastore.base.log_lines import LogEvent
+from metastore.base.log_lines import ADMINISTRATION_LOGGER, LogEvent
 
 
 @contextmanager
@@ -18,12 +18,14 @@ def capture_logs() -> Iterator[list[dict[str, Any]]]:
             lines.append({**record.msg, "log_level": record.levelname.lower()})
         return False
 
-    logger = logging.getLogger("metastore.node")
-    level = logger.level
-    logger.setLevel(logging.DEBUG)
-    logger.addFilter(collect)
+    loggers = map(logging.getLogger, ("metastore.node", ADMINISTRATION_LOGGER))
+    levels = {logger: logger.level for logger in loggers}
+    for logger in levels:
+        logger.setLevel(logging.DEBUG)
+        logger.addFilter(collect)
     try:
         yield lines
     finally:
-        logger.removeFilter(collect)
-        logger.setLevel(level)
+        for logger, level in levels.items():
+            logger.removeFilter(collect)
+            logger.setLevel(level)

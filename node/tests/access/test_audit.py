@@ -64,9 +64,10 @@ def test_each_change_that_succeeds_leaves_one_line_with_its_user(
         ("user grant-role", "root", audit.ANYBODY, "plaintext", None),
         ("token create", "root", audit.ANYBODY, "plaintext", [4]),
         ("auth enable", None, audit.ANYBODY, "plaintext", None),
-        ("auth disable", None, "root", "gateway", None),
-        ("token revoke", "root", "root", "gateway", [4]),
+        ("auth disable", None, audit.ANYBODY, "plaintext", None),
+        ("token revoke", "root", audit.ANYBODY, "plaintext", [4]),
     ]
+    assert acts(lines, "claimed")[3:] == [(None,), ("root",), ("root",)]
     assert "hidden" not in str(lines)
     assert KEY not in str(lines)
 
@@ -95,13 +96,13 @@ def test_a_change_that_another_leader_can_commit_is_logged_too(
 
 
 @pytest.mark.parametrize("log_format", log_lines.FORMATS)
-def test_a_name_can_neither_forge_a_line_nor_push_fields_out_of_it(
+def test_no_level_hides_a_line_and_no_name_forges_one_or_pushes_fields_out_of_it(
     alone: Runtime, log_format: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     logger, stream = logging.getLogger("metastore"), io.StringIO()
     monkeypatch.setattr(logger, "handlers", [])
     level = logger.level
-    log_lines.configure("info", log_format, stream)
+    log_lines.configure("error", log_format, stream)
     name = '"\n\r\x1b\u2028 who=root'.ljust(1000, "\U000e0001")
     grants = tuple((2, b"%d" % number + b"\1" * 1000, b"") for number in range(50))
     try:
@@ -111,7 +112,7 @@ def test_a_name_can_neither_forge_a_line_nor_push_fields_out_of_it(
     (line,) = [one for one in stream.getvalue().splitlines() if "token create" in one]
     assert line.isprintable()
     assert len(line.encode()) < log_lines.LINE_BYTES_MAX
-    assert log_format != "json" or json.loads(line)["who"].startswith(name[:20])
+    assert log_format != "json" or json.loads(line)["claimed"].startswith(name[:20])
     assert stream.getvalue().count("who=root") == line.count("who=root")
 
 

@@ -72,6 +72,15 @@ def test_a_joining_node_starts_as_a_learner_and_receives_the_record_with_the_log
     assert cluster.at(4).changes[-1] == cluster.membership
 
 
+def test_a_new_node_leaves_one_line_of_administration_and_its_restart_none() -> None:
+    cluster = MemberCluster(3)
+    with capture_logs() as lines:
+        let_in(cluster, 4)
+        cluster.do(join(4))
+    acts = [(one["action"], one["member"], one["role"]) for one in lines if "action" in one]
+    assert acts == [("member join", 4, "voter")]
+
+
 def test_a_learner_stays_one_through_updates_snapshots_and_a_new_leader_until_promoted() -> None:
     # E7
     cluster = MemberCluster(3)

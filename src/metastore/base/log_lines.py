@@ -16,6 +16,7 @@ from typing import Any, TextIO
 LINE_BYTES_MAX = 4096  # PIPE_BUF of Linux, where a line is therefore one write
 LEVELS = ("debug", "info", "warning", "error")
 FORMATS = ("console", "json")
+ADMINISTRATION_LOGGER = "metastore.administration"  # no `log_level` hides its lines
 _COLORS = {"debug": 34, "info": 32, "warning": 33, "error": 31}  # of ANSI terminals
 # All other attributes of a record come from `extra`.
 _STANDARD_ATTRIBUTES = {*vars(logging.makeLogRecord({})), "message", "asctime"}
@@ -71,6 +72,7 @@ def configure(
     handler.setFormatter(_Formatter(is_json=format == "json", has_colors=has_colors))
     logging.getLogger(None if is_root else "metastore").handlers = [handler]
     logging.getLogger("metastore").setLevel(level.upper())
+    logging.getLogger(ADMINISTRATION_LOGGER).setLevel(logging.INFO)
 
 
 class LogEvent(dict[str, Any]):

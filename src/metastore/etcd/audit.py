@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 from typing import Any, cast
 
+from metastore.base.log_lines import ADMINISTRATION_LOGGER
 from metastore.etcd.calls import ApiError, Caller, Refused
 from metastore.etcd.node_client import NodeClient
 from metastore.transport.protocol.administration import EVENT, actions_of, shortened
@@ -73,4 +74,5 @@ def _user_of(link: NodeClient, caller: Caller) -> str:
 
 
 def _log_action(who: str, caller: Caller, fields: dict[str, Any]) -> None:
-    _log.info(EVENT, extra={**fields, "who": who, "via": "gateway", "address": caller.address})
+    sender = {"who": who, "via": "gateway", "address": caller.address}
+    logging.getLogger(ADMINISTRATION_LOGGER).info(EVENT, extra=fields | sender)
