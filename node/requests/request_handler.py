@@ -159,7 +159,10 @@ class RequestHandler:
         if not self._address_book.has_data and not is_member_change:
             self._replies.refuse_not_leader([waiter])  # a read would find no keys
         elif schema.has_too_many_steps(operations, self._limits.txn_operations):
-            self._replies.refuse([waiter], ErrorCode.INVALID, self._limits.too_many_steps())
+            if self._core.role is RaftRole.LEADER or is_read_only(operations):
+                self._replies.refuse([waiter], ErrorCode.INVALID, self._limits.too_many_steps())
+            else:
+                self._replies.refuse_not_leader([waiter])  # a write must fit the leader's limit
         elif is_read_only(operations):
             self._reads.add(request, frame.read_level)
         elif self.is_stopping:

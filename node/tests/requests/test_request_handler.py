@@ -76,6 +76,19 @@ def test_a_transaction_above_the_setting_does_not_reach_the_log(
         assert node.core.last_index == before
 
 
+def test_a_follower_leaves_the_limit_of_a_write_to_the_leader(
+    settings: Settings, tmp_path: Path
+) -> None:
+    node = Runtime(settings, tmp_path)
+    ask(
+        node,
+        1,
+        schema.encode_request([schema.txn([], [schema.put(b"%d" % n, b"") for n in range(200)])]),
+    )
+    node.settle()
+    assert errors(node)[0].code == envelope.ErrorCode.NOT_LEADER
+
+
 def test_a_request_that_a_member_with_a_higher_limit_forwards_is_refused(alone: Runtime) -> None:
     large = schema.encode_request([schema.put(b"k", bytes(2 << 20))])
     assert (

@@ -71,6 +71,7 @@ class PendingRequest:
 
     __slots__ = (
         "deadline",
+        "doubted",
         "error",
         "follows",
         "index",
@@ -123,6 +124,7 @@ class PendingRequest:
         self.follows = 0
         self.sent_at = 0.0  # at or shortly before the last sending
         self.is_sent = False
+        self.doubted: object | None = None  # the connection whose size limit the request exceeds
         self.met_quarantine = False  # a quarantined replica has refused the request
         self.is_forwarded = False
         self.is_lost = False

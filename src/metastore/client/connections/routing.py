@@ -304,11 +304,22 @@ class Router:
         limits = self.discovery.limits[connection.endpoint]
         if len(call.request) > limits.encoded_bytes:
             # The node would close the connection, and all calls on it would have to start again.
-            self._refuse(call, InvalidRequest(limits.too_large(len(call.plain_request))))
+            self._on_too_large(connection, call, limits.too_large(len(call.plain_request)))
             return
         # Every node can serve reads without forwarding them.
         is_forwarded = self.nodes.is_detour(connection) and not call.is_read
         connection.queue(self.nodes.next_id(), call, is_forwarded=is_forwarded)
+
+    def _on_too_large(self, connection: Connection, call: PendingRequest, text: str) -> None:
+        """Refuses a call only after a new WELCOME of the node. Another node with a higher limit may
+        lead by now, and a call that is never sent gets no redirection."""
+        if call.doubted is connection and not connection.greeting_ids:
+            self._refuse(call, InvalidRequest(text))
+            return
+        if not connection.greeting_ids:
+            self.nodes.greet(connection, self._now())
+        call.doubted, call.reason = connection, text
+        self.parked.append(call)
 
     # Inwards
 

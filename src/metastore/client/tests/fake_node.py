@@ -19,6 +19,7 @@ import msgpack
 import zmq
 
 from metastore.transport.addresses import address_for_client
+from metastore.transport.limits import RequestLimits
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
 from metastore.transport.protocol.operations import SessionClose, SessionHeader, SessionOpen
@@ -51,6 +52,7 @@ class FakeNode:
         self.forwarded: list[Any] = []  # operations of forwarded requests, without header
         self.frames_of_messages: list[int] = []
         self.hellos_count = 0
+        self.limits = RequestLimits()
         self.index = 0  # the log index in its results
         self.held: list[tuple[bytes, envelope.Request]] = []
         self.changed = threading.Condition()
@@ -190,6 +192,7 @@ class FakeNode:
                 self.node_id,
                 self.cluster.leader_id,
                 self.cluster.shown(),
+                request_limits=self.limits,
             ).encode(),
         )
 

@@ -207,6 +207,15 @@ def test_a_request_above_the_limit_of_the_node_is_not_sent(cluster: Any) -> None
         client.put("a", "the session continues")
 
 
+def test_the_limit_of_a_former_leader_refuses_no_request(make_cluster: Any) -> None:
+    cluster = make_cluster(2)
+    cluster[1].limits = cluster[1].limits._replace(size_bytes=1000)
+    with client_of(cluster[1]) as client:
+        client.put("a", "1")
+        cluster.leader_id = 2
+        assert client.put("a", bytes(1 << 20)).revision == 3
+
+
 @pytest.mark.parametrize("endpoints", ["", "7001", "http://127.0.0.1", []])
 def test_endpoints_that_are_no_addresses_are_refused(endpoints: Any) -> None:
     with pytest.raises(InvalidRequest):
