@@ -169,8 +169,11 @@ class UserRights:
         return "" if self.writes or not self.is_strict else "write, so it may not grant a lease"
 
     def see_lease(self, lease_id: int, *, with_keys: bool) -> str:
+        # The lease 0 never exists. The dashboard asks for it in order to check a login.
+        if lease_id and self.is_strict and not self.roles:
+            return "see leases without a role"
         if not with_keys:
-            return "" if self.roles or not self.is_strict else "see leases without a role"
+            return ""
         may_see = self.is_known and self.reads.covers_all(self.leases.keys_of(lease_id))
         return "" if may_see else f"read all keys of the lease {lease_id:x}"
 

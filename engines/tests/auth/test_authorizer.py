@@ -306,6 +306,7 @@ def test_a_node_that_has_not_applied_the_start_of_auth_refuses_the_users_of_it(
         (ListLeases(), False),
         (LeaseGrant(0, 60), True),
         (LeaseTimeToLive(9, False), True),
+        (LeaseTimeToLive(9, True), True),
         (LeaseKeepAlive(9), True),
         (LeaseRevoke(9), True),
         (PermissionCheck(Need.LEASES, b"", b""), True),
