@@ -25,7 +25,7 @@ from pathlib import Path
 from struct import Struct
 from typing import BinaryIO, NamedTuple, Self, cast
 
-from metastore.base.atomic_files import atomic_write
+from metastore.base.atomic_files import Target, atomic_write
 from metastore.engines.contract import StorageDamaged
 from metastore.node.offline.contents import Progress
 
@@ -469,7 +469,7 @@ def check_hash(path: Path, progress: Progress) -> None:
 
 
 @contextmanager
-def new_snapshot_file(path: Path) -> Iterator[BinaryIO]:
+def new_snapshot_file(path: Target) -> Iterator[BinaryIO]:
     """Opens a file to write the database into. At the end of the block, the hash is appended, and
     the file is synced and renamed to `path`. If the block fails, no new file remains. Raises
     OSError."""

@@ -11,6 +11,7 @@ from operator import itemgetter
 from pathlib import Path
 from typing import NamedTuple
 
+from metastore.base.atomic_files import Target
 from metastore.base.external_sort import ExternalSorter
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.meta_rows import MetaRow
@@ -36,7 +37,7 @@ class Exported(NamedTuple):
     size_bytes: int
 
 
-def export_snapshot(backup: Path, target: Path, progress: Progress) -> Exported:
+def export_snapshot(backup: Path, target: Target, progress: Progress) -> Exported:
     """Reads the whole backup and writes the snapshot `target`, which gets its name when it is
     complete.
 

@@ -7,10 +7,11 @@ finishes last replaces the file of the other one.
 import os
 import re
 import secrets
+import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, TypeAlias
 
 from metastore.base import file_locks, system
 from metastore.base.private_files import keep_mode, opener
@@ -18,9 +19,27 @@ from metastore.base.private_files import keep_mode, opener
 UNFINISHED = ".unfinished"  # a temporary file is named TARGET.xxxxxxxx.unfinished (8 hex digits)
 
 
+class NamelessFile:
+    """A temporary file in the folder `parent`. It has no name, so not even a killed process leaves
+    it behind. Raises OSError."""
+
+    def __init__(self, parent: Path) -> None:
+        self.parent = parent
+        self.file: BinaryIO = tempfile.TemporaryFile(dir=parent)  # noqa: SIM115
+
+    def stat(self) -> os.stat_result:
+        return os.fstat(self.file.fileno())
+
+    def close(self) -> None:
+        self.file.close()
+
+
+Target: TypeAlias = Path | NamelessFile
+
+
 @contextmanager
 def atomic_write(
-    target: Path, check: Callable[[Path], object] = lambda path: None
+    target: Target, check: Callable[[Path], object] = lambda path: None
 ) -> Iterator[BinaryIO]:
     """Opens a temporary file for writing and reading, and renames it to `target` after the block.
 
@@ -30,7 +49,17 @@ def atomic_write(
 
     Also removes temporary files that a killed process has left beside `target`. Raises OSError if
     the file cannot be written.
+
+    A NamelessFile is emptied and written in place, because nobody else can see it.
     """
+    if isinstance(target, NamelessFile):
+        target.file.seek(0)
+        target.file.truncate()
+        yield target.file
+        target.file.flush()
+        target.file.seek(0)  # on macOS, the path shares this position
+        check(Path(f"/dev/fd/{target.file.fileno()}"))
+        return
     # The target of a symbolic link is replaced, not the link.
     target = Path(os.path.realpath(target))
     _remove_left_over(target)

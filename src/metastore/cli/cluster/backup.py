@@ -9,13 +9,14 @@ from pathlib import Path
 import click
 import zmq
 
+from metastore.base.atomic_files import Target
 from metastore.cli.addresses import find_endpoints, find_security, open_client
 from metastore.cli.exit_codes import ExitCode, fail
 from metastore.cli.options import global_options
 from metastore.cli.terminal.outputs import (
     STANDARD_OUTPUT,
     output_argument,
-    output_path,
+    output_file,
     report,
 )
 from metastore.cli.terminal.printing import TABLE, output_option, progress_bar, write_document
@@ -64,9 +65,9 @@ def backup(ctx: click.Context, file: Path, is_local: bool, wait_s: float, output
         # every node.
         with open_client(ctx) as client:
             client.batch([ops.alarms()])  # a read that every client may do
-    with output_path(file) as path:
+    with output_file(file) as target:
         try:
-            facts = _fetch_from_any_node(ctx, path, wait_s, is_current=not is_local)
+            facts = _fetch_from_any_node(ctx, target, wait_s, is_current=not is_local)
         except OSError as error:
             fail(f"{file}: {error.strerror or error}", ExitCode.INPUT_OUTPUT)
     if output != TABLE:
@@ -81,7 +82,7 @@ def backup(ctx: click.Context, file: Path, is_local: bool, wait_s: float, output
 
 
 def _fetch_from_any_node(
-    ctx: click.Context, file: Path, wait_s: float, *, is_current: bool
+    ctx: click.Context, file: Target, wait_s: float, *, is_current: bool
 ) -> BackupFacts:
     reasons = []
     security = find_security(ctx)

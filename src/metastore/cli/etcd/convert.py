@@ -13,7 +13,7 @@ from metastore.cli.exit_codes import ExitCode
 from metastore.cli.terminal.outputs import (
     InputPath,
     output_argument,
-    output_path,
+    output_file,
     report,
 )
 from metastore.cli.terminal.printing import progress_bar
@@ -50,10 +50,10 @@ def convert(ctx: click.Context, backup: Path, target: Path) -> None:
         ctx.exit(ExitCode.UNAVAILABLE)
     from metastore.node.offline.etcd.export import export_snapshot
 
-    with output_path(target) as path:
+    with output_file(target) as file:
         try:
             with progress_bar() as show:
-                made = export_snapshot(backup, path, show)
+                made = export_snapshot(backup, file, show)
         except BAD as error:
             click.echo(f"metastore: nothing was converted: {text_of(error)}", err=True)
             # BACKUP exists, so a missing file or folder is that of TARGET.

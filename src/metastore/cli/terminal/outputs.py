@@ -10,13 +10,13 @@ import shutil
 import stat
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Any, BinaryIO
 
 import click
 
+from metastore.base.atomic_files import NamelessFile, Target
 from metastore.base.private_files import temporary_folder
 from metastore.base.standard_streams import is_output_closed
 
@@ -61,19 +61,18 @@ def stream_or_none(target: Path) -> Iterator[BinaryIO | None]:
 
 
 @contextmanager
-def output_path(target: Path) -> Iterator[Path]:
-    """Yields the path of a regular file to which the command must write. For a regular or new file,
-    this is `target`. For a stream, this is a temporary file. Its content is copied to the stream if
-    the block ends without an error. Raises the errors of stream_or_none."""
+def output_file(target: Path) -> Iterator[Target]:
+    """Yields the file to which the command must write. For a regular or new file, this is
+    `target`. For a stream, this is a temporary file. Its content is copied to the stream if the
+    block ends without an error. Raises the errors of stream_or_none."""
     with stream_or_none(target) as stream:
         if stream is None:
             yield target
             return
-        with TemporaryDirectory(prefix="metastore-", dir=_writable_folder()) as folder:
-            path = Path(folder, "output")
-            yield path
-            with path.open("rb") as file:
-                shutil.copyfileobj(file, stream, _COPY_BYTES)
+        with closing(NamelessFile(_writable_folder())) as staged:
+            yield staged
+            staged.file.seek(0)
+            shutil.copyfileobj(staged.file, stream, _COPY_BYTES)
 
 
 def _writable_folder() -> Path:

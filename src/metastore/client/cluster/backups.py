@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 import zmq
 
-from metastore.base.atomic_files import atomic_write
+from metastore.base.atomic_files import Target, atomic_write
 from metastore.client.connections.client_keys import (
     ClientSecurity,
     why_failed,
@@ -69,7 +69,7 @@ class _RetryLater(Exception):
 def fetch_backup(
     context: "zmq.Context[Any]",
     endpoint: str,
-    target: Path,
+    target: Target,
     *,
     check: Callable[[Path], object],
     is_current: bool = False,

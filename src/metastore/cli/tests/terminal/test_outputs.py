@@ -15,7 +15,9 @@ import pytest
 import zmq
 from click.testing import CliRunner, Result
 
+from metastore.base.atomic_files import atomic_write
 from metastore.cli.main import cli
+from metastore.cli.terminal.outputs import output_file
 from metastore.client.tests.backup_node import BackupNode
 from metastore.client.tests.stored_backups import write_backup
 from metastore.transport.addresses import address_for_client
@@ -128,6 +130,19 @@ def test_with_a_read_only_root_the_output_is_prepared_in_the_data_directory(
     (folder / "data").mkdir()
     done = command("convert", "backup", "-")
     assert (done.exit_code, bool(done.stdout_bytes), os.listdir("data")) == (0, True, [])
+
+
+def test_the_copy_for_a_stream_has_no_name_that_a_killed_command_could_leave(
+    folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tempfile, "tempdir", str(folder))
+    received = read_from(folder / "fifo")
+    with output_file(folder / "fifo") as staged:
+        for content in (b"the broken attempt", b"complete"):
+            with atomic_write(staged) as file:
+                file.write(content)
+                assert sorted(os.listdir(folder)) == ["backup", "fifo"]
+    assert received() == b"complete"
 
 
 def test_output_to_a_symbolic_link_keeps_the_link_and_a_directory_is_refused(folder: Path) -> None:
