@@ -312,10 +312,22 @@ def _take_file(flags: EtcdFlags, path: Path) -> None:
         if name.endswith("-transport-security"):
             for flag, inner, source in _section(name, value, f"{path}: {name}"):
                 _take(flags, flag, _to_text(flag, inner), source)
+        elif name == "discovery-config" and value not in _EMPTY:
+            _take_discovery(flags, value, f"{path}: {name}")
         elif name not in NAMES:
             flags.remarks.append(f"{path}: {name} is not a setting of etcd and has no effect")
         elif value not in _EMPTY:
             _take(flags, name, _to_text(name, value), f"{path}: {name}")
+
+
+def _take_discovery(flags: EtcdFlags, section: object, source: str) -> None:
+    """Reads the section that stands for the flags `--discovery-*`. A file with all of etcd's
+    defaults has it too, but without a token and endpoints."""
+    if not isinstance(section, dict) or any(
+        value and str(key).lower() in ("token", "endpoints") for key, value in section.items()
+    ):
+        raise click.UsageError(f"{source}: {_NO_DISCOVERY.advice}")
+    flags.remarks.append(f"{source} has no effect here: there is no discovery service")
 
 
 def _section(name: str, section: object, source: str) -> Iterator[tuple[str, object, str]]:

@@ -420,6 +420,13 @@ def test_a_security_section_is_refused_unless_all_its_keys_are_understood(
         flags_of_file(tmp_path, text)
 
 
+def test_discovery_in_the_file_is_refused_unless_it_is_off(tmp_path: Path) -> None:
+    flags_of_file(tmp_path, "discovery-config: {token: '', dial-timeout: 2000000000}")
+    for section in ("{token: abc}", "{endpoints: [a]}", "abc"):
+        with pytest.raises(click.UsageError, match="discovery-config: give --initial-cluster"):
+            flags_of_file(tmp_path, f"discovery-config: {section}")
+
+
 @pytest.mark.parametrize("number", ["8.5e+09", "8.5e9", "85e8", "8500000000.0"])
 def test_a_whole_number_in_the_file_may_be_written_as_a_float(tmp_path: Path, number: str) -> None:
     text = f"quota-backend-bytes: {number}\ncorrupt-check-time: {number}\nname: 1e3"
