@@ -27,6 +27,9 @@ _ADVICE = {
 }
 _NO_NODE = "check the path; for a folder with backups, use `metastore doctor --backups DIR`"
 
+CLOCK_SLACK_S = 600  # the clock of a file server can be ahead
+SECTOR_BYTES = 512
+
 
 def is_used(path: Path) -> bool:
     """Returns whether the directory contains the data of a node."""
@@ -78,11 +81,19 @@ def check_backups(folder: Path, age_s_max: float) -> Iterator[Finding]:
     """Yields a finding if the newest backup in the folder is damaged or too old, or if there is
     none. Reads the whole backup."""
     try:
-        newest = _newest_backup_or_none(folder)
+        latest_s = time.time() + CLOCK_SLACK_S
+        files = _files(folder)
+        future = next((path for at_s, path in files if at_s > latest_s and _is_backup(path)), None)
+        # A wrong date must not hide the backups that were made since.
+        files.sort(key=lambda file: file[0] > latest_s)
+        newest = next((file for file in files if _is_backup(file[1])), None)
     except OSError as error:
         text = f"{error.filename or folder} cannot be read: {error.strerror}"
         yield Finding(WARNING, text, "run the command as a user who may read the backups")
         return
+    if future is not None:
+        text = f"the backup {future} has a date in the future, so its age is unknown"
+        yield Finding(WARNING, text, "check the clocks, and correct the date with `touch`")
     if newest is None:
         text = f"there is no backup in {folder}"
         yield Finding(WARNING, text, "make one with `metastore backup FILE`")
@@ -104,15 +115,17 @@ def check_backups(folder: Path, age_s_max: float) -> Iterator[Finding]:
         yield Finding(WARNING, text, f"remove the cause, and run `metastore inspect {path}`")
 
 
-def _newest_backup_or_none(folder: Path) -> tuple[float, Path] | None:
-    """Returns the time of the last change and the path. Ignores other files, and those of a backup
-    command that still runs or was killed. Raises OSError."""
+def _files(folder: Path) -> list[tuple[float, Path]]:
+    """Returns the time of the last change and the path of each file, the newest first. Ignores
+    those of a backup command that still runs or was killed. Raises OSError."""
     finished = (path for path in folder.iterdir() if path.suffix != UNFINISHED and path.is_file())
-    files = sorted(((path.stat().st_mtime, path) for path in finished), reverse=True)
-    return next((file for file in files if _is_backup(file[1])), None)
+    return sorted(((path.stat().st_mtime, path) for path in finished), reverse=True)
 
 
 def _is_backup(path: Path) -> bool:
-    if not path.stat().st_size:  # `COMMAND > FILE` leaves an empty file if the command fails
+    with path.open("rb") as file:
+        start = file.read(SECTOR_BYTES)
+    # `COMMAND > FILE` leaves an empty file if the command fails, and a crash can leave zeros.
+    if not any(start):
         return not path.name.startswith(".")
     return is_snapshot(path) or is_etcd_snapshot(path)

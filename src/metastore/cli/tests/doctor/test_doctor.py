@@ -119,6 +119,16 @@ def test_a_damaged_backup_is_reported_unless_it_is_still_being_written(
     assert f"the newest backup, {folder}/tuesday, is damaged" in done.stdout
 
 
+def test_neither_a_zeroed_start_nor_a_wrong_date_hides_damage(run: Run, tmp_path: Path) -> None:
+    (folder := tmp_path / "backups").mkdir()
+    write_backup(folder / "monday")
+    os.utime(folder / "monday", (time.time() + 1e7,) * 2)
+    (folder / "tuesday").write_bytes(bytes(4096) + b"the rest")
+    done = run("doctor", "--backups", str(folder))
+    assert f"{folder}/monday has a date in the future" in done.stdout
+    assert f"the newest backup, {folder}/tuesday, is damaged" in done.stdout
+
+
 def test_settings_are_checked_with_the_options_of_serve(run: Run, tmp_path: Path) -> None:
     done = run("doctor", "--node-id", "0", "--data-dir", str(tmp_path), "-o", "json")
     (finding,) = json.loads(done.stdout)["findings"]
