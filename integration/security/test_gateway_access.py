@@ -138,6 +138,7 @@ def test_the_log_names_the_callers_of_administration_and_of_refused_calls(
             calls.call("etcdserverpb.Auth.UserAdd", {"name": "ann", "password": "hidden"}, url)
             learner = {"peerURLs": ["http://127.0.0.1:9"], "isLearner": True}
             calls.call("etcdserverpb.Cluster.MemberAdd", learner, url)
+            assert list(calls.stream("etcdserverpb.Maintenance.Snapshot", [{}], url))
         monkeypatch.setenv("METASTORE_URL", url)
         done("metastore", "backup", tmp_path / "backup")
         log = cluster.logs(1)
@@ -152,6 +153,7 @@ def test_the_log_names_the_callers_of_administration_and_of_refused_calls(
         ("member add", "(administrator)"),
         ("backup", "boss"),
     }
+    assert [one["who"] for one in lines if one.get("action") == "backup"] == ["boss"] * 3
     assert not any(secret in log for secret in ("hidden", web, url[20:40]))
 
 

@@ -19,8 +19,8 @@ from metastore.node.logs import Logger
 from metastore.node.replies import DecodedRequest, Replies
 from metastore.transport.client_socket import OWN_GATEWAY
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.administration import actions_of, shortened
-from metastore.transport.protocol.auth_ops import TokenHeader, TokensOk, UserHeader
+from metastore.transport.protocol.administration import actions_of, shortened, shown_grants_of
+from metastore.transport.protocol.auth_ops import TokenAdd, TokenHeader, TokensOk, UserHeader
 from metastore.transport.protocol.operations import Header, Operation
 from metastore.transport.protocol.results import Failure
 
@@ -52,8 +52,10 @@ class AuditLog:
         sender = self._sender(key, request.operations)
         self._replies.observe(request.waiter, partial(self._on_reply, request.operations, sender))
 
-    def on_backup(self, key: str) -> None:
-        self._log.administration(action="backup", outcome="requested", **self._sender(key, ()))
+    def on_backup(self, key: str, user: str) -> None:
+        """`user` is the caller that a gateway has named, or ""."""
+        sender = self._sender(key, [UserHeader(user, 0, 0)] if user else ())
+        self._log.administration(action="backup", outcome="requested", **sender)
 
     def _sender(self, key: str, operations: Sequence[Operation]) -> dict[str, str]:
         """Returns `who`, and in `via` how the node knows this. No user can choose `via`."""
@@ -91,8 +93,10 @@ class AuditLog:
             more: dict[str, Any] = {"outcome": "unknown" if result is None else "done"}
             if isinstance(result, TokensOk):
                 more["token_ids"] = [token.id for token in result.tokens[:IDS_SHOWN_MAX]]
+                if isinstance(operation, TokenAdd):  # it can rely on earlier permissions
+                    more["grants"] = shown_grants_of(result.tokens[0])
             for fields in () if isinstance(result, Failure) else actions_of(operation):
-                self._log.administration(**fields, **sender, **more)
+                self._log.administration(**(fields | sender | more))
 
 
 def user_name(user_id: int) -> str:

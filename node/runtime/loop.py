@@ -462,7 +462,7 @@ class NodeLoop:
                 node.serving.requests.hello(identity, frame)
             elif isinstance(frame, BackupRequest | Fetch):
                 if isinstance(frame, BackupRequest):
-                    node.serving.audit.on_backup(key)
+                    node.serving.audit.on_backup(key, frame.user)
                 node.serving.backups.on_frame(identity, frame)
             else:
                 node.services.watches.on_frame(identity, frame)

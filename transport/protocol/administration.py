@@ -53,6 +53,13 @@ def actions_of(operation: Operation) -> Iterator[dict[str, Any]]:
             yield {"action": action, **fields}
 
 
+def shown_grants_of(token: auth_ops.TokenRecord) -> Any:
+    """Returns what a token allows, for a field of a log line."""
+    if auth_ops.ROOT in token.roles:
+        return ["everything"]
+    return _shown("grants", token.grants) if token.grants else []
+
+
 def shortened(text: str | bytes) -> str:
     """Returns a text of a client for a field of a log line. base/log_lines.py escapes it."""
     start = text[:SHOWN_MAX]
@@ -62,6 +69,8 @@ def shortened(text: str | bytes) -> str:
 
 def _shown(name: str, value: Any) -> Any:
     if name == "grants":
+        if not value:
+            return ["those of the user"]
         shown = [
             f"{Permission(kind).name.lower()} {shortened(key)}"
             for kind, key, _ in value[:GRANTS_SHOWN_MAX]

@@ -199,6 +199,7 @@ class Canceled(Frame, frozen=True):
 
 class BackupRequest(Frame, frozen=True):
     kind = Kind.BACKUP
+    user: Annotated[str, Meta(max_length=256)] = ""  # for whom a gateway asks; only for the log
 
 
 class Fetch(Frame, frozen=True):

@@ -72,6 +72,15 @@ def test_each_change_that_succeeds_leaves_one_line_with_its_user(
     assert KEY not in str(lines)
 
 
+def test_the_line_of_a_new_token_shows_what_it_allows(
+    alone: Runtime, lines: list[dict[str, Any]]
+) -> None:
+    do(alone, TokenAdd("web", KEY, ((2, b"a/", b"a0"),), ()), TokenAdd("web", "l" * 40, (), ()))
+    do(alone, UserGrant("web", "root"), TokenAdd("web", "m" * 40, (), ()))
+    first, kept, _, root = acts(lines, "grants")
+    assert (first, kept, root) == ((["readwrite a/"],), first, (["everything"],))
+
+
 def test_every_change_of_users_and_roles_is_administration() -> None:
     changes = {kind for kind in get_args(AuthOperation) if issubclass(kind, AuthChange)}
     assert changes <= administration.KINDS

@@ -64,8 +64,11 @@ async def administer(
     return result
 
 
-def log_snapshot(link: NodeClient, caller: Caller) -> None:
-    _log_action(_user_of(link, caller), caller, {"action": "backup", "outcome": "requested"})
+def log_snapshot(link: NodeClient, caller: Caller) -> str:
+    """Returns the name of the caller in the log."""
+    who = _user_of(link, caller)
+    _log_action(who, caller, {"action": "backup", "outcome": "requested"})
+    return who
 
 
 def _user_of(link: NodeClient, caller: Caller) -> str:

@@ -60,7 +60,7 @@ FROM_CLIENTS = {
     Credit(7, INT_64_MAX): (4, 7, INT_64_MAX),
     Cancel(7): (5, 7),
     ProgressRequest(7): (6, 7),
-    BackupRequest(7): (7, 7),
+    BackupRequest(7, "ann"): (7, 7, "ann"),
     Fetch(7, LARGEST_ID, 0, BACKUP_PIECE_BYTES_MAX): (8, 7, LARGEST_ID, 0, BACKUP_PIECE_BYTES_MAX),
 }
 FROM_NODES = {

@@ -79,6 +79,7 @@ def fetch_backup(
     progress: Callable[[int, int], None] = lambda done, total: None,
     security: ClientSecurity | None = None,
     private_id: bytes = b"",
+    user: str = "",
 ) -> BackupFacts:
     """Makes the node at `endpoint` create a backup, and stores the backup in the file `target`.
 
@@ -92,6 +93,7 @@ def fetch_backup(
     progress: called with (received bytes, total bytes). Until the backup is ready, the arguments
         are (0, 0) about once a second. The function can raise an exception to stop the download.
     private_id: for the gateway of a node that serves no other client.
+    user: the caller of a gateway, for the log of the node.
 
     The file gets its name after it was checked and synced. Raises Unavailable, PermissionDenied,
     InvalidRequest or OSError. In these cases, an existing file `target` is unchanged.
@@ -101,7 +103,7 @@ def fetch_backup(
         started_s, look = time.monotonic(), lambda: progress(0, 0)
         if is_current:
             _wait_until_current(connection, started_s + min(catch_up_s, wait_s), look)
-        ready = connection.insist(connection.ask_backup, started_s + wait_s, look)
+        ready = connection.insist(lambda: connection.ask_backup(user), started_s + wait_s, look)
         if not isinstance(ready, BackupReady):
             raise Unavailable(f"{connection.address} sent an unexpected reply")
         with atomic_write(target, check) as file:
@@ -217,8 +219,8 @@ class _BackupRequests:
         level = envelope.ReadLevel.LINEARIZABLE
         return self._send(lambda rid: envelope.Request(rid, level, QUESTION))
 
-    def ask_backup(self) -> int:
-        return self._send(BackupRequest)
+    def ask_backup(self, user: str) -> int:
+        return self._send(lambda rid: BackupRequest(rid, user))
 
     def ask_piece(self, ready: BackupReady, at: int) -> int:
         backup_id = ready.request_id

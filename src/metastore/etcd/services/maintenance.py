@@ -129,8 +129,8 @@ class MaintenanceService:
     async def snapshot(self, request: Any, caller: Caller) -> AsyncIterator[Any]:
         """Sends a bbolt file and its checksum in pieces."""
         await self._check_admin(caller)
-        log_snapshot(self._link, caller)
-        async for message in self._snapshots.messages():
+        user = log_snapshot(self._link, caller)
+        async for message in self._snapshots.messages(user):
             yield message
 
     async def move_leader(self, request: Any, caller: Caller) -> Any:

@@ -70,11 +70,11 @@ class SnapshotFiles:
         self._link = link
         self._slots = asyncio.Semaphore(AT_ONCE_MAX)
 
-    async def messages(self) -> AsyncIterator[Any]:
-        """Yields the SnapshotResponse messages. Raises ApiError."""
+    async def messages(self, user: str = "") -> AsyncIterator[Any]:
+        """Yields the SnapshotResponse messages. The node logs `user`. Raises ApiError."""
         try:
             async with self._slots:
-                with await self._make() as file:
+                with await self._make(user) as file:
                     async for message in _messages(file.fileno()):
                         yield message
         except errors.PermissionDenied as error:
@@ -84,14 +84,14 @@ class SnapshotFiles:
         except OSError as error:
             raise ApiError(Status.UNKNOWN, f"etcdserver: no snapshot: {error}") from None
 
-    async def _make(self) -> BinaryIO:
+    async def _make(self, user: str) -> BinaryIO:
         """Returns the open file of a new snapshot. The file has no name any more."""
         is_current, has_left = await self._has_leader(), threading.Event()
         # The thread of a cancelled call may still create a file in the folder.
         with tempfile.TemporaryDirectory(prefix="metastore-", ignore_cleanup_errors=True) as folder:
             backup, snapshot = Path(folder, "backup"), Path(folder, "snapshot")
             try:
-                await asyncio.to_thread(self._fetch, backup, is_current, has_left)
+                await asyncio.to_thread(self._fetch, backup, user, is_current, has_left)
             finally:
                 has_left.set()
             await convert(backup, snapshot)
@@ -105,7 +105,7 @@ class SnapshotFiles:
             return False
         return True
 
-    def _fetch(self, backup: Path, is_current: bool, has_left: threading.Event) -> None:
+    def _fetch(self, backup: Path, user: str, is_current: bool, has_left: threading.Event) -> None:
         """Fetches the backup. Runs on a thread."""
 
         def look(done: int, total: int) -> None:
@@ -122,6 +122,7 @@ class SnapshotFiles:
             progress=look,
             security=self._link.security,
             private_id=self._link.private_id,
+            user=user,
         )
 
 
