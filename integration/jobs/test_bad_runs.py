@@ -161,12 +161,16 @@ def test_a_process_with_a_blocked_event_loop_loses_the_job_and_no_tick(
     asyncio.run(main())
 
 
-def test_the_history_keeps_the_last_runs_and_the_last_tracebacks(first: Client) -> None:
+def test_the_history_keeps_the_last_runs_and_the_last_tracebacks(
+    first: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def work(tick: Tick) -> None:
         runs(tick)
         if len(runs.ticks) <= FAILURES_KEPT + 1:
             raise ValueError(f"number {len(runs.ticks)} \udc80")
 
+    # pytest-xdist cannot send a report whose captured log has a lone surrogate.
+    monkeypatch.setattr(logging.getLogger("metastore.jobs"), "disabled", True)
     runs = Runs()
     with first.every(0.001, work, name="job"):
         runs.wait_for(RUNS_KEPT + FAILURES_KEPT + 2)
