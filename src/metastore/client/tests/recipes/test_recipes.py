@@ -208,7 +208,9 @@ def public(kind: type) -> dict[str, Any]:
 
 @pytest.mark.parametrize("name", sorted(set(aio.__all__) - {"Client", "open"}))
 def test_the_asyncio_recipes_have_the_same_names_and_attributes(name: str) -> None:
-    assert public(getattr(aio, name)) == public(getattr(metastore, name))
+    threaded = public(getattr(metastore, name))
+    threaded.pop("interrupt", None)  # of a queue; a task is cancelled instead
+    assert public(getattr(aio, name)) == threaded
 
 
 def test_both_clients_are_opened_with_the_same_arguments() -> None:
