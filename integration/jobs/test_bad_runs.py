@@ -6,6 +6,7 @@ import threading
 import traceback
 from contextlib import suppress
 
+import greenlet
 import pytest
 from job_runs import WAIT_S, Clock, Runs, job_of, revoke_leader, stored, wait_for_waiters
 
@@ -234,3 +235,11 @@ def test_any_exception_of_a_coroutine_is_a_failure(
     attempts: asyncio.Queue[int] = asyncio.Queue()
     asyncio.run(main())
     assert type(error).__name__ in stored(first).last.error
+
+
+def test_a_run_in_a_real_thread_does_not_touch_greenlets(
+    first: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A greenlet that outlives its thread can crash the interpreter, though only now and then."""
+    monkeypatch.setattr(greenlet, "getcurrent", None)
+    assert first.once("migration", Runs())

@@ -74,7 +74,10 @@ def test_a_rotation_needs_no_order_and_no_spare_node_and_ends_the_old_secret(
             written.stop(writers)
         assert not writers[0].failures
         written.check(admin, "after the rotation")
-    with cluster.client(secret_file=old_file) as thief, pytest.raises(Unavailable, match="rotated"):
+    with (
+        cluster.client(secret_file=old_file) as thief,
+        pytest.raises(Unavailable, match="rotation"),
+    ):
         thief.get("early", level="local", timeout_s=1)
     assert all("secret replaced" in cluster.log(node_id) for node_id in cluster.node_ids)
 

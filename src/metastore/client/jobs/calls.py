@@ -170,15 +170,14 @@ class Call:
         return True
 
     def _end(self, failure: BaseException | None) -> None:
-        self._failure, self._on_interrupt = failure, bool
+        self._failure, self._on_interrupt, self._greenlet = failure, bool, None
         if os.getpid() != self.entry.process_id and failure is not None:
             raise failure  # the function has forked, and this is the child
         self.duration_s = self.entry.lease.now() - self.started_at
 
     def _run_in_thread(self, loop: asyncio.AbstractEventLoop | None) -> None:
         self._thread_id = threading.get_ident()
-        if (greenlet := sys.modules.get("greenlet")) is not None:  # a thread of gevent has no id
-            self._greenlet = greenlet.getcurrent()
+        self._greenlet = _greenlet_or_none()
         try:
             if self._begin():
                 with ExitStack() as contexts:
@@ -307,6 +306,17 @@ def traceback_of(failure: BaseException | None) -> str:
     # A long message must not displace the frames.
     parts = traceback.format_exception(type(failure), failure, frames)
     return _storable([part[:REASON_CHARACTERS_MAX] for part in parts])[-TRACEBACK_CHARACTERS_MAX:]
+
+
+def _greenlet_or_none() -> Any:
+    """Returns the current greenlet if gevent or eventlet has put greenlets in place of threads.
+
+    Never touches the main greenlet of a real thread: a reference that outlives the thread crashes
+    the garbage collector (greenlet 3.5)."""
+    if threading.get_ident.__module__ == "_thread" or "greenlet" not in sys.modules:
+        return None
+    current = sys.modules["greenlet"].getcurrent()
+    return None if current.parent is None else current
 
 
 def _is_ours(frame: FrameType) -> bool:
