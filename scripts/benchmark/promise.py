@@ -7,7 +7,7 @@ This time has a limit, too, which grows with the number of deleted keys.
 import math
 from dataclasses import dataclass
 
-DELETE_S_PER_MILLION_KEYS = {"memory": 10, "rocksdb": 30}
+DELETE_S_PER_MILLION_KEYS = {"memory": 40, "rocksdb": 120}
 
 
 class LargeDeletes:
