@@ -47,6 +47,7 @@ class QuietLogger(Logger):
         if is_wanted:
             self._write(" ".join([event, *(f"{name}={value}" for name, value in fields.items())]))
 
+    administration = partialmethod(_add, True, "administration")
     debug = partialmethod(_add, False)
     info = warning = error = exception = partialmethod(_add, True)
 
