@@ -147,12 +147,12 @@ def test_a_process_with_a_blocked_event_loop_loses_the_job_and_no_tick(
     async def main() -> None:
         nonlocal was_blocked
         async with node.aio_client() as client:
-            client.every(PERIOD_S, work, name="job", ttl_s=2, at_most_once=True)
+            client.every(PERIOD_S, work, name="job", ttl_s=2)
             job_of(first)  # from here on, the loop is blocked
             with first.every(PERIOD_S, work, name="job"):
                 wait_for_waiters(first)
                 eventually("the other process runs the job", lambda: ticks)
-            assert stored(first).failures_count == 0
+            assert (ticks[0].attempt, stored(first).failures_count) == (1, 0)
             was_blocked = True
             async with asyncio.timeout(WAIT_S):
                 await has_returned.wait()

@@ -73,7 +73,8 @@ def _begin_worker() -> None:
 
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     os.nice(1)
-    logging.getLogger("metastore.client").setLevel(logging.CRITICAL)  # faults lose many locks
+    for name in ("metastore.client", "metastore.jobs"):  # faults lose many locks and messages
+        logging.getLogger(name).setLevel(logging.CRITICAL)
 
 
 def failures(outcomes: Iterable[RunResult]) -> Iterator[str]:
