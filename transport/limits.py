@@ -94,7 +94,7 @@ HANDSHAKE_EVENTS_PER_TURN = 250_000  # all events of a flood within HANDSHAKE_TI
 
 
 class RequestLimits(NamedTuple):
-    """What one node accepts from clients, with the defaults of etcd.
+    """The limits of one node for the requests of clients, with the defaults of etcd.
 
     A node checks these limits before a request reaches the log. Nothing after that point may depend
     on them, because the members can have different values."""

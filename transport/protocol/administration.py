@@ -1,4 +1,4 @@
-"""Which operations are administration, and what the log of a node or a gateway shows of them.
+"""The operations of administration, and their fields in the log of a node or a gateway.
 
 Only the fields that are named here are shown. So no password, hash, secret or key of a token can
 reach a log, even if an operation gets a new field.

@@ -76,7 +76,7 @@ class _NamesCaller(Header, frozen=True):
 
 
 class UserFlag:
-    """What the gateway states about its cluster in a UserHeader."""
+    """The flags of a UserHeader, with which the gateway describes its cluster."""
 
     # The gateway has seen auth on. AuthEnable creates no auth revision, so only this flag shows
     # that a node has not applied it yet.

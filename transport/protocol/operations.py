@@ -451,7 +451,7 @@ class Claim(Operation, frozen=True, tag=23):
 
 
 class Ending(IntEnum):
-    """What becomes of a message when its claim ends."""
+    """The next state of a message when its claim ends."""
 
     DONE = 0  # it is deleted
     RELEASE = 1  # it keeps its place, and the claim does not count as an attempt

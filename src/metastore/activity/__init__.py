@@ -1,4 +1,4 @@
-"""What programs run on a cluster, as it is stored. Clients write it, and nodes can read it, too.
+"""The stored jobs and queues of programs. Clients write them, and nodes can read them, too.
 
 jobs           the keys and the record of a job
 queues         the keys of a queue, and the history of a message

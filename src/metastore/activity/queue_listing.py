@@ -57,7 +57,7 @@ class ConsumerInfo:
 
 @dataclass(frozen=True, slots=True)
 class ClaimInfo:
-    """Who has taken the message `id`, and when. Only a consumer has a `host` and a `pid`."""
+    """The claim of a worker on the message `id`. Only a consumer has a `host` and a `pid`."""
 
     id: int
     since: datetime

@@ -1,4 +1,4 @@
-"""How this package reads the store. A client, the dashboard and a node each have a Reader."""
+"""The interface for reading the store. A client, the dashboard and a node each have a Reader."""
 
 from collections.abc import Sequence
 from typing import NamedTuple, Protocol

@@ -1,4 +1,4 @@
-"""What programs run and hold, for the page: jobs, queues, locks and leases.
+"""The jobs, queues, locks and leases of programs, for the page.
 
 client/activity/ reads them. This module selects the rows, and converts them for JSON. Each list
 becomes its `count` and its first `rows`. Times become ages in seconds, so the clock of the browser

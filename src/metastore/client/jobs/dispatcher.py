@@ -1,4 +1,4 @@
-"""What a job of `every` and the consumer of a queue share: both call a function again and again.
+"""The base of periodic jobs and consumers, which both call a function again and again.
 
 A subclass of Dispatcher decides when to call it, and stores the results. The base begins the calls,
 ends those that take too long, reports errors, and stops with its client or its program.

@@ -23,7 +23,7 @@ REPLY_S_MAX = 1.0  # a later reply can be the stored one of a repeated request, 
 
 
 class Outlook:
-    """What one worker knows about the free messages of one queue. Times are those of `now()`."""
+    """One worker's view of the free messages of one queue. Times are those of `now()`."""
 
     def __init__(self, backend: Backend, rules: QueueRules) -> None:
         self.rules = rules

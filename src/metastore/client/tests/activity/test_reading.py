@@ -1,4 +1,4 @@
-"""What `client.activity()` finds in stored keys, and what that costs."""
+"""The results of `client.activity()` for stored keys, and its cost."""
 
 from collections.abc import Sequence
 from datetime import UTC, datetime
