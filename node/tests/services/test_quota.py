@@ -10,7 +10,15 @@ from metastore.node.settings.schema import Settings
 from metastore.node.tests.driven_node import Runtime, ask, errors, put, results
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ErrorCode
-from metastore.transport.protocol.operations import ExtendedPut, Flag, Operation
+from metastore.transport.protocol.operations import (
+    Claim,
+    Ending,
+    ExtendedPut,
+    Flag,
+    Operation,
+    Settle,
+)
+from metastore.transport.protocol.queue_keys import SHORT_NOTE_BYTES
 
 LARGE = schema.encode_request([schema.put(b"key", bytes(4_000))])
 
@@ -58,5 +66,11 @@ def test_the_reserve_of_a_full_store_has_an_end(
 
     puts = [ExtendedPut(b"%d" % number, bytes(4_000), 0, Flag.RESERVE, 0) for number in range(4)]
     assert [is_served(one) for one in puts] == [True, True, True, False]
+    for note_bytes, is_accepted in ((SHORT_NOTE_BYTES, True), (SHORT_NOTE_BYTES + 1, False)):
+        failure = Settle(b"q", b"place", 0, 0, Ending.RETRY, 0, bytes(note_bytes))
+        ask(node, 1, schema.encode_request([failure, Claim(b"q", 1, 0)]))
+        node.settle()
+        is_answered = isinstance(node.answers()[0], envelope.Results)
+        assert is_answered == is_accepted, "workers must be able to empty the store"
     assert is_served(schema.delete_range(b"0"))
     assert is_served(puts[3])
