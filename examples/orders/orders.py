@@ -16,7 +16,6 @@ app.conf.update(
     task_acks_late=True,
     task_reject_on_worker_lost=True,
     result_expires=3600,
-    beat_scheduler="metastore.integrations.celery:LeaderScheduler",
     beat_schedule={"stock": {"task": "orders.check_stock", "schedule": 5}},
 )
 

@@ -11,8 +11,9 @@ from typing import Any
 
 import kombu
 import pytest
-from celery import Celery, chord, group, states
+from celery import Celery, chord, group, signals, states
 from celery.app.task import Context
+from celery.beat import Service
 from celery.exceptions import TaskRevokedError
 from celery.exceptions import TimeoutError as CeleryTimeoutError
 from celery_workers import Workers, running_workers
@@ -325,3 +326,22 @@ def test_a_task_that_runs_twice_counts_once_in_its_chord(idle: Celery, store: Cl
     assert sent == [0, 0, 1, 1]
     with idle.connection() as connection:
         assert connection.default_channel.basic_get("sums", no_ack=True).payload[0] == [[0, 1]]
+
+
+@pytest.mark.parametrize(
+    ("broker", "chosen", "used"),
+    [
+        (None, None, "LeaderScheduler"),
+        ("memory://", None, "PersistentScheduler"),
+        (None, "celery.beat:Scheduler", "Scheduler"),
+    ],
+)
+def test_beat_elects_a_leader_unless_another_broker_or_scheduler_is_chosen(
+    idle: Celery, tmp_path: Path, broker: str | None, chosen: str | None, used: str
+) -> None:
+    idle.conf.update(broker_write_url=broker, beat_schedule={"sum": {"task": "add", "schedule": 9}})
+    service = Service(idle, schedule_filename=str(tmp_path / "times"), scheduler_cls=chosen)
+    signals.beat_init.send(sender=service)
+    with closing(service.scheduler) as scheduler:
+        assert type(scheduler).__name__ == used
+        assert scheduler.schedule["sum"].task == "add"

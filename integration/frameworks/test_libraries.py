@@ -160,6 +160,7 @@ def test_only_the_newest_times_of_unknown_jobs_are_kept(programs: Programs) -> N
 
 
 CELERY_SETTINGS = """
+app.conf.beat_scheduler = "metastore.integrations.celery:LeaderScheduler"
 app.conf.metastore_folder = "data"
 app.conf.broker_transport_options = {"data_folder_in": "broker", "data_folder_out": "broker"}
 app.conf.beat_schedule["hourly"] = {"task": "hourly", "schedule": 3600}
@@ -174,7 +175,7 @@ def test_celery_beat_neither_repeats_nor_drops_a_task_at_a_hand_over(programs: P
     }
     (programs.root / "tasks.py").write_text(example("celery/tasks.py", changes) + CELERY_SETTINGS)
     (broker := programs.root / "broker").mkdir()
-    store, name = programs.open(), "celery-beat/shop"
+    store, name = programs.open(), "_celery/beat/shop"
     overdue = datetime.now(UTC) - timedelta(hours=3)
     store.put(f"{name}/#last-runs", json={"hourly": overdue.isoformat()})
 

@@ -45,7 +45,7 @@ def kill_leader(
         yield lambda: node_of(programs.folder).kill()
         return
     with LocalCluster(3, secret=True) as cluster:
-        prefixes = ["_queues/", "_celery/", "celery-beat/", "_limits/"]
+        prefixes = ["_queues/", "_celery/", "_limits/"]
         token = add_token(cluster.client(), "orders", write=prefixes)
         monkeypatch.setenv("METASTORE_URL", url_of(cluster, token))
         yield lambda: cluster.kill(cluster.leader())

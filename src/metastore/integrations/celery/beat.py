@@ -4,13 +4,13 @@ The thread of the leadership sends the tasks. Beat handles SIGTERM with an excep
 thread, which could otherwise come between the record of a run and its message.
 """
 
-from celery.beat import ScheduleEntry, Scheduler
+from celery.beat import PersistentScheduler, ScheduleEntry, Scheduler, Service
 
 from metastore.client.client import Client
 from metastore.client.recipes.contender import TTL_S
 from metastore.client.recipes.leader import Leader
 from metastore.embedded.opening import open as open_folder
-from metastore.integrations.celery.stores import open_store
+from metastore.integrations.celery.stores import KEYS, open_store
 from metastore.integrations.last_runs import LastRuns, lead
 from metastore.integrations.urls import SCHEME
 
@@ -23,7 +23,7 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]
 
     * `metastore_folder` is the argument of `metastore.open`. Default: the store of the broker if
       that is MetaStore, and otherwise "celerybeat-store".
-    * `metastore_name` is the prefix of the keys. Default: "celery-beat/" and the name of the app.
+    * `metastore_name` is the prefix of the keys. Default: "_celery/beat/" and the name of the app.
     * `metastore_ttl_s` is the time in seconds after which a leader that hangs or is cut off is
       replaced. Default: 10.
     """
@@ -45,7 +45,7 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]
 
     def tick(self) -> float:
         if self._leader is None:
-            name = self.app.conf.get("metastore_name", f"celery-beat/{self.app.main}")
+            name = self.app.conf.get("metastore_name", f"{KEYS}beat/{self.app.main}")
             ttl_s = self.app.conf.get("metastore_ttl_s", TTL_S)
             self._leader = lead(self.open_store(), name, self._lead, ttl_s)
         return float(self.max_interval)
@@ -77,3 +77,16 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]
         self.logger.info("beat: This process leads now.")
         while not runs.lost.wait(max(super().tick() or 0, 0)):
             pass
+
+
+def replace_default_scheduler(sender: Service, **_: object) -> None:
+    """Handles the signal `beat_init`. With Celery's default, each beat would send every task.
+
+    `celery beat` chooses its scheduler before any signal, so the default one exists by now.
+    """
+    is_our_broker = str(sender.app.conf.broker_write_url).startswith(SCHEME)
+    if is_our_broker and type(sender.scheduler) is PersistentScheduler:
+        entries = dict(sender.scheduler.schedule)  # with their last runs under another broker
+        sender.scheduler.close()
+        sender.scheduler = LeaderScheduler(sender.app, entries, sender.max_interval, lazy=True)
+        sender.scheduler.logger.info("beat: Using LeaderScheduler in place of the default.")
