@@ -22,6 +22,8 @@ README_ROWS = (
     programs.PUT,
     programs.PUT_BY_TASKS,
     programs.LOCK,
+    programs.HIT,
+    programs.CELERY_WITH_RESULTS,
 )
 README_TABLE = re.compile(r"(?<=<!-- scripts/bench pages writes this table -->\n\n)(\|.*\n)+")
 
@@ -41,8 +43,8 @@ Versions: {versions}.
 
 {programs}
 
-The best figure of the replicated systems is bold, and so is that of the single servers.
-Figures within a tenth of the best are bold, too, because the rounds are too short to rank them.
+The best figure of the replicated systems is bold, and so is that of the single servers, but only if
+it has won every round, and its median leads by more than a tenth.
 {skipped}
 * The replicated systems have three nodes. MetaStore uses the memory engine, and `metastore.open`
   has one node. All servers have their default settings, except the Redis that syncs. Each system is
@@ -178,20 +180,28 @@ def _programs(rows: Mapping[str, Samples]) -> str:
 
 
 def _cells(name: str, samples: Samples, columns: Sequence[Sequence[programs.Peer]]) -> list[str]:
-    """Returns the best median of the peers in each column. The best one among the replicated
-    systems is bold, and so is the best one among the others. So are those within TIE_SHARE."""
-    best = min if name.endswith("ms") else max
-    medians: dict[bool, dict[int, float]] = {True: {}, False: {}}
+    """Returns the best median of the peers in each column. A clear winner among the replicated
+    systems is bold, and so is one among the others."""
+    is_delay = name.endswith("ms")
+    best = min if is_delay else max
+    groups: dict[str, dict[int, Sequence[float]]] = {"yes": {}, "no": {}}
     for place, peers in enumerate(columns):
-        if found := [statistics.median(samples[p.name]) for p in peers if p.name in samples]:
-            medians[peers[0].replicates == "yes"][place] = best(found)
+        if found := [samples[peer.name] for peer in peers if peer.name in samples]:
+            groups[peers[0].replicates][place] = best(found, key=statistics.median)
     cells = [""] * len(columns)
-    for rivals in medians.values():
-        for place, median in rivals.items():
-            top = best(rivals.values())
-            is_best = len(rivals) > 1 and abs(median - top) <= TIE_SHARE * top
-            cells[place] = f"**{number(median)}**" if is_best else number(median)
+    for group in groups.values():
+        for place, own in group.items():
+            rivals = [rounds for other, rounds in group.items() if other != place]
+            wins = [_exceeds(one, own) if is_delay else _exceeds(own, one) for one in rivals]
+            text = number(statistics.median(own))
+            cells[place] = f"**{text}**" if wins and all(wins) else text
     return cells
+
+
+def _exceeds(first: Sequence[float], second: Sequence[float]) -> bool:
+    """Returns whether the rounds of `first` are larger by more than the noise."""
+    leads = statistics.median(first) > (1 + TIE_SHARE) * statistics.median(second)
+    return leads and all(one > other for one, other in zip(first, second, strict=False))
 
 
 def _readme_table(rows: Mapping[str, Samples]) -> str:

@@ -179,6 +179,8 @@ PUT = "put, per second"
 PUT_BY_TASKS = f"put by {TASKS} tasks, per second"
 LEASE_GET = 'get with `level="lease"`, per second'
 LOCK = "lock and release, per second"
+HIT = "hit of a rate limit, per second"
+CELERY_WITH_RESULTS = "Celery tasks with results, per second"
 CRASH = "kill -9 of the leader until the next write, ms"
 SILENCE = "silent leader until the next write, ms"
 # The failures come last, because the programs are no longer connected to the leader after them.
@@ -189,10 +191,10 @@ ROWS: dict[str, Callable[[Programs, float], float]] = {
     PUT_BY_TASKS: partial(rate_of_tasks, "put"),
     f"get by {TASKS} tasks, per second": partial(rate_of_tasks, "get"),
     LOCK: partial(rate, ["acquire", "release"]),
-    "hit of a rate limit, per second": partial(rate_of_hits, 1),
+    HIT: partial(rate_of_hits, 1),
     f"hit of a rate limit by {TASKS} tasks, per second": partial(rate_of_hits, TASKS),
     "Celery tasks, per second": partial(rate_of_celery, False),
-    "Celery tasks with results, per second": partial(rate_of_celery, True),
+    CELERY_WITH_RESULTS: partial(rate_of_celery, True),
     "delay of a watch, ms": watch_delay_ms,
     "hand-over of a lock, ms": handover_ms,
     f"hand-over after kill -9 of the holder (TTL {TTL_S} s), ms": handover_after_kill_ms,
