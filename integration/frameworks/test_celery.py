@@ -17,10 +17,12 @@ from celery.beat import Service
 from celery.exceptions import TaskRevokedError
 from celery.exceptions import TimeoutError as CeleryTimeoutError
 from celery_workers import Workers, running_workers
+from kombu.exceptions import OperationalError
 from opened_folders import Programs
 from tenants import add_token, url_of
 
 from metastore import Client, InvalidRequest, RequestRefused, SettingsInvalid, ops
+from metastore.integrations.celery import sending
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 
@@ -345,3 +347,49 @@ def test_beat_elects_a_leader_unless_another_broker_or_scheduler_is_chosen(
     with closing(service.scheduler) as scheduler:
         assert type(scheduler).__name__ == used
         assert scheduler.schedule["sum"].task == "add"
+
+
+def test_a_revoke_that_no_worker_remembers_ends_a_countdown(
+    programs: Programs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sending, "LONG_COUNTDOWN_S", -WAIT_S)
+    with application(programs.root) as (app, workers):
+        revoked, other = (app.tasks["add"].apply_async((1, 1), countdown=1) for _ in range(2))
+        revoked.revoke()
+        workers.start("-P", "solo", *ALONE)
+        assert other.get(WAIT_S) == 2
+        with pytest.raises(TaskRevokedError):
+            revoked.get(WAIT_S)
+
+
+def test_a_priority_is_not_ignored_silently(idle: Celery, caplog: pytest.LogCaptureFixture) -> None:
+    for priority in (None, 3, 5):
+        idle.send_task("add", priority=priority)
+    assert caplog.text.count("ignores priorities") == 1
+
+
+def test_a_task_whose_reply_is_lost_is_not_sent_again(tmp_path: Path) -> None:
+    with LocalCluster(1, partitions=True) as cluster:
+        options = {"secret_url": cluster.endpoints[0]}
+        with application(tmp_path, broker_transport_options=options) as (app, _):
+            app.send_task("add")
+            cluster.lose_replies(1)
+            with pytest.raises(OperationalError, match="may have been sent"):
+                app.send_task("add", timeout=1, retry_policy={"errback": lambda *_: cluster.heal()})
+            cluster.heal()
+            assert cluster.client().queue("celery").count() == 2
+
+
+@pytest.mark.long
+def test_a_chain_continues_after_an_outage(tmp_path: Path) -> None:
+    with LocalCluster(1) as cluster:
+        options = {"secret_url": cluster.endpoints[0], "ttl_s": 3600}
+        with application(tmp_path, broker_transport_options=options) as (app, workers):
+            result = (app.tasks["hold"].s() | app.tasks["add"].s("!")).delay()
+            worker = workers.start("-c", "1", *ALONE, "--without-heartbeat")
+            runs(workers, 1)
+            cluster.kill(1)
+            (tmp_path / "go").touch()
+            workers.wait_for_log(worker, "cannot connect; trying again")
+            cluster.start(1)
+            assert (result.get(WAIT_S), len(runs(workers, 1))) == ("done!", 1)

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import kombu.pools
 
-from metastore.integrations.celery import stores
+from metastore.integrations import urls
 from metastore.testing.waiting import eventually
 
 START_S = 120
@@ -66,5 +66,5 @@ def running_workers(root: Path, module: str = "tasks") -> Iterator[Workers]:
             workers.kill(process)
             sys.stdout.write(workers.log(process)[-5000:])
         kombu.pools.reset()
-        while stores._clients:
-            stores._clients.popitem()[1].close()
+        while urls._shared:
+            urls._shared.popitem()[1].client.close()

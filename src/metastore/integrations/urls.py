@@ -4,6 +4,7 @@ Such a URL names only a folder. Libraries print their URLs, and that of a cluste
 """
 
 import os
+from typing import NamedTuple
 from urllib.parse import unquote
 
 from metastore.client.aio.client import Client as AsyncClient
@@ -11,8 +12,34 @@ from metastore.client.client import TIMEOUT_S, Client
 from metastore.client.errors import SettingsInvalid
 from metastore.client.target import ENDPOINTS_VARIABLE, URL_VARIABLE, url_of_environment_or_none
 from metastore.embedded import aio, opening
+from metastore.integrations.expiry import SharedLeases
 
 SCHEME = "metastore://"
+
+
+class SharedStore(NamedTuple):
+    client: Client  # with the namespace
+    leases: SharedLeases
+
+
+_shared: dict[tuple[str, str, str], SharedStore] = {}
+
+
+def shared_store(url: str, cluster: str, namespace: str, option: str = "url") -> SharedStore:
+    """Returns the same client each time, because libraries make a backend for each thread or
+    connection. Do not keep it: the test kit closes it after each test."""
+    key = (url, cluster, namespace)
+    if (found := _shared.get(key)) is not None:
+        if not found.client.is_closed:
+            return found
+        _shared.pop(key, None)
+    folder_or_none(url, cluster, option)  # so that the error names the option
+    origin = open_store(url, cluster)
+    client = origin.namespace(namespace) if namespace else origin
+    found = _shared.setdefault(key, SharedStore(client, SharedLeases(client)))
+    if found.client is not client:  # another thread was faster
+        origin.close()
+    return found
 
 
 def open_store(url: str, cluster: str | None, *, timeout_s: float = TIMEOUT_S) -> Client:

@@ -3,6 +3,8 @@
     stores      finds the store of a URL
     transport   the broker: kombu's connections and channels
     routing     exchanges, their bindings, and the listeners for control commands and events
+    sending     adds a message to its queues, and revokes countdowns
+    outages     who waits for the cluster, and who gets an error
     prefetch    the thread that takes and acknowledges the tasks of a worker
     inbox       hands received messages to Celery's event loop
     results     the result backend, with chords

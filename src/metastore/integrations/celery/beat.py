@@ -10,7 +10,7 @@ from metastore.client.client import Client
 from metastore.client.recipes.contender import TTL_S
 from metastore.client.recipes.leader import Leader
 from metastore.embedded.opening import open as open_folder
-from metastore.integrations.celery.stores import KEYS, open_store
+from metastore.integrations.celery.stores import KEYS, store_of
 from metastore.integrations.last_runs import LastRuns, lead
 from metastore.integrations.urls import SCHEME
 
@@ -35,7 +35,7 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]
         """Returns the client. A subclass can return another one, such as a namespace."""
         conf = self.app.conf
         if "metastore_folder" not in conf and str(conf.broker_write_url).startswith(SCHEME):
-            return open_store(conf.broker_write_url, conf.broker_transport_options)
+            return store_of(conf.broker_write_url, conf.broker_transport_options).client
         return open_folder(conf.get("metastore_folder", "celerybeat-store"))
 
     def setup_schedule(self) -> None:

@@ -18,7 +18,7 @@ from metastore.client.errors import (
 )
 from metastore.client.queues.message import QueueMessage
 from metastore.client.queues.queue import Queue
-from metastore.integrations.celery.routing import LOG, RETRY_S
+from metastore.integrations.celery.outages import LOG, RETRY_S
 
 Outcome: TypeAlias = Literal["done", "requeue", "release"]
 UNDELIVERED_MAX = 100  # without a prefetch count, so many messages wait for the event loop

@@ -13,7 +13,7 @@ import math
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cached_property
-from typing import Any, TypeVar
+from typing import Any
 
 from celery import states
 from celery.backends.base import KeyValueStoreBackend
@@ -33,14 +33,13 @@ from metastore.client.errors import (
     Unavailable,
 )
 from metastore.client.results import KeyValue
-from metastore.integrations.celery.routing import LOG, RETRY_S
-from metastore.integrations.celery.stores import KEYS, open_store, shown
+from metastore.integrations.celery.outages import LOG, RETRY_S, through_outage
+from metastore.integrations.celery.stores import KEYS, shown, store_of
 from metastore.integrations.expiry import SharedLeases
 
 CHORD_S_MIN = 86400  # a chord can take longer than its results are kept
 KEYS_PER_READ = 500
 
-T = TypeVar("T")
 Meta = dict[str, Any]  # what Celery stores about a task
 
 
@@ -55,14 +54,18 @@ class ResultBackend(KeyValueStoreBackend):  # type: ignore[misc]
     supports_result_compression = True
 
     @cached_property
-    def store(self) -> Client:
+    def _options(self) -> Meta:
         conf = self.app.conf
         inherited = conf.broker_transport_options if self.url == conf.broker_url else {}
-        return open_store(self.url, {**inherited, **conf.result_backend_transport_options})
+        return {**inherited, **conf.result_backend_transport_options}
 
-    @cached_property
+    @property
+    def store(self) -> Client:
+        return store_of(self.url, self._options).client
+
+    @property
     def _leases(self) -> SharedLeases:
-        return SharedLeases(self.store)
+        return store_of(self.url, self._options).leases
 
     def as_uri(self, include_password: bool = False) -> str:
         return str(self.url) if include_password else shown(self.url)
@@ -110,7 +113,7 @@ class ResultBackend(KeyValueStoreBackend):  # type: ignore[misc]
                     return
                 revision = found.items[0].mod_revision if found.items else 0
 
-        _through_outage(lambda: self._leases.write(self.expires, replace))
+        through_outage("store a result", lambda: self._leases.write(self.expires, replace))
         return result
 
     def wait_for_pending(
@@ -228,16 +231,20 @@ class ResultBackend(KeyValueStoreBackend):  # type: ignore[misc]
             counts = [ops.range(chord + kind, prefix=True, count_only=True) for kind in kinds]
             return self.store.txn([], [put, ops.get(chord + b"size"), *counts]).results[1:]
 
-        size, parts, added = _through_outage(lambda: self._leases.write(self._chord_s, add_part))
+        size, parts, added = through_outage(
+            "count a task of a chord", lambda: self._leases.write(self._chord_s, add_part)
+        )
         if size.items and parts.count == int(size.items[0].value) + added.count:
             self._finish_chord(request, chord)
             # Only now, so that a second run of this task starts the body if this process is killed.
-            _through_outage(lambda: self.store.delete(chord, prefix=True))
+            through_outage("delete a chord", lambda: self.store.delete(chord, prefix=True))
 
     def _finish_chord(self, request: Any, chord: bytes) -> None:
         body = maybe_signature(request.chord, app=self.app)
         try:
-            values = _through_outage(lambda: self._header_values(request.group, chord))
+            values = through_outage(
+                "read a chord", lambda: self._header_values(request.group, chord)
+            )
             if values is not None:
                 body.delay(values)
         except ChordError as error:
@@ -277,13 +284,3 @@ def _chord_error(text: str, cause: object) -> Any:
     error = ChordError(text)
     error.__cause__ = cause if isinstance(cause, BaseException) else None
     return error
-
-
-def _through_outage(call: Callable[[], T]) -> T:
-    """Repeats the call until the cluster replies. An error would let a finished task fail."""
-    while True:
-        try:
-            return call()
-        except (Unavailable, OutcomeUnknown) as error:
-            LOG.warning("cannot store a result; trying again: %s", error)
-            time.sleep(RETRY_S)

@@ -10,7 +10,6 @@ message from a watch. So a listener that has departed leaves nothing behind.
 """
 
 import json
-import logging
 import re
 import threading
 import time
@@ -25,10 +24,8 @@ from metastore.client.errors import ClientClosed, Compacted, OperationalError, R
 from metastore.client.recipes.registry import Registration
 from metastore.client.results import ErrorResult
 from metastore.client.watch import Watch
+from metastore.integrations.celery.outages import LOG, RETRY_S
 from metastore.integrations.celery.stores import KEYS
-
-LOG = logging.getLogger("metastore.celery")
-RETRY_S = 1.0
 
 
 def pattern_of(exchange_type: str, routing_key: str) -> str:

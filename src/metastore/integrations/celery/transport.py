@@ -8,13 +8,12 @@ import atexit
 import os
 import uuid
 from collections.abc import Callable
-from contextlib import suppress
-from datetime import datetime
 from functools import partial
 from typing import Any, NamedTuple
 
 from kombu.transport import base, virtual
 from kombu.utils import json
+from kombu.utils.functional import maybe_list
 
 import metastore
 from metastore.client.client import Client
@@ -22,10 +21,13 @@ from metastore.client.errors import OutcomeUnknown, Unavailable
 from metastore.client.queues.message import QueueMessage
 from metastore.client.queues.queue import Queue
 from metastore.client.recipes.contender import TTL_S
+from metastore.integrations.celery import sending
 from metastore.integrations.celery.inbox import Delivery, Inbox
+from metastore.integrations.celery.outages import LOG, through_outage_in_task
 from metastore.integrations.celery.prefetch import Outcome, Prefetcher
-from metastore.integrations.celery.routing import LOG, Exchange, Listener, pattern_of
-from metastore.integrations.celery.stores import KEYS, URL_OPTION, HiddenUrl, open_store, shown
+from metastore.integrations.celery.routing import Exchange, Listener, pattern_of
+from metastore.integrations.celery.stores import KEYS, URL_OPTION, HiddenUrl, shown, store_of
+from metastore.integrations.urls import SharedStore
 
 
 class Subscription(NamedTuple):
@@ -70,7 +72,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
                 listeners[exchange] = Listener(keys, transport.ttl_s)
             listeners[exchange].bind(pattern)
         else:
-            keys.bind(queue, pattern)
+            through_outage_in_task("declare a queue", lambda: keys.bind(queue, pattern))
         transport.bindings.setdefault(queue, set()).add((exchange, pattern))
 
     def queue_unbind(self, queue: str, exchange: str = "", routing_key: str = "", **_: Any) -> None:
@@ -100,17 +102,30 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         self._flush()
         return self._transport.queue(queue).purge()
 
-    def basic_publish(self, message: Any, exchange: str, routing_key: str, **_: Any) -> None:
+    def basic_publish(
+        self, message: Any, exchange: str, routing_key: str, timeout: float | None = None, **_: Any
+    ) -> None:
         self._inplace_augment_message(message, exchange, routing_key)
-        store, value = self._transport.store, json.dumps(message).encode()
-        queues = [routing_key]
+        store, queues = self._transport.shared, [routing_key]
         if exchange:
-            keys = Exchange(store, exchange)
-            queues, has_listeners = keys.route(routing_key or "")
+            keys = Exchange(store.client, exchange)
+            queues, has_listeners = through_outage_in_task(
+                "route a message", lambda: keys.route(routing_key or "")
+            )
             if has_listeners:
-                keys.broadcast(routing_key or "", value)
-        for queue in queues:
-            self._transport.queue(queue).put(value, at=_eta_or_none(message))
+                keys.broadcast(routing_key or "", json.dumps(message).encode())
+            sending.revoke(store.client, self._revoked_by(message, exchange))
+        if queues:
+            sending.send(store, queues, message, timeout)
+
+    def _revoked_by(self, message: Any, exchange: str) -> list[object]:
+        """Returns the ids of the tasks, if the message is Celery's command `revoke`."""
+        if exchange.endswith(".pidbox") and not exchange.startswith("reply."):
+            # This process has encoded the message, so its serializer can be trusted.
+            command = self.Message(message, channel=self, accept=[message["content-type"]]).decode()
+            if command["method"] in ("revoke", "terminate"):
+                return list(maybe_list(command["arguments"].get("task_id")) or ())
+        return []
 
     def basic_qos(
         self, prefetch_size: int = 0, prefetch_count: int = 0, *_: Any, **__: Any
@@ -224,14 +239,6 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             self._started().end(taken, outcome)
 
 
-def _eta_or_none(message: Any) -> datetime | None:
-    """Returns when a task is due. Until then, it waits in the store and not in a worker."""
-    with suppress(LookupError, TypeError, ValueError):
-        if (eta := datetime.fromisoformat(message["headers"]["eta"])).utcoffset() is not None:
-            return eta
-    return None
-
-
 class Transport(virtual.Transport):  # type: ignore[misc]
     """A connection of kombu. docs/python/integrations/celery.md lists the transport options."""
 
@@ -247,12 +254,11 @@ class Transport(virtual.Transport):  # type: ignore[misc]
     connection_errors = (*virtual.Transport.connection_errors, Unavailable, OutcomeUnknown)
     recoverable_connection_errors = connection_errors
 
-    store: Client
-
     def __init__(self, client: Any, **options: Any) -> None:
         super().__init__(client, **options)
         if url := client.transport_options.get(URL_OPTION):
             client.transport_options = {**client.transport_options, URL_OPTION: HiddenUrl.of(url)}
+        self._url, self._options = client.hostname, client.transport_options
         self.ttl_s: int = client.transport_options.get("ttl_s", TTL_S)
         self.declarations: dict[str, dict[str, Any]] = {}
         self.bindings: dict[str, set[tuple[str, str]]] = {}
@@ -260,6 +266,14 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         self._process_id = os.getpid()
         self._inbox: Inbox | None = None
         self._hub: Any = None
+
+    @property
+    def shared(self) -> SharedStore:
+        return store_of(self._url, self._options)
+
+    @property
+    def store(self) -> Client:
+        return self.shared.client
 
     @property
     def is_own(self) -> bool:
@@ -278,8 +292,8 @@ class Transport(virtual.Transport):  # type: ignore[misc]
 
     def establish_connection(self) -> Any:
         self._process_id = os.getpid()
-        self.store = open_store(self.client.hostname, self.client.transport_options)
-        self.store.get(KEYS)  # raises Unavailable, so that Celery logs it and tries again
+        # Raises Unavailable, so that Celery logs it and tries again.
+        through_outage_in_task("connect", lambda: self.store.get(KEYS))
         return super().establish_connection()
 
     def close_connection(self, connection: Any) -> None:

@@ -18,7 +18,7 @@ import traceback
 from collections.abc import Callable, Sequence
 from datetime import datetime
 from importlib import import_module
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 import django
 from django.core.exceptions import ImproperlyConfigured
@@ -27,14 +27,12 @@ from django.utils.module_loading import import_string
 
 from metastore.client import ops
 from metastore.client.arguments import to_queue_prefix
-from metastore.client.client import Client
 from metastore.client.comparisons import version
 from metastore.client.errors import InvalidRequest, OutcomeUnknown, RequestRefused, Unavailable
 from metastore.client.queues.consumed import ConsumedMessage
 from metastore.client.queues.consumer import Consumer
 from metastore.client.results import KeyValue, RangeResult
-from metastore.integrations.expiry import SharedLeases
-from metastore.integrations.urls import SCHEME, open_store
+from metastore.integrations.urls import SCHEME, SharedStore, shared_store
 from metastore.transport.protocol.queue_keys import BODIES
 
 _PACKAGE = "django.tasks" if django.VERSION >= (6,) else "django_tasks"
@@ -63,16 +61,6 @@ Record = dict[str, Any]
 
 class WorkerLost(Exception):
     """The error of a task that was started five times, and whose worker ended each time."""
-
-
-class _Store(NamedTuple):
-    origin: Client
-    client: Client  # with the namespace
-    leases: SharedLeases
-
-
-# Django makes a backend for each thread.
-_stores: dict[tuple[str, str | None, str], _Store] = {}
 
 
 def start_workers(
@@ -173,17 +161,9 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
         return self._result(result_id, record, self._task(record))
 
     @property
-    def _store(self) -> _Store:
-        store, url, namespace = key = tuple(self._options[n] for n in ("store", "url", "namespace"))
-        if key in _stores and _stores[key].origin.is_closed:  # by the end of a test
-            _stores.pop(key, None)
-        if key not in _stores:
-            origin = open_store(store, url)
-            client = origin.namespace(namespace) if namespace else origin
-            new = _Store(origin, client, SharedLeases(client))
-            if _stores.setdefault(key, new) is not new:  # another thread was faster
-                origin.close()
-        return _stores[key]
+    def _store(self) -> SharedStore:
+        options = self._options
+        return shared_store(options["store"], options["url"] or "", options["namespace"])
 
     def _queue(self, name: str) -> str:
         return f"tasks/{self.alias}/{name}"

@@ -1,0 +1,96 @@
+"""Adds a message to its queues exactly once, and revokes tasks that wait in the store.
+
+Workers forget a revoke after three hours and at a restart, and a countdown can be much longer. So
+a revoke also changes the waiting message, which it finds through this key:
+
+    _celery/countdowns/<task>/<key of the message>
+"""
+
+import functools
+import math
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from datetime import UTC, datetime
+from typing import Any, cast
+from urllib.parse import quote
+
+from kombu import exceptions
+from kombu.utils import json
+
+from metastore.client import ops
+from metastore.client.client import Client
+from metastore.client.comparisons import version
+from metastore.client.errors import OperationalError, OutcomeUnknown, RequestRefused
+from metastore.client.results import PutResult
+from metastore.integrations.celery.outages import LOG, is_in_task, through_outage_in_task
+from metastore.integrations.celery.stores import KEYS
+from metastore.integrations.urls import SharedStore
+
+SEND_S = 15.0  # kombu does not repeat this request, so it waits longer than others
+LONG_COUNTDOWN_S = 60  # a shorter one is not worth a second request
+DAY_S = 86_400
+LONG_AGO = "2000-01-01T00:00:00+00:00"
+
+
+def send(store: SharedStore, queues: Sequence[str], message: Any, timeout_s: float | None) -> None:
+    """Adds the message to all queues or to none."""
+    if message["properties"].get("priority"):
+        _warn_of_priorities()
+    value, eta = json.dumps(message), _eta_or_none(message)
+    puts = [ops.enqueue(queue, value, at=eta) for queue in queues]
+    # Within one call, the client repeats a request without the risk of a second message.
+    timeout_s = math.inf if is_in_task() else timeout_s or SEND_S
+    try:
+        added = through_outage_in_task(
+            "send a task", lambda: store.client.txn([], puts, timeout_s=timeout_s)
+        )
+    except OutcomeUnknown as error:
+        # After an error of the connection, kombu would send the message again.
+        raise exceptions.OperationalError(f"the task may have been sent: {error}") from error
+    if eta is not None and (task_id := message["headers"].get("id")):
+        keys = [cast(PutResult, result).key or b"" for result in added.results]
+        _index(store, task_id, keys, (eta - datetime.now(UTC)).total_seconds())
+
+
+def revoke(store: Client, task_ids: Iterable[object]) -> None:
+    """Lets the waiting messages of these tasks expire, so that a worker ends them as revoked."""
+    for prefix in map(_index_of, task_ids):
+        for entry in store.range(prefix, prefix=True):
+            if (body := store.get(entry.key.removeprefix(prefix))) is None:
+                continue
+            message = json.loads(body.value)
+            message["headers"]["expires"] = LONG_AGO
+            try:
+                store.txn(version(body.key) > 0, [ops.put(body.key, json.dumps(message))])
+            except RequestRefused:  # the store is full
+                store.delete(body.key)
+
+
+def _index(store: SharedStore, task_id: str, keys: Sequence[bytes], delay_s: float) -> None:
+    def write(lease: int) -> None:
+        store.client.txn([], [ops.put(_index_of(task_id) + key, "", lease=lease) for key in keys])
+
+    if delay_s > LONG_COUNTDOWN_S:
+        # Few different times, so that many keys share a lease. Leases cannot last for centuries.
+        days = 2 ** min(int(delay_s / DAY_S + 0.5).bit_length(), 12)
+        try:
+            store.leases.write(days * DAY_S, write)
+        except OperationalError as error:  # the task has been sent, so its sender must not fail
+            LOG.warning("only workers will remember a revoke of the task %s: %s", task_id, error)
+
+
+def _index_of(task_id: object) -> bytes:
+    return f"{KEYS}countdowns/{quote(str(task_id), safe='')}/".encode()
+
+
+def _eta_or_none(message: Any) -> datetime | None:
+    """Returns when a task is due. Until then, it waits in the store and not in a worker."""
+    with suppress(LookupError, TypeError, ValueError):
+        if (eta := datetime.fromisoformat(message["headers"]["eta"])).utcoffset() is not None:
+            return eta
+    return None
+
+
+@functools.cache  # once in a process
+def _warn_of_priorities() -> None:
+    LOG.warning("this broker ignores priorities; give urgent tasks a queue with its own workers")
