@@ -108,7 +108,18 @@ class Index:
         self._entries, self._first_ms = self._stored
 
     def is_full(self, counters_max: int) -> bool:
-        return self._entries >= counters_max and self._first_ms > self._keys.now_ms
+        """At the maximum, a hit may add a counter only if it will delete one. The entry of a
+        counter in use can be due, too, but is only moved."""
+        if self._entries < counters_max:
+            return False
+        records, now_ms = self._keys.records, self._keys.now_ms
+        if self._first_ms > now_ms:
+            return True
+        start, end = (b"%s%016d" % (self._key, ms) for ms in (self._first_ms, now_ms + 1))
+        due = records.select(start, end, VISITS_MAX)
+        names = (one[KEY][len(start) :] for one in due)
+        counters = (_counter_or_none(records.get(self._prefix + name)) for name in names)
+        return bool(due) and all(one and one.expires_ms > now_ms for one in counters)
 
     def add(self, name: bytes, expires_ms: int) -> None:
         key = b"%s%016d%s" % (self._key, expires_ms, name)

@@ -91,6 +91,15 @@ def test_a_flood_of_names_gets_a_limited_number_of_counters() -> None:
     assert machine.hit(b"new", most=3) == (True, 1, 0, 1000)
 
 
+def test_a_counter_in_use_makes_no_room_for_a_flood() -> None:
+    machine = Limited()
+    machine.hit(limit=9, most=1)
+    machine.now_ms += 1500
+    machine.hit(limit=9, most=1)
+    machine.now_ms += 500  # its entry is due
+    assert machine.hit(b"new", most=1) == Code.RESOURCE_EXHAUSTED
+
+
 def test_foreign_values_and_jumping_clocks_never_stop_a_replica() -> None:
     rng, machine = random.Random(1), Limited()
     numbers = [0, 1, 1000, machine.now_ms, machine.now_ms + 900, 10**16 - 1, 10**19 - 1]
