@@ -18,6 +18,16 @@ Unsigned: TypeAlias = Annotated[int, Meta(ge=0)]  # msgpack has no number above 
 _T = TypeVar("_T")
 _ErrorType: TypeAlias = Callable[[str], Exception]
 _PROBLEM_CHARACTERS_MAX = 100  # msgspec quotes an invalid value of an enum, which can be huge
+# They have no common base class. `Exception` would also catch what a signal handler raises, such as
+# the soft time limit of Celery.
+_UNPACK_ERRORS = (
+    msgpack.UnpackException,
+    ValueError,
+    TypeError,
+    OverflowError,
+    MemoryError,
+    RuntimeError,
+)
 
 # One packer is shared, because a new packer allocates a quarter of a megabyte even for a few bytes.
 # All threads can use it: packing plain values never switches threads, and a failed call leaves no
@@ -34,7 +44,7 @@ def unpack(data: bytes, error: _ErrorType = ValueError) -> Any:
     """Returns whatever `data` encodes, with tuples for arrays."""
     try:
         return msgpack.unpackb(data, use_list=False, ext_hook=_refuse_extension)
-    except Exception as cause:  # the exceptions of msgpack have no common base class
+    except _UNPACK_ERRORS as cause:
         raise error(f"not msgpack: {type(cause).__name__}") from None
 
 

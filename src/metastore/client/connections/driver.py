@@ -488,9 +488,9 @@ class Driver(ForkAware):
     def _wait_for_news(self, timeout_s: float) -> list[Connection]:
         nodes, poll = self._router.nodes, self._poll
         if self._polled_changes_count != nodes.changes_count:
-            self._polled_changes_count = nodes.changes_count
             self._by_channel = {c.channel: c for c in nodes.connections.values()}
             poll.watch(list(self._by_channel))
+            self._polled_changes_count = nodes.changes_count  # last, in case of Ctrl-C
         poll.prepare()
         thread = self._environment.thread_id()
         try:

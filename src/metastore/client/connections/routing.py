@@ -389,7 +389,7 @@ class Router:
         call = connection.late.pop(reply.request_id, None)
         if call is None or call.is_done:
             return None
-        with suppress(Exception):  # the newer attempt then ends the call
+        with suppress(schema.MalformedResults):  # the newer attempt then ends the call
             results = schema.decode_results(call.operations, reply.results)
             if self._sessions.refusal_or_none(call, results) is None:
                 self._forget({call})
@@ -418,7 +418,7 @@ class Router:
             refusal = self._sessions.refusal_or_none(call, results)
             if (revision := call.revision_in(results)) > self.discovery.known_revision:
                 self.discovery.known_revision = revision
-        except Exception:
+        except schema.MalformedResults:
             text = "the node's answer cannot be read; is it of another version?"
             call.fail(WrongVersion(text) if call.is_read else unknown_of(call, text))
             return
