@@ -45,10 +45,10 @@ def taken(client: Client) -> list[Any]:
     return list(client.range("_queues/q/#taken/", prefix=True))
 
 
-def interrupt_all(client: Client) -> None:
+def interrupt_all(client: Client, name: bytes = b"q") -> None:
     """Has the effect of a process that takes all messages and dies."""
     lease = client.lease(60)
-    client.batch([Claim(b"_queues/q/#", 100, lease.id)])
+    client.batch([Claim(b"_queues/%s/#" % name, 100, lease.id)])
     lease.revoke()
 
 
@@ -211,6 +211,22 @@ def test_a_suspect_does_not_begin_beside_a_long_last_attempt(
         calls.gate.set()
         calls.wait_for(2)
     assert [message.attempts for message in calls.messages] == [2, 2]
+
+
+def test_the_suspects_of_two_queues_take_turns(first: Client) -> None:
+    (one, other), calls = (first.queue(name, retry_delay_s=0) for name in "qr"), Calls()
+    first.batch([ops.enqueue("q", ""), ops.enqueue("r", "")])
+    for _ in range(consumers.SUSPECT_INTERRUPTIONS):
+        interrupt_all(first)
+        interrupt_all(first, b"r")
+    with one.consume(calls):
+        calls.wait_for(1)
+        with other.consume(calls):
+            eventually("it is put off", lambda: first.range("_queues/r/#timed/", prefix=True))
+            assert len(calls.messages) == 1
+            calls.gate.set()
+            calls.wait_for(2)
+    assert [message.attempts for message in calls.messages] == [3, 3]
 
 
 def test_a_very_late_call_is_logged_with_its_message_and_its_success_raises_the_limit(

@@ -5,12 +5,13 @@ claims as many as it can begin. So the batches grow with the load, and no timer 
 
 A message that kills its process interrupts all others of this process, too. A *suspect* is a
 message that was interrupted before, and could die that way. It runs alone in its consumer,
-unless another call is very long. It never begins beside the last attempt of another message.
+unless another call is very long. It never begins beside the last attempt of another message, nor
+beside a suspect of another consumer of its client.
 """
 
 import math
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack
 from functools import partial
 from typing import Any
@@ -41,6 +42,7 @@ CONCURRENCY_MAX = 10_000
 # Most processes end for reasons other than a message, so one interruption makes no suspect.
 SUSPECT_INTERRUPTIONS = 2
 ALONE_S_MAX = 60.0  # a suspect and the other calls wait at most this long for each other
+TURN_S = 2.0  # until a suspect looks again whether that of another consumer has ended
 # A call is very late if it takes this long, and so many times as long as any that has succeeded.
 LATE_S_MIN, LATE_FACTOR = 300.0, 3
 LATE_S_MAX = 10**9
@@ -283,16 +285,22 @@ class MessageDispatcher(Dispatcher):
                 LOG.warning(text, self.name, os.fsdecode(message.key), history.attempts, NO_RESULT)
             if message._was_interrupted or self.rules.is_last(history.attempts):
                 self._end_message(message, entry, message._postponement(entry))
-            elif history.reason == NO_RESULT and (
-                history.interruptions >= SUSPECT_INTERRUPTIONS
-                or self.rules.is_last(message.attempts)
-            ):
+            elif _is_suspect(message):
+                if any(map(_is_suspect, self._running_elsewhere())):
+                    self._end_message(message, entry, message._postponement(entry, TURN_S))
+                    continue
                 if any(self.rules.is_last(one.attempts) for one in self._running.values()):
                     self._end_message(message, entry, message._postponement(entry, ALONE_S_MAX))
                     continue
                 self._alone_until = self.keeper.now() + ALONE_S_MAX
                 if not is_alone:
                     self._end_message(message, entry, message._ending(entry, Ending.RELEASE))
+
+    def _running_elsewhere(self) -> Iterator[BaseMessage]:
+        """The consumers of a client share one thread, so no lock is needed."""
+        for other in dispatchers():
+            if isinstance(other, MessageDispatcher) and other.keeper is self.keeper:
+                yield from () if other is self else other._running.values()
 
     # Results
 
@@ -323,6 +331,13 @@ class MessageDispatcher(Dispatcher):
 
     def _end_message(self, message: BaseMessage, entry: LeaseEntry, ending: Settle) -> None:
         self._ended.append(end(message, entry, ending))
+
+
+def _is_suspect(message: BaseMessage) -> bool:
+    history = message._history
+    return history.reason == NO_RESULT and (
+        history.interruptions >= SUSPECT_INTERRUPTIONS or message._rules.is_last(message.attempts)
+    )
 
 
 class BaseConsumer(BaseHandle[MessageDispatcher]):
