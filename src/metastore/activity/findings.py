@@ -17,6 +17,7 @@ from metastore.health.findings import duration
 OVERDUE_S = 60  # allows for a failover, and for clocks that differ
 LATE_S = 3600  # for a run without a limit of its own, as those of `once`
 BACKLOG_S = 15 * 60
+ATTEMPTS_USUAL = 11  # a message with the default limit is dead by then
 ERROR_CHARACTERS_MAX = 200
 
 Subject: TypeAlias = Literal["job", "queue"]
@@ -28,6 +29,7 @@ Rule: TypeAlias = Literal[
     "queue_dead_messages",
     "queue_backlog",
     "queue_hanging",
+    "queue_failing",
 ]
 
 
@@ -38,7 +40,7 @@ class ActivityFinding:
     Attributes:
         subject: "job" or "queue". `namespace` and `name` identify it.
         rule: "job_failing", "job_hanging", "job_overdue", "job_without_process",
-            "queue_dead_messages", "queue_backlog" or "queue_hanging".
+            "queue_dead_messages", "queue_backlog", "queue_hanging" or "queue_failing".
         text: What is wrong, as a sentence that contains the name.
         advice: What to do.
     """
@@ -102,6 +104,9 @@ def _queue_problems(queue: QueueInfo, now: datetime) -> Iterator[tuple[Rule, str
     if count := queue.dead_count:
         text = "has 1 dead message" if count == 1 else f"has {count} dead messages"
         yield "queue_dead_messages", text, "read the reasons, then requeue or discard"
+    if queue.most_attempts > ATTEMPTS_USUAL:
+        text = f"has a message that has been tried {queue.most_attempts} times"
+        yield "queue_failing", text, "read its reasons and the logs of the workers"
     waited_s = (now - queue.waiting_since).total_seconds() if queue.waiting_since else 0
     if waited_s > BACKLOG_S:
         text = f"has a message that has waited for {duration(waited_s)}"
@@ -115,7 +120,7 @@ def _queue_problems(queue: QueueInfo, now: datetime) -> Iterator[tuple[Rule, str
                 f"has had the message {claim.id} running for {duration(taken_s)} on "
                 f"{claim.host}:{claim.pid}, and its call probably hangs"
             )
-            advice = "look for its stack in the log of that process, and give it a timeout_s"
+            advice = "read the log of that process, and give it a timeout_s (Celery: a time_limit)"
             yield "queue_hanging", text, advice
 
 

@@ -34,13 +34,14 @@ from metastore.transport.protocol.queue_keys import (
 NAME_PAGE_KEYS = 50
 CLAIMS_MAX = 2000  # behind more claims, the oldest waiting message is not searched
 CONSUMERS_MAX = 500
+FIRST_PLACES = 4  # of each kind. A message that returns at once keeps its place at the front.
 BODY_BYTES_MAX = 2000
 TIME_MS_LAST = 10**14  # a datetime ends soon after it
 
 
 @dataclass(frozen=True, slots=True)
 class ConsumerInfo:
-    """A process that has called `consume`. A loop around `take` leaves no such trace.
+    """A process that has called `consume`, or a Celery worker. `take` leaves no such trace.
 
     Attributes:
         late_after_s: A call that takes longer probably hangs.
@@ -108,6 +109,7 @@ class QueueInfo:
         delayed_count: The messages that are not due yet, or wait for a retry.
         waiting_since: The time since which the oldest ready message has waited.
         oldest_claim: That of the message which a consumer has had for the longest time.
+        most_attempts: The most attempts that one of the first messages has had.
         dead_messages: The first dead messages. Only a listing of a single queue reads them.
         retried_messages: Some messages that will be tried again. They are read likewise.
         taken_messages: The messages that have been taken for the longest time. Likewise.
@@ -122,6 +124,7 @@ class QueueInfo:
     waiting_since: datetime | None
     consumers: tuple[ConsumerInfo, ...]
     oldest_claim: ClaimInfo | None = None
+    most_attempts: int = 0
     dead_messages: tuple[MessageInfo, ...] = ()
     retried_messages: tuple[MessageInfo, ...] = ()
     taken_messages: tuple[MessageInfo, ...] = ()
@@ -164,6 +167,7 @@ async def read_queues(
     for prefix, taken in zip(prefixes, claims, strict=True):
         limit = len(taken.items) + 1
         ranges += (_first(prefix + kind, limit, keys_only=True) for kind in (READY, TIMED))
+        ranges += (_first(prefix + kind, FIRST_PLACES) for kind in (READY, TIMED))
         ranges += (
             schema.range_(*keys, count_only=True)
             if is_exact
@@ -174,7 +178,9 @@ async def read_queues(
     for position, (name, prefix, taken) in enumerate(zip(names, prefixes, claims, strict=True)):
         await reader.pause()
         size = len(pages) // len(names)
-        ready, timed, *counted = pages[position * size : (position + 1) * size]
+        ready, timed, first_ready, first_timed, *counted = pages[
+            position * size : (position + 1) * size
+        ]
         keys = (item.key for page in (taken, ready, timed) for item in page.items)
         since_ms = None if taken.more else waiting_since_ms(prefix, keys, now_ms)
         counts = Counts.of([page.total for page in counted])
@@ -183,7 +189,9 @@ async def read_queues(
         leases = {one.lease for one in found}
         consumed = [item for item in taken.items if item.lease in leases]
         oldest = next(iter(_oldest_claims(prefix, consumed, found, 1).values()), None)
-        queues.append(QueueInfo(namespace, name, *counts, since, found, oldest))
+        places = (*first_ready.items, *first_timed.items)
+        attempts = max((_attempts(prefix, place) for place in places), default=0)
+        queues.append(QueueInfo(namespace, name, *counts, since, found, oldest, attempts))
     return queues
 
 
@@ -246,7 +254,7 @@ async def _messages(
             MessageInfo(
                 int(message_id),
                 body.value[:BODY_BYTES_MAX],
-                history.attempts + (split_value(item.value)[0] if claim else 0),
+                _attempts(prefix, item) if claim else history.attempts,
                 history.reason,
                 tuple(map(_attempt_info, history.failures)),
                 claim,
@@ -254,6 +262,10 @@ async def _messages(
             for body in page.items  # none if the message has ended in between
         )
     return tuple(messages)
+
+
+def _attempts(prefix: bytes, place: Item) -> int:
+    return history_of(prefix, place.key, place.value).attempts + split_value(place.value)[0]
 
 
 def _attempt_info(failure: FailedAttempt) -> AttemptInfo:

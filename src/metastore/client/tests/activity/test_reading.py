@@ -136,6 +136,14 @@ def test_a_taken_message_hangs_only_after_the_limit_of_its_consumer(
     assert "web:9" in finding.text
 
 
+def test_a_message_that_returns_without_end_is_found(simulated: SimulatedCluster) -> None:
+    client = simulated.client()
+    for name, claims in ((b"again", "12"), (b"usual", "10")):
+        client.put(b"_queues/%s/#%s" % (name, ready_place(ID, NOW_MS)), claims)
+    (finding,) = Counting(client).activity().findings
+    assert (finding.name, finding.rule) == (b"again", "queue_failing")
+
+
 def test_namespaces_are_found_between_large_folders(
     simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
