@@ -51,7 +51,7 @@ def machine() -> Timed:
 
 
 def add(body: bytes = b"", delay_ms: int = 0, at_ms: int = 0) -> Enqueue:
-    return Enqueue(QUEUE, body, delay_ms, at_ms)
+    return Enqueue(QUEUE, body, delay_ms, at_ms, False)
 
 
 def ending(claimed: Any, kind: Ending, delay_ms: int = 0, note: bytes = b"") -> Settle:

@@ -393,3 +393,75 @@ def test_a_chain_continues_after_an_outage(tmp_path: Path) -> None:
             workers.wait_for_log(worker, "cannot connect; trying again")
             cluster.start(1)
             assert (result.get(WAIT_S), len(runs(workers, 1))) == ("done!", 1)
+
+
+@pytest.mark.long
+def test_a_worker_stops_during_an_outage(tmp_path: Path) -> None:
+    with LocalCluster(1) as cluster:
+        options = {"secret_url": cluster.endpoints[0]}
+        with application(tmp_path, broker_transport_options=options) as (_, workers):
+            workers.wait_for_log(worker := workers.start("-c", "1"))
+            cluster.kill(1)
+            workers.wait_for_log(worker, "cannot send events")
+            worker.terminate()
+            worker.wait(WAIT_S)
+
+
+def test_a_worker_runs_tasks_and_their_successors_in_a_full_store(tmp_path: Path) -> None:
+    with LocalCluster(1, settings={"quota_bytes": 1 << 20}) as cluster:
+        store, options = cluster.client(timeout_s=WAIT_S), {"secret_url": cluster.endpoints[0]}
+        settings = {"broker_transport_options": options, "task_track_started": True}
+        with application(tmp_path, **settings) as (app, workers):
+            app.send_task("unknown")
+            app.send_task("add", expires=0.001)
+            (app.tasks["stubborn"].si() | app.tasks["hold"].si()).delay()
+            store.put("large", bytes(1_200_000))
+            eventually("the store is full", lambda: store.batch([ops.alarms()])[0].alarms)
+            with pytest.raises(RequestRefused, match="space"):
+                app.send_task("add")
+            workers.wait_for_log(workers.start("-c", "1", *ALONE), "STARTED of the task")
+            runs(workers, 1)
+
+
+def test_a_task_does_not_vanish_with_its_binding(idle: Celery, store: Client) -> None:
+    queue = kombu.Queue("mails", kombu.Exchange("shop", "topic"), "mail")
+    for _ in range(2):
+        idle.send_task("add", queue=queue)
+        store.delete("_celery/exchanges/", prefix=True)  # as by a restore
+    assert store.queue("mails").count() == 2
+    with pytest.raises(OperationalError, match="no queue is bound"):
+        idle.send_task("add", queue=queue, routing_key="other")
+
+
+def test_a_listener_gets_a_message_that_exceeds_a_request(idle: Celery) -> None:
+    queue = kombu.Queue("own", kombu.Exchange("all", "fanout"), exclusive=True)
+    text = os.urandom(1_000_000).hex()
+    with idle.connection() as connection, connection.SimpleBuffer(queue) as listener:
+        listener.put(text)
+        assert listener.get(timeout=WAIT_S).payload == text
+
+
+def test_a_client_that_a_test_has_closed_is_replaced(idle: Celery, store: Client) -> None:
+    for _ in range(2):
+        assert idle.send_task("add").state == states.PENDING
+        idle.backend.store.close()
+    assert store.queue("celery").count() == 2
+
+
+def test_a_change_of_the_directory_opens_no_second_store(
+    idle: Celery, folder: tuple[Programs, Client], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(folder[0].root)
+    with Celery(backend="metastore://./data", set_as_current=False) as app:
+        backend = app.backend  # as a worker does before it forks
+        monkeypatch.chdir(tmp_path)
+        backend.store_result("task", 1, states.SUCCESS)
+    assert idle.AsyncResult("task").successful()
+
+
+@pytest.mark.parametrize("option", ["url", "namspace", "global_keyprefix"])
+def test_an_option_that_was_meant_to_choose_the_keys_is_refused(idle: Celery, option: str) -> None:
+    idle.conf.broker_transport_options = {option: "shop", "visibility_timeout": 60}
+    for use in (idle.connection().connect, lambda: idle.backend):
+        with pytest.raises(SettingsInvalid, match=f"no transport option '{option}'"):
+            use()

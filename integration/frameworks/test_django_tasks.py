@@ -44,7 +44,7 @@ from unittest import mock
 import metastore
 from metastore.integrations.django import tasks as backend
 from metastore.testing.waiting import eventually
-from shop.tasks import add, fail
+from shop.tasks import add, fail, wait_for
 
 DoesNotExist = backend._exceptions.TaskResultDoesNotExist
 
@@ -104,6 +104,17 @@ class BackendTests(TestCase):
         self.assertRaises(DoesNotExist, short.refresh)
         result.refresh()
 
+    def test_a_task_that_hangs_is_given_up(self):
+        wait_for.enqueue("go")
+        self.addCleanup(os.mkdir, "go")
+        with mock.patch.dict(fail.get_backend()._options, timeout_s=0.2):
+            assert [type(one) for one in run()] == [metastore.TimedOut]
+
+    def test_an_error_report_shows_no_token(self):
+        from django.views.debug import SafeExceptionReporterFilter
+        options = dict.fromkeys([name for name in backend.DEFAULTS if "url" in name], "s3cret")
+        assert "s3cret" not in str(SafeExceptionReporterFilter().cleanse_setting("TASKS", options))
+
     def test_a_task_that_ends_its_workers_fails(self):
         result, queue = fail.enqueue(""), metastore.Client().queue("tasks/default/default")
         for _ in range(backend.STARTS_MAX):
@@ -162,7 +173,7 @@ def project(programs: Programs) -> Iterator[Project]:
 
 
 def test_tasks_run_in_the_tests_of_a_project(project: Project) -> None:
-    assert "Ran 7 tests" in project.run("manage.py", "test")
+    assert "Ran 9 tests" in project.run("manage.py", "test")
     assert not (project.root / "shop-store").exists()
 
 

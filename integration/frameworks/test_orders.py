@@ -8,7 +8,6 @@ import shutil
 import signal
 import subprocess
 import sys
-import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -22,8 +21,6 @@ from opened_folders import Programs, node_of
 from tenants import add_token, url_of
 
 from metastore import Client
-from metastore.client.client import TIMEOUT_S
-from metastore.client.recipes.contender import TTL_S
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 from metastore.transport.free_ports import random_ports
@@ -32,7 +29,6 @@ from metastore.transport.protocol.queue_keys import BODIES
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples" / "orders" / "orders.py"
 ORDERS = 2000
 WAIT_S = 300
-HELD_MAX = 32  # two workers, each with 8 prefetched tasks and as many unsent acknowledgements
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
@@ -55,15 +51,12 @@ class Customers:
     def __init__(self, web: httpx.Client) -> None:
         self._web, self._numbers = web, itertools.count()
         self.tasks: dict[int, str] = {}  # of the accepted orders
-        self.uncertain: set[int] = set()  # kombu may have sent these twice, after a timeout
 
     def order(self, customer: str = "") -> int:
-        number, began_at = next(self._numbers), time.monotonic()
+        number = next(self._numbers)
         reply = self._web.post(f"/customers/{customer or number}/orders/{number}")
         if reply.status_code == 202:
             self.tasks[number] = reply.json()["task"]
-        if time.monotonic() - began_at >= TIMEOUT_S:
-            self.uncertain.add(number)
         return reply.status_code
 
     def order_until(self, count: int) -> None:
@@ -98,13 +91,6 @@ def kill_during_a_task(
     return begun
 
 
-def outage_after(kill_leader: Callable[[], None], store: Client) -> float:
-    killed_at = time.monotonic()
-    kill_leader()
-    store.get("_celery/", timeout_s=WAIT_S)
-    return time.monotonic() - killed_at
-
-
 def is_up(web: httpx.Client) -> bool:
     with suppress(httpx.TransportError):
         return web.get("/tasks/none").is_success
@@ -133,8 +119,8 @@ def test_every_order_is_shipped_and_only_unacknowledged_ones_twice(
         eventually("orders are shipped", lambda: shipped(workers), WAIT_S)
         sending = [senders.submit(customers.order_until, ORDERS) for _ in range(2)]
         interrupted = kill_during_a_task(workers, first, store)
-        waiting = unacknowledged(store)
-        outage_s = outage_after(kill_leader, store)
+        kill_leader()
+        store.get("_celery/", timeout_s=WAIT_S)
         before = len(shipped(workers))
         eventually("the work continues", lambda: len(shipped(workers)) > before + 50, WAIT_S)
         interrupted |= kill_during_a_task(workers, second, store)
@@ -147,10 +133,7 @@ def test_every_order_is_shipped_and_only_unacknowledged_ones_twice(
         assert len(customers.tasks) >= ORDERS
         assert runs.keys() == customers.tasks.keys()
         twice = {order for order, count in runs.items() if count > 1}
-        others = twice - interrupted - customers.uncertain
-        # On a busy machine, the restart of a folder's node can outlast the leases of the workers.
-        assert others <= waiting
-        assert len(others) <= (HELD_MAX if outage_s > TTL_S / 2 else 0)
+        assert twice <= interrupted
         for order in interrupted:
             shown = web.get(f"/tasks/{customers.tasks[order]}").json()
             assert shown == {"state": "SUCCESS", "parcel": f"parcel-{order}"}

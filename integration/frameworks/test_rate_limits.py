@@ -33,7 +33,7 @@ def node() -> Iterator[LocalCluster]:
 
 @pytest.fixture
 def options(node: LocalCluster, request: pytest.FixtureRequest) -> dict[str, Any]:
-    return {"url": node.endpoints[0], "namespace": request.node.name, "timeout_s": WAIT_S}
+    return {"secret_url": node.endpoints[0], "namespace": request.node.name, "timeout_s": WAIT_S}
 
 
 @pytest.fixture
@@ -97,7 +97,7 @@ def test_any_key_gets_a_short_counter_and_reset_deletes_all(
 
 def test_expired_counters_do_not_keep_a_store_full() -> None:
     with LocalCluster(1, settings={"quota_bytes": 1 << 20}) as cluster:
-        storage = adapter.MetastoreStorage(url=cluster.endpoints[0], timeout_s=WAIT_S)
+        storage = adapter.MetastoreStorage(secret_url=cluster.endpoints[0], timeout_s=WAIT_S)
         with storage.client as store:
 
             def is_refused(call: Any, *arguments: object) -> bool:
@@ -121,7 +121,9 @@ def test_expired_counters_do_not_keep_a_store_full() -> None:
 
 
 def test_a_hit_without_a_node_raises() -> None:
-    storage = adapter.MetastoreStorage(wrap_exceptions=True, url="127.0.0.1:9", timeout_s=0.1)
+    storage = adapter.MetastoreStorage(
+        wrap_exceptions=True, secret_url="127.0.0.1:9", timeout_s=0.1
+    )
     with storage.client:
         assert not storage.check()
         with pytest.raises(StorageError) as raised:

@@ -227,7 +227,7 @@ def _may_use_reserve(operations: Sequence[Operation]) -> bool:
     """Workers must always be able to empty the store. What their claims and short notes add is
     limited by the number of messages."""
     return any(
-        isinstance(one, AtomicOperation)
+        (isinstance(one, AtomicOperation) and not one.grows_store)
         or (isinstance(one, Settle) and len(one.note) > SHORT_NOTE_BYTES)
         for one in with_nested(operations)
     )

@@ -420,12 +420,16 @@ class Enqueue(Operation, frozen=True, tag=27):
     value: bytes
     delay_ms: Milliseconds
     at_ms: Milliseconds  # since 1970
+    uses_reserve: bool  # for a message that takes the place of a finished one in a full store
 
     result_type = ExtendedPutOk
     changes_data = True
-    grows_store = True
     needs_time = True
     metric_label = "put"
+
+    @property
+    def grows_store(self) -> bool:
+        return not self.uses_reserve
 
     def missing_permission(self, rights: Rights) -> str:
         return rights.write(self.queue, prefix_end(self.queue))

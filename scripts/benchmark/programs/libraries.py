@@ -126,7 +126,7 @@ class Ours(Library):
         self._events = self._client.watch(KEY)
 
     def limit_storage(self, addresses: Sequence[str]) -> Any:
-        return _storage("metastore://", url=",".join(addresses))
+        return _storage("metastore://", secret_url=",".join(addresses))
 
 
 class OursInFolder(Ours):
@@ -161,7 +161,7 @@ class OursAsync(_Awaited):
         self._client = aio.Client(addresses)
 
     def limit_storage(self, addresses: Sequence[str]) -> Any:
-        return _storage("async+metastore://", url=",".join(addresses))
+        return _storage("async+metastore://", secret_url=",".join(addresses))
 
 
 class OursInFolderAsync(OursAsync):

@@ -176,7 +176,9 @@ def enqueue(
     if at_ms and redirection.active and (now_s := redirection.active.frozen_s()) is not None:
         # The nodes do not know the Clock of a test, so they get the time that is left.
         delay_ms, at_ms = max(0, at_ms - int(now_s * 1000)), 0
-    return Enqueue(to_queue_prefix(queue), to_value(value, json), delay_ms, at_ms)
+    return Enqueue(
+        to_queue_prefix(queue), to_value(value, json), delay_ms, at_ms, uses_reserve=False
+    )
 
 
 def hit(

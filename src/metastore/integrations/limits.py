@@ -54,9 +54,9 @@ class MetastoreStorage(storage.Storage, storage.SlidingWindowCounterSupport):
 
     Args:
         uri: `metastore:///path` opens this folder, as `metastore.open` does. `metastore://` uses
-            the cluster of `url`, or that of the METASTORE_* variables.
+            the cluster of `secret_url`, or that of the METASTORE_* variables.
         wrap_exceptions: Raises `limits.errors.StorageError` in place of a MetastoreError.
-        url: The URL or the addresses of a cluster.
+        secret_url: The URL or the addresses of a cluster.
         namespace: The prefix of all keys, for a token that may use only these.
         timeout_s: The time limit of a hit in seconds. Default: 0.8.
         counters_max: With so many counters, a hit that needs a new one raises RequestRefused.
@@ -73,14 +73,14 @@ class MetastoreStorage(storage.Storage, storage.SlidingWindowCounterSupport):
         uri: str = "metastore://",
         wrap_exceptions: bool = False,
         *,
-        url: str | None = None,
+        secret_url: str | None = None,
         namespace: str = "",
         timeout_s: float = TIMEOUT_S,
         counters_max: int = COUNTERS_MAX,
     ) -> None:
         super().__init__(uri, wrap_exceptions)
         self._requests = _Requests(counters_max)
-        self.client = open_store(uri, url, timeout_s=timeout_s)
+        self.client = open_store(uri, secret_url, timeout_s=timeout_s)
         self._store = self.client.namespace(namespace) if namespace else self.client
 
     @property
@@ -158,14 +158,14 @@ class AsyncMetastoreStorage(aio_storage.Storage, aio_storage.SlidingWindowCounte
         uri: str = "async+metastore://",
         wrap_exceptions: bool = False,
         *,
-        url: str | None = None,
+        secret_url: str | None = None,
         namespace: str = "",
         timeout_s: float = TIMEOUT_S,
         counters_max: int = COUNTERS_MAX,
     ) -> None:
         super().__init__(uri, wrap_exceptions)
         self._requests = _Requests(counters_max)
-        self.client = open_async_store(uri.removeprefix("async+"), url, timeout_s=timeout_s)
+        self.client = open_async_store(uri.removeprefix("async+"), secret_url, timeout_s=timeout_s)
         self._store = self.client.namespace(namespace) if namespace else self.client
 
     @property

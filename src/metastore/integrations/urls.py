@@ -3,9 +3,10 @@
 Such a URL names only a folder. Libraries print their URLs, and that of a cluster contains a token.
 """
 
+import functools
 import os
 from typing import NamedTuple
-from urllib.parse import unquote
+from urllib.parse import quote, unquote
 
 from metastore.client.aio.client import Client as AsyncClient
 from metastore.client.client import TIMEOUT_S, Client
@@ -15,6 +16,7 @@ from metastore.embedded import aio, opening
 from metastore.integrations.expiry import SharedLeases
 
 SCHEME = "metastore://"
+URL_OPTION = "secret_url"  # Celery, Django and others hide settings with "secret" in their name
 
 
 class SharedStore(NamedTuple):
@@ -25,7 +27,7 @@ class SharedStore(NamedTuple):
 _shared: dict[tuple[str, str, str], SharedStore] = {}
 
 
-def shared_store(url: str, cluster: str, namespace: str, option: str = "url") -> SharedStore:
+def shared_store(url: str, cluster: str, namespace: str) -> SharedStore:
     """Returns the same client each time, because libraries make a backend for each thread or
     connection. Do not keep it: the test kit closes it after each test."""
     key = (url, cluster, namespace)
@@ -33,13 +35,21 @@ def shared_store(url: str, cluster: str, namespace: str, option: str = "url") ->
         if not found.client.is_closed:
             return found
         _shared.pop(key, None)
-    folder_or_none(url, cluster, option)  # so that the error names the option
-    origin = open_store(url, cluster)
+    origin = open_store(pinned(url), cluster)
     client = origin.namespace(namespace) if namespace else origin
     found = _shared.setdefault(key, SharedStore(client, SharedLeases(client)))
     if found.client is not client:  # another thread was faster
         origin.close()
     return found
+
+
+@functools.cache
+def pinned(url: str) -> str:
+    """Resolves a relative folder once for this process and its forks. Otherwise, a task that has
+    changed the directory would open a second store."""
+    if not url.startswith((f"{SCHEME}./", f"{SCHEME}../")):
+        return url
+    return f"{SCHEME}{quote(os.getcwd())}/{url.removeprefix(SCHEME)}"
 
 
 def open_store(url: str, cluster: str | None, *, timeout_s: float = TIMEOUT_S) -> Client:
@@ -57,12 +67,12 @@ def open_async_store(url: str, cluster: str | None, *, timeout_s: float = TIMEOU
     return AsyncClient(cluster or None, timeout_s=timeout_s)
 
 
-def folder_or_none(url: str, cluster: str | None, option: str = "url") -> str | None:
+def folder_or_none(url: str, cluster: str | None) -> str | None:
     """Returns the folder to open, or None for a cluster. Raises SettingsInvalid, which never quotes
-    the URL. `option` is the name under which the library takes `cluster`."""
+    the URL."""
     advice = (
         f"name a folder, as in {SCHEME}/var/lib/shop, or put the URL of a cluster into "
-        f"{URL_VARIABLE} or into the option {option!r}"
+        f"{URL_VARIABLE} or into the option {URL_OPTION!r}"
     )
     if not names_folder_or_nothing(url):
         raise SettingsInvalid(f"this URL cannot have a host, a token or a query; {advice}")

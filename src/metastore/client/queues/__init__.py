@@ -2,6 +2,7 @@
 
     queue       the calls of a queue, for threads and for asyncio
     consumer    calls a function for each message; consumed.py has its argument
+    prefetcher  takes and ends messages for a library with a pool of its own
     message     a message that a worker has taken, and its endings
     claims      claims and ends many messages with one request
     waiting     decides when an idle worker claims again

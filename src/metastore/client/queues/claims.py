@@ -7,12 +7,20 @@ entry before it has an ending, leases/keeper.py returns it to the queue, which c
 from collections.abc import Iterable, Sequence
 from typing import Generic, NamedTuple, TypeVar
 
+from metastore.client import ops
+from metastore.client.comparisons import lease_of, version
 from metastore.client.leases.lease_state import LeaseEntry
 from metastore.client.queues.message import BaseMessage, QueueRules
 from metastore.client.queues.waiting import Outlook
 from metastore.client.recipes.backend import Backend
-from metastore.client.recipes.holder import Holder
-from metastore.client.results import BatchResult, ClaimResult, decode_only, raise_if_refused
+from metastore.client.recipes.holder import Holder, deletion_of, from_reserve
+from metastore.client.results import (
+    BatchResult,
+    ClaimResult,
+    TxnResult,
+    decode_only,
+    raise_if_refused,
+)
 from metastore.transport.protocol.operations import CLAIMED_MAX, Claim, Operation, Settle
 from metastore.transport.protocol.queue_keys import TAKEN
 
@@ -54,6 +62,16 @@ def first_request(ended: Sequence[Ended]) -> int:
             return count
         size += len(one.ending.note)
     return len(ended)
+
+
+def _give_entry(message: BaseMessage, pending: LeaseEntry, revision: int) -> LeaseEntry:
+    entry = message._entry = LeaseEntry(message, pending.lease, pending.caller)
+    message._lease_id = pending.lease.id
+    entry.confirm(message._rules.prefix + TAKEN + message._place, revision)
+    # Set before the checks, because the keeper does the same in the other order.
+    entry.is_held = True
+    pending.lease.entries[entry] = None
+    return entry
 
 
 class Exchange(Holder, Generic[AnyMessage]):
@@ -104,18 +122,38 @@ class Exchange(Holder, Generic[AnyMessage]):
         finally:
             self._abandon_endings()
 
+    async def reclaim(self, message: BaseMessage) -> None:
+        """Claims a message again after the loss of its lease, unless it is gone or another worker
+        has it. `message.is_held` tells the result. This counts as no attempt."""
+        if message._new_histories != self._keeper.new_histories:
+            return  # its key can belong to another message now
+        rules = message._rules
+        place, key = rules.prefix + message._place, rules.prefix + TAKEN + message._place
+
+        async def claim(entry: LeaseEntry) -> bool:
+            def make() -> list[Operation]:
+                entry.lease.queues.add(rules.prefix)
+                put = from_reserve(ops.put(key, str(message._claimed_ms), lease=entry.lease))
+                # The cluster ends a lease later than its holder, so the old claim can still exist.
+                free_or_own = (version(key) == 0, lease_of(key) == message._lease_id)
+                return [ops.txn([version(place) > 0, one], [put]) for one in free_or_own]
+
+            results = await self._keeper.write(entry, make, self._perform)
+            if done := [txn for one in results if (txn := decode_only([one], TxnResult))]:
+                held = _give_entry(message, entry, done[-1].revision)
+                held.ending = deletion_of(held)
+            entry.forget()
+            return False
+
+        await self._take(self._keeper.shared_lease(rules.ttl_s), claim)
+
     def _hold(
         self, pending: LeaseEntry, kind: type[AnyMessage], rules: QueueRules, claimed: ClaimResult
     ) -> None:
-        lease, claims = pending.lease, rules.prefix + TAKEN
         for row in claimed.messages:
             message = kind(self._backend, rules, row, claimed)
             self.taken.append(message)
-            entry = message._entry = LeaseEntry(message, lease, pending.caller)
-            entry.confirm(claims + row[0], claimed.revision)
-            # Set before the checks, because the keeper does the same in the other order.
-            entry.is_held = True
-            lease.entries[entry] = None
+            _give_entry(message, pending, claimed.revision)
         pending.forget()
         if claimed.messages:
             self._keeper.check_open()

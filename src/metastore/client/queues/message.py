@@ -103,6 +103,7 @@ class BaseMessage(Holder, HasValue):
         self.key = backend.namespace.short_key(rules.prefix + BODIES + message_id)
         self.queue, self.attempts = rules.name, self._history.attempts + 1
         self.fencing_token, self._is_store_full = claimed.revision, claimed.is_full
+        self._claimed_ms, self._lease_id = claimed.now_ms, 0
         self._new_histories = self._keeper.new_histories
 
     def __repr__(self) -> str:

@@ -17,7 +17,7 @@ from metastore.client.leases.lease_state import LeaseEntry, LeaseState
 from metastore.client.process_bound import AsyncOnly, ProcessBound
 from metastore.client.recipes.backend import Backend
 from metastore.client.results import BatchResult, raise_if_refused
-from metastore.transport.protocol.operations import ExtendedPut, Flag, Operation, Put
+from metastore.transport.protocol.operations import Enqueue, ExtendedPut, Flag, Operation, Put
 
 
 def from_reserve(operation: Operation) -> Operation:
@@ -25,6 +25,8 @@ def from_reserve(operation: Operation) -> Operation:
     match operation:
         case ExtendedPut():
             return structs.replace(operation, flags=operation.flags | Flag.RESERVE)
+        case Enqueue():
+            return structs.replace(operation, uses_reserve=True)
         case Put(key=key, value=value, lease=lease, flags=flags):
             return ExtendedPut(key, value, lease, flags | Flag.RESERVE, ttl_s=0)
     raise TypeError(f"a {type(operation).__name__} is no put")

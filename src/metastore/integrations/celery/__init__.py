@@ -5,11 +5,11 @@
     routing     exchanges, their bindings, and the listeners for control commands and events
     sending     adds a message to its queues, and revokes countdowns
     outages     who waits for the cluster, and who gets an error
-    prefetch    the thread that takes and acknowledges the tasks of a worker
     inbox       hands received messages to Celery's event loop
     results     the result backend, with chords
     beat        a scheduler with which `celery beat` can run on every machine
 
+client/queues/prefetcher.py takes and acknowledges the tasks of a worker.
 docs/decisions/0038-celery.md has the reasons.
 """
 

@@ -3,9 +3,10 @@
 import logging
 import time
 from collections.abc import Callable
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from celery import current_app
+from celery.worker import state
 
 from metastore.client.errors import OutcomeUnknown, Unavailable
 
@@ -21,17 +22,19 @@ def through_outage(what: str, call: Callable[[], T]) -> T:
         try:
             return call()
         except (Unavailable, OutcomeUnknown) as error:
+            if not running_request():
+                state.maybe_shutdown()  # the event loop of a worker must still obey signals
             LOG.warning("cannot %s; trying again: %s", what, error)
             time.sleep(RETRY_S)
 
 
-def is_in_task() -> bool:
-    """Returns whether a worker runs a task in this thread."""
+def running_request() -> Any:
+    """Returns the request of the task that a worker runs in this thread, or None."""
     task = current_app.current_worker_task
-    return task is not None and not task.request.is_eager
+    return None if task is None or task.request.is_eager else task.request
 
 
 def through_outage_in_task(what: str, call: Callable[[], T]) -> T:
     """Celery drops a task that cannot send its retry or its successor. Other senders, such as a web
     request, get the error."""
-    return through_outage(what, call) if is_in_task() else call()
+    return through_outage(what, call) if running_request() else call()

@@ -12,7 +12,6 @@ A chord counts keys, and not returns. So a task that runs twice cannot start the
 import math
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import cached_property
 from typing import Any
 
 from celery import states
@@ -29,12 +28,13 @@ from metastore.client.errors import (
     BatchError,
     Compacted,
     OutcomeUnknown,
+    RequestRefused,
     ResponseTooLarge,
     Unavailable,
 )
 from metastore.client.results import KeyValue
 from metastore.integrations.celery.outages import LOG, RETRY_S, through_outage
-from metastore.integrations.celery.stores import KEYS, shown, store_of
+from metastore.integrations.celery.stores import KEYS, check, shown, store_of
 from metastore.integrations.expiry import SharedLeases
 
 CHORD_S_MIN = 86400  # a chord can take longer than its results are kept
@@ -53,11 +53,12 @@ class ResultBackend(KeyValueStoreBackend):  # type: ignore[misc]
     supports_native_join = True
     supports_result_compression = True
 
-    @cached_property
-    def _options(self) -> Meta:
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
         conf = self.app.conf
         inherited = conf.broker_transport_options if self.url == conf.broker_url else {}
-        return {**inherited, **conf.result_backend_transport_options}
+        self._options = {**inherited, **conf.result_backend_transport_options}
+        check(self.url, self._options)  # so that a worker does not start, and lose its results
 
     @property
     def store(self) -> Client:
@@ -113,7 +114,13 @@ class ResultBackend(KeyValueStoreBackend):  # type: ignore[misc]
                     return
                 revision = found.items[0].mod_revision if found.items else 0
 
-        through_outage("store a result", lambda: self._leases.write(self.expires, replace))
+        try:
+            through_outage("store a result", lambda: self._leases.write(self.expires, replace))
+        except RequestRefused as error:
+            if request is None:
+                raise
+            # In a worker, the error would drop a task before its run, or end the main process.
+            LOG.error("the state %s of the task %s is not stored: %s", state, task_id, error)
         return result
 
     def wait_for_pending(
@@ -231,9 +238,13 @@ class ResultBackend(KeyValueStoreBackend):  # type: ignore[misc]
             counts = [ops.range(chord + kind, prefix=True, count_only=True) for kind in kinds]
             return self.store.txn([], [put, ops.get(chord + b"size"), *counts]).results[1:]
 
-        size, parts, added = through_outage(
-            "count a task of a chord", lambda: self._leases.write(self._chord_s, add_part)
-        )
+        try:
+            size, parts, added = through_outage(
+                "count a task of a chord", lambda: self._leases.write(self._chord_s, add_part)
+            )
+        except RequestRefused as error:
+            LOG.error("the body of the chord %s will not run: %s", request.group, error)
+            return
         if size.items and parts.count == int(size.items[0].value) + added.count:
             self._finish_chord(request, chord)
             # Only now, so that a second run of this task starts the body if this process is killed.

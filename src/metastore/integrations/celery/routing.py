@@ -7,6 +7,7 @@ message from a watch. So a listener that has departed leaves nothing behind.
     _celery/exchanges/<exchange>/bindings/<queue>/<pattern>    a binding of a queue
     _celery/exchanges/<exchange>/#...                          the registry of the listeners
     _celery/broadcasts/<exchange>/.<routing key>               a message for listeners
+    _celery/broadcasts/<exchange>/.<routing key>/<id>/<count>  each part of a large one
 """
 
 import json
@@ -20,12 +21,15 @@ from urllib.parse import quote, unquote
 
 from metastore.client import ops
 from metastore.client.client import Client
-from metastore.client.errors import ClientClosed, Compacted, OperationalError, RequestRefused
+from metastore.client.errors import ClientClosed, Compacted, OperationalError
+from metastore.client.recipes.holder import from_reserve
 from metastore.client.recipes.registry import Registration
-from metastore.client.results import ErrorResult
+from metastore.client.results import raise_if_refused
 from metastore.client.watch import Watch
 from metastore.integrations.celery.outages import LOG, RETRY_S
 from metastore.integrations.celery.stores import KEYS
+
+PART_BYTES = 512 << 10  # the revoked tasks that a new worker asks for can exceed one request
 
 
 def pattern_of(exchange_type: str, routing_key: str) -> str:
@@ -50,11 +54,8 @@ class Exchange:
 
     def bind(self, queue: str, pattern: str) -> None:
         if self.store.get(key := self._key(queue, pattern)) is None:
-            try:
-                self.store.put(key, binding := json.dumps([queue, pattern]))
-            except RequestRefused:
-                # A worker must start in a full store. This binding ends with the process.
-                self.store.registry(self.name).register(uuid.uuid4().hex, binding)
+            # A worker must start in a full store.
+            self.store.txn([], [from_reserve(ops.put(key, json=[queue, pattern]))])
 
     def unbind(self, queue: str, pattern: str) -> None:
         self.store.delete(self._key(queue, pattern))
@@ -67,10 +68,13 @@ class Exchange:
 
     def broadcast(self, routing_key: str, message: bytes) -> None:
         key = f"{self.broadcasts}.{quote(routing_key, safe='')}"
-        put, _ = self.store.batch([ops.put(key, message), ops.delete(key)], return_errors=True)
-        if isinstance(put, ErrorResult):
-            # A full store accepts a registration. A new worker must reach the others to empty it.
-            self.store.registry(key).register(uuid.uuid4().hex, message).close()
+        starts = range(0, len(message), PART_BYTES)
+        if len(starts) > 1:
+            key += f"/{uuid.uuid4().hex}/{len(starts)}"
+        for start in starts:
+            # Workers must obey commands in a full store, and the key takes no room afterwards.
+            put = from_reserve(ops.put(key, message[start : start + PART_BYTES]))
+            raise_if_refused(self.store.batch([put, ops.delete(key)], return_errors=True)[0])
 
     def _key(self, queue: str, pattern: str) -> str:
         return f"{self.name}/bindings/{quote(queue, safe='')}/{pattern}"
@@ -83,6 +87,7 @@ class Listener:
         self._exchange, self._ttl_s = exchange, ttl_s
         self._registrations: dict[str, Registration] = {}
         self._revision = exchange.store.range(exchange.broadcasts).revision
+        self._parts: dict[bytes, list[bytes]] = {}
         self._lock = threading.Lock()
         self._watch: Watch | None = None
         self._thread: threading.Thread | None = None
@@ -136,6 +141,9 @@ class Listener:
                 self._watch = watch
             for event in watch:
                 self._revision = event.item.mod_revision
-                routing_key = unquote(event.item.key.decode()[len(prefix) + 1 :].partition("/")[0])
+                key = event.item.key
+                routing_key, *of_part = map(unquote, key.decode()[len(prefix) + 1 :].split("/"))
                 if any(_matches(pattern, routing_key) for pattern in list(self._registrations)):
-                    on_message(event.item.value)
+                    self._parts.setdefault(key, []).append(event.item.value)
+                    if not of_part or len(self._parts[key]) == int(of_part[-1]):
+                        on_message(b"".join(self._parts.pop(key)))

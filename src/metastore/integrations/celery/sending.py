@@ -20,9 +20,10 @@ from kombu.utils import json
 from metastore.client import ops
 from metastore.client.client import Client
 from metastore.client.comparisons import version
-from metastore.client.errors import OperationalError, OutcomeUnknown, RequestRefused
-from metastore.client.results import PutResult
-from metastore.integrations.celery.outages import LOG, is_in_task, through_outage_in_task
+from metastore.client.errors import OperationalError, OutcomeUnknown, RequestRefused, Unavailable
+from metastore.client.recipes.holder import from_reserve
+from metastore.client.results import PutResult, TxnResult
+from metastore.integrations.celery.outages import LOG, running_request, through_outage
 from metastore.integrations.celery.stores import KEYS
 from metastore.integrations.urls import SharedStore
 
@@ -35,21 +36,36 @@ LONG_AGO = "2000-01-01T00:00:00+00:00"
 def send(store: SharedStore, queues: Sequence[str], message: Any, timeout_s: float | None) -> None:
     """Adds the message to all queues or to none."""
     if message["properties"].get("priority"):
-        _warn_of_priorities()
-    value, eta = json.dumps(message), _eta_or_none(message)
+        warn_of_ignored("priorities")
+    # `metastore queues` and the dashboard show the beginning of a message.
+    value = json.dumps({"task": message["headers"].get("task"), **message})
+    eta = _eta_or_none(message)
     puts = [ops.enqueue(queue, value, at=eta) for queue in queues]
-    # Within one call, the client repeats a request without the risk of a second message.
-    timeout_s = math.inf if is_in_task() else timeout_s or SEND_S
     try:
-        added = through_outage_in_task(
-            "send a task", lambda: store.client.txn([], puts, timeout_s=timeout_s)
-        )
+        if request := running_request():
+            added = _send_from_task(store.client, puts, request)
+        else:
+            added = store.client.txn([], puts, timeout_s=timeout_s or SEND_S)
     except OutcomeUnknown as error:
         # After an error of the connection, kombu would send the message again.
         raise exceptions.OperationalError(f"the task may have been sent: {error}") from error
     if eta is not None and (task_id := message["headers"].get("id")):
         keys = [cast(PutResult, result).key or b"" for result in added.results]
         _index(store, task_id, keys, (eta - datetime.now(UTC)).total_seconds())
+
+
+def _send_from_task(store: Client, puts: Sequence[ops.Operation], request: Any) -> TxnResult:
+    try:
+        # Within one call, the client repeats a request without the risk of a second message.
+        return through_outage("send a task", lambda: store.txn([], puts, timeout_s=math.inf))
+    except RequestRefused:
+        # In a full store, one message can take the place of the task: its retry or its successor.
+        if request.get("has_used_reserve"):
+            raise
+        request.has_used_reserve = True
+        with suppress(Unavailable):  # the reserve is used up, too
+            return store.txn([], [from_reserve(put) for put in puts], timeout_s=SEND_S)
+        raise
 
 
 def revoke(store: Client, task_ids: Iterable[object]) -> None:
@@ -92,5 +108,5 @@ def _eta_or_none(message: Any) -> datetime | None:
 
 
 @functools.cache  # once in a process
-def _warn_of_priorities() -> None:
-    LOG.warning("this broker ignores priorities; give urgent tasks a queue with its own workers")
+def warn_of_ignored(what: str) -> None:
+    LOG.warning("this broker ignores %s; see docs/python/integrations/celery.md", what)

@@ -6,28 +6,37 @@ for Celery's event loop, which calls the consumers.
 
 import atexit
 import os
+import time
 import uuid
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
+from kombu import exceptions
 from kombu.transport import base, virtual
 from kombu.utils import json
 from kombu.utils.functional import maybe_list
 
 import metastore
+from metastore.activity.findings import LATE_S
+from metastore.activity.queues import ConsumerRecord
+from metastore.client.arguments import check_number
 from metastore.client.client import Client
 from metastore.client.errors import OutcomeUnknown, Unavailable
 from metastore.client.queues.message import QueueMessage
+from metastore.client.queues.prefetcher import Outcome, Prefetcher
 from metastore.client.queues.queue import Queue
 from metastore.client.recipes.contender import TTL_S
 from metastore.integrations.celery import sending
 from metastore.integrations.celery.inbox import Delivery, Inbox
 from metastore.integrations.celery.outages import LOG, through_outage_in_task
-from metastore.integrations.celery.prefetch import Outcome, Prefetcher
 from metastore.integrations.celery.routing import Exchange, Listener, pattern_of
-from metastore.integrations.celery.stores import KEYS, URL_OPTION, HiddenUrl, shown, store_of
-from metastore.integrations.urls import SharedStore
+from metastore.integrations.celery.stores import KEYS, HiddenUrl, check, shown, store_of
+from metastore.integrations.urls import SCHEME, URL_OPTION, SharedStore, pinned
+
+TRANSIENT = 1  # a delivery mode of AMQP
+EVENTS_PAUSE_S = 5.0  # after an event has found no store, the next ones are dropped at once
 
 
 class Subscription(NamedTuple):
@@ -45,10 +54,11 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         self._subscriptions: dict[str, Subscription] = {}
         self._unacknowledged: dict[str, QueueMessage] = {}
         self._prefetch_count = 0
+        self._drops_events_until = 0.0
         self._prefetcher: Prefetcher | None = None
 
     def prepare_queue_arguments(self, arguments: Any, **options: Any) -> Any:
-        return base.to_rabbitmq_queue_arguments(arguments or {}, expires=options.get("expires"))
+        return base.to_rabbitmq_queue_arguments(arguments or {}, **options)
 
     def _new_queue(self, queue: str, **options: Any) -> None:
         if not options.get("passive") and "auto_delete" in options:
@@ -73,10 +83,13 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             listeners[exchange].bind(pattern)
         else:
             through_outage_in_task("declare a queue", lambda: keys.bind(queue, pattern))
+            for name in transport.declarations.get(queue, {}).get("arguments") or ():
+                sending.warn_of_ignored(f"the argument {name} of a queue")
         transport.bindings.setdefault(queue, set()).add((exchange, pattern))
 
     def queue_unbind(self, queue: str, exchange: str = "", routing_key: str = "", **_: Any) -> None:
         pattern = pattern_of(self.typeof(exchange).type, routing_key)
+        self._transport.bindings.get(queue, set()).discard((exchange, pattern))
         if listener := self._transport.listeners.get(queue, {}).get(exchange):
             listener.unbind(pattern)
         else:
@@ -106,25 +119,55 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         self, message: Any, exchange: str, routing_key: str, timeout: float | None = None, **_: Any
     ) -> None:
         self._inplace_augment_message(message, exchange, routing_key)
+        is_event = message["headers"].keys() == {"hostname"}
+        if not (is_event and message["properties"].get("delivery_mode") == TRANSIENT):
+            through_outage_in_task(
+                "send a message", lambda: self._publish(message, exchange, routing_key, timeout)
+            )
+        elif time.monotonic() >= self._drops_events_until:
+            try:
+                self._publish(message, exchange, routing_key, timeout)
+            except (Unavailable, OutcomeUnknown) as error:
+                # Celery would repeat a heartbeat in its event loop, and obey no signal meanwhile.
+                LOG.warning("cannot send events: %s", error)
+                self._drops_events_until = time.monotonic() + EVENTS_PAUSE_S
+
+    def _publish(
+        self, message: Any, exchange: str, routing_key: str, timeout: float | None
+    ) -> None:
         store, queues = self._transport.shared, [routing_key]
         if exchange:
             keys = Exchange(store.client, exchange)
-            queues, has_listeners = through_outage_in_task(
-                "route a message", lambda: keys.route(routing_key or "")
-            )
+            queues, has_listeners = self._route(message, keys, exchange, routing_key or "")
             if has_listeners:
                 keys.broadcast(routing_key or "", json.dumps(message).encode())
             sending.revoke(store.client, self._revoked_by(message, exchange))
         if queues:
             sending.send(store, queues, message, timeout)
 
+    def _route(
+        self, message: Any, keys: Exchange, exchange: str, routing_key: str
+    ) -> tuple[list[str], bool]:
+        """An event or a broadcast needs no receiver, but any other task must not vanish."""
+        route = keys.route(routing_key)
+        if any(route) or "task" not in message["headers"] or self.typeof(exchange).type == "fanout":
+            return route
+        self._transport.bind_again()
+        if not any(route := keys.route(routing_key)):
+            raise exceptions.OperationalError(
+                f"no queue is bound to the exchange {exchange!r} with the routing key "
+                f"{routing_key!r}; check task_queues and task_routes"
+            )
+        return route
+
     def _revoked_by(self, message: Any, exchange: str) -> list[object]:
         """Returns the ids of the tasks, if the message is Celery's command `revoke`."""
         if exchange.endswith(".pidbox") and not exchange.startswith("reply."):
             # This process has encoded the message, so its serializer can be trusted.
-            command = self.Message(message, channel=self, accept=[message["content-type"]]).decode()
-            if command["method"] in ("revoke", "terminate"):
-                return list(maybe_list(command["arguments"].get("task_id")) or ())
+            own = self.Message(message, channel=self, accept=[message["content-type"]])
+            with suppress(exceptions.DecodeError):  # it may lack the certificate of its signature
+                if (command := own.decode())["method"] in ("revoke", "terminate"):
+                    return list(maybe_list(command["arguments"].get("task_id")) or ())
         return []
 
     def basic_qos(
@@ -189,8 +232,14 @@ class Channel(virtual.Channel):  # type: ignore[misc]
 
     def _started(self) -> Prefetcher:
         if self._prefetcher is None:
-            inbox, queue = self._transport.inbox, self._transport.queue("celery")
-            self._prefetcher = Prefetcher(queue, partial(self._on_taken, inbox), inbox.fail)
+            transport = self._transport
+            self._prefetcher = Prefetcher(
+                transport.queue("celery"),
+                ConsumerRecord(function="celery worker", late_after_s=transport.late_after_s),
+                on_taken=partial(self._on_taken, transport.inbox),
+                on_return=transport.bind_again,
+                on_error=transport.inbox.fail,
+            )
             atexit.register(self.close)  # sends the last acknowledgements
         return self._prefetcher
 
@@ -260,6 +309,9 @@ class Transport(virtual.Transport):  # type: ignore[misc]
             client.transport_options = {**client.transport_options, URL_OPTION: HiddenUrl.of(url)}
         self._url, self._options = client.hostname, client.transport_options
         self.ttl_s: int = client.transport_options.get("ttl_s", TTL_S)
+        self.late_after_s: int = client.transport_options.get("late_after_s", LATE_S)
+        check_number("late_after_s", self.late_after_s, minimum=1)
+        pinned(self._url or SCHEME)  # before a worker forks its pool
         self.declarations: dict[str, dict[str, Any]] = {}
         self.bindings: dict[str, set[tuple[str, str]]] = {}
         self.listeners: dict[str, dict[str, Listener]] = {}
@@ -292,6 +344,7 @@ class Transport(virtual.Transport):  # type: ignore[misc]
 
     def establish_connection(self) -> Any:
         self._process_id = os.getpid()
+        check(self._url, self._options)
         # Raises Unavailable, so that Celery logs it and tries again.
         through_outage_in_task("connect", lambda: self.store.get(KEYS))
         return super().establish_connection()
@@ -309,6 +362,12 @@ class Transport(virtual.Transport):  # type: ignore[misc]
     def queue(self, name: str) -> Queue:
         # Retries are the business of Celery.
         return self.store.queue(name, ttl_s=self.ttl_s, max_attempts=None, retry_delay_s=0)
+
+    def bind_again(self) -> None:
+        """kombu declares a queue only once, and a restored store can lack its bindings."""
+        for queue, bindings in list(self.bindings.items()):
+            for exchange, pattern in () if queue in self.listeners else list(bindings):
+                Exchange(self.store, exchange).bind(queue, pattern)
 
     def close_listeners(self, queue: str) -> None:
         listeners = self.listeners.get(queue, {})

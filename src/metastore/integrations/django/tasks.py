@@ -51,7 +51,13 @@ DAY_S = 86_400
 STARTS_MAX = 5  # below the attempts of the queue, so that such a task gets a result
 RETRY_S = 0.5  # between two attempts to store a result
 TRACEBACK_CHARACTERS_MAX = 20_000
-DEFAULTS: dict[str, Any] = {"store": SCHEME, "url": None, "namespace": "", "result_ttl_s": DAY_S}
+DEFAULTS: dict[str, Any] = {
+    "store": SCHEME,
+    "secret_url": None,
+    "namespace": "",
+    "result_ttl_s": DAY_S,
+    "timeout_s": None,
+}
 NUMBER_DIGITS = 20  # at the end of the key of a message
 _ID = re.compile(r"([0-9]{20})-([0-9a-f]{32})")
 
@@ -60,7 +66,7 @@ Record = dict[str, Any]
 
 
 class WorkerLost(Exception):
-    """The error of a task that was started five times, and whose worker ended each time."""
+    """The error of a task that was started five times, and whose worker ended or hung each time."""
 
 
 def start_workers(
@@ -85,7 +91,9 @@ def start_workers(
     if unknown := sorted(set(queues or ()) - found.queues):
         raise ImproperlyConfigured(f"add {unknown[0]!r} to the QUEUES of TASKS[{backend!r}]")
     return [
-        found._store.client.queue(found._queue(name)).consume(found._run, concurrency=concurrency)
+        found._store.client.queue(found._queue(name)).consume(
+            found._run, concurrency=concurrency, timeout_s=found._options["timeout_s"]
+        )
         for name in sorted(set(queues or found.queues))
     ]
 
@@ -94,10 +102,11 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
     """Keeps tasks and their results in MetaStore. The setting TASKS can give it these OPTIONS:
 
     * `store`: `metastore:///path` opens this folder, as `metastore.open` does. The default is the
-      cluster of `url`, or that of the METASTORE_* variables.
-    * `url`: The URL or the addresses of a cluster.
+      cluster of `secret_url`, or that of the METASTORE_* variables.
+    * `secret_url`: The URL or the addresses of a cluster.
     * `namespace`: The prefix of all keys.
     * `result_ttl_s`: A result is deleted after this number of seconds. Default: a day.
+    * `timeout_s`: A task that runs for longer is given up, and starts again. Default: no limit.
     """
 
     supports_defer = True
@@ -163,7 +172,7 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
     @property
     def _store(self) -> SharedStore:
         options = self._options
-        return shared_store(options["store"], options["url"] or "", options["namespace"])
+        return shared_store(options["store"], options["secret_url"] or "", options["namespace"])
 
     def _queue(self, name: str) -> str:
         return f"tasks/{self.alias}/{name}"
@@ -173,7 +182,8 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
         if not isinstance(task, _base.Task):  # write access to a queue must not run any function
             raise TypeError(f"{record['task']} is no task")
         run_after = _time(record["run_after"])
-        return task.using(queue_name=record["queue"], run_after=run_after, backend=self.alias)
+        queue = record["queue"] if record["queue"] in self.queues else None  # since a deployment
+        return task.using(queue_name=queue, run_after=run_after, backend=self.alias)
 
     def _result(self, result_id: str, record: Record, task: Any) -> Any:
         starts, error = record.get("starts", []), record.get("error")
@@ -216,7 +226,7 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
 
         try:
             if len(starts) > STARTS_MAX:
-                raise WorkerLost(f"the worker of this task has ended {STARTS_MAX} times")
+                raise WorkerLost(f"the worker of this task has ended or hung {STARTS_MAX} times")
             result = self._result(result_id, record, task)
             _signals.task_started.send_robust(type(self), task_result=result)
             context = [_base.TaskContext(task_result=result)] if task.takes_context else []

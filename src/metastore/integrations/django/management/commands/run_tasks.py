@@ -1,5 +1,6 @@
 """`manage.py run_tasks`: a process that only runs tasks."""
 
+import os
 import signal
 import threading
 from argparse import ArgumentParser
@@ -36,6 +37,8 @@ class Command(BaseCommand):  # type: ignore[misc]
 
     def handle(self, *, backend: str, queues: list[str] | None, concurrency: int, **_: Any) -> None:
         signal.signal(signal.SIGTERM, signal.default_int_handler)
+        # The process pool of a task ends its children with this signal.
+        os.register_at_fork(after_in_child=lambda: signal.signal(signal.SIGTERM, signal.SIG_DFL))
         with suppress(KeyboardInterrupt):
             try:
                 consumers = start_workers(backend, queues=queues, concurrency=concurrency)

@@ -1,0 +1,261 @@
+"""Takes and ends messages in a thread, for a library such as Celery that has a pool of its own.
+
+One request removes all messages that were acknowledged since the last one, and takes as many as the
+prefetch count allows. So the batches grow with the load.
+
+Such a library also runs the messages whose lease is lost. So after an outage, the prefetcher claims
+them again, and leaves the other workers time to do the same.
+"""
+
+import math
+import threading
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from typing import Literal, TypeAlias
+
+from metastore.activity.queues import ConsumerRecord
+from metastore.client import ops
+from metastore.client.coroutine_runner import run
+from metastore.client.errors import (
+    ClientClosed,
+    LeaseLost,
+    OperationalError,
+    OutcomeUnknown,
+    PermissionDenied,
+    Unavailable,
+)
+from metastore.client.jobs.dispatcher import LOG
+from metastore.client.queues.claims import Exchange
+from metastore.client.queues.consumer import Presence
+from metastore.client.queues.message import QueueMessage
+from metastore.client.queues.queue import Queue
+
+Outcome: TypeAlias = Literal["done", "requeue", "release"]
+UNDELIVERED_MAX = 100  # without a prefetch count, so many messages wait for the event loop
+RETRY_S = 0.5
+GRACE_S = 3.0  # after an outage, until all workers have claimed their messages again
+
+
+class Prefetcher:
+    """Any thread can call the methods. Only `flush` and `close` wait.
+
+    Args:
+        any_queue: A queue of the client.
+        record: Describes the worker to operators.
+        on_taken: Gets new messages, and must not block.
+        on_return: Is called when the store is back after an outage or a restore.
+        on_error: Gets the error that has ended the thread.
+    """
+
+    def __init__(
+        self,
+        any_queue: Queue,
+        record: ConsumerRecord,
+        *,
+        on_taken: Callable[[list[QueueMessage]], object],
+        on_return: Callable[[], object],
+        on_error: Callable[[Exception], object],
+    ) -> None:
+        self._any_queue, self._backend, self._record = any_queue, any_queue._backend, record
+        self._on_taken, self._on_return, self._on_error = on_taken, on_return, on_error
+        self._changed = threading.Condition()
+        self._queues: Sequence[Queue] = ()
+        self._prefetch_count = 0
+        self._held: set[QueueMessage] = set()
+        self._undelivered: set[QueueMessage] = set()
+        self._ended: dict[QueueMessage, Outcome] = {}
+        self._taking: Queue | None = None
+        # The thread counts the calls of `flush` whose changes it has carried out.
+        self._flushes = self._flushed = 0
+        self._is_closed = False
+        self._is_woken = False
+        # Only the thread uses the rest. The presences share the lease of the messages.
+        self._presences: dict[str, Presence] = {}
+        self._unconfirmed: list[QueueMessage] = []  # done, but possibly still in their queue
+        self._recovers_at = math.inf  # until then, no message is taken
+        threading.Thread(target=self._run, name="metastore-prefetcher", daemon=True).start()
+
+    def configure(self, queues: Sequence[Queue], prefetch_count: int) -> None:
+        with self._changed:
+            self._queues, self._prefetch_count = queues, prefetch_count
+            self._wake()
+
+    def hold(self, message: QueueMessage) -> None:
+        """Records that the program has received the message."""
+        with self._changed:
+            self._held.add(message)
+            self._undelivered.discard(message)
+            if not self._prefetch_count and not self._undelivered:
+                self._changed.notify_all()
+
+    def end(self, message: QueueMessage, outcome: Outcome) -> None:
+        with self._changed:
+            if message in self._held:
+                self._held.remove(message)
+                self._undelivered.discard(message)
+                self._ended[message] = outcome
+                self._wake()
+
+    def flush(self) -> None:
+        """Waits until the thread has tried the endings, and has seen the last configuration."""
+        with self._changed:
+            self._flushes = wanted = self._flushes + 1
+            self._wake()
+            self._changed.wait_for(lambda: self._flushed >= wanted or self._is_closed)
+
+    def close(self) -> None:
+        """Sends the acknowledgements, and returns all other messages to their queues."""
+        self.configure((), 0)
+        self.flush()
+        with self._changed:
+            for message in list(self._held):
+                self.end(message, "release")
+        self.flush()
+        with self._changed:
+            self._is_closed = True
+            self._changed.notify_all()
+
+    def _wake(self) -> None:
+        with self._changed:
+            self._is_woken = True
+            self._changed.notify_all()
+            if self._taking is not None:
+                self._taking.interrupt()
+                self._taking = None
+
+    def _room(self) -> int:
+        if not self._queues or self._recovers_at < math.inf:
+            return 0
+        if self._prefetch_count:
+            return max(0, self._prefetch_count - len(self._held))
+        return 0 if self._undelivered else UNDELIVERED_MAX
+
+    def _has_work(self) -> bool:
+        return bool(self._is_closed or self._is_woken or self._room())
+
+    def _run(self) -> None:
+        try:
+            while not self._is_closed:
+                try:
+                    self._turn()
+                except OperationalError as error:
+                    LOG.warning("cannot take or end messages; trying again: %s", error)
+                    with self._changed:
+                        self._changed.wait_for(lambda: self._flushes > self._flushed, RETRY_S)
+                        self._is_woken = True
+        except ClientClosed:
+            pass
+        except Exception as error:
+            self._on_error(error)
+        finally:
+            self._withdraw(set(self._presences))
+            with self._changed:
+                self._is_closed = True
+                self._changed.notify_all()
+
+    def _turn(self) -> None:
+        with self._changed:
+            left_s = self._recovers_at - time.monotonic()
+            self._changed.wait_for(self._has_work, None if left_s == math.inf else left_s)
+            flushes, queues, self._is_woken = self._flushes, self._queues, False
+        try:
+            if self._has_lost_lease or self._unconfirmed or time.monotonic() >= self._recovers_at:
+                self._recover()
+            self._announce(queues)
+            self._exchange(queues)
+        finally:
+            with self._changed:
+                self._taking, self._flushed = None, flushes
+                self._changed.notify_all()
+
+    def _exchange(self, queues: Sequence[Queue]) -> None:
+        with self._changed:
+            ended, self._ended = self._ended, {}
+            is_current = queues is self._queues and self._flushes == self._flushed
+            room = self._room() if is_current and not self._has_lost_lease else 0
+            self._taking = queues[0] if room else None
+        done = [message for message, outcome in ended.items() if outcome == "done"]
+        for key in (message.key for message in done if not message.is_held):
+            LOG.warning("the lease of a message has ended, so it can run again key=%r", key)
+        _return_unfinished(ended)
+        self._unconfirmed, taken = done, []
+        if room:
+            taken = queues[0].take_many(room, others=queues[1:], done=done)
+        else:
+            self._any_queue.done_many(done)
+        if self._has_lost_lease:  # so a worker may still be running what this call has taken
+            _return_unfinished(dict.fromkeys(taken, "release"))
+            return
+        self._unconfirmed = []
+        with self._changed:
+            self._held.update(taken)
+            self._undelivered.update(taken)
+            self._on_taken(taken)
+
+    def _announce(self, queues: Sequence[Queue]) -> None:
+        wanted = {queue._rules.name: queue._rules for queue in queues}
+        if ended := self._presences.keys() - wanted.keys():
+            with self._changed:  # a worker that stops still runs its last messages
+                ended -= {message.queue for message in self._held}
+            self._withdraw(ended)
+        for name in wanted.keys() - self._presences.keys():
+            presence = Presence(self._backend)
+            presence._report = self._wake
+            with self._unless_refused():
+                run(presence.announce(wanted[name], self._prefetch_count or 1, self._record))
+            self._presences[name] = presence
+
+    def _withdraw(self, names: set[str]) -> None:
+        for name in names:
+            self._presences.pop(name).withdraw()
+
+    @property
+    def _has_lost_lease(self) -> bool:
+        return any(one._entry and one._entry.is_lost for one in self._presences.values())
+
+    def _recover(self) -> None:
+        """Runs when the store is back. After the grace, it runs again, because another worker can
+        have taken a message for a moment."""
+        self._check_store()
+        with self._changed:
+            lost = [one for one in (*self._held, *self._ended) if not one.is_held]
+        with self._unless_refused():
+            for message in (*self._unconfirmed, *lost):
+                if not message.is_held:
+                    run(Exchange(self._backend).reclaim(message))
+            self._on_return()
+        self._any_queue.done_many([one for one in self._unconfirmed if one.is_held])
+        self._unconfirmed = []
+        if time.monotonic() >= self._recovers_at:
+            self._recovers_at = math.inf
+        if self._has_lost_lease:
+            leases = [one._entry.lease for one in self._presences.values() if one._entry]
+            if any(lease.now() >= lease.ends_at for lease in leases):  # rather than revoked
+                self._recovers_at = time.monotonic() + GRACE_S
+            self._withdraw(set(self._presences))
+
+    def _check_store(self) -> None:
+        """Raises Unavailable during an outage."""
+        with suppress(PermissionDenied):
+            run(self._backend.perform([ops.get(self._any_queue._prefix)]))
+
+    @contextmanager
+    def _unless_refused(self) -> Iterator[None]:
+        """Skips writes to a store without a reserve, which the worker must still empty."""
+        try:
+            yield
+        except Unavailable as error:
+            self._check_store()
+            LOG.warning("a worker continues without a write: %s", error)
+
+
+def _return_unfinished(ended: Mapping[QueueMessage, Outcome]) -> None:
+    # During an outage, the client returns the other messages when they are dropped.
+    with suppress(Unavailable, OutcomeUnknown):
+        for message, outcome in ended.items():
+            with suppress(LeaseLost):
+                if outcome == "release":
+                    message.release()
+                elif outcome == "requeue":
+                    message.fail("it was requeued")
