@@ -362,10 +362,10 @@ def test_a_revoke_that_no_worker_remembers_ends_a_countdown(
             revoked.get(WAIT_S)
 
 
-def test_a_priority_is_not_ignored_silently(idle: Celery, caplog: pytest.LogCaptureFixture) -> None:
+def test_what_is_ignored_is_logged_once(idle: Celery, caplog: pytest.LogCaptureFixture) -> None:
     for priority in (None, 3, 5):
-        idle.send_task("add", priority=priority)
-    assert caplog.text.count("ignores priorities") == 1
+        idle.send_task("add", priority=priority, queue=kombu.Queue("short", max_length=1))
+    assert caplog.text.count("ignores priorities") == caplog.text.count("x-max-length") == 1
 
 
 def test_a_task_whose_reply_is_lost_is_not_sent_again(tmp_path: Path) -> None:

@@ -9,6 +9,7 @@ from job_runs import WAIT_S
 
 from metastore import Client, QueueMessage, ops
 from metastore.activity.queues import ConsumerRecord
+from metastore.client.queues import prefetcher
 from metastore.client.queues.prefetcher import Prefetcher
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
@@ -16,7 +17,7 @@ from metastore.testing.waiting import eventually
 
 class Worker(Prefetcher):
     def __init__(self, client: Client) -> None:
-        self.queue = client.queue("q", ttl_s=2)
+        self.queue = client.queue("q", ttl_s=4)
         self.messages: list[QueueMessage] = []
         self.is_back = threading.Event()
         super().__init__(
@@ -67,3 +68,16 @@ def test_operators_see_the_process_that_has_a_message(first: Client, worker: Wor
     assert [(one.function, one.pid) for one in queue.consumers] == [
         ("work", queue.oldest_claim.pid)
     ]
+
+
+def test_a_worker_whose_lease_has_barely_survived_leaves_time_to_the_others(
+    worker: Worker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lease = worker.receive("own")._held.lease
+    monkeypatch.setattr(prefetcher, "GRACE_S", 3600)
+    with lease._lock:  # as if the renewal had come at the last moment
+        lease.ends_at = lease.now() + 0.9 * lease.pause_s
+        lease.confirm(lease.ttl_s, lease.now(), 0)
+    worker.queue.put("of a worker that has lost its lease")
+    eventually("the worker has seen it", lambda: worker.is_back.is_set() or worker.messages[1:])
+    assert [message.text for message in worker.messages] == ["own"]

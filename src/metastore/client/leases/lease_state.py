@@ -56,6 +56,7 @@ class LeaseState:
         # Reentrant, because a signal handler can interrupt a method that holds the lock.
         self._lock = threading.RLock()
         self._lost_reason = ""
+        self._overdue_at = -math.inf
 
     @property
     def is_granted(self) -> bool:
@@ -65,6 +66,13 @@ class LeaseState:
     def pause_s(self) -> float:
         """The seconds between two keep-alives."""
         return self.ttl_s / KEEP_ALIVES_PER_TTL
+
+    @property
+    def overdue_at(self) -> float:
+        """The last time at which the lease was close to its end. The same outage can have ended the
+        leases of other clients."""
+        now = self.now()
+        return now if self.ends_at - now < self.pause_s else self._overdue_at
 
     @property
     def lost_reason(self) -> str:
@@ -80,6 +88,7 @@ class LeaseState:
         """Records a grant or a keep-alive. At `sent_at`, its request had not been sent yet."""
         with self._lock:
             if not self.lost_reason:
+                self._overdue_at = self.overdue_at
                 earlier = self.ends_at if self.is_granted else -math.inf
                 self.ttl_s, self.ends_at = ttl_s, max(earlier, sent_at + ttl_s)
                 self.revision = max(self.revision, revision)

@@ -9,9 +9,9 @@ them again, and leaves the other workers time to do the same.
 
 import math
 import threading
-import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import Literal, TypeAlias
 
 from metastore.activity.queues import ConsumerRecord
@@ -28,7 +28,7 @@ from metastore.client.errors import (
 from metastore.client.jobs.dispatcher import LOG
 from metastore.client.queues.claims import Exchange
 from metastore.client.queues.consumer import Presence
-from metastore.client.queues.message import QueueMessage
+from metastore.client.queues.message import QueueMessage, QueueRules
 from metastore.client.queues.queue import Queue
 
 Outcome: TypeAlias = Literal["done", "requeue", "release"]
@@ -69,11 +69,11 @@ class Prefetcher:
         # The thread counts the calls of `flush` whose changes it has carried out.
         self._flushes = self._flushed = 0
         self._is_closed = False
-        self._is_woken = False
-        # Only the thread uses the rest. The presences share the lease of the messages.
+        self._is_woken = self._has_outage = False
+        # Only the thread changes the rest. The presences share the lease of the messages.
         self._presences: dict[str, Presence] = {}
         self._unconfirmed: list[QueueMessage] = []  # done, but possibly still in their queue
-        self._recovers_at = math.inf  # until then, no message is taken
+        self._grace_ends_at = -math.inf
         threading.Thread(target=self._run, name="metastore-prefetcher", daemon=True).start()
 
     def configure(self, queues: Sequence[Queue], prefetch_count: int) -> None:
@@ -97,12 +97,18 @@ class Prefetcher:
                 self._ended[message] = outcome
                 self._wake()
 
-    def flush(self) -> None:
-        """Waits until the thread has tried the endings, and has seen the last configuration."""
+    def flush(self, *, even_in_outage: bool = False) -> None:
+        """Waits until the thread has tried the endings, and has seen the last configuration. A
+        worker that stops calls this often, so it does not wait during a known outage."""
+
+        def is_over() -> bool:
+            is_futile = self._has_outage and not even_in_outage
+            return self._flushed >= wanted or self._is_closed or is_futile
+
         with self._changed:
             self._flushes = wanted = self._flushes + 1
             self._wake()
-            self._changed.wait_for(lambda: self._flushed >= wanted or self._is_closed)
+            self._changed.wait_for(is_over)
 
     def close(self) -> None:
         """Sends the acknowledgements, and returns all other messages to their queues."""
@@ -111,7 +117,8 @@ class Prefetcher:
         with self._changed:
             for message in list(self._held):
                 self.end(message, "release")
-        self.flush()
+            has_endings = bool(self._ended or self._unconfirmed)
+        self.flush(even_in_outage=has_endings)
         with self._changed:
             self._is_closed = True
             self._changed.notify_all()
@@ -125,7 +132,7 @@ class Prefetcher:
                 self._taking = None
 
     def _room(self) -> int:
-        if not self._queues or self._recovers_at < math.inf:
+        if not self._queues:
             return 0
         if self._prefetch_count:
             return max(0, self._prefetch_count - len(self._held))
@@ -142,6 +149,8 @@ class Prefetcher:
                 except OperationalError as error:
                     LOG.warning("cannot take or end messages; trying again: %s", error)
                     with self._changed:
+                        self._has_outage = True
+                        self._changed.notify_all()
                         self._changed.wait_for(lambda: self._flushes > self._flushed, RETRY_S)
                         self._is_woken = True
         except ClientClosed:
@@ -156,11 +165,14 @@ class Prefetcher:
 
     def _turn(self) -> None:
         with self._changed:
-            left_s = self._recovers_at - time.monotonic()
-            self._changed.wait_for(self._has_work, None if left_s == math.inf else left_s)
+            is_recovering = self._is_in_grace()
+            if is_recovering:
+                self._changed.wait_for(lambda: self._flushes > self._flushed, RETRY_S)
+            else:
+                self._changed.wait_for(self._has_work)
             flushes, queues, self._is_woken = self._flushes, self._queues, False
         try:
-            if self._has_lost_lease or self._unconfirmed or time.monotonic() >= self._recovers_at:
+            if self._has_lost_lease or self._has_outage or is_recovering:
                 self._recover()
             self._announce(queues)
             self._exchange(queues)
@@ -173,18 +185,19 @@ class Prefetcher:
         with self._changed:
             ended, self._ended = self._ended, {}
             is_current = queues is self._queues and self._flushes == self._flushed
-            room = self._room() if is_current and not self._has_lost_lease else 0
+            room = self._room() if is_current and self._may_take() else 0
             self._taking = queues[0] if room else None
         done = [message for message, outcome in ended.items() if outcome == "done"]
         for key in (message.key for message in done if not message.is_held):
             LOG.warning("the lease of a message has ended, so it can run again key=%r", key)
         _return_unfinished(ended)
-        self._unconfirmed, taken = done, []
+        self._unconfirmed += done
+        taken: list[QueueMessage] = []
         if room:
             taken = queues[0].take_many(room, others=queues[1:], done=done)
         else:
             self._any_queue.done_many(done)
-        if self._has_lost_lease:  # so a worker may still be running what this call has taken
+        if not self._may_take():  # a worker may still be running what this call has taken
             _return_unfinished(dict.fromkeys(taken, "release"))
             return
         self._unconfirmed = []
@@ -200,11 +213,14 @@ class Prefetcher:
                 ended -= {message.queue for message in self._held}
             self._withdraw(ended)
         for name in wanted.keys() - self._presences.keys():
-            presence = Presence(self._backend)
-            presence._report = self._wake
-            with self._unless_refused():
-                run(presence.announce(wanted[name], self._prefetch_count or 1, self._record))
-            self._presences[name] = presence
+            self._unless_refused(partial(self._add_presence, wanted[name]))
+            self._presences.setdefault(name, Presence(self._backend))  # to try no more
+
+    def _add_presence(self, rules: QueueRules) -> None:
+        presence = Presence(self._backend)
+        presence._report = self._wake
+        run(presence.announce(rules, self._prefetch_count or 1, self._record))
+        self._presences[rules.name] = presence
 
     def _withdraw(self, names: set[str]) -> None:
         for name in names:
@@ -214,40 +230,51 @@ class Prefetcher:
     def _has_lost_lease(self) -> bool:
         return any(one._entry and one._entry.is_lost for one in self._presences.values())
 
+    def _extend_grace(self) -> None:
+        for presence in self._presences.values():
+            if entry := presence._entry:
+                self._grace_ends_at = max(self._grace_ends_at, entry.lease.overdue_at + GRACE_S)
+
+    def _is_in_grace(self) -> bool:
+        self._extend_grace()
+        return self._backend.now() < self._grace_ends_at
+
+    def _may_take(self) -> bool:
+        return not (self._is_in_grace() or self._has_lost_lease)
+
     def _recover(self) -> None:
-        """Runs when the store is back. After the grace, it runs again, because another worker can
+        """Runs when the store is back. It runs again during the grace, because another worker can
         have taken a message for a moment."""
         self._check_store()
         with self._changed:
-            lost = [one for one in (*self._held, *self._ended) if not one.is_held]
-        with self._unless_refused():
-            for message in (*self._unconfirmed, *lost):
-                if not message.is_held:
-                    run(Exchange(self._backend).reclaim(message))
-            self._on_return()
+            self._has_outage, has_lost_lease = False, self._has_lost_lease
+        self._unless_refused(self._reclaim)
+        self._unless_refused(self._on_return)
         self._any_queue.done_many([one for one in self._unconfirmed if one.is_held])
-        self._unconfirmed = []
-        if time.monotonic() >= self._recovers_at:
-            self._recovers_at = math.inf
-        if self._has_lost_lease:
-            leases = [one._entry.lease for one in self._presences.values() if one._entry]
-            if any(lease.now() >= lease.ends_at for lease in leases):  # rather than revoked
-                self._recovers_at = time.monotonic() + GRACE_S
+        if has_lost_lease:
+            self._extend_grace()
             self._withdraw(set(self._presences))
+
+    def _reclaim(self) -> None:
+        with self._changed:
+            messages = [*self._unconfirmed, *self._held, *self._ended]
+        for message in messages:
+            if not message.is_held:
+                run(Exchange(self._backend).reclaim(message))
 
     def _check_store(self) -> None:
         """Raises Unavailable during an outage."""
         with suppress(PermissionDenied):
             run(self._backend.perform([ops.get(self._any_queue._prefix)]))
 
-    @contextmanager
-    def _unless_refused(self) -> Iterator[None]:
-        """Skips writes to a store without a reserve, which the worker must still empty."""
-        try:
-            yield
-        except Unavailable as error:
+    def _unless_refused(self, write: Callable[[], object]) -> None:
+        """Skips a write to a store without a reserve, which the worker must still empty."""
+        for _ in range(2):  # the first error can come from an outage that has just ended
+            with suppress(Unavailable):
+                write()
+                return
             self._check_store()
-            LOG.warning("a worker continues without a write: %s", error)
+        LOG.warning("the store refuses the keys of a worker, which continues; is the store full?")
 
 
 def _return_unfinished(ended: Mapping[QueueMessage, Outcome]) -> None:

@@ -63,6 +63,9 @@ class Channel(virtual.Channel):  # type: ignore[misc]
     def _new_queue(self, queue: str, **options: Any) -> None:
         if not options.get("passive") and "auto_delete" in options:
             self._transport.declarations[queue] = options
+            if not (options["auto_delete"] or options.get("exclusive")):  # unlike Celery's own
+                for name in options.get("arguments") or ():
+                    sending.warn_of_ignored(f"the argument {name} of a queue")
 
     def _is_for_one_listener(self, queue: str, exchange: str) -> bool:
         """Several workers can share a queue that only has `auto_delete`."""
@@ -83,8 +86,6 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             listeners[exchange].bind(pattern)
         else:
             through_outage_in_task("declare a queue", lambda: keys.bind(queue, pattern))
-            for name in transport.declarations.get(queue, {}).get("arguments") or ():
-                sending.warn_of_ignored(f"the argument {name} of a queue")
         transport.bindings.setdefault(queue, set()).add((exchange, pattern))
 
     def queue_unbind(self, queue: str, exchange: str = "", routing_key: str = "", **_: Any) -> None:
