@@ -6,6 +6,7 @@ import logging
 import shutil
 import threading
 import weakref
+from functools import partial
 from typing import Any
 
 import pytest
@@ -222,9 +223,11 @@ def test_the_suspects_of_two_queues_take_turns(first: Client) -> None:
     with one.consume(calls):
         calls.wait_for(1)
         with other.consume(calls):
-            eventually("it is put off", lambda: first.range("_queues/r/#timed/", prefix=True))
-            assert len(calls.messages) == 1
+            is_put_off = partial(first.range, "_queues/r/#timed/", prefix=True)
+            eventually("it is put off, or begins", lambda: calls.messages[1:] or is_put_off())
+            begun = len(calls.messages)
             calls.gate.set()
+            assert begun == 1
             calls.wait_for(2)
     assert [message.attempts for message in calls.messages] == [3, 3]
 
