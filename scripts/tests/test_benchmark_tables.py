@@ -10,7 +10,7 @@ from benchmark.programs.rows import CRASH, PEERS, PUT
     [
         (PUT, [150, 150, 150], ["**150**", "100"]),
         (CRASH, [150, 150, 150], ["150", "**100**"]),
-        (PUT, [150, 90, 150], ["150", "100"]),
+        (PUT, [90, 150, 150], ["150", "100"]),
         (PUT, [105, 105, 105], ["105", "100"]),
     ],
 )
@@ -18,5 +18,5 @@ def test_a_winner_leads_clearly_and_in_every_round(
     row: str, ours: list[float], cells: list[str]
 ) -> None:
     first, second = PEERS[:2]
-    samples = {first.name: ours, second.name: [100.0] * 3}
+    samples = {first.name: ours, second.name: [80.0, 100.0, 102.0]}
     assert tables._cells(row, samples, [[first], [second]]) == cells

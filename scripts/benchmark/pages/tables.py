@@ -44,7 +44,7 @@ Versions: {versions}.
 {programs}
 
 The best figure of the replicated systems is bold, and so is that of the single servers, but only if
-it has won every round, and its median leads by more than a tenth.
+its worst round beats the best one of the others, and its median leads by more than a tenth.
 {skipped}
 * The replicated systems have three nodes. MetaStore uses the memory engine, and `metastore.open`
   has one node. All servers have their default settings, except the Redis that syncs. Each system is
@@ -201,7 +201,7 @@ def _cells(name: str, samples: Samples, columns: Sequence[Sequence[programs.Peer
 def _exceeds(first: Sequence[float], second: Sequence[float]) -> bool:
     """Returns whether the rounds of `first` are larger by more than the noise."""
     leads = statistics.median(first) > (1 + TIE_SHARE) * statistics.median(second)
-    return leads and all(one > other for one, other in zip(first, second, strict=False))
+    return leads and min(first) > max(second)
 
 
 def _readme_table(rows: Mapping[str, Samples]) -> str:
