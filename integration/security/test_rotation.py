@@ -101,12 +101,14 @@ def test_a_url_of_the_rotation_works_at_once_and_an_older_one_until_the_end(
     with Client(old_url) as old, Client(run("token", "create", "web")) as new:
         new.put("jobs/1", "the node has only the old file")
         shutil.copy(own_copy, ring.file)
-        eventually("the node has both", lambda: "secret file read again" in cluster.log(1))
+        eventually("the node has both", lambda: len(details(cluster, 1).get("secrets", ())) == 2)
         old.put("jobs/1", "during the rotation")
         assert "ends with the rotation" in run("token", "list")
         run("secret", "finish", own_copy)
         shutil.copy(own_copy, ring.file)
-        eventually("the node has finished", lambda: "secret replaced" in cluster.log(1))
+        eventually("it has finished", lambda: len(details(cluster, 1).get("secrets", ())) == 1)
+        assert "secret file read again" in cluster.log(1)
+        assert "secret replaced" in cluster.log(1)
         new.put("jobs/1", "after the rotation")
         with pytest.raises(Unavailable, match="it has another secret"):
             old.get("jobs/1", timeout_s=1)
