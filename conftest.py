@@ -14,6 +14,7 @@ from metastore.base import system
 # Removed from the environment, because some tests start a pytest of their own.
 EXPECTED_SKIPS = os.environ.pop("METASTORE_EXPECTED_SKIPS", "")
 HAS_ROCKSDB = find_spec("rocksdict") is not None
+pytest_plugins = ["integration.support.failure_reports"]
 collect_ignore = [
     "src/metastore/engines",  # this and the next two are links to folders at the top
     "src/metastore/node",
@@ -35,6 +36,16 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 system.allow_descriptors(1024)  # as on Linux; macOS starts with 256
 if len(tempfile.gettempdir()) > 20:  # as on macOS; tests put Unix sockets into tmp_path
     os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", "/tmp")
+
+
+@pytest.hookimpl(tryfirst=True)  # before the option -m selects tests
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Assigns the tiers. The tests of the packages are in the default tier unless they are marked
+    `extended` or `long`. All other tests are extended unless they are marked `smoke`."""
+    for item in items:
+        is_outside = item.nodeid.startswith(("integration/", "scripts/"))
+        if is_outside and not item.get_closest_marker("smoke"):
+            item.add_marker("extended")
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

@@ -5,11 +5,12 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from gateways import GatewayCluster
-from node_processes import NodeProcesses
-from opened_folders import Programs
-from shared_cluster import SharedCluster, taken
 from xprocess import XProcess
+
+from integration.support.gateways import GatewayCluster
+from integration.support.node_processes import NodeProcesses
+from integration.support.opened_folders import Programs
+from integration.support.shared_cluster import SharedCluster, taken
 
 
 @pytest.fixture
@@ -44,11 +45,11 @@ def programs(tmp_path: Path) -> Iterator[Programs]:
 
 
 @pytest.fixture
-def shared_cluster(xprocess: XProcess) -> Iterator[SharedCluster]:
+def shared_cluster(xprocess: XProcess, engine: str) -> Iterator[SharedCluster]:
     """Three running nodes that all tests share. One test at a time has exclusive use of them,
     without keys.
     """
-    with taken(xprocess) as shared:
+    with taken(xprocess, engine) as shared:
         yield shared
 
 

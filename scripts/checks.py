@@ -11,16 +11,11 @@ from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from textwrap import shorten
 
 from environment import ROOT
 
-# Without the two random comparisons of the logs with a list, which take a quarter of the time.
-QUICK = (
-    "integration/cluster/test_elections.py",
-    "engines",
-    "node/tests/raft",
-    "--ignore=engines/tests/memory/test_log_model.py",
-)
+PACKAGES = ("node", "engines", "transport", "src")
 _KEEP_BYTECODE = {"PYTHONDONTWRITEBYTECODE": ""}
 
 
@@ -32,62 +27,57 @@ class Step:
     in_background: bool = False  # beside the next steps, in the time that they leave unused
 
 
-def style() -> Sequence[Step]:
-    return (
-        Step("format", _module("ruff", "format", "--check", "--quiet")),
-        Step("lint", _module("ruff", "check", "--quiet")),
-    )
-
-
 def static() -> Sequence[Step]:
     """Returns all checks that only read the code."""
     return (
-        *style(),
+        Step("format", _module("ruff", "format", "--check", "--quiet")),
+        Step("lint", _module("ruff", "check", "--quiet")),
         Step("imports", (str(Path(sys.executable).with_name("lint-imports")), "--no-logo")),
         Step("tidy", (sys.executable, "scripts/tidy.py")),
         Step("types", _module("mypy")),
     )
 
 
-def simulated(*options: str) -> Step:
-    """Plays simulated clusters. `options` contains the arguments of scripts/simulate."""
+def seeds(first_to_last: str, workers: int = 1) -> Step:
+    """Runs the simulator with a range of seeds, such as "1-10"."""
+    options = ("--seeds", first_to_last, "--workers", str(workers))
     return Step("simulator", (sys.executable, "scripts/simulate", *options), in_background=True)
 
 
-def tests(*arguments: str) -> Step:
-    """Runs the tests that must pass before a change lands, without those marked as long."""
-    return named_tests("-m", "not long", *arguments)
+def default_tests() -> Step:
+    """Runs the tests of the default tier; conftest.py defines the tiers.
+
+    Files without such a test are not even collected, because they may import packages that the
+    dependency group `test` lacks.
+    """
+    others = (
+        path for name in ("integration", "scripts") for path in (ROOT / name).rglob("test_*.py")
+    )
+    smoke = [path.relative_to(ROOT) for path in others if "mark.smoke" in path.read_text("utf-8")]
+    return tests("not extended and not long", *PACKAGES, *sorted(map(str, smoke)))
 
 
-def all_tests(arguments: Sequence[str]) -> Sequence[Step]:
-    """Runs all tests. The long ones run without coverage, which slows down their simulations."""
+def long_tier(arguments: Sequence[str]) -> Sequence[Step]:
+    """Runs everything. The long tests run without coverage, which slows down their simulations."""
     return (
-        tests("--cov", "--cov-report=term:skip-covered", *arguments),
-        replace(named_tests("-m", "long", *arguments), name="long tests"),
+        *static(),
+        seeds("1-2000", workers=2),
+        tests("not long", "--cov", "--cov-report=term:skip-covered", *arguments),
+        replace(tests("long", *arguments), name="long tests"),
+        Step("mutations", (sys.executable, "scripts/mutate")),
     )
 
 
-def named_tests(*arguments: str) -> Step:
-    """Runs the tests that the arguments select, and prints the reason for each skipped test.
+def tests(marks: str, *arguments: str) -> Step:
+    """Runs the tests that match the mark expression and the arguments of pytest.
 
     Three files run in parallel on two processors, because tests often wait. With more, processes
     displace each other and need more processor time. Compiled modules are always stored: the tests
     start some thousand processes, and compiling takes a third of a node's start time.
     """
     parallel = ("-n", "3", "--dist", "loadfile", "--no-loadscope-reorder")
-    command = _module("pytest", "-rsfE", *parallel, *arguments)
+    command = _module("pytest", "-rsfE", *parallel, *(("-m", marks) if marks else ()), *arguments)
     return Step("tests", command, _KEEP_BYTECODE)
-
-
-def compile_tests() -> Step:
-    """Fills the caches of pytest and Hypothesis while the static checks use only one processor.
-    On a fresh clone, each worker would otherwise compile all tests itself."""
-    return Step("compile", _module("pytest", "--collect-only"), _KEEP_BYTECODE, in_background=True)
-
-
-def mutations() -> Step:
-    """Removes each protective line in turn, and checks that a test fails."""
-    return Step("mutations", (sys.executable, "scripts/mutate"))
 
 
 def end_shared_cluster() -> None:
@@ -109,7 +99,8 @@ def run(steps: Sequence[Step]) -> int:
     results, running = [], []
     with ThreadPoolExecutor() as pool:
         for step in steps:
-            print(f"== {step.name}: {' '.join(step.command[1:]).removeprefix('-m ')}", flush=True)
+            command = " ".join(step.command[1:]).removeprefix("-m ")
+            print(f"== {step.name}: {shorten(command, 150)}", flush=True)
             if step.in_background:
                 running.append(pool.submit(_run_step, step))
             else:

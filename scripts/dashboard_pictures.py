@@ -53,9 +53,7 @@ def main() -> int:
     parser.add_argument("--all", type=Path, metavar="DIR", help="the folder for all screens")
     folder = parser.parse_args().all
     environment.enter(extras=("dev",))
-    sys.path.append(str(environment.ROOT / "integration" / "support"))
-    from browser import CHROMIUM, running_browser
-
+    from integration.support.browser import CHROMIUM, running_browser
     from metastore.testing import LocalCluster
 
     if CHROMIUM is None:

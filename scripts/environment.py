@@ -23,6 +23,7 @@ import json
 import os
 import subprocess
 import time
+import tomllib
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -43,8 +44,8 @@ class PreparationFailed(Exception):
 def enter(extras: Sequence[str] = ()) -> None:
     """Returns if this interpreter can import `metastore` with these extras. Otherwise, starts the
     script again in an interpreter that can, which replaces this process. If the environment cannot
-    be created, ends the process with a message and exit code 1. The extra "dev" stands for the
-    development tools."""
+    be created, ends the process with a message and exit code 1. "test" and "dev" stand for the
+    dependency groups of pyproject.toml."""
     try:
         python = _chosen_interpreter(extras)
     except PreparationFailed as failure:
@@ -53,6 +54,7 @@ def enter(extras: Sequence[str] = ()) -> None:
         sys.stdout.flush()
         # orig_argv is "python SCRIPT …", even if the user has started SCRIPT directly.
         os.execv(python, [str(python), *sys.orig_argv[1:]])
+    sys.path.append(str(ROOT))  # for the package `integration`, which is not installed
 
 
 def _chosen_interpreter(extras: Sequence[str]) -> Path | None:
@@ -107,8 +109,18 @@ def _install(extras: Sequence[str]) -> None:
     advice = "check the network or the package index that pip is configured for, and run this again"
     if "dev" in extras:
         _run([*pip, "-q", "--no-deps", "-r", LOCK], "pip could not install the tools", advice)
-    names = ",".join(name for name in extras if name != "dev")
-    _run([*pip, "-q", "-e", f".[{names}]" if names else "."], "pip could not install", advice)
+    names = ",".join(name for name in extras if name not in ("dev", "test"))
+    wanted = ["-e", f".[{names}]" if names else "."]
+    if "test" in extras and "dev" not in extras:
+        wanted += ["--constraint", LOCK, *_test_group()]
+    _run([*pip, "-q", *wanted], "pip could not install", advice)
+
+
+def _test_group() -> list[str]:
+    """Returns the requirements of the group. pip's own option --group needs pip 25.1."""
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))
+    own_name = project["project"]["name"]  # the package index must not be asked for this name
+    return [one.replace(own_name, ".") for one in project["dependency-groups"]["test"]]
 
 
 def _run(command: Sequence[str], problem: str, advice: str) -> None:
@@ -122,10 +134,13 @@ def _run(command: Sequence[str], problem: str, advice: str) -> None:
 
 def _is_current(extras: Sequence[str]) -> bool:
     stamp = _read_stamp()
+    installed = set(stamp.get("extras", ()))
+    if "dev" in installed:
+        installed.add("test")  # the group "dev" includes it
     return (
         stamp.get("base") == _base()
         and stamp.get("dependencies") == _dependencies()
-        and set(extras) <= set(stamp.get("extras", ()))
+        and set(extras) <= installed
     )
 
 

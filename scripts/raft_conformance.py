@@ -13,16 +13,13 @@ from pathlib import Path
 
 import environment
 
-ROOT = Path(__file__).resolve().parent.parent
-sys.path.insert(0, str(ROOT / "integration"))
-
 
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n\n")[0])
     parser.add_argument("paths", nargs="+", type=Path, metavar="FILE_OR_FOLDER")
     paths = parser.parse_args(arguments).paths
     environment.enter()
-    from conformance.runner import find_files, run_file
+    from integration.conformance.runner import find_files, run_file
 
     counts = {True: 0, False: 0}
     for path in paths:

@@ -1,13 +1,14 @@
 #!/usr/bin/env python3
-"""Prepares what it needs, then checks format, lint and types, and runs the tests.
+"""Installs the test dependencies into .venv, and runs the static checks and the tests.
 
-    python3 scripts/run_tests.py            what must hold before a change lands; about 15 minutes
-    python3 scripts/run_tests.py --quick    the core, the engines and one real cluster; a minute
-    python3 scripts/run_tests.py --long     all tests, coverage, all mutations, 2,000 seeds
+    python3 scripts/run_tests.py           static checks, in-process tests, a few simulator seeds
+                                           and smoke tests with real processes; about 4 minutes
+    python3 scripts/run_tests.py --all     everything that CI runs; about 15 minutes
+    python3 scripts/run_tests.py --long    also the long tests, coverage, mutations and 2,000 seeds
 
-The times are for two processors. Further arguments go to pytest, which then runs the tests that
-they select, long ones too. Needs only Python 3.11 with venv. The exit code is 0 when every step
-passed.
+The times are for two processors. Further arguments go to pytest. Without a tier, they select from
+all tests and skip the other checks. Requires only Python 3.11 with venv. The exit code is 0 if
+every step passed.
 """
 
 import argparse
@@ -17,33 +18,29 @@ import environment
 
 def main() -> int:
     parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+        allow_abbrev=False,
     )
-    extent = parser.add_mutually_exclusive_group()
-    extent.add_argument("--quick", action="store_true", help="the core, the engines, one cluster")
-    extent.add_argument("--long", action="store_true", help="all tests, all mutations, 2,000 seeds")
+    tier = parser.add_mutually_exclusive_group()
+    tier.add_argument("--all", action="store_true", help="the default and the extended tests")
+    tier.add_argument("--extended", action="store_true", help="only what --all adds to the default")
+    tier.add_argument("--long", action="store_true", help="all tests, all mutations, 2,000 seeds")
     options, arguments = parser.parse_known_args()
-    environment.enter(extras=("dev",))
+    is_default = not (options.all or options.extended or options.long or arguments)
+    environment.enter(extras=("test" if is_default else "dev",))
     import checks
 
-    if options.quick:
-        steps = (*checks.style(), checks.tests(*(arguments or checks.QUICK)))
-    elif options.long:
-        steps = (
-            *checks.static(),
-            checks.simulated("--seeds", "1-2000"),
-            *checks.all_tests(arguments),
-        )
-        steps += (checks.mutations(),)
+    if options.long:
+        steps = checks.long_tier(arguments)
+    elif options.all:
+        steps = (*checks.static(), checks.seeds("1-180"), checks.tests("not long", *arguments))
+    elif options.extended:
+        steps = (checks.seeds("11-180"), checks.tests("extended and not long", *arguments))
     elif arguments:
-        steps = (checks.named_tests(*arguments),)
+        steps = (checks.tests("", *arguments),)
     else:
-        steps = (
-            checks.compile_tests(),
-            *checks.static(),
-            checks.simulated("--seeds", "1-180", "--workers", "1"),
-            checks.tests(),
-        )
+        steps = (checks.seeds("1-10"), *checks.static(), checks.default_tests())
     try:
         return checks.run(steps)
     finally:

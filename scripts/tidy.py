@@ -128,7 +128,7 @@ def check_map(source: Source) -> Iterator[str]:
     """Checks that the `__init__.py` of a package mentions all its modules and subpackages."""
     if source.path.name != "__init__.py":
         return
-    if source.is_test:
+    if "tests" in source.path.parts:
         yield "a folder of tests must be no package, because packages are shipped"
     text = ast.get_docstring(source.tree) or ""
     for path in (ROOT / source.path.parent).glob("[a-z]*"):

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
+from integration.simulator.machine.disk import PowerLost, SimulatedDisk
 from metastore.engines.tests.engines_under_test import ENGINES, OPEN
-from metastore.testing.simulator.machine.disk import PowerLost, SimulatedDisk
 
 
 @pytest.fixture

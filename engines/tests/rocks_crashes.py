@@ -7,8 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from hardware.open_directories import copy_open_directory
-
+from integration.support.hardware.open_directories import copy_open_directory
 from metastore.engines.files import Files
 from metastore.engines.rocksdb.binding import Binding, OnGap, Row, Write
 from metastore.engines.rocksdb.opening import open_database

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from hardware.open_directories import copy_open_directory
 
+from integration.support.hardware.open_directories import copy_open_directory
 from metastore.engines.rocksdb.binding import BINDINGS, Binding
 from metastore.engines.rocksdb.opening import open_database
 

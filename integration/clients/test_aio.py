@@ -4,9 +4,9 @@ import asyncio
 from collections.abc import Callable
 
 import pytest
-from node_processes import NodeProcesses
-from shared_cluster import SharedCluster
 
+from integration.support.node_processes import NodeProcesses
+from integration.support.shared_cluster import SharedCluster
 from metastore import aio
 
 PUTS_COUNT = 600
@@ -15,6 +15,7 @@ BURST_COUNT = 20_000
 ROUND_TRIPS = 5_000  # by another client, without a reply to the burst: a stall
 
 
+@pytest.mark.smoke
 def test_puts_are_carried_out_once_and_watched_once_while_the_leader_is_killed(
     cluster: NodeProcesses,
 ) -> None:
@@ -40,6 +41,7 @@ def test_puts_are_carried_out_once_and_watched_once_while_the_leader_is_killed(
     assert versions == {1}
 
 
+@pytest.mark.smoke
 def test_an_election_observer_receives_each_new_leader(shared_cluster: SharedCluster) -> None:
     async def main() -> None:
         async with aio.Client(shared_cluster.endpoints, timeout_s=30) as client:

@@ -15,11 +15,11 @@ from pathlib import Path
 
 import pytest
 import zmq
-from node_processes import BOTH_ENGINES, NodeProcesses, ask_status
-from workloads.filling import fill
-from workloads.moving_keys import Mover, moved_at
-from workloads.range_readers import RANGE, Found, read_by_many
 
+from integration.support.node_processes import BOTH_ENGINES, NodeProcesses, ask_status
+from integration.support.workloads.filling import fill
+from integration.support.workloads.moving_keys import Mover, moved_at
+from integration.support.workloads.range_readers import RANGE, Found, read_by_many
 from metastore.client import ops
 from metastore.testing.waiting import eventually
 from metastore.transport.limits import (

@@ -8,7 +8,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 import pytest
-from node_processes import NodeProcesses
+
+from integration.support.node_processes import NodeProcesses
 
 WAIT_S = 60.0
 Shell = Callable[..., "subprocess.CompletedProcess[str]"]

@@ -11,9 +11,9 @@ import time
 from collections.abc import Callable
 
 import pytest
-from lagging_followers import all_hold_the_same
-from node_processes import BOTH_ENGINES, NodeProcesses
 
+from integration.support.lagging_followers import all_hold_the_same
+from integration.support.node_processes import BOTH_ENGINES, NodeProcesses
 from metastore import Client, ops, value
 from metastore.client.errors import MetastoreError, OutcomeUnknown
 from metastore.testing.waiting import eventually

@@ -3,7 +3,7 @@
 import subprocess
 import sys
 
-from shared_cluster import SharedCluster
+from integration.support.shared_cluster import SharedCluster
 
 PROGRAM = """
 import gc, os, signal, sys, threading

@@ -12,9 +12,9 @@ import time
 from collections.abc import Callable
 
 import pytest
-from node_processes import BOTH_ENGINES, NodeProcesses
-from replicas import at_node, wait_for_same_hash
 
+from integration.support.node_processes import BOTH_ENGINES, NodeProcesses
+from integration.support.replicas import at_node, wait_for_same_hash
 from metastore import Client, Lease, MetastoreError, ops
 from metastore.client.results import TimeToLive
 from metastore.testing.waiting import eventually

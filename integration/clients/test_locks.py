@@ -11,11 +11,12 @@ from collections.abc import Callable
 from contextlib import ExitStack
 
 import pytest
-from etcd_tools import BINARIES
-from node_processes import BOTH_ENGINES, NodeProcesses
 
+from integration.simulator.simulated import SimulatedCluster
+from integration.support.etcd_tools import BINARIES
+from integration.support.node_processes import BOTH_ENGINES, NodeProcesses
 from metastore import LeaseLost, Lock
-from metastore.testing import LocalCluster, SimulatedCluster
+from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 
 TTL_S = 2

@@ -9,8 +9,9 @@ from typing import Any
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from shared_cluster import SharedCluster
 
+from integration.simulator.simulated import SimulatedCluster
+from integration.support.shared_cluster import SharedCluster
 from metastore import (
     ClientMisused,
     CommandRejected,
@@ -23,7 +24,6 @@ from metastore import (
 )
 from metastore.client.client import BlockingBackend
 from metastore.client.machines import command_log, follower
-from metastore.testing import SimulatedCluster
 
 
 class Journal:

@@ -8,8 +8,9 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from shared_cluster import SharedCluster
 
+from integration.simulator.simulated import SimulatedCluster
+from integration.support.shared_cluster import SharedCluster
 from metastore import (
     Client,
     ClientMisused,
@@ -18,7 +19,6 @@ from metastore import (
     ops,
 )
 from metastore.client.recipes.mirror import UPDATE_S_MAX
-from metastore.testing import SimulatedCluster
 
 
 @pytest.fixture

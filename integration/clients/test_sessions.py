@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 import pytest
-from node_processes import BOTH_ENGINES, NodeProcesses
-from replicas import wait_for_same_hash, write_past_the_log
 
+from integration.support.node_processes import BOTH_ENGINES, NodeProcesses
+from integration.support.replicas import wait_for_same_hash, write_past_the_log
 from metastore import Client, aio, ops, version
 from metastore.client.results import KeyValue
 from metastore.testing.links import Link, links

@@ -8,9 +8,9 @@ from collections.abc import Callable
 
 import pytest
 
+from integration.simulator.simulated import SimulatedCluster
 from metastore import Unavailable, Watch
 from metastore.node.runtime.parts.replication import INFLIGHT_COUNT_MAX
-from metastore.testing import SimulatedCluster
 
 MOVE_S = 6.0  # with an election timeout of one second
 

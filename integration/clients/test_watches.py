@@ -11,10 +11,10 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 
 import pytest
-from node_processes import BOTH_ENGINES, NodeProcesses
-from replicas import at_node, details, paused, wait_for_same_hash
-from workloads.watch_readers import KEYS, KEYS_END, Reader, Written
 
+from integration.support.node_processes import BOTH_ENGINES, NodeProcesses
+from integration.support.replicas import at_node, details, paused, wait_for_same_hash
+from integration.support.workloads.watch_readers import KEYS, KEYS_END, Reader, Written
 from metastore import Client, Compacted
 from metastore.testing.links import Link, links
 from metastore.testing.waiting import eventually

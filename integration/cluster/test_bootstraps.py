@@ -6,10 +6,10 @@ from collections.abc import Callable
 
 import pytest
 from click.testing import CliRunner
-from node_processes import NodeProcesses
-from opened_folders import Programs
-from replicas import details, findings_of
 
+from integration.support.node_processes import NodeProcesses
+from integration.support.opened_folders import Programs
+from integration.support.replicas import details, findings_of
 from metastore import Client
 from metastore.cli.folder import stop_node
 from metastore.cli.main import cli

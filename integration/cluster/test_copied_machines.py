@@ -4,8 +4,8 @@ import shutil
 from collections.abc import Callable
 
 import pytest
-from node_processes import SOCKETS, NodeProcesses, ask_status
 
+from integration.support.node_processes import SOCKETS, NodeProcesses, ask_status
 from metastore.health.verdict import judge
 from metastore.testing.node_process import NodeProcess
 from metastore.testing.ports import free_ports

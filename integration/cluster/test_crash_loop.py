@@ -11,8 +11,14 @@ import time
 from collections.abc import Callable
 
 import pytest
-from node_processes import BOTH_ENGINES, NodeProcesses
-from workloads.load import Written, start_writers, terms, wait_until_acknowledged
+
+from integration.support.node_processes import BOTH_ENGINES, NodeProcesses
+from integration.support.workloads.load import (
+    Written,
+    start_writers,
+    terms,
+    wait_until_acknowledged,
+)
 
 ROUNDS = int(os.environ.get("METASTORE_CRASH_ROUNDS", "3"))
 SEED = int(os.environ.get("METASTORE_CRASH_SEED", "1"))

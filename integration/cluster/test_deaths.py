@@ -12,10 +12,10 @@ from typing import Any
 
 import pytest
 import zmq
-from node_changes import BROKEN
-from node_keys import Keyring
-from node_processes import SOCKETS, NodeProcesses
 
+from integration.support.node_changes import BROKEN
+from integration.support.node_keys import Keyring
+from integration.support.node_processes import SOCKETS, NodeProcesses
 from metastore.node.exit_codes import NodeExitCode
 from metastore.testing.waiting import eventually
 from metastore.transport.encryption.curve_keys import CurveClient

@@ -6,8 +6,9 @@ import signal
 from collections.abc import Iterator
 
 import pytest
-from shared_cluster import SharedCluster
 
+from integration.support.node_processes import BOTH_ENGINES, ask_status
+from integration.support.shared_cluster import SharedCluster
 from metastore.testing import LocalCluster
 
 STOP_DEADLINE_S = 2.0  # guaranteed after SIGTERM
@@ -38,7 +39,9 @@ def agreed(cluster: LocalCluster, *node_ids: int) -> tuple[int, int]:
     return cluster.wait_for(f"nodes {asked} agree on a leader", found)
 
 
-def test_raft_status_in_cluster(shared_cluster: SharedCluster) -> None:
+@pytest.mark.smoke
+@BOTH_ENGINES
+def test_raft_status_in_cluster(shared_cluster: SharedCluster, engine: str) -> None:
     """The integration test of the original design: every node reports the real term and leader."""
     statuses = shared_cluster.wait_for_leader()
     fields = {"node_id", "term", "leader_id", "state", "applied", "commit"}
@@ -49,8 +52,11 @@ def test_raft_status_in_cluster(shared_cluster: SharedCluster) -> None:
     assert {status["leader_id"] for status in statuses} == {leader["node_id"]}
     assert {status["term"] for status in statuses} == {leader["term"]}
     assert leader["term"] > 0
+    details = [ask_status(node.status, "status", 20_000) for node in shared_cluster.nodes]
+    assert [node["engine"] for node in details] == [engine] * 3
 
 
+@pytest.mark.smoke
 def test_a_killed_leader_is_replaced_and_returns_as_a_follower() -> None:
     with LocalCluster(5, settings=PATIENT) as cluster:
         first = cluster.leader()

@@ -5,9 +5,9 @@ import sys
 from collections.abc import Callable
 
 import grpc
-from gateways import GatewayCluster, get_json
-from replicas import details
 
+from integration.support.gateways import GatewayCluster, get_json
+from integration.support.replicas import details
 from metastore.etcd.protocol.messages import rpc
 from metastore.testing.ports import free_ports
 from metastore.testing.waiting import eventually

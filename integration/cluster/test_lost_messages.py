@@ -7,9 +7,9 @@ from contextlib import closing, contextmanager
 from typing import Any
 
 import zmq
-from node_processes import NodeProcesses
-from replicas import details
 
+from integration.support.node_processes import NodeProcesses
+from integration.support.replicas import details
 from metastore.node.codec import decode_messages
 from metastore.node.settings.values import parse_cluster_id
 from metastore.testing.waiting import eventually

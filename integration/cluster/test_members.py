@@ -4,10 +4,15 @@ import shutil
 from collections.abc import Callable
 
 import pytest
-from node_processes import BOTH_ENGINES, NodeProcesses, wait_for_state, wait_registered
-from replicas import wait_for_same_hash
-from workloads.load import Written, start_writers
 
+from integration.support.node_processes import (
+    BOTH_ENGINES,
+    NodeProcesses,
+    wait_for_state,
+    wait_registered,
+)
+from integration.support.replicas import wait_for_same_hash
+from integration.support.workloads.load import Written, start_writers
 from metastore import Client, MetastoreError
 from metastore.testing.waiting import eventually
 

@@ -9,17 +9,17 @@ import urllib.request
 from collections.abc import Callable, Iterator, Mapping, Set
 from pathlib import Path
 
-from gateways import GatewayCluster
-from node_processes import NodeProcesses, last_line
 from prometheus_client.parser import text_string_to_metric_families
 
+from integration import ROOT
+from integration.support.gateways import GatewayCluster
+from integration.support.node_processes import NodeProcesses, last_line
 from metastore import ops
 from metastore.metrics.descriptions import OF_GATEWAYS, OF_NODES, OF_PROCESSES, table
 from metastore.node.exit_codes import NodeExitCode
 from metastore.testing.ports import free_ports
 from metastore.testing.waiting import eventually
 
-ROOT = Path(__file__).resolve().parents[2]
 MONITORING = ROOT / "deploy" / "monitoring"
 PAGE = ROOT / "docs/operations/metrics.md"
 SUFFIXES = ("_bucket", "_count", "_sum")  # of the samples of a histogram

@@ -7,11 +7,11 @@ import signal
 from collections.abc import Callable
 
 import pytest
-from node_changes import PutOfNextRelease
-from node_processes import BOTH_ENGINES, NodeProcesses
-from replicas import details, wait_applied, wait_for_same_hash
-from workloads.load import Written, start_writers
 
+from integration.support.node_changes import PutOfNextRelease
+from integration.support.node_processes import BOTH_ENGINES, NodeProcesses
+from integration.support.replicas import details, wait_applied, wait_for_same_hash
+from integration.support.workloads.load import Written, start_writers
 from metastore import Client, InvalidRequest
 from metastore.node.exit_codes import NodeExitCode
 from metastore.testing.waiting import eventually

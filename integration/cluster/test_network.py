@@ -7,12 +7,12 @@ Skipped with a reason if network namespaces cannot be created.
 from collections.abc import Callable, Iterator
 
 import pytest
-from hardware import network
-from hardware.network import Network
-from node_processes import NodeProcesses
-from replicas import wait_for_same_hash
-from workloads.load import Written, start_writers
 
+from integration.support.hardware import network
+from integration.support.hardware.network import Network
+from integration.support.node_processes import NodeProcesses
+from integration.support.replicas import wait_for_same_hash
+from integration.support.workloads.load import Written, start_writers
 from metastore.testing.waiting import eventually
 
 pytestmark = [

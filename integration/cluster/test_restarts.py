@@ -8,9 +8,9 @@ import signal
 from collections.abc import Callable
 
 import pytest
-from node_processes import NodeProcesses
-from replicas import paused, wait_applied
 
+from integration.support.node_processes import NodeProcesses
+from integration.support.replicas import paused, wait_applied
 from metastore.testing.waiting import eventually
 
 RESTARTS = int(os.environ.get("METASTORE_RESTARTS", "8"))

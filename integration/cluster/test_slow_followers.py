@@ -6,10 +6,10 @@ import signal
 from collections.abc import Callable
 
 import pytest
-from lagging_followers import all_hold_the_same, log_of
-from node_processes import BOTH_ENGINES, NodeProcesses
-from workloads.load import Written, start_writers, terms
 
+from integration.support.lagging_followers import all_hold_the_same, log_of
+from integration.support.node_processes import BOTH_ENGINES, NodeProcesses
+from integration.support.workloads.load import Written, start_writers, terms
 from metastore.testing.waiting import eventually
 
 OPTIONS = ("--snapshot-entries", "100", "--snapshot-trailing-entries", "10")

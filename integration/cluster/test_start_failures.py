@@ -5,9 +5,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from hardware.lost_power import log_files
-from node_processes import BOTH_ENGINES, NodeProcesses, last_line
 
+from integration.support.hardware.lost_power import log_files
+from integration.support.node_processes import BOTH_ENGINES, NodeProcesses, last_line
 from metastore.node.exit_codes import NodeExitCode
 from metastore.transport.addresses import address_for_client, parse_listen_address
 from metastore.transport.encryption.secret import create_secret_file

@@ -1,8 +1,8 @@
 """The status of a node in every state."""
 
 import pytest
-from node_processes import BOTH_ENGINES, NodeProcesses
 
+from integration.support.node_processes import BOTH_ENGINES, NodeProcesses
 from metastore.testing.waiting import eventually
 
 pytestmark = BOTH_ENGINES

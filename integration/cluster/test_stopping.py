@@ -6,9 +6,8 @@ import subprocess
 import sys
 import threading
 
-from node_processes import NodeProcesses
-from replicas import details
-
+from integration.support.node_processes import NodeProcesses
+from integration.support.replicas import details
 from metastore import Client, MetastoreError
 from metastore.testing.waiting import eventually
 

@@ -14,12 +14,12 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-import systemctl
-from hardware import machines, network
-from hardware.machines import ROOT, USER, Machine
-from operated_cluster import guide_block as block
-from service_notifications import notifications
 
+from integration.support import systemctl
+from integration.support.hardware import machines, network
+from integration.support.hardware.machines import ROOT, USER, Machine
+from integration.support.operated_cluster import guide_block as block
+from integration.support.service_notifications import notifications
 from metastore.testing.waiting import eventually
 
 pytestmark = pytest.mark.skipif(bool(machines.why_not()), reason=machines.why_not())

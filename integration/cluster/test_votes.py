@@ -10,10 +10,15 @@ from contextlib import closing, contextmanager
 
 import pytest
 import zmq
-from hardware.lost_power import faults_that_note_syncs, log_files, lose_power, synced_file
-from node_processes import BOTH_ENGINES, SOCKETS, NodeProcesses
-from replicas import details
 
+from integration.support.hardware.lost_power import (
+    faults_that_note_syncs,
+    log_files,
+    lose_power,
+    synced_file,
+)
+from integration.support.node_processes import BOTH_ENGINES, SOCKETS, NodeProcesses
+from integration.support.replicas import details
 from metastore.node.codec import decode_messages, encode_messages
 from metastore.node.member_record import MemberRecord
 from metastore.node.offline.restore import new_identity, opened_engine

@@ -1,8 +1,7 @@
 """Runs confchange files against the configuration changes of changes.py, without a Raft core."""
 
-from conformance.datadriven import Directive
-from conformance.text import parse_operations
-
+from integration.conformance.datadriven import Directive
+from integration.conformance.text import parse_operations
 from metastore.node.raft.changes import Changer, ChangeRefused
 from metastore.node.raft.configuration import Configuration
 from metastore.node.raft.model import NO_LIMIT

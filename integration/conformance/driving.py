@@ -7,8 +7,10 @@ core receives input only from these steps and from the directives of a file.
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 
-from conformance.datadriven import Directive
-from conformance.environment import (
+from msgspec.structs import replace
+
+from integration.conformance.datadriven import Directive
+from integration.conformance.environment import (
     CommandFailed,
     Environment,
     Node,
@@ -16,9 +18,7 @@ from conformance.environment import (
     find_nodes,
     level_named,
 )
-from conformance.text import describe_message, describe_ready
-from msgspec.structs import replace
-
+from integration.conformance.text import describe_message, describe_ready
 from metastore.node.raft.messages import Message, StorageAppend, StorageApply
 from metastore.node.raft.model import RaftError
 

@@ -10,8 +10,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from conformance.datadriven import Directive
-
+from integration.conformance.datadriven import Directive
 from metastore.node.raft.config import RaftConfig
 from metastore.node.raft.events import EventKind, Level
 from metastore.node.raft.messages import Message, StorageAppend, StorageApply

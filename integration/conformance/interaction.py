@@ -7,15 +7,15 @@ the core. The texts of refusals come from the core.
 import random
 from collections.abc import Callable
 
-from conformance.datadriven import Directive
-from conformance.driving import (
+from integration.conformance.datadriven import Directive
+from integration.conformance.driving import (
     on_deliver_msgs,
     on_process_append_thread,
     on_process_apply_thread,
     on_process_ready,
     on_stabilize,
 )
-from conformance.environment import (
+from integration.conformance.environment import (
     CommandFailed,
     Environment,
     HarnessStorage,
@@ -25,8 +25,7 @@ from conformance.environment import (
     level_named,
     second_number,
 )
-from conformance.text import ROLE_NAMES, describe_entry, describe_message, parse_change
-
+from integration.conformance.text import ROLE_NAMES, describe_entry, describe_message, parse_change
 from metastore.node.raft.config import RaftConfig, ReadOnly
 from metastore.node.raft.messages import ForgetLeader, InstallSnapshot
 from metastore.node.raft.model import NO_LIMIT, ConfigurationState, RaftError, RaftRole, Snapshot

@@ -7,8 +7,7 @@ difference is printed below the result, so that the output cannot match the expe
 from collections.abc import Mapping, Sequence
 from typing import TypeVar
 
-from conformance.datadriven import Directive
-
+from integration.conformance.datadriven import Directive
 from metastore.node.raft.configuration import (
     VoteResult,
     joint_commit,

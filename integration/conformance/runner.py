@@ -8,10 +8,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
-from conformance.configuration_files import ConfigurationRunner
-from conformance.datadriven import Directive, MalformedFile, read_directives
-from conformance.interaction import COMMANDS, InteractionRunner
-from conformance.quorum_files import QuorumRunner
+from integration.conformance.configuration_files import ConfigurationRunner
+from integration.conformance.datadriven import Directive, MalformedFile, read_directives
+from integration.conformance.interaction import COMMANDS, InteractionRunner
+from integration.conformance.quorum_files import QuorumRunner
 
 
 class _Runner(Protocol):

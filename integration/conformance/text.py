@@ -7,8 +7,7 @@ hexadecimal. All other ids are decimal.
 import unicodedata
 from collections.abc import Iterable, Iterator
 
-from conformance.datadriven import Directive
-
+from integration.conformance.datadriven import Directive
 from metastore.node.raft import messages as m
 from metastore.node.raft.model import (
     APPEND_THREAD,

@@ -17,9 +17,9 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
-from certificates import Authority
-from tenants import add_token, url_of
 
+from integration.support.certificates import Authority
+from integration.support.tenants import add_token, url_of
 from metastore.activity.jobs import Record
 from metastore.activity.queues import queue_prefix
 from metastore.client import ops

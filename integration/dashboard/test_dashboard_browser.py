@@ -7,10 +7,10 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from browser import CHROMIUM, running_browser
-from etcd_starts import post
-from tenants import add_token, url_of
 
+from integration.etcd.etcd_starts import post
+from integration.support.browser import CHROMIUM, running_browser
+from integration.support.tenants import add_token, url_of
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 

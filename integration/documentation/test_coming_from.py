@@ -12,8 +12,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from gateways import GatewayCluster
-from shared_cluster import SharedCluster
+
+from integration.support.gateways import GatewayCluster
+from integration.support.shared_cluster import SharedCluster
 
 FOLDER = Path(__file__).resolve().parents[2] / "examples" / "coming-from"
 SYSTEMS = sorted(path.parent.name for path in FOLDER.glob("*/after.py"))

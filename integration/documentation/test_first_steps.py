@@ -12,9 +12,10 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from browser import CHROMIUM, running_browser
 
-ROOT = Path(__file__).resolve().parents[2]
+from integration import ROOT
+from integration.support.browser import CHROMIUM, running_browser
+
 LIMIT_S = 180
 WAIT_MS = 30_000
 

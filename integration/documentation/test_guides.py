@@ -11,13 +11,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from node_processes import NodeProcesses
-from opened_folders import Programs, next_line
-from shared_cluster import SharedCluster
 
+from integration import ROOT
+from integration.support.node_processes import NodeProcesses
+from integration.support.opened_folders import Programs, next_line
+from integration.support.shared_cluster import SharedCluster
 from metastore.testing.waiting import eventually
 
-ROOT = Path(__file__).resolve().parents[2]
 GUIDE = ROOT / "docs" / "python"
 ENDPOINTS = 'endpoints = ["127.0.0.1:7001"]'
 

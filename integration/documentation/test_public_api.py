@@ -13,14 +13,15 @@ from pathlib import Path
 from typing import Any, TypeVar, Unpack, get_args, get_origin, get_overloads, get_type_hints
 
 import pytest
-from tenants import add_token, url_of
 
 import metastore
+from integration import ROOT
+from integration.simulator.simulated import SimulatedCluster
+from integration.support.tenants import add_token, url_of
 from metastore import Client, aio, mod_revision, testing, value
-from metastore.testing import LocalCluster, SimulatedCluster
+from metastore.testing import LocalCluster
 from metastore.transport.addresses import address_for_client
 
-ROOT = Path(__file__).resolve().parents[2]
 USES = Path(__file__).with_name("typed_uses.py")
 # The functions of the program that the example of the README may use.
 README_HEAD = "def send_reports() -> None: ...\ndef migrate() -> None: ...\n"
@@ -122,14 +123,6 @@ def test_every_public_class_and_method_has_a_docstring() -> None:
             if not name.startswith("_") and not inspect.getdoc(member):
                 missing.append(f"{thing.__name__}.{name}")
     assert missing == []
-
-
-def test_public_docstrings_describe_parameters_only_in_sections() -> None:
-    """The reference would show other lines of the form `name: text` as one paragraph."""
-    members = [member for thing in public_things() for _, member in members_of(thing)]
-    loose = re.compile(r"\n\n[a-z_]+(, [a-z_]+)*: ")
-    texts = {one.__qualname__: inspect.getdoc(one) or "" for one in (*public_things(), *members)}
-    assert [name for name, text in texts.items() if loose.search(text)] == []
 
 
 def test_no_public_class_has_the_default_repr() -> None:

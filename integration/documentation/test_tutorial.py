@@ -11,13 +11,13 @@ from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
-from opened_folders import Programs
-from terminals import Terminals, blocks
 
+from integration import ROOT
+from integration.support.opened_folders import Programs
+from integration.support.terminals import Terminals, blocks
 from metastore.testing.ports import LOOPBACK
 from metastore.testing.waiting import eventually
 
-ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs/python/tutorial.md").read_text("utf-8")
 PORTS = 12  # of three nodes
 

@@ -8,7 +8,7 @@ from typing import assert_type
 import metastore
 import metastore.aio
 from metastore import Client, KeyValue, NodeStatus, RaftStatus, RangeResult, aio, ops, version
-from metastore.testing import LocalCluster, SimulatedCluster
+from metastore.testing import LocalCluster
 
 
 class Stock:
@@ -87,9 +87,8 @@ async def asynchronous(client: metastore.aio.Client) -> None:
     shop.semaphore("a", 2, tiemout_s=1)  # wrong
 
 
-def clusters(local: LocalCluster, simulated: SimulatedCluster) -> None:
+def clusters(local: LocalCluster) -> None:
     assert_type(local.status(1)["term"], int)
     local.client(timeout_s=1)
     local.client(tiemout_s=1)  # wrong
-    simulated.client(tiemout_s=1)  # wrong
     LocalCluster(engine="rocks")  # wrong

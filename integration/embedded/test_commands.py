@@ -6,12 +6,13 @@ import urllib.request
 
 import pytest
 from click.testing import CliRunner
-from opened_folders import Programs, next_line, nodes_below
 
 import metastore
+from integration.support.opened_folders import Programs, next_line, nodes_below
 from metastore.cli.main import cli
 
 
+@pytest.mark.smoke
 def test_commands_reach_the_node_and_start_it_if_necessary(
     programs: Programs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -52,6 +53,7 @@ def test_a_folder_in_place_of_a_data_directory_gets_a_hint(programs: Programs) -
         assert f"metastore --dir {folder} {name}" in refused.stderr
 
 
+@pytest.mark.smoke
 def test_a_backup_is_restored_into_another_folder(programs: Programs) -> None:
     programs.open().put("key", "value")
     assert programs.command("backup", "file").returncode == 0
@@ -59,6 +61,7 @@ def test_a_backup_is_restored_into_another_folder(programs: Programs) -> None:
     assert programs.open("copy").get("key").text == "value"
 
 
+@pytest.mark.smoke
 def test_a_token_gives_a_program_its_part_of_the_store(programs: Programs) -> None:
     programs.open()
     url = programs.command("token", "create", "shop", "--write", "shop/").stdout.strip()

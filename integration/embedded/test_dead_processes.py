@@ -7,8 +7,8 @@ import os
 import signal
 
 import pytest
-from opened_folders import Programs, next_line, node_of
 
+from integration.support.opened_folders import Programs, next_line, node_of
 from metastore import Client
 from metastore.testing.waiting import eventually
 
@@ -39,6 +39,7 @@ def wait_for_revocations(programs: Programs, store: Client) -> None:
     assert store.lock("later").acquire(timeout_s=30)
 
 
+@pytest.mark.smoke
 def test_a_dead_process_loses_its_locks_but_not_its_other_keys(programs: Programs) -> None:
     store = programs.open()
     keys = 'store.put("a", "", ttl_s=3600); store.put("b", "", lease=(own := store.lease(3600)))'

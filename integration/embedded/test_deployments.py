@@ -6,9 +6,9 @@ import sys
 from pathlib import Path
 
 import pytest
-from opened_folders import Programs, next_line, node_of
 
 import metastore
+from integration.support.opened_folders import Programs, next_line, node_of
 from metastore.cli.folder import stop_node
 from metastore.embedded import files
 from metastore.testing.waiting import eventually

@@ -5,9 +5,9 @@ import socket
 from pathlib import Path
 
 import pytest
-from opened_folders import Programs, node_of, nodes_below
 
 import metastore
+from integration.support.opened_folders import Programs, node_of, nodes_below
 from metastore.cli.folder import stop_node
 from metastore.embedded import files
 from metastore.testing.ports import free_ports

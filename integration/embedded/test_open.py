@@ -18,9 +18,9 @@ from typing import Any
 
 import psutil
 import pytest
-from opened_folders import Programs, next_line, node_of, nodes_below
 
 import metastore
+from integration.support.opened_folders import Programs, next_line, node_of, nodes_below
 from metastore.cli.folder import stop_node
 from metastore.embedded import attachment, control, files
 from metastore.testing.ports import free_ports
@@ -52,6 +52,7 @@ AT_ONCE = """
 
 
 @pytest.mark.parametrize("rounds", [1, pytest.param(100, marks=pytest.mark.long)])
+@pytest.mark.smoke
 def test_32_processes_at_once_get_one_node(programs: Programs, rounds: int) -> None:
     program = programs.start(AT_ONCE.format(rounds=rounds))
     for _ in range(rounds):
@@ -85,6 +86,7 @@ def test_a_node_whose_ports_are_taken_chooses_others_and_its_clients_follow(
     assert files.read_last_start(programs.folder).address not in (address, last.address)
 
 
+@pytest.mark.smoke
 def test_a_killed_node_is_started_again_and_locks_stay_held(programs: Programs) -> None:
     store = programs.open()
     with store.lock("job", ttl_s=60) as lock:
@@ -147,6 +149,16 @@ def test_only_the_owner_reaches_the_store(programs: Programs) -> None:
     assert parse_node_address(address).host == "127.0.0.1"
     with metastore.Client(address, timeout_s=0.5) as stranger, pytest.raises(metastore.Unavailable):
         stranger.get("key")
+
+
+@pytest.mark.smoke
+@pytest.mark.parametrize("name", [files.LAST_START, files.SECRET])
+def test_a_temporary_file_of_the_first_start_is_not_foreign(programs: Programs, name: str) -> None:
+    programs.folder.mkdir()
+    left_over = programs.folder / f"{name}.0123abcd.unfinished"
+    left_over.touch()
+    programs.open().put("key", "value")
+    assert not left_over.exists()
 
 
 def test_a_folder_with_other_files_stays_as_it_is(programs: Programs) -> None:
@@ -298,6 +310,7 @@ def test_with_a_url_nothing_is_started(programs: Programs, monkeypatch: pytest.M
     assert not programs.folder.exists()
 
 
+@pytest.mark.smoke
 def test_asyncio_opens_the_same_store(programs: Programs) -> None:
     async def use() -> None:
         async with metastore.aio.open(programs.folder, timeout_s=30) as store:

@@ -11,9 +11,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from gateways import is_healthy
-from node_processes import LOOPBACK, START_S
-
+from integration.support.gateways import is_healthy
+from integration.support.node_processes import LOOPBACK, START_S
 from metastore.client.cluster.etcd_endpoints import DISTANCES, PeerHostPort
 from metastore.testing.ports import PORT_HIGH, free_ports
 from metastore.testing.waiting import eventually

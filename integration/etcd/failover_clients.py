@@ -13,9 +13,9 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import grpc
-from etcd_tools import BINARIES
-from services.compared_systems import stub
 
+from integration.etcd.services.compared_systems import stub
+from integration.support.etcd_tools import BINARIES
 from metastore.etcd.protocol.messages import lock as locks
 from metastore.etcd.protocol.messages import rpc
 

@@ -18,8 +18,8 @@ from itertools import pairwise
 from typing import Any, NamedTuple
 
 import grpc
-from failover_clients import EtcdChannel
 
+from integration.etcd.failover_clients import EtcdChannel
 from metastore.etcd.protocol.messages import rpc
 from metastore.testing.waiting import eventually
 

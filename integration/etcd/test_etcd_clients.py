@@ -15,9 +15,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from etcd_tools import ask, done
-from gateways import EtcdCluster, GatewayCluster
 
+from integration.support.etcd_tools import ask, done
+from integration.support.gateways import EtcdCluster, GatewayCluster
 from metastore.testing.waiting import eventually
 
 PROGRAMS = Path(__file__).with_name("client_programs")

@@ -13,7 +13,8 @@ from typing import Any
 
 import psutil
 import pytest
-from failover_clients import (
+
+from integration.etcd.failover_clients import (
     NO_LEADER,
     TIMED_OUT,
     EtcdChannel,
@@ -24,9 +25,8 @@ from failover_clients import (
     Writer,
     answers_of,
 )
-from gateways import EtcdCluster, GatewayCluster, is_healthy
-from leader_managers import GrpcStore, HttpStore, Team
-
+from integration.etcd.leader_managers import GrpcStore, HttpStore, Team
+from integration.support.gateways import EtcdCluster, GatewayCluster, is_healthy
 from metastore.etcd.protocol.messages import lock as locks
 from metastore.etcd.protocol.messages import rpc
 from metastore.testing.waiting import eventually

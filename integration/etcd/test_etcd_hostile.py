@@ -19,11 +19,11 @@ import grpc
 import psutil
 import pytest
 import raw_http2 as h2
-from gateways import GatewayCluster, get_json
-from node_processes import ask_status
-from raw_http2 import connect
-from services.compared_systems import stub
 
+from integration.etcd.raw_http2 import connect
+from integration.etcd.services.compared_systems import stub
+from integration.support.gateways import GatewayCluster, get_json
+from integration.support.node_processes import ask_status
 from metastore.etcd.protocol.messages import pool, rpc
 from metastore.etcd.web.paths import PATHS
 from metastore.testing.waiting import eventually

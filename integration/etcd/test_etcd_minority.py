@@ -12,11 +12,11 @@ from typing import Any
 
 import grpc
 import pytest
-from etcd_tools import all_keys, done
-from failover_clients import ANSWER_S, EtcdChannel
-from gateways import GatewayCluster, get_json
-from services.compared_systems import stub
 
+from integration.etcd.failover_clients import ANSWER_S, EtcdChannel
+from integration.etcd.services.compared_systems import stub
+from integration.support.etcd_tools import all_keys, done
+from integration.support.gateways import GatewayCluster, get_json
 from metastore.etcd.protocol.messages import rpc
 from metastore.testing.waiting import eventually
 

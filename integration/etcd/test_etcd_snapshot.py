@@ -8,9 +8,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from etcd_process import EtcdProcess
-from etcd_starts import post
-from etcd_tools import BINARIES, all_keys, ask, done, run
+
+from integration.etcd.etcd_starts import post
+from integration.support.etcd_process import EtcdProcess
+from integration.support.etcd_tools import BINARIES, all_keys, ask, done, run
 
 LEASE = "5ca1ab1e"
 TTL_S = 3600

@@ -17,14 +17,14 @@ from urllib.request import urlopen
 
 import grpc
 import pytest
-from certificates import Authority
-from etcd_starts import METASTORE, EtcdLike, members, post
-from etcd_tools import done
-from gateways import GatewayCluster, get_json, is_healthy
-from node_keys import Keyring
-from node_processes import LOOPBACK
-from services.compared_systems import stub
 
+from integration.etcd.etcd_starts import METASTORE, EtcdLike, members, post
+from integration.etcd.services.compared_systems import stub
+from integration.support.certificates import Authority
+from integration.support.etcd_tools import done
+from integration.support.gateways import GatewayCluster, get_json, is_healthy
+from integration.support.node_keys import Keyring
+from integration.support.node_processes import LOOPBACK
 from metastore.etcd.http2.frames import Setting
 from metastore.etcd.protocol.messages import rpc
 from metastore.testing.ports import free_ports

@@ -21,8 +21,7 @@ from multiprocessing.context import SpawnProcess
 from pathlib import Path
 from typing import Any
 
-from fault_runs.records import note, notes
-
+from integration.fault_runs.records import note, notes
 from metastore import Client, OperationalError, Tick
 from metastore.activity.queues import queue_prefix
 from metastore.transport.protocol.queue_keys import BODIES, TAKEN

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from multiprocessing.connection import Connection
 from pathlib import Path
 
-from fault_runs.recipe_users import (
+from integration.fault_runs.recipe_users import (
     Leases,
     LockHolder,
     MachineUser,
@@ -22,8 +22,15 @@ from fault_runs.recipe_users import (
     Planner,
     QueueWorker,
 )
-from fault_runs.workers import Plan, PutCounter, Registers, RoundLog, Shared, Watcher, Worker
-
+from integration.fault_runs.workers import (
+    Plan,
+    PutCounter,
+    Registers,
+    RoundLog,
+    Shared,
+    Watcher,
+    Worker,
+)
 from metastore import Client
 
 KINDS: tuple[tuple[str, type[Worker]], ...] = (

@@ -5,9 +5,8 @@ Then the node is replaced as described in docs/operations/runbooks/replace-a-nod
 import shutil
 from collections.abc import Callable
 
-from fault_runs.machines import Machines, NodeFailed
-from hardware.lost_power import log_files
-
+from integration.fault_runs.machines import Machines, NodeFailed
+from integration.support.hardware.lost_power import log_files
 from metastore import Client
 from metastore.testing.waiting import eventually
 

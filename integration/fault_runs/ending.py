@@ -15,18 +15,17 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from fault_runs import rounds
-from fault_runs.locks import check_locks
-from fault_runs.machines import Machines
-from fault_runs.monitor import Monitor, Trend, check_terms, trends
-from fault_runs.nemesis import Nemesis
-from fault_runs.recipe_users import GUARDED, LEASES
-from fault_runs.records import load
-from fault_runs.workers import Auditor
-from replicas import wait_for_same_hash
-
+from integration.fault_runs import rounds
+from integration.fault_runs.locks import check_locks
+from integration.fault_runs.machines import Machines
+from integration.fault_runs.monitor import Monitor, Trend, check_terms, trends
+from integration.fault_runs.nemesis import Nemesis
+from integration.fault_runs.recipe_users import GUARDED, LEASES
+from integration.fault_runs.records import load
+from integration.fault_runs.workers import Auditor
+from integration.histories.history import Outcome
+from integration.support.replicas import wait_for_same_hash
 from metastore import Client, MetastoreError, prefix_range
-from metastore.testing.histories.history import Outcome
 from metastore.testing.waiting import eventually
 
 PROBLEMS_SHOWN = 10

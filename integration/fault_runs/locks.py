@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from fault_runs.records import (
+from integration.fault_runs.records import (
     load,
     notes,
     save,

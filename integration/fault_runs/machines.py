@@ -10,9 +10,8 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
-from hardware.small_disks import DiskRefused, SmallDisk
-from node_processes import NodeProcesses
-
+from integration.support.hardware.small_disks import DiskRefused, SmallDisk
+from integration.support.node_processes import NodeProcesses
 from metastore.testing.links import Link
 from metastore.testing.node_process import NodeFailed
 from metastore.testing.waiting import eventually

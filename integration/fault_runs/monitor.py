@@ -15,8 +15,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 import psutil
-from fault_runs.machines import Machines
 
+from integration.fault_runs.machines import Machines
 from metastore.cli.local.status import ask_all
 
 WARM_UP_SHARE = 0.2  # share of the run

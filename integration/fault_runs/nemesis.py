@@ -13,10 +13,9 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from fault_runs.damage import Damage
-from fault_runs.machines import Machines, NodeFailed, heal_all
-from fault_runs.schedule import Fault, Storm, cut_pairs
-
+from integration.fault_runs.damage import Damage
+from integration.fault_runs.machines import Machines, NodeFailed, heal_all
+from integration.fault_runs.schedule import Fault, Storm, cut_pairs
 from metastore import Client, MetastoreError
 from metastore.cli.local.status import agreed_leader, ask_all
 from metastore.testing.waiting import eventually

@@ -11,10 +11,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from fault_runs.locks import FencedRegister, Holding, StaleToken, check_holdings
-from fault_runs.records import note, notes
-from fault_runs.workers import Worker
-
+from integration.fault_runs.locks import FencedRegister, Holding, StaleToken, check_holdings
+from integration.fault_runs.records import note, notes
+from integration.fault_runs.workers import Worker
+from integration.histories.history import Outcome
 from metastore import Client, Leadership, Lease, Lock, create_revision, ops
 from metastore.client.errors import (
     ClientMisused,
@@ -26,7 +26,6 @@ from metastore.client.errors import (
     Unavailable,
 )
 from metastore.client.machines import follower
-from metastore.testing.histories.history import Outcome
 
 PLANNER, MESSAGES, MACHINE = "planner", "messages", "machine"
 NUMBERS, REGISTRY = "numbers", "registry"

@@ -14,12 +14,11 @@ from dataclasses import replace
 from itertools import groupby, takewhile
 from pathlib import Path
 
-from fault_runs.client_process import WATCHERS_EACH
-from fault_runs.records import load, save
-from fault_runs.workers import AUDITOR, SUFFIX
-
-from metastore.testing.histories.checking import check, check_origins
-from metastore.testing.histories.history import (
+from integration.fault_runs.client_process import WATCHERS_EACH
+from integration.fault_runs.records import load, save
+from integration.fault_runs.workers import AUDITOR, SUFFIX
+from integration.histories.checking import check, check_origins
+from integration.histories.history import (
     Change,
     Delete,
     History,

@@ -15,11 +15,11 @@ from multiprocessing.connection import Connection
 from multiprocessing.context import SpawnProcess
 from pathlib import Path
 
-from fault_runs import rounds
-from fault_runs.bad_programs import BadPrograms, check_programs
-from fault_runs.client_process import STOP, STOP_LOAD, WATCHERS_EACH
-from fault_runs.client_process import main as client_main
-from fault_runs.ending import (
+from integration.fault_runs import rounds
+from integration.fault_runs.bad_programs import BadPrograms, check_programs
+from integration.fault_runs.client_process import STOP, STOP_LOAD, WATCHERS_EACH
+from integration.fault_runs.client_process import main as client_main
+from integration.fault_runs.ending import (
     Report,
     Summaries,
     check_again,
@@ -28,13 +28,12 @@ from fault_runs.ending import (
     final_state,
     guarded_count,
 )
-from fault_runs.machines import Machines
-from fault_runs.monitor import Monitor
-from fault_runs.nemesis import Nemesis
-from fault_runs.recipe_users import check_recipes
-from fault_runs.schedule import storms
-from fault_runs.workers import Auditor, Plan
-
+from integration.fault_runs.machines import Machines
+from integration.fault_runs.monitor import Monitor
+from integration.fault_runs.nemesis import Nemesis
+from integration.fault_runs.recipe_users import check_recipes
+from integration.fault_runs.schedule import storms
+from integration.fault_runs.workers import Auditor, Plan
 from metastore import Client
 from metastore.testing.waiting import eventually
 

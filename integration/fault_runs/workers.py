@@ -17,7 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
-from fault_runs.records import (
+from integration.fault_runs.records import (
     END_KEY,
     PAIR,
     PREFIX,
@@ -27,10 +27,7 @@ from fault_runs.records import (
     round_of,
     save,
 )
-
-from metastore import Client, Event, MetastoreError, Watch, ops, prefix_range, value, version
-from metastore.client.errors import OutcomeUnknown, Unavailable
-from metastore.testing.histories.history import (
+from integration.histories.history import (
     Change,
     Found,
     Get,
@@ -40,7 +37,9 @@ from metastore.testing.histories.history import (
     Result,
     done_steps,
 )
-from metastore.testing.histories.recording import call_of, change_of, item_of, result_of
+from integration.histories.recording import call_of, change_of, item_of, result_of
+from metastore import Client, Event, MetastoreError, Watch, ops, prefix_range, value, version
+from metastore.client.errors import OutcomeUnknown, Unavailable
 
 OVER = 1 << 30  # the round number of a worker that has ended
 

@@ -16,11 +16,11 @@ from celery.app.task import Context
 from celery.beat import Service
 from celery.exceptions import TaskRevokedError
 from celery.exceptions import TimeoutError as CeleryTimeoutError
-from celery_workers import Workers, running_workers
 from kombu.exceptions import OperationalError
-from opened_folders import Programs
-from tenants import add_token, url_of
 
+from integration.support.celery_workers import Workers, running_workers
+from integration.support.opened_folders import Programs
+from integration.support.tenants import add_token, url_of
 from metastore import Client, InvalidRequest, RequestRefused, SettingsInvalid, ops
 from metastore.integrations.celery import sending
 from metastore.testing import LocalCluster

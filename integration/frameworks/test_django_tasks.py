@@ -9,11 +9,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from opened_folders import Programs
 
+from integration import ROOT
+from integration.support.opened_folders import Programs
 from metastore.testing.waiting import eventually
 
-ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs/python/integrations/django-tasks.md").read_text("utf-8")
 SETTINGS, _, IN_WSGI, _ = re.findall(r"```python\n(.*?)```", PAGE, re.S)
 WAIT_S = 60

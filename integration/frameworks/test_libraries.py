@@ -14,8 +14,8 @@ from itertools import pairwise
 from pathlib import Path
 
 import pytest
-from opened_folders import Programs, next_line
 
+from integration.support.opened_folders import Programs, next_line
 from metastore import Client, Leadership, LeaseLost, ops
 from metastore.integrations import last_runs
 from metastore.testing.waiting import eventually

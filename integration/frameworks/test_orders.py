@@ -16,10 +16,10 @@ from pathlib import Path
 
 import httpx
 import pytest
-from celery_workers import Workers, running_workers
-from opened_folders import Programs, node_of
-from tenants import add_token, url_of
 
+from integration.support.celery_workers import Workers, running_workers
+from integration.support.opened_folders import Programs, node_of
+from integration.support.tenants import add_token, url_of
 from metastore import Client
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually

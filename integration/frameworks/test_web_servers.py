@@ -18,9 +18,9 @@ from typing import NamedTuple
 
 import psutil
 import pytest
-from job_runs import WAIT_S, job_of
-from opened_folders import Programs
 
+from integration.jobs.job_runs import WAIT_S, job_of
+from integration.support.opened_folders import Programs
 from metastore import Client
 from metastore.testing.waiting import eventually
 

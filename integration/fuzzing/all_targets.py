@@ -1,7 +1,7 @@
 """The list of all decoders that are fuzzed."""
 
-from fuzzing import client_targets, file_targets, http2_targets, peer_targets
-from fuzzing.targets import Target
+from integration.fuzzing import client_targets, file_targets, http2_targets, peer_targets
+from integration.fuzzing.targets import Target
 
 
 def all_targets() -> dict[str, Target]:

@@ -20,9 +20,10 @@ import time
 from collections.abc import Mapping
 
 import zmq
-from fuzzing.decoding import PACKAGES, Finding, environment
-from fuzzing.hostility import Context, Hostility
 
+from integration import module_command
+from integration.fuzzing.decoding import Finding
+from integration.fuzzing.hostility import Context, Hostility
 from metastore.transport.encryption.curve_keys import CurveClient, Keys
 from metastore.transport.peers.peer_handshake import BootstrapId, Header
 
@@ -80,13 +81,12 @@ class Attack:
 
     def _start(self) -> "subprocess.Popen[bytes]":
         descriptor = self._descriptor
-        command = [sys.executable, str(PACKAGES / "fuzzing" / "attacking.py"), str(descriptor)]
+        command = [*module_command("integration.fuzzing.attacking"), str(descriptor)]
         child = subprocess.Popen(
             command,
             stdin=subprocess.PIPE,
             stderr=subprocess.DEVNULL if self.aborts else None,  # libzmq repeats the same message
             pass_fds=(descriptor,),
-            env=environment(),
             start_new_session=True,
         )
         message = (dataclasses.asdict(self._plan), f"{self._seed}/{self.aborts}")

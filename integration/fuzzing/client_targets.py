@@ -7,9 +7,9 @@ from functools import partial
 from typing import Any
 
 import msgpack
-from fuzzing.mutation import Parts
-from fuzzing.targets import Target, each, of_one
 
+from integration.fuzzing.mutation import Parts
+from integration.fuzzing.targets import Target, each, of_one
 from metastore.engines.contract import EntryUnreadable, LogRecord
 from metastore.engines.memory.store import empty_state
 from metastore.node.access.admission import operations_to_allow

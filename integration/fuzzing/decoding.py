@@ -6,11 +6,9 @@ input that killed or blocked the process can be created again.
 """
 
 import mmap
-import os
 import random
 import struct
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Callable
@@ -18,11 +16,13 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import msgpack
-from fuzzing.mutation import Mutator, Parts
-from fuzzing.targets import Target
+
+from integration import module_command
+from integration.fuzzing.mutation import Mutator, Parts
+from integration.fuzzing.targets import Target
 
 HANG_S = 60.0  # without a new input; the machine may be busy
-PACKAGES = Path(__file__).resolve().parent.parent  # the folder of the package fuzzing
+WORKER = module_command("integration.fuzzing.worker")
 _POLL_S = 0.1
 STATE = struct.Struct("<QQQQ")  # index of the target, number of the input, inputs, accepted inputs
 
@@ -85,13 +85,12 @@ def run(
     with tempfile.TemporaryFile() as shared, tempfile.TemporaryFile("w+") as message:
         shared.truncate(STATE.size)
         names = ",".join(targets)
-        command = [sys.executable, str(PACKAGES / "fuzzing" / "worker.py"), names, str(seconds)]
+        command = [*WORKER, names, str(seconds)]
         command += [str(seed), str(shared.fileno())]
         worker = subprocess.Popen(
             command,
             stdout=message,
             pass_fds=(shared.fileno(),),
-            env=environment(),
             start_new_session=True,  # Ctrl-C must reach only this process
         )
         with mmap.mmap(shared.fileno(), STATE.size) as state:
@@ -108,11 +107,6 @@ def run(
         message.seek(0)
         sentence = message.read().strip() or f"{target.name}: {end}"
         raise Finding(sentence, write_input(folder, target, seed, number))
-
-
-def environment() -> dict[str, str]:
-    path = os.pathsep.join((str(PACKAGES), os.environ.get("PYTHONPATH", "")))
-    return {**os.environ, "PYTHONPATH": path.rstrip(os.pathsep)}
 
 
 def _watch(

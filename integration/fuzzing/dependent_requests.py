@@ -14,8 +14,7 @@ from contextlib import closing
 from pathlib import Path
 from zlib import crc32
 
-from fuzzing.decoding import Finding
-
+from integration.fuzzing.decoding import Finding
 from metastore.engines.contract import LogRecord
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.records import at_once

@@ -15,10 +15,10 @@ from pathlib import Path
 from typing import Any, BinaryIO, cast
 
 import msgpack
-from fuzzing.client_targets import KV, REQUESTS
-from fuzzing.mutation import Parts
-from fuzzing.targets import Target, each, of_one
 
+from integration.fuzzing.client_targets import KV, REQUESTS
+from integration.fuzzing.mutation import Parts
+from integration.fuzzing.targets import Target, each, of_one
 from metastore.engines.contract import SnapshotMeta, StorageDamaged
 from metastore.engines.files import Files
 from metastore.engines.memory import segments

@@ -14,10 +14,10 @@ from contextlib import suppress
 from typing import Any
 
 import zmq
-from fuzzing.client_targets import CLIENT_FRAMES, QUESTIONS
-from fuzzing.mutation import Mutator, Parts
-from fuzzing.peer_targets import CHUNK, OFFER, PAYLOADS, RECEIVER_FRAMES
 
+from integration.fuzzing.client_targets import CLIENT_FRAMES, QUESTIONS
+from integration.fuzzing.mutation import Mutator, Parts
+from integration.fuzzing.peer_targets import CHUNK, OFFER, PAYLOADS, RECEIVER_FRAMES
 from metastore.node.codec import MalformedMessage, decode_messages
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.errors import Malformed

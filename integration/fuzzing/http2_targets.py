@@ -4,9 +4,8 @@ import gzip
 from collections.abc import Sequence
 from typing import Any
 
-from fuzzing.mutation import Parts
-from fuzzing.targets import Target, each, of_one
-
+from integration.fuzzing.mutation import Parts
+from integration.fuzzing.targets import Target, each, of_one
 from metastore.etcd.calls import ApiError, Caller
 from metastore.etcd.grpc import heads
 from metastore.etcd.grpc.framing import MessageReader, framed

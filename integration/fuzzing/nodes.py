@@ -7,9 +7,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from fuzzing.decoding import Finding
-from fuzzing.siege import NODE_OPTIONS, Target
-
+from integration.fuzzing.decoding import Finding
+from integration.fuzzing.siege import NODE_OPTIONS, Target
 from metastore.cli.local import layout as layouts
 from metastore.cli.local import processes
 from metastore.node.settings.values import parse_cluster_id

@@ -5,9 +5,9 @@ from collections.abc import Sequence
 from typing import Any
 
 import msgpack
-from fuzzing.mutation import Parts
-from fuzzing.targets import Target, each, of_one
 
+from integration.fuzzing.mutation import Parts
+from integration.fuzzing.targets import Target, each, of_one
 from metastore.node import codec
 from metastore.node.member_record import (
     MemberRecord,

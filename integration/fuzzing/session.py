@@ -11,13 +11,14 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from fuzzing import decoding, dependent_requests, siege
-from fuzzing.all_targets import all_targets
-from fuzzing.decoding import Counts, Finding
-from fuzzing.nodes import own_nodes
-from fuzzing.targets import Broken, check
 from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
+
+from integration.fuzzing import decoding, dependent_requests, siege
+from integration.fuzzing.all_targets import all_targets
+from integration.fuzzing.decoding import Counts, Finding
+from integration.fuzzing.nodes import own_nodes
+from integration.fuzzing.targets import Broken, check
 
 NODES, ENTRIES = "nodes", "entries"
 FOUND, NOTHING_FOUND, WRONG_ARGUMENTS = 1, 0, 2

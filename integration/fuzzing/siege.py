@@ -15,10 +15,10 @@ from typing import Any
 import msgpack
 import psutil
 import zmq
-from fuzzing.attacking import Attack, Plan
-from fuzzing.decoding import Finding
-from fuzzing.hostility import Context, set_curve
 
+from integration.fuzzing.attacking import Attack, Plan
+from integration.fuzzing.decoding import Finding
+from integration.fuzzing.hostility import Context, set_curve
 from metastore.base.decoding import unpack
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.peers.peer_handshake import Header

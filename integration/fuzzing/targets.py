@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from fuzzing.mutation import Parts
+from integration.fuzzing.mutation import Parts
 
 
 class Broken(Exception):

@@ -6,19 +6,21 @@ hangs.
 
 import os
 import signal
+import sys
 import tracemalloc
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
-from fuzzing import decoding, dependent_requests, session
-from fuzzing.all_targets import all_targets
-from fuzzing.decoding import Finding, input_of
-from fuzzing.mutation import Parts
-from fuzzing.targets import Broken, Target, check
 from hypothesis import given, settings
 from hypothesis import strategies as st
+
+from integration.fuzzing import decoding, dependent_requests, session
+from integration.fuzzing.all_targets import all_targets
+from integration.fuzzing.decoding import Finding, input_of
+from integration.fuzzing.mutation import Parts
+from integration.fuzzing.targets import Broken, Target, check
 
 TARGETS = all_targets()
 INPUTS = int(os.environ.get("METASTORE_FUZZ_INPUTS", "150"))  # for each decoder
@@ -114,14 +116,13 @@ def as_worker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str]
     """
 
     def run(text: str) -> None:
-        folder = tmp_path / "fuzzing"
-        folder.mkdir(exist_ok=True)
-        (folder / "worker.py").write_text(
+        worker = tmp_path / "worker.py"
+        worker.write_text(
             "import mmap, os, signal, struct, sys, time\n"
             "state = mmap.mmap(int(sys.argv[4]), 32)\n"
             "state[:] = struct.pack('<QQQQ', 0, 7, 40, 3)\n" + text
         )
-        monkeypatch.setattr(decoding, "PACKAGES", tmp_path)
+        monkeypatch.setattr(decoding, "WORKER", [sys.executable, str(worker)])
         decoding.run({"client frame": TARGETS["client frame"]}, 5.0, 1, tmp_path / "found")
 
     return run

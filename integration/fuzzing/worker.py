@@ -14,9 +14,10 @@ from contextlib import suppress
 from pathlib import Path
 
 import psutil
-from fuzzing.all_targets import all_targets
-from fuzzing.decoding import STATE, input_of
-from fuzzing.targets import Broken, Target, check
+
+from integration.fuzzing.all_targets import all_targets
+from integration.fuzzing.decoding import STATE, input_of
+from integration.fuzzing.targets import Broken, Target, check
 
 INPUT_CPU_S_MAX = 1.0
 INPUT_MEMORY_MIB_MAX = 64  # plus INPUT_GROWTH_MAX times the input's size

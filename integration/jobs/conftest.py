@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 
 import pytest
-from job_runs import WAIT_S
 
+from integration.jobs.job_runs import WAIT_S
 from metastore import Client, ops
 from metastore.client.jobs import periodic
 from metastore.testing import LocalCluster

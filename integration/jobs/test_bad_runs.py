@@ -8,8 +8,16 @@ from contextlib import suppress
 
 import greenlet
 import pytest
-from job_runs import WAIT_S, Clock, Runs, job_of, revoke_leader, stored, wait_for_waiters
 
+from integration.jobs.job_runs import (
+    WAIT_S,
+    Clock,
+    Runs,
+    job_of,
+    revoke_leader,
+    stored,
+    wait_for_waiters,
+)
 from metastore import Client, InvalidRequest, Tick, TimedOut, aio
 from metastore.activity.jobs import FAILURES_KEPT, RUNS_KEPT, Run
 from metastore.client.jobs import dispatcher, periodic

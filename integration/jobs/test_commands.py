@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
-from job_runs import Runs
-from tenants import add_token, url_of
 
 import metastore
+from integration.jobs.job_runs import Runs
+from integration.support.tenants import add_token, url_of
 from metastore import Client, aio
 from metastore.activity.jobs import Record
 from metastore.cli.main import cli

@@ -10,8 +10,8 @@ from functools import partial
 from typing import Any
 
 import pytest
-from job_runs import WAIT_S
 
+from integration.jobs.job_runs import WAIT_S
 from metastore import Client, ConsumedMessage, InvalidRequest, RequestRefused, TimedOut, aio, ops
 from metastore.client.coroutine_runner import run
 from metastore.client.jobs.runner import RunnerBackend
@@ -81,6 +81,7 @@ def test_a_consumer_claims_what_it_can_begin_and_ends_messages_with_its_next_cla
     eventually("no key is left", lambda: not first.range("", prefix=True))
 
 
+@pytest.mark.smoke
 def test_an_idle_consumer_wakes_for_new_and_for_delayed_messages(first: Client) -> None:
     queue, calls = first.queue("q"), Calls()
     calls.gate.set()
@@ -94,6 +95,7 @@ def test_an_idle_consumer_wakes_for_new_and_for_delayed_messages(first: Client) 
     assert [message.text for message in calls.messages] == ["soon", "soon", "tomorrow"]
 
 
+@pytest.mark.smoke
 def test_failures_and_dead_messages_are_logged_and_stored(
     first: Client, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -11,7 +11,8 @@ from functools import partial, update_wrapper
 from typing import Any
 
 import pytest
-from job_runs import (
+
+from integration.jobs.job_runs import (
     WAIT_S,
     Clock,
     Runs,
@@ -22,8 +23,7 @@ from job_runs import (
     stored,
     wait_for_waiters,
 )
-from tenants import add_token, client_of
-
+from integration.support.tenants import add_token, client_of
 from metastore import (
     Client,
     ClientClosed,
@@ -60,6 +60,7 @@ def test_one_process_runs_the_ticks_with_two_writes_each(first: Client, second: 
     assert repr(waiting) == "<PeriodicJob 'job' every 0.02 s, waiting>"
 
 
+@pytest.mark.smoke
 def test_a_hand_over_neither_repeats_nor_drops_a_tick(first: Client, second: Client) -> None:
     mine, others = Runs(), Runs()
     clock = Clock(first, second)
@@ -248,6 +249,7 @@ def test_writes_whose_replies_are_lost_repeat_no_tick(
     assert min(gaps_s(runs.ticks)) > 0
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("error", [ValueError("no report"), SystemExit("no report")])
 def test_an_exception_ends_the_tick_and_is_logged_and_stored(
     first: Client, caplog: pytest.LogCaptureFixture, error: BaseException

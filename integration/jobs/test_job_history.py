@@ -1,7 +1,8 @@
 """The checker of test_three_machines.py accepts what a fault explains, and reports all else."""
 
 import pytest
-from job_history import History, Outage, Run
+
+from integration.jobs.job_history import History, Outage, Run
 
 FIRST = Run(token=5, worker=1, tick=10, attempt=1, began=10, ended=10.1)
 SLOW = FIRST._replace(ended=20)

@@ -11,9 +11,9 @@ from datetime import UTC, datetime
 import pytest
 import yaml
 from click.testing import CliRunner
-from job_runs import WAIT_S, Runs, wait_for_waiters
-from tenants import add_token, url_of
 
+from integration.jobs.job_runs import WAIT_S, Runs, wait_for_waiters
+from integration.support.tenants import add_token, url_of
 from metastore import Client, ops
 from metastore.activity.jobs import Record
 from metastore.cli.main import cli

@@ -4,13 +4,15 @@ import asyncio
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from job_runs import WAIT_S, Runs, job_of, revoke_leader, wait_for_waiters
 
+from integration.jobs.job_runs import WAIT_S, Runs, job_of, revoke_leader, wait_for_waiters
+from integration.simulator.simulated import SimulatedCluster
 from metastore import Client, RequestRefused, Tick, TimedOut, aio
-from metastore.testing import LocalCluster, SimulatedCluster
+from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 
 
+@pytest.mark.smoke
 def test_one_process_runs_the_function_and_the_others_wait(node: LocalCluster) -> None:
     runs, client = Runs(is_open=False), node.client()
     with ThreadPoolExecutor(4) as pool:

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from contextlib import closing
 
 import pytest
-from job_runs import WAIT_S
 
+from integration.jobs.job_runs import WAIT_S
 from metastore import Client, QueueMessage, ops
 from metastore.activity.queues import ConsumerRecord
 from metastore.client.queues import prefetcher

@@ -12,8 +12,8 @@ from typing import NamedTuple
 
 import psutil
 import pytest
-from job_runs import WAIT_S, Runs, job_of, wait_for_waiters
 
+from integration.jobs.job_runs import WAIT_S, Runs, job_of, wait_for_waiters
 from metastore import Client
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually

@@ -18,12 +18,12 @@ from typing import IO, NamedTuple
 
 import psutil
 import pytest
-from hardware import machines
-from hardware.machines import Machine
-from hardware.network import Network
-from job_history import TTL_S, History, Outage, Run
-from opened_folders import kill_nodes_below, node_of, nodes_below
 
+from integration.jobs.job_history import TTL_S, History, Outage, Run
+from integration.support.hardware import machines
+from integration.support.hardware.machines import Machine
+from integration.support.hardware.network import Network
+from integration.support.opened_folders import kill_nodes_below, node_of, nodes_below
 from metastore.testing.waiting import eventually
 from metastore.transport.encryption.secret import file_content, new_secret
 

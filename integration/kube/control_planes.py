@@ -25,10 +25,10 @@ from typing import Any
 
 import pytest
 import yaml
-from hardware import machines
-from hardware.machines import ROOT, Machine
-from hardware.network import Network
 
+from integration.support.hardware import machines
+from integration.support.hardware.machines import ROOT, Machine
+from integration.support.hardware.network import Network
 from metastore.testing.waiting import eventually
 
 RELEASE = "1.34"

@@ -8,9 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 from threading import Event
 from typing import Any
 
-from hardware.machines import ROOT
-from kube.control_planes import SUPER_ADMIN, WAIT_S, Api
-
+from integration.kube.control_planes import SUPER_ADMIN, WAIT_S, Api
+from integration.support.hardware.machines import ROOT
 from metastore.testing.waiting import eventually
 
 PODS = "/api/v1/namespaces/default/pods"

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 import yaml
-from certificates import Authority
-from kube import our_manifests
-from kube.control_planes import (
+
+from integration.kube import our_manifests
+from integration.kube.control_planes import (
     WAIT_S,
     Api,
     Host,
@@ -20,8 +20,8 @@ from kube.control_planes import (
     hosts,
     tls_context,
 )
-from node_processes import BOTH_ENGINES
-
+from integration.support.certificates import Authority
+from integration.support.node_processes import BOTH_ENGINES
 from metastore.testing.waiting import eventually
 from metastore.transport.encryption.secret import create_secret_file
 

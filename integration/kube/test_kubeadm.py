@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 import yaml
-from kube.control_planes import (
+
+from integration.kube.control_planes import (
     API_PORT,
     CRI_SOCKET,
     KUBEADM_API,
@@ -19,8 +20,7 @@ from kube.control_planes import (
     hosts,
     tls_context,
 )
-from node_processes import BOTH_ENGINES
-
+from integration.support.node_processes import BOTH_ENGINES
 from metastore.testing.waiting import eventually
 
 pytestmark = [pytest.mark.long, pytest.mark.linux, pytest.mark.timeout(1200), BOTH_ENGINES]

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from mutations.faults import Fault, Misfit, mutated
+from integration.mutations.faults import Fault, Misfit, mutated
 
 _LEFT_OUT = (".*", "build", "dist", "__pycache__", "*.egg-info", "fuzz-findings")
 _OF_ANOTHER_RUN = ("PYTEST_", "COV_CORE_")  # this process can itself run inside a test

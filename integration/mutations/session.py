@@ -7,9 +7,14 @@ from concurrent.futures import ThreadPoolExecutor, as_completed
 from contextlib import contextmanager
 from pathlib import Path
 
-from mutations.copies import Copy
-from mutations.faults import Fault, Misfit, position, problems
-from mutations.trying import (
+from rich.console import Console
+from rich.markup import escape
+from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
+from rich.table import Table
+
+from integration.mutations.copies import Copy
+from integration.mutations.faults import Fault, Misfit, position, problems
+from integration.mutations.trying import (
     Outcome,
     Report,
     Result,
@@ -18,10 +23,6 @@ from mutations.trying import (
     run_tests,
     try_fault,
 )
-from rich.console import Console
-from rich.markup import escape
-from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
-from rich.table import Table
 
 ALL_CAUGHT, SOME_SURVIVED, WRONG_LIST = 0, 1, 2
 

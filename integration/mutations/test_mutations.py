@@ -8,12 +8,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from environment import ROOT
-from mutations import session
-from mutations.copies import Copy
-from mutations.faults import Fault, Misfit, mutated, problems, read_catalog
-from mutations.trying import Case, Outcome, Report, Result, Running, Verdict, try_fault
 from rich.console import Console
+
+from integration import ROOT
+from integration.mutations import session
+from integration.mutations.copies import Copy
+from integration.mutations.faults import Fault, Misfit, mutated, problems, read_catalog
+from integration.mutations.trying import Case, Outcome, Report, Result, Running, Verdict, try_fault
 
 
 def test_every_fault_matches_the_source_code_and_an_existing_test() -> None:

@@ -17,9 +17,8 @@ from enum import Enum
 from pathlib import Path
 from xml.etree import ElementTree
 
-from mutations.copies import Copy
-from mutations.faults import Fault
-
+from integration.mutations.copies import Copy
+from integration.mutations.faults import Fault
 from metastore.base import system
 from metastore.testing.guardian import end_group
 

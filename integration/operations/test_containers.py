@@ -17,11 +17,11 @@ from typing import Any
 import kubernetes_validate
 import pytest
 import yaml
-from containers import ROOT, Container, Image, build, instructions
-from hardware import machines
-from hardware.machines import Machine
-from hardware.network import Network
 
+from integration.support.containers import ROOT, Container, Image, build, instructions
+from integration.support.hardware import machines
+from integration.support.hardware.machines import Machine
+from integration.support.hardware.network import Network
 from metastore.node.settings.schema import schema
 from metastore.testing.waiting import eventually
 

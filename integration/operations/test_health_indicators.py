@@ -14,12 +14,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from gateways import GatewayCluster
-from hardware.altered_replicas import alter
-from hardware.relays import Relays
-from node_processes import LOOPBACK, SOCKETS
-from replicas import details, findings_of
 
+from integration.support.gateways import GatewayCluster
+from integration.support.hardware.altered_replicas import alter
+from integration.support.hardware.relays import Relays
+from integration.support.node_processes import LOOPBACK, SOCKETS
+from integration.support.replicas import details, findings_of
 from metastore import MetastoreError
 from metastore.testing.ports import free_ports
 from metastore.testing.waiting import eventually

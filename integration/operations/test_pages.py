@@ -1,6 +1,7 @@
 """The commands in docs/operations do what the pages say, on a cluster in that situation."""
 
 import re
+import shlex
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
@@ -8,11 +9,12 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
-from hardware import machines
-from hardware.machines import ROOT, USER
-from node_processes import FAULTY_NODE
-from operated_cluster import OperatedCluster, steps_of
-from systemctl import UNITS, installed
+
+from integration.support.hardware import machines
+from integration.support.hardware.machines import ROOT, USER
+from integration.support.node_processes import FAULTY_NODE
+from integration.support.operated_cluster import OperatedCluster, steps_of
+from integration.support.systemctl import UNITS, installed
 
 PAGES = ROOT / "docs" / "operations" / "runbooks"
 ANY_LINES = "…"
@@ -134,7 +136,7 @@ def test_a_node_continues_when_its_disk_has_space_again(site: OperatedCluster) -
 
 
 def test_the_status_names_the_node_with_a_slow_disk(cluster: OperatedCluster) -> None:
-    faulty = f"ExecStart={sys.executable} {FAULTY_NODE} stall@sync:0 --"
+    faulty = f"ExecStart={shlex.join(FAULTY_NODE)} stall@sync:0 --"
     cluster.check("b", f"sed -i 's|^ExecStart=.* serve|{faulty}|' /{UNITS}/metastore.service")
     cluster.check("b", "systemctl restart metastore")
     cluster.wait_for("needs attention: node 2: slow syncs", before="metastore put key value")

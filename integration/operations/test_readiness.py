@@ -11,9 +11,9 @@ from pathlib import Path
 import msgpack
 import pytest
 import zmq
-from node_processes import NodeProcesses
-from service_notifications import notifications
 
+from integration.support.node_processes import NodeProcesses
+from integration.support.service_notifications import notifications
 from metastore.testing.links import links
 from metastore.testing.waiting import eventually
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from integration import ROOT
 from metastore.node.exit_codes import NodeExitCode
 
-ROOT = Path(__file__).resolve().parents[2]
 UNITS = ROOT / "deploy" / "systemd"
 # The threshold of `systemd-analyze security`, in tenths. The remaining points are for the network.
 EXPOSURE_MAX = 20

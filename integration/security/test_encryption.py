@@ -9,11 +9,11 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from hardware import capture
-from node_keys import Keyring
-from node_processes import SOCKETS, NodeProcesses
-from replicas import snapshots_received, wait_for_same_hash
 
+from integration.support.hardware import capture
+from integration.support.node_keys import Keyring
+from integration.support.node_processes import SOCKETS, NodeProcesses
+from integration.support.replicas import snapshots_received, wait_for_same_hash
 from metastore import Client, prefix_range
 from metastore.testing.waiting import eventually
 

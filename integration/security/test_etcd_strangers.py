@@ -8,9 +8,9 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from etcd_starts import METASTORE, EtcdLike, members, post
-from etcd_tools import run
 
+from integration.etcd.etcd_starts import METASTORE, EtcdLike, members, post
+from integration.support.etcd_tools import run
 from metastore import Client
 from metastore.client.errors import PermissionDenied
 from metastore.node.access.strangers import NOT_ADDED

@@ -12,8 +12,8 @@ from typing import Any, NamedTuple, get_args
 
 import pytest
 from msgspec import structs
-from tenants import RawConnection, add_token
 
+from integration.support.tenants import RawConnection, add_token
 from metastore.testing import LocalCluster
 from metastore.transport.encryption.curve_keys import new_keys
 from metastore.transport.protocol import envelope, member_ops, schema

@@ -18,14 +18,14 @@ import msgpack
 import psutil
 import pytest
 import zmq
-from etcd_starts import EtcdLike
-from etcd_tools import done
-from gateway_calls import Calls, b64
-from gateways import START_S, is_healthy
-from node_processes import LOOPBACK
-from opened_folders import Programs, node_of
-from tenants import add_token
 
+from integration.etcd.etcd_starts import EtcdLike
+from integration.etcd.gateway_calls import Calls, b64
+from integration.support.etcd_tools import done
+from integration.support.gateways import START_S, is_healthy
+from integration.support.node_processes import LOOPBACK
+from integration.support.opened_folders import Programs, node_of
+from integration.support.tenants import add_token
 from metastore import Client
 from metastore.cli.local import layout, processes
 from metastore.dashboard.page_server import PageServer

@@ -7,8 +7,8 @@ from contextlib import ExitStack, suppress
 from functools import partial
 
 import pytest
-from node_processes import LOOPBACK, SOCKETS, NodeProcesses
 
+from integration.support.node_processes import LOOPBACK, SOCKETS, NodeProcesses
 from metastore import Client
 from metastore.testing.waiting import eventually
 from metastore.transport import limits

@@ -11,11 +11,11 @@ from pathlib import Path
 
 import psutil
 import pytest
-from fuzzing.nodes import access_with_keys
-from fuzzing.siege import NODE_OPTIONS, Target, besiege
-from node_processes import SOCKETS, NodeProcesses, ask_status
-from replicas import bootstrap_of
 
+from integration.fuzzing.nodes import access_with_keys
+from integration.fuzzing.siege import NODE_OPTIONS, Target, besiege
+from integration.support.node_processes import SOCKETS, NodeProcesses, ask_status
+from integration.support.replicas import bootstrap_of
 from metastore.node.settings.values import parse_cluster_id
 from metastore.testing.waiting import eventually
 from metastore.transport.peers.peer_handshake import Header

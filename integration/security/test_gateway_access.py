@@ -13,13 +13,13 @@ from typing import Any
 
 import grpc
 import pytest
-from certificates import Authority
-from etcd_starts import METASTORE, EtcdLike, post
-from etcd_tools import done, run
-from gateway_calls import Calls, b64
-from node_processes import START_S
-from tenants import add_token, client_of, url_of
 
+from integration.etcd.etcd_starts import METASTORE, EtcdLike, post
+from integration.etcd.gateway_calls import Calls, b64
+from integration.support.certificates import Authority
+from integration.support.etcd_tools import done, run
+from integration.support.node_processes import START_S
+from integration.support.tenants import add_token, client_of, url_of
 from metastore.etcd.access.guard import RIGHTS_CHANGED
 from metastore.etcd.protocol.messages import rpc
 from metastore.testing import LocalCluster

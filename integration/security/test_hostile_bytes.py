@@ -2,8 +2,8 @@
 
 import msgpack
 import zmq
-from node_processes import NodeProcesses, ask_status
 
+from integration.support.node_processes import NodeProcesses, ask_status
 from metastore.testing.waiting import eventually
 from metastore.transport.protocol import envelope
 

@@ -12,10 +12,10 @@ import msgpack
 import psutil
 import pytest
 import zmq
-from node_keys import Keyring
-from node_processes import LOOPBACK, SOCKETS, NodeProcesses
-from replicas import details
 
+from integration.support.node_keys import Keyring
+from integration.support.node_processes import LOOPBACK, SOCKETS, NodeProcesses
+from integration.support.replicas import details
 from metastore import Client, Unavailable
 from metastore.client.connections.client_keys import NO_HANDSHAKE, OTHER_KEY
 from metastore.node.access.node_keys import NOT_A_NODE

@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 
 import zmq
-from node_processes import NodeProcesses
-from replicas import bootstrap_of, details
 
+from integration.support.node_processes import NodeProcesses
+from integration.support.replicas import bootstrap_of, details
 from metastore.node.codec import encode_messages
 from metastore.node.raft.messages import AppendEntriesReply, Heartbeat, RequestVote
 from metastore.node.settings.values import parse_cluster_id

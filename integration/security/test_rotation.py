@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 import zmq
 from click.testing import CliRunner
-from node_keys import Keyring
-from node_processes import SOCKETS, NodeProcesses
-from replicas import details
-from workloads.load import Written, start_writers
 
+from integration.support.node_keys import Keyring
+from integration.support.node_processes import SOCKETS, NodeProcesses
+from integration.support.replicas import details
+from integration.support.workloads.load import Written, start_writers
 from metastore import Client, PermissionDenied, Unavailable
 from metastore.cli.main import cli
 from metastore.testing.waiting import eventually

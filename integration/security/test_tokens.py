@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import Callable, Iterator
 
 import pytest
-from tenants import RawConnection, add_token, client_of
 
+from integration.support.tenants import RawConnection, add_token, client_of
 from metastore import Client, PermissionDenied, RequestRefused, Unavailable, ops
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually

@@ -11,9 +11,9 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import pytest
-from node_processes import NodeProcesses
-from replicas import details
 
+from integration.support.node_processes import NodeProcesses
+from integration.support.replicas import details
 from metastore import Client, Compacted, aio
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
@@ -79,6 +79,7 @@ def the_past_is_compacted(client: Client, *revisions: int) -> None:
     [(a, b) for a in ENGINES for b in ENGINES],
     ids=[f"{a}-into-{b}" for a in ENGINES for b in ENGINES],
 )
+@pytest.mark.smoke
 def test_a_restored_cluster_has_the_data_of_the_backup_and_higher_revisions(
     make_cluster: Callable[..., NodeProcesses], tmp_path: Path, engine: str, other: str
 ) -> None:

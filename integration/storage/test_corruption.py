@@ -7,12 +7,12 @@ import shutil
 from collections.abc import Callable
 
 import pytest
-from etcd_starts import post
-from gateways import GatewayCluster, is_healthy
-from hardware.altered_replicas import alter
-from node_processes import BOTH_ENGINES, NodeProcesses, wait_registered
-from replicas import at_node, details, findings_of, wait_applied
 
+from integration.etcd.etcd_starts import post
+from integration.support.gateways import GatewayCluster, is_healthy
+from integration.support.hardware.altered_replicas import alter
+from integration.support.node_processes import BOTH_ENGINES, NodeProcesses, wait_registered
+from integration.support.replicas import at_node, details, findings_of, wait_applied
 from metastore import Client, ClusterCorrupt, ReplicaCorrupt
 from metastore.client.results import ReplicaCheck
 from metastore.testing.waiting import eventually

@@ -7,10 +7,10 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from hardware.small_disks import DiskRefused, SmallDisk
-from lagging_followers import all_hold_the_same
-from node_processes import BOTH_ENGINES, NodeProcesses, last_line
 
+from integration.support.hardware.small_disks import DiskRefused, SmallDisk
+from integration.support.lagging_followers import all_hold_the_same
+from integration.support.node_processes import BOTH_ENGINES, NodeProcesses, last_line
 from metastore import Client
 from metastore.client.errors import MetastoreError
 from metastore.node.exit_codes import NodeExitCode

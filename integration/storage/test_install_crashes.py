@@ -10,9 +10,13 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from lagging_followers import all_hold_the_same, leave_behind, write_until_compacted_past
-from node_processes import BOTH_ENGINES, NodeProcesses
 
+from integration.support.lagging_followers import (
+    all_hold_the_same,
+    leave_behind,
+    write_until_compacted_past,
+)
+from integration.support.node_processes import BOTH_ENGINES, NodeProcesses
 from metastore import Client
 from metastore.testing.waiting import eventually
 

@@ -21,11 +21,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from hardware import memory_limit
-from node_processes import NodeProcesses, ask_status
-from workloads.filling import fill, some_are_right
-from workloads.load import Written, start_writers
 
+from integration.support.hardware import memory_limit
+from integration.support.node_processes import NodeProcesses, ask_status
+from integration.support.workloads.filling import fill, some_are_right
+from integration.support.workloads.load import Written, start_writers
 from metastore import Client
 from metastore.testing.waiting import eventually
 

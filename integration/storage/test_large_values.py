@@ -8,9 +8,14 @@ from pathlib import Path
 
 import grpc
 import pytest
-from gateways import GatewayCluster
-from node_processes import BOTH_ENGINES, DEADLINE_S, NodeProcesses, wait_for_state
 
+from integration.support.gateways import GatewayCluster
+from integration.support.node_processes import (
+    BOTH_ENGINES,
+    DEADLINE_S,
+    NodeProcesses,
+    wait_for_state,
+)
 from metastore import Client, InvalidRequest
 from metastore.etcd.protocol.messages import rpc
 from metastore.testing.waiting import eventually

@@ -7,10 +7,10 @@ import shutil
 from pathlib import Path
 
 import pytest
-from lagging_followers import a_follower, write
-from node_processes import BOTH_ENGINES, NodeProcesses
-from replicas import details, findings_of
 
+from integration.support.lagging_followers import a_follower, write
+from integration.support.node_processes import BOTH_ENGINES, NodeProcesses
+from integration.support.replicas import details, findings_of
 from metastore.node.exit_codes import NodeExitCode
 from metastore.testing.waiting import eventually
 

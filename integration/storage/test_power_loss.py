@@ -6,10 +6,10 @@ The same tests without syncs must detect lost writes. Otherwise the tests would 
 from collections.abc import Callable, Sequence
 
 import pytest
-from hardware.lost_power import faults_that_note_syncs, lose_power
-from node_processes import BOTH_ENGINES, NodeProcesses
-from workloads.load import Writer, Written, start_writers
 
+from integration.support.hardware.lost_power import faults_that_note_syncs, lose_power
+from integration.support.node_processes import BOTH_ENGINES, NodeProcesses
+from integration.support.workloads.load import Writer, Written, start_writers
 from metastore.testing.waiting import eventually
 
 WRITES_AT_LEAST = 100

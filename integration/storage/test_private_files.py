@@ -8,7 +8,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from node_processes import NodeProcesses
+
+from integration.support.node_processes import NodeProcesses
 
 
 @pytest.fixture(autouse=True)

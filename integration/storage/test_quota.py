@@ -4,9 +4,9 @@ from collections.abc import Callable
 
 import pytest
 from click.testing import CliRunner
-from node_processes import BOTH_ENGINES, NodeProcesses
-from replicas import at_node, details, wait_for_same_hash
 
+from integration.support.node_processes import BOTH_ENGINES, NodeProcesses
+from integration.support.replicas import at_node, details, wait_for_same_hash
 from metastore import Client, MetastoreError, RequestRefused, ops, version
 from metastore.cli.main import cli
 from metastore.testing.waiting import eventually

@@ -10,7 +10,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from gateways import GatewayCluster
+
+from integration.support.gateways import GatewayCluster
 
 # $1 can be written to; the folders for temporary files and the working directory cannot.
 pytestmark = pytest.mark.linux  # mount namespaces

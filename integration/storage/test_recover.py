@@ -6,10 +6,9 @@ import shutil
 import subprocess
 from functools import partial
 
-from etcd_tools import run
-from node_processes import NodeProcesses, wait_registered
-from replicas import details, wait_applied
-
+from integration.support.etcd_tools import run
+from integration.support.node_processes import NodeProcesses, wait_registered
+from integration.support.replicas import details, wait_applied
 from metastore import Client
 from metastore.node.exit_codes import NodeExitCode
 from metastore.testing.waiting import eventually

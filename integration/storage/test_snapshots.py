@@ -3,9 +3,9 @@
 from collections.abc import Callable
 
 import pytest
-from lagging_followers import all_hold_the_same, leave_behind, log_of
-from node_processes import BOTH_ENGINES, NodeProcesses
 
+from integration.support.lagging_followers import all_hold_the_same, leave_behind, log_of
+from integration.support.node_processes import BOTH_ENGINES, NodeProcesses
 from metastore.testing.waiting import eventually
 
 OPTIONS = ("--snapshot-entries", "100", "--snapshot-trailing-entries", "10")

@@ -8,9 +8,9 @@ from contextlib import suppress
 from itertools import takewhile
 
 import pytest
-from hardware.lost_power import faults_that_note_syncs, log_files, lose_power
-from node_processes import BOTH_ENGINES, NodeProcesses
 
+from integration.support.hardware.lost_power import faults_that_note_syncs, log_files, lose_power
+from integration.support.node_processes import BOTH_ENGINES, NodeProcesses
 from metastore.client.errors import MetastoreError
 from metastore.node.exit_codes import NodeExitCode
 

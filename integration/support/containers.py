@@ -16,9 +16,10 @@ from fnmatch import fnmatch
 from pathlib import Path
 
 import zmq
-from hardware.machines import Machine
 
-ROOT = Path(__file__).resolve().parents[2]
+from integration import ROOT
+from integration.support.hardware.machines import Machine
+
 CONTAINERFILE = ROOT / "deploy" / "Containerfile"
 
 

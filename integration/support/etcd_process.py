@@ -7,8 +7,7 @@ import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
-from gateways import BINARIES, START_S, is_healthy
-
+from integration.support.gateways import BINARIES, START_S, is_healthy
 from metastore.cli.local.processes import LoggedProcess
 from metastore.testing.ports import free_ports
 from metastore.testing.waiting import eventually

@@ -1,6 +1,7 @@
 """Runs a node whose disk fails, loses data or is cut off at a chosen step. For tests only.
 
-    python faulty_node.py [--synced FILE] [--steps FILE] [--change NAME] ... [FAULT ...] -- ARGS
+    python -m integration.support.faulty_node [--synced FILE] [--steps FILE] [--change NAME] ...
+        [FAULT ...] -- ARGS
 
 A fault is ACTION@STEP:NUMBER, e.g. `kill-before@sync:3`, which acts at the third sync. The step
 `any` counts all steps. Counting starts when the node runs, or with `--from-install` at the first
@@ -21,8 +22,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
-from node_changes import CHANGES
-
+from integration.support.node_changes import CHANGES
 from metastore.engines.contract import StorageFailed
 from metastore.engines.durable_log import DurableLog
 from metastore.engines.files import Files

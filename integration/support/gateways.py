@@ -12,9 +12,8 @@ from pathlib import Path
 from typing import Any
 
 import psutil
-from etcd_tools import BINARIES
-from node_processes import LOOPBACK, NodeProcesses
 
+from integration.support.node_processes import LOOPBACK, NodeProcesses
 from metastore.cli.local.processes import LoggedProcess
 from metastore.testing.ports import free_ports
 from metastore.testing.waiting import eventually
@@ -109,6 +108,9 @@ class EtcdCluster:
         return self._processes[number].pid
 
     def start(self, number: int) -> None:
+        # Imported here because the default tier loads this module, but does not install etcd.
+        from integration.support.etcd_tools import BINARIES
+
         client = self.etcd_endpoints[number]
         peers = [f"http://{LOOPBACK}:{port}" for port in self._peers]
         command = [str(BINARIES / "etcd"), "--name", f"m{number}", "--unsafe-no-fsync"]

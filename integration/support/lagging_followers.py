@@ -1,7 +1,6 @@
 """Leaves followers so far behind that they need a snapshot, and compares all nodes."""
 
-from node_processes import NodeProcesses, ask_status
-
+from integration.support.node_processes import NodeProcesses, ask_status
 from metastore import Client
 from metastore.testing.waiting import eventually
 

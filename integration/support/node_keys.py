@@ -3,9 +3,9 @@
 from typing import Any
 
 import zmq
-from node_processes import NodeProcesses
-from replicas import details
 
+from integration.support.node_processes import NodeProcesses
+from integration.support.replicas import details
 from metastore import Client
 from metastore.client.connections.client_keys import read_security
 from metastore.client.tokens import Prefixes

@@ -8,7 +8,6 @@ ports. Tests wait for conditions with a deadline, never for a fixed time.
 import os
 import signal
 import subprocess
-import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -18,6 +17,7 @@ import psutil
 import pytest
 import zmq
 
+from integration import module_command
 from metastore import Client, RequestRefused
 from metastore.cli.local.status import agreed_leader
 from metastore.client.cluster.etcd_endpoints import DISTANCES
@@ -32,7 +32,7 @@ from metastore.transport.addresses import NodeAddress, parse_node_address
 
 DEADLINE_S = 30.0
 START_S = 60.0
-FAULTY_NODE = Path(__file__).with_name("faulty_node.py")
+FAULTY_NODE = module_command("integration.support.faulty_node")
 BOTH_ENGINES = pytest.mark.parametrize("engine", ["memory", "rocksdb"])
 SOCKETS = ("peer", "client", "status", "snapshot")
 
@@ -151,7 +151,7 @@ class NodeProcesses:
     def program(self, node_id: int) -> Sequence[str]:
         """Returns the part of a node's command before its flags."""
         if node_id in self.faults:
-            return [sys.executable, str(FAULTY_NODE), *self.faults[node_id], "--"]
+            return [*FAULTY_NODE, *self.faults[node_id], "--"]
         return PROGRAM
 
     def settings(self, node_id: int) -> dict[str, object]:

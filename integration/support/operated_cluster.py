@@ -17,10 +17,10 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 
-import systemctl
-from hardware.machines import ROOT, Machine
-from hardware.network import Network
-
+from integration import module_command
+from integration.support import systemctl
+from integration.support.hardware.machines import ROOT, Machine
+from integration.support.hardware.network import Network
 from metastore.testing.waiting import eventually
 
 GUIDE = ROOT / "docs/operations/three-machines.md"
@@ -134,9 +134,8 @@ def _show(log: Path) -> None:
 
 def _write_stand_ins(programs: Path) -> None:
     """The folder of each machine is beside `programs`, and is the working directory of root."""
-    python = ["env", f"PYTHONPATH={Path(__file__).parent}", sys.executable]
     scripts = {
-        "systemctl": f'exec {shlex.join(python)} -m {systemctl.__name__} "$PWD" "$@"',
+        "systemctl": f'exec {shlex.join(module_command(systemctl.__name__))} "$PWD" "$@"',
         "journalctl": "tail -n 1 log",
         "scp": r"""cp -r --preserve=mode $(echo "$2 $3" | sed -E 's,(\w+):,../\1,g')""",
     }

@@ -9,8 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from node_processes import NodeProcesses, ask_status
-
+from integration.support.node_processes import NodeProcesses, ask_status
 from metastore import Client, MetastoreError
 from metastore.client.results import HashResult
 from metastore.health.verdict import judge_node

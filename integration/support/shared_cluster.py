@@ -1,4 +1,4 @@
-"""The cluster that tests share: three nodes, started once by pytest-xprocess and kept running.
+"""The cluster that tests share: three nodes for each engine, started by pytest-xprocess.
 
 Later runs of pytest use the same cluster again, unless the product's code has changed since its
 start. `pytest --xkill` ends it. One test has the cluster at a time and finds it without keys and
@@ -18,14 +18,14 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any
 
-from environment import ROOT
 from xprocess import ProcessStarter, XProcess
 
+from integration import ROOT
 from metastore import ALL_KEYS, Client, ops
 from metastore.cli.local import layout, processes, status
 from metastore.testing.waiting import eventually
 
-NAME = "metastore-cluster"  # the name for --xshow and --xkill
+NAME = "metastore-{engine}"  # the name for --xshow and --xkill
 START_S_MAX = 90
 _WAIT_S = 20.0  # for a leader and for replies of the running cluster
 
@@ -37,6 +37,7 @@ class SharedCluster:
         found = layout.read(directory)
         if found is None:
             raise RuntimeError(f"{directory} holds no cluster")
+        self.folder = directory
         self.nodes = found.nodes
 
     @property
@@ -69,6 +70,7 @@ class SharedCluster:
 class ClusterStarter(ProcessStarter):
     """Starts the launcher and waits until all nodes follow one leader."""
 
+    engine: str
     timeout = START_S_MAX
     pattern = "Ctrl-C stops everything"
     # The cluster keeps running after pytest has exited. Therefore it must not use pytest's standard
@@ -90,7 +92,8 @@ class ClusterStarter(ProcessStarter):
     @property
     def args(self) -> list[str]:
         launcher = str(ROOT / "scripts" / "launch_local_cluster.py")
-        return [sys.executable, launcher, "--data-dir", str(data_directory(self.control_dir))]
+        folder = str(data_directory(self.control_dir))
+        return [sys.executable, launcher, "--engine", self.engine, "--data-dir", folder]
 
     def startup_check(self) -> bool:
         return SharedCluster(data_directory(self.control_dir)).has_leader()
@@ -101,29 +104,31 @@ def data_directory(control_directory: Any) -> Path:
 
 
 @contextmanager
-def taken(xprocess: XProcess) -> Iterator[SharedCluster]:
+def taken(xprocess: XProcess, engine: str) -> Iterator[SharedCluster]:
     """Gives one test exclusive use of the empty cluster. Other tests, also in other processes, wait
     until the block ends.
     """
-    control_directory = Path(str(xprocess.getinfo(NAME).controldir))
+    control_directory = Path(str(xprocess.getinfo(NAME.format(engine=engine)).controldir))
     with (control_directory / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        cluster = _running(xprocess, control_directory)
+        cluster = _running(xprocess, engine, control_directory)
         cluster.empty()
         yield cluster
 
 
-def _running(xprocess: XProcess, control_directory: Path) -> SharedCluster:
+def _running(xprocess: XProcess, engine: str, control_directory: Path) -> SharedCluster:
+    name = NAME.format(engine=engine)
+    starter = type("Starter", (ClusterStarter,), {"engine": engine})  # xprocess takes a class
     stamp = control_directory / "code"
     code = _product_code()
     is_same = stamp.exists() and stamp.read_text() == code
-    xprocess.ensure(NAME, ClusterStarter, restart=not is_same)
+    xprocess.ensure(name, starter, restart=not is_same)
     stamp.write_text(code)
     cluster = SharedCluster(data_directory(control_directory))
     try:
         cluster.wait_for_leader()
     except TimeoutError:
-        xprocess.ensure(NAME, ClusterStarter, restart=True)
+        xprocess.ensure(name, starter, restart=True)
         cluster = SharedCluster(data_directory(control_directory))
     return cluster
 

@@ -17,7 +17,8 @@ from contextlib import suppress
 from pathlib import Path
 
 import psutil
-from service_notifications import notifications
+
+from integration.support.service_notifications import notifications
 
 START_S_MAX = 60.0
 STOP_S_MAX = 30.0

@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[2]
+from integration import ROOT
+
 LIKE_MACOS = Path(__file__).with_name("like_macos")
 METASTORE = (sys.executable, "-m", "metastore.cli.main")
 # Tests of single modules whose code differs, or meets other behaviour of the system.
@@ -161,16 +162,6 @@ with LocalCluster(nodes=1, engine={engine!r}) as cluster:
     cluster.pause(1)
     print(count() - before)"""
     assert int(mac.python(program)) >= 20
-
-
-def test_the_simulated_cluster_runs(mac: Mac) -> None:
-    program = """
-from metastore.testing import SimulatedCluster
-with SimulatedCluster(seed=1) as cluster:
-    client = cluster.client()
-    client.put("key", "value")
-    print(client.get("key").text)"""
-    assert mac.python(program) == "value"
 
 
 def test_open_starts_a_node_that_frees_the_lock_of_a_dead_process_at_once(mac: Mac) -> None:

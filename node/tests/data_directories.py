@@ -8,8 +8,8 @@ from pathlib import Path
 from queue import Queue
 
 import pytest
-from hardware.open_directories import copy_open_directory
 
+from integration.support.hardware.open_directories import copy_open_directory
 from metastore.engines.contract import LogRecord
 from metastore.node.member_record import MemberRecord
 from metastore.node.offline.restore import opened_engine

@@ -4,14 +4,17 @@ import ast
 from importlib import import_module
 
 import pytest
-from environment import ROOT
-from tidy import COMMANDS
+
+from scripts.tidy import COMMANDS, ROOT
 
 NEED_AN_EXTRA = {"plots"}  # matplotlib is only in the extra `bench`
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-def test_everything_that_a_command_imports_exists(command: str) -> None:
+def test_everything_that_a_command_imports_exists(
+    command: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.syspath_prepend(ROOT / "scripts")  # as Python does when it runs the command
     for node in ast.walk(ast.parse((ROOT / command).read_text())):
         if isinstance(node, ast.Import):
             for imported in node.names:

@@ -8,7 +8,7 @@ import tokenize
 from collections.abc import Iterator
 from pathlib import Path
 
-import tidy
+from scripts import tidy
 
 ROOT = Path(__file__).resolve().parents[2]
 FOLDERS = (

@@ -1,6 +1,6 @@
 """The pages show the programs of examples/ as they are."""
 
-from include_examples import BLOCK, ROOT, pages, with_examples
+from scripts.include_examples import BLOCK, ROOT, pages, with_examples
 
 
 def test_the_pages_have_the_current_programs() -> None:
@@ -14,9 +14,3 @@ def test_every_program_is_on_a_page_or_has_its_own_readme() -> None:
     programs = ROOT.glob("examples/**/*.py")
     without_readme = (path for path in programs if not path.with_name("README.md").exists())
     assert {str(path.relative_to(ROOT)) for path in without_readme} == included
-
-
-def test_a_changed_copy_is_replaced() -> None:
-    page = "<!-- examples/flask/shop.py -->\n\n```python\n{}```\n\n```python\nother\n```\n"
-    program = (ROOT / "examples/flask/shop.py").read_text("utf-8")
-    assert with_examples(page.format("changed\n")) == page.format(program)

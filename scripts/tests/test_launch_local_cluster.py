@@ -55,6 +55,7 @@ def read_until(launcher: subprocess.Popen[str], text: str) -> str:
     pytest.fail(f"the launcher ended without saying {text!r}:\n{message}")
 
 
+@pytest.mark.smoke
 def test_the_launcher_lists_its_nodes_reports_a_killed_node_and_stops_on_ctrl_c(
     directory: Path,
 ) -> None:
@@ -144,6 +145,7 @@ def test_a_cluster_with_a_secret_uses_the_same_one_after_a_restart(directory: Pa
     assert recorded(directory).secret_file == laid.secret_file
 
 
+@pytest.mark.smoke
 def test_a_cluster_with_gateways_prints_their_urls_and_serves_etcd_clients(directory: Path) -> None:
     place = ("--data-dir", str(directory))
     launched = run("launch_local_cluster.py", *place, "--nodes", "2", "--etcd", "--detach")

@@ -18,7 +18,7 @@ DATA = (
     "metastore/etcd/protocol/etcd.binpb",
     "metastore/py.typed",
 )
-NOT_FOR_USERS = ("tests", "scripts", "mutations", "fault_runs", "fuzzing", "docs")
+NOT_FOR_USERS = ("tests", "scripts", "integration", "simulator", "histories", "docs")
 pytestmark = pytest.mark.long
 
 

@@ -6,9 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-import site_source
-
 import metastore.testing
+from scripts import site_source
 
 ROOT = Path(__file__).resolve().parents[2]
 

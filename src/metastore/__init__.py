@@ -3,7 +3,7 @@
     embedded/      `open`: a node for a folder, which the processes of a program share
     client/        the client library; aio.py, members.py and ops.py export parts of it
     integrations/  web servers, Django, APScheduler, Celery and pydantic-settings
-    testing/       the test kit, with the simulator
+    testing/       the test kit
     cli/           the `metastore` command
     gateway/       the process that serves the next two for a node
     etcd/          the etcd v3 API

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from hardware.open_directories import copy_open_directory
 
+from integration.support.hardware.open_directories import copy_open_directory
 from metastore.engines.contract import LogRecord, SnapshotMeta, StorageFailed
 from metastore.engines.files import Files
 from metastore.engines.rocksdb import loading

@@ -15,10 +15,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
-from command_line.words import Cluster, Member, Words, protobuf
-from etcd_starts import post
-from etcd_tools import BINARIES
-
+from integration.etcd.command_line.words import Cluster, Member, Words, protobuf
+from integration.etcd.etcd_starts import post
+from integration.support.etcd_tools import BINARIES
 from metastore.testing.waiting import eventually
 
 PROGRAMS = {"3.5": BINARIES / "etcdctl", "3.4": Path("/usr/bin/etcdctl")}

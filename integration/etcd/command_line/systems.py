@@ -6,10 +6,9 @@ import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
-from etcd_tools import BINARIES, done
-from gateways import EtcdCluster, GatewayCluster
-from node_processes import LOOPBACK
-
+from integration.support.etcd_tools import BINARIES, done
+from integration.support.gateways import EtcdCluster, GatewayCluster
+from integration.support.node_processes import LOOPBACK
 from metastore.testing.ports import free_ports
 
 FIRST_ID = (1 << 53) + 1  # as large as etcd's ids, so that no other number is equal

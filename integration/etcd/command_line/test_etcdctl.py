@@ -11,15 +11,15 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from command_line.access_scenarios import ACCESS
-from command_line.cluster_scenarios import CLUSTER
-from command_line.key_scenarios import KEYS
-from command_line.runs import PROGRAMS, Outcome, Run, made_by, steps_of
-from command_line.systems import NamedNodes
-from etcd_starts import post
-from etcd_tools import done, run
-from gateways import EtcdCluster
 
+from integration.etcd.command_line.access_scenarios import ACCESS
+from integration.etcd.command_line.cluster_scenarios import CLUSTER
+from integration.etcd.command_line.key_scenarios import KEYS
+from integration.etcd.command_line.runs import PROGRAMS, Outcome, Run, made_by, steps_of
+from integration.etcd.command_line.systems import NamedNodes
+from integration.etcd.etcd_starts import post
+from integration.support.etcd_tools import done, run
+from integration.support.gateways import EtcdCluster
 from metastore.testing.waiting import eventually
 
 SCENARIOS = KEYS | CLUSTER | ACCESS

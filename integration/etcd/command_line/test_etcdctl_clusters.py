@@ -10,14 +10,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from command_line.cluster_scenarios import FULL
-from command_line.runs import Outcome, Run, steps_of
-from command_line.systems import GrowingEtcd, GrowingNodes, NamedNodes
-from etcd_process import EtcdProcess
-from etcd_tools import BINARIES, all_keys, done, run
-from gateways import GatewayCluster, is_healthy
-from node_processes import LOOPBACK
 
+from integration.etcd.command_line.cluster_scenarios import FULL
+from integration.etcd.command_line.runs import Outcome, Run, steps_of
+from integration.etcd.command_line.systems import GrowingEtcd, GrowingNodes, NamedNodes
+from integration.support.etcd_process import EtcdProcess
+from integration.support.etcd_tools import BINARIES, all_keys, done, run
+from integration.support.gateways import GatewayCluster, is_healthy
+from integration.support.node_processes import LOOPBACK
 from metastore.testing.waiting import eventually
 
 NOT_IN_SYNC = "can only promote a learner member which is in sync with leader"

@@ -6,10 +6,10 @@ from pathlib import Path
 from typing import Any
 
 import grpc
-from etcd_process import EtcdProcess
-from gateways import GatewayCluster
 from google.protobuf import message_factory
 
+from integration.support.etcd_process import EtcdProcess
+from integration.support.gateways import GatewayCluster
 from metastore.etcd.protocol.messages import pool
 
 ANSWER_S = 20.0

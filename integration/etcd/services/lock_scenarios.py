@@ -5,8 +5,7 @@ test_etcd_watch.py.
 import asyncio
 from typing import Any
 
-from services.watch_systems import QUIET_S, System
-
+from integration.etcd.services.watch_systems import QUIET_S, System
 from metastore.etcd.protocol.messages import election, lock, rpc
 
 

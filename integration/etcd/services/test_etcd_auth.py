@@ -7,9 +7,19 @@ from typing import Any
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 from google.protobuf import json_format
-from services.auth_steps import LIAR, NOBODY, READ, WRITE, add, everything, get, give, grant
-from services.compared_systems import Endpoint, both_systems
 
+from integration.etcd.services.auth_steps import (
+    LIAR,
+    NOBODY,
+    READ,
+    WRITE,
+    add,
+    everything,
+    get,
+    give,
+    grant,
+)
+from integration.etcd.services.compared_systems import Endpoint, both_systems
 from metastore.etcd.protocol.messages import rpc
 
 INVALID_TOKEN = "etcdserver: invalid auth token"

@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from node_processes import BOTH_ENGINES
-from services.compared_systems import Endpoint, both_systems, without_ids
-from services.kv_requests import EVERYTHING, Drawing, limits, many_keys, oddities
 
+from integration.etcd.services.compared_systems import Endpoint, both_systems, without_ids
+from integration.etcd.services.kv_requests import EVERYTHING, Drawing, limits, many_keys, oddities
+from integration.support.node_processes import BOTH_ENGINES
 from metastore.etcd.protocol.messages import rpc
 
 pytestmark = BOTH_ENGINES

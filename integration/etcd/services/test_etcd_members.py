@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from services.compared_systems import Endpoint, both_systems
 
+from integration.etcd.services.compared_systems import Endpoint, both_systems
 from metastore.etcd.protocol.messages import rpc
 from metastore.testing.waiting import eventually
 

@@ -9,10 +9,11 @@ from typing import Any
 
 import grpc
 import pytest
-from services.compared_systems import both_systems
-from services.lock_scenarios import LOCKS
-from services.watch_scenarios import WATCHES
-from services.watch_systems import System
+
+from integration.etcd.services.compared_systems import both_systems
+from integration.etcd.services.lock_scenarios import LOCKS
+from integration.etcd.services.watch_scenarios import WATCHES
+from integration.etcd.services.watch_systems import System
 
 Scenario = Callable[[System], Awaitable[Any]]
 

@@ -12,8 +12,9 @@ from typing import Any
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
-from services.compared_systems import both_systems
-from services.web_requests import QUIRKS, REQUESTS, b64, key
+
+from integration.etcd.services.compared_systems import both_systems
+from integration.etcd.services.web_requests import QUIRKS, REQUESTS, b64, key
 
 ANSWER_S = 10
 

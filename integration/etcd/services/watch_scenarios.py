@@ -10,8 +10,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
-from services.watch_systems import QUIET_S, System, Talk
-
+from integration.etcd.services.watch_systems import QUIET_S, System, Talk
 from metastore.etcd.protocol.messages import rpc
 
 

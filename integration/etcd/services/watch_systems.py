@@ -14,8 +14,8 @@ from typing import Any
 
 import grpc
 from google.protobuf import json_format
-from services.compared_systems import stub
 
+from integration.etcd.services.compared_systems import stub
 from metastore.etcd.protocol.messages import election, rpc
 
 ANSWER_S = 20.0

@@ -5,9 +5,16 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from fault_runs.ending import check_guarded, check_logs
-from fault_runs.locks import FencedRegister, Holding, StaleToken, check_holdings, check_locks
-from fault_runs.monitor import (
+
+from integration.fault_runs.ending import check_guarded, check_logs
+from integration.fault_runs.locks import (
+    FencedRegister,
+    Holding,
+    StaleToken,
+    check_holdings,
+    check_locks,
+)
+from integration.fault_runs.monitor import (
     MORE_MAX,
     SAMPLES_MIN,
     WARM_UP_SHARE,

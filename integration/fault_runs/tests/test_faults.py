@@ -3,7 +3,8 @@
 from pathlib import Path
 
 import pytest
-from fault_runs.run import Order, run
+
+from integration.fault_runs.run import Order, run
 
 SEED = 3459  # a leader is killed, paused and isolated in the first seconds
 

@@ -10,10 +10,9 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 
-from node_processes import NodeProcesses
-from replicas import at_node, paused, wait_for_same_hash
-from workloads.load import Written, start_writers, terms
-
+from integration.support.node_processes import NodeProcesses
+from integration.support.replicas import at_node, paused, wait_for_same_hash
+from integration.support.workloads.load import Written, start_writers, terms
 from metastore import Client, MetastoreError, OutcomeUnknown
 from metastore.testing.links import Link, links
 from metastore.testing.waiting import eventually

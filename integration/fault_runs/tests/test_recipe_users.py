@@ -1,8 +1,9 @@
 """The checks of the recipes find lost and doubled messages and commands."""
 
 import pytest
-from fault_runs.bad_programs import BEGUN, TICK, check_runs
-from fault_runs.recipe_users import (
+
+from integration.fault_runs.bad_programs import BEGUN, TICK, check_runs
+from integration.fault_runs.recipe_users import (
     ADDED,
     DONE,
     DOUBTFUL,
@@ -11,8 +12,7 @@ from fault_runs.recipe_users import (
     check_messages,
     check_numbers,
 )
-
-from metastore.testing.histories.history import Outcome
+from integration.histories.history import Outcome
 
 ONE = [ADDED, "a/1"]
 

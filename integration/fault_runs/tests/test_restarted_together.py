@@ -10,11 +10,11 @@ import threading
 from collections.abc import Callable
 
 import pytest
-from hardware.lost_power import faults_that_note_syncs, lose_power
-from node_processes import BOTH_ENGINES, NodeProcesses
-from replicas import wait_for_same_hash
-from workloads.load import terms
 
+from integration.support.hardware.lost_power import faults_that_note_syncs, lose_power
+from integration.support.node_processes import BOTH_ENGINES, NodeProcesses
+from integration.support.replicas import wait_for_same_hash
+from integration.support.workloads.load import terms
 from metastore import Client
 
 TERM = 5

@@ -1,8 +1,7 @@
-"""The checks of a round that go beyond those of metastore.testing.histories."""
+"""The checks of a round that go beyond those of integration.histories."""
 
-from fault_runs.rounds import check_round
-
-from metastore.testing.histories.history import (
+from integration.fault_runs.rounds import check_round
+from integration.histories.history import (
     Change,
     Get,
     Operation,
@@ -10,7 +9,7 @@ from metastore.testing.histories.history import (
     Result,
     Txn,
 )
-from metastore.testing.tests.histories.short_histories import (
+from integration.histories.tests.short_histories import (
     compare_and_set,
     failed,
     found,

@@ -7,8 +7,7 @@ test_corruption.py uses this module.
 from collections.abc import Callable
 from pathlib import Path
 
-from node_processes import NodeProcesses
-
+from integration.support.node_processes import NodeProcesses
 from metastore.engines.files import Files
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.rocksdb.encoding import decode_record, encode_record

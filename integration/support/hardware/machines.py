@@ -14,9 +14,9 @@ import sys
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from hardware import network
+from integration import ROOT
+from integration.support.hardware import network
 
-ROOT = Path(__file__).resolve().parents[3]
 USER = "metastore"
 _FIRST_USER_ID = 61_000
 _OWN_FOLDERS = ("etc", "var/lib")

@@ -3,8 +3,7 @@
 import threading
 import time
 
-from node_processes import NodeProcesses
-
+from integration.support.node_processes import NodeProcesses
 from metastore import Client
 from metastore.client.errors import MetastoreError, OutcomeUnknown
 from metastore.testing.waiting import eventually

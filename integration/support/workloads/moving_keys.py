@@ -9,8 +9,7 @@ revision.
 import threading
 from collections import deque
 
-from workloads.filling import key_of
-
+from integration.support.workloads.filling import key_of
 from metastore import Client, ops
 
 Moved = dict[bytes, int]  # key -> revision of its put

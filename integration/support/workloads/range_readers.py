@@ -9,9 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 from threading import Barrier
 from typing import NamedTuple
 
-from workloads.filling import key_of
-from workloads.moving_keys import MARK, Moved
-
+from integration.support.workloads.filling import key_of
+from integration.support.workloads.moving_keys import MARK, Moved
 from metastore import Client, KeyValue, ResponseTooLarge
 from metastore.client.arguments import prefix_range
 

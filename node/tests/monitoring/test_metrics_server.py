@@ -15,8 +15,8 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
-from certificates import Authority
 
+from integration.support.certificates import Authority
 from metastore.base.tls import Tls, TlsFiles
 from metastore.engines.contract import RaftStatus
 from metastore.node import logs

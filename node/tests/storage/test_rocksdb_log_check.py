@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from hardware.open_directories import copy_open_directory
 
+from integration.support.hardware.open_directories import copy_open_directory
 from metastore.engines.contract import StorageDamaged
 from metastore.node import logs, opening
 from metastore.node.offline.restore import opened_engine

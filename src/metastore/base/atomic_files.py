@@ -17,6 +17,7 @@ from metastore.base import file_locks, system
 from metastore.base.private_files import keep_mode, opener
 
 UNFINISHED = ".unfinished"  # a temporary file is named TARGET.xxxxxxxx.unfinished (8 hex digits)
+_TEMPORARY_SUFFIX = re.compile(r"\.[0-9a-f]{8}" + re.escape(UNFINISHED) + r"\Z")
 
 
 class NamelessFile:
@@ -77,6 +78,12 @@ def atomic_write(
     system.sync_path(target.parent)
 
 
+def final_name(name: str) -> str:
+    """Returns the name that a temporary file of `atomic_write` will get. Returns any other file
+    name unchanged."""
+    return _TEMPORARY_SUFFIX.sub("", name)
+
+
 def _new_file(target: Path) -> tuple[Path, BinaryIO]:
     """Creates and locks a temporary file. The lock marks the file as in use."""
     while True:
@@ -90,9 +97,8 @@ def _new_file(target: Path) -> tuple[Path, BinaryIO]:
 
 
 def _remove_left_over(target: Path) -> None:
-    name = re.compile(re.escape(target.name) + r"\.[0-9a-f]{8}" + re.escape(UNFINISHED))
     for path in target.parent.iterdir():
-        if name.fullmatch(path.name):
+        if path.name != target.name == final_name(path.name):
             # An OSError means that another process has just renamed the file, or that the file
             # system has no locks.
             with suppress(OSError), path.open("rb+") as file:

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Literal
 
 from metastore.base import redirection
+from metastore.base.atomic_files import final_name
 from metastore.base.private_files import DIRECTORY_MODE
 from metastore.client.arguments import check_default_timeout
 from metastore.client.client import TIMEOUT_S, Client
@@ -169,8 +170,9 @@ def prepare_folder(folder: Path) -> None:
                 f"the folder {folder} belongs to another user; run as this user, or use a folder "
                 "of your own"
             )
-        names = {name for name in os.listdir(folder) if not name.startswith(".")}
-        foreign = sorted(names - _EXPECTED_NAMES)
+        # The node may be writing one of its files right now, or may have been killed meanwhile.
+        names = (name for name in os.listdir(folder) if not name.startswith("."))
+        foreign = sorted(name for name in names if final_name(name) not in _EXPECTED_NAMES)
         if foreign and not (folder / files.LAST_START).exists():
             raise SettingsInvalid(
                 f"the folder {folder} contains other files, such as {foreign[0]!r}; the store "

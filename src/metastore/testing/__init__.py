@@ -1,7 +1,6 @@
 """A testing kit for programs that use MetaStore.
 
     local      LocalCluster: real node processes; nodes.py is its lower layer
-    simulated  SimulatedCluster: a simulation in the thread of the test
     plugin     the pytest fixtures; django.py has the test runner for Django
     clock      Clock: moves the time of jobs, and drains queues
     redirection  leads `open` and `Client()` to a cluster; sharing.py reuses it for several tests,
@@ -9,7 +8,6 @@
     links      links that a test can cut
     waiting    waits for conditions
     guardian   a helper process that ends the nodes when the test process ends
-    simulator  whole clusters with faults, from a seed; histories/ checks what their clients saw
 
 node_process.py starts one node, and ports.py reserves its ports. This package
 imports a class only when it is first used, because pytest imports the package at every start.
@@ -22,15 +20,13 @@ if TYPE_CHECKING:
     from metastore.testing.clock import Clock
     from metastore.testing.local import LocalCluster
     from metastore.testing.node_process import NodeFailed
-    from metastore.testing.simulated import SimulatedCluster
 
-__all__ = ["Clock", "LocalCluster", "NodeFailed", "SimulatedCluster"]
+__all__ = ["Clock", "LocalCluster", "NodeFailed"]
 
 _HOMES = {
     "Clock": "clock",
     "LocalCluster": "local",
     "NodeFailed": "node_process",
-    "SimulatedCluster": "simulated",
 }
 
 

@@ -6,7 +6,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from conformance.runner import run_file
+
+from integration.conformance.runner import run_file
 
 DATA = Path(__file__).resolve().parents[1] / "data"
 SCRIPT = Path(__file__).resolve().parents[4] / "scripts" / "raft_conformance.py"

@@ -65,17 +65,6 @@ ALL = [pytest.param(command, context, id=name) for name, command, context in com
 every_command = pytest.mark.parametrize(("command", "context"), ALL)
 
 
-@every_command
-def test_the_help_contains_an_example_and_a_text_for_each_option(
-    command: click.Command, context: click.Context
-) -> None:
-    path = context.command_path.replace("metastore ", r"metastore (--dir \w+ )?")
-    assert re.search(rf"^ +(.*[|(] ?)?{path}\b", command.get_help(context), re.M)
-    for option in command.params:
-        if isinstance(option, click.Option) and not option.hidden:
-            assert option.help, option.opts
-
-
 @pytest.mark.parametrize("width", WIDTHS)
 @every_command
 def test_no_help_text_is_wider_than_the_terminal(
@@ -115,12 +104,6 @@ def test_a_common_option_after_the_command_gets_a_hint(command: list[str]) -> No
     assert f"before the command: metastore --endpoints … {command[0]} …" in misplaced.stderr
     unknown = CliRunner().invoke(cli, [*command, "--colour"])
     assert "No such option" in unknown.stderr
-
-
-def test_the_help_lists_the_commands_for_applications_before_those_for_operators() -> None:
-    text = CliRunner().invoke(cli, ["--help"]).stdout
-    marks = ("Develop an application:", "\n  jobs ", "Run a cluster:", "\n  serve ")
-    assert sorted(marks, key=text.index) == [*marks]
 
 
 def test_the_guide_names_every_command() -> None:

@@ -5,8 +5,8 @@ from collections.abc import Callable, Iterator, Sequence
 import pytest
 import zmq
 
+from integration.simulator.simulated import SimulatedCluster
 from metastore.client.tests.fake_cluster import FakeCluster
-from metastore.testing import SimulatedCluster
 from metastore.transport.addresses import address_for_client
 from metastore.transport.encryption.curve_keys import Keys
 

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from integration.simulator.simulated import SimulatedCluster
 from metastore import (
     ALL_KEYS,
     BatchError,
@@ -19,7 +20,6 @@ from metastore import (
     value,
     version,
 )
-from metastore.testing import SimulatedCluster
 from metastore.transport.protocol.operations import Operation
 
 # Directly before and after the namespace "shop/", and the short keys that the tests use.

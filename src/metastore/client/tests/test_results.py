@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
+from integration.simulator.simulated import SimulatedCluster
 from metastore import InvalidRequest, PutResult, RaftStatus, RangeResult, ops, version
 from metastore.client.cluster.node_status import MemberReply, StatusReply, decode_status
-from metastore.testing import SimulatedCluster
 
 
 @pytest.mark.parametrize("value", [None, False, 0, "", "größe", [], {"a": [1, 2.5, None]}])

@@ -200,7 +200,7 @@ import sys
 import pytest
 
 def test_nothing_of_the_kit_is_imported_before_a_test_uses_it():
-    heavy = {"metastore.client", "zmq", "metastore.testing.local", "metastore.testing.simulator"}
+    heavy = {"metastore.client", "zmq", "metastore.testing.local"}
     assert not heavy & set(sys.modules)
 
 @pytest.mark.metastore(node=3)

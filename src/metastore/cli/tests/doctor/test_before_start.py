@@ -10,8 +10,8 @@ from types import SimpleNamespace
 
 import psutil
 import pytest
-from certificates import Authority
 
+from integration.support.certificates import Authority
 from metastore.cli.doctor import disk
 from metastore.cli.doctor.before_start import check_reachable, check_start
 from metastore.cli.doctor.disk import check_disk, filesystem_of

@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from certificates import Authority
 from click.testing import Result
 
+from integration.support.certificates import Authority
 from metastore.client.tests.stored_backups import write_backup
 
 Run = Callable[..., Result]

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
+from integration.simulator.simulated import SimulatedCluster
 from metastore import Client, InvalidRequest, RequestRefused
 from metastore.client.activity.job_control import Job, JobControl
-from metastore.testing import SimulatedCluster
 from metastore.transport.protocol.operations import Txn
 
 KEY, HISTORY = "_jobs/every/digest", "_jobs/history/every/digest/#runs/1"

@@ -6,13 +6,13 @@ from typing import Any
 
 import pytest
 
+from integration.simulator.simulated import SimulatedCluster
 from metastore import Activity, Client, ops
 from metastore.activity import search, survey
 from metastore.activity.jobs import Record, Run
 from metastore.activity.queues import ConsumerRecord
 from metastore.client.activity.reading import read_activity
 from metastore.client.coroutine_runner import run
-from metastore.testing import SimulatedCluster
 from metastore.transport.protocol.queue_keys import ready_place, timed_place
 
 NOW_MS, MINUTE_MS = 1_800_000_000_000, 60_000

@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 
+from integration.simulator.simulated import SimulatedCluster
 from metastore import Client, ClientClosed, Lease, OutcomeUnknown, Unavailable, ops
 from metastore.client.leases import keeper
 from metastore.client.leases.lease_state import LeaseEntry, LeaseState
 from metastore.client.results import TimeToLive
 from metastore.client.tests.failing_requests import fail_next, keys_of
-from metastore.testing import SimulatedCluster
 from metastore.transport.protocol.operations import Alarm, AlarmChange
 
 

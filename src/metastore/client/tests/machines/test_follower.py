@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
+from integration.simulator.simulated import SimulatedCluster
 from metastore import ClientMisused, MachineStopped, OutcomeUnknown
 from metastore.client.machines import follower
-from metastore.testing import SimulatedCluster
 
 
 class Ledger:

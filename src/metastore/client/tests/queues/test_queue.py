@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
+from integration.simulator.simulated import SimulatedCluster
 from metastore import ClientMisused, InvalidRequest, LeaseLost, Queue, Unavailable, ops, version
 from metastore.client.coroutine_runner import run
 from metastore.client.queues.advancing import advance_messages
 from metastore.client.tests.failing_requests import count_requests, fail_next, keys_of
-from metastore.testing import SimulatedCluster
 from metastore.transport.protocol.operations import Claim
 
 

@@ -5,11 +5,11 @@ from typing import Any
 
 import pytest
 
+from integration.simulator.simulated import SimulatedCluster
 from metastore import Client, LeaseLost, Unavailable
 from metastore.client.leases.lease_state import LeaseState
 from metastore.client.tests.failing_requests import fail_next, keys_of
 from metastore.client.tests.fake_cluster import use_real_state
-from metastore.testing import SimulatedCluster
 
 
 def test_a_lease_that_was_not_confirmed_in_time_is_lost_for_good() -> None:

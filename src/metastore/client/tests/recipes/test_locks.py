@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from integration.simulator.simulated import SimulatedCluster
 from metastore import (
     Client,
     ClientMisused,
@@ -15,7 +16,6 @@ from metastore import (
     ops,
 )
 from metastore.client.tests.failing_requests import count_requests, fail_next, keys_of
-from metastore.testing import SimulatedCluster
 
 
 @pytest.fixture

@@ -2,8 +2,8 @@
 
 import pytest
 
+from integration.simulator.simulated import SimulatedCluster
 from metastore import LeaseLost
-from metastore.testing import SimulatedCluster
 
 
 @pytest.mark.parametrize("finder", ["keeper", "release"])

@@ -4,9 +4,9 @@ from contextlib import ExitStack
 
 import pytest
 
+from integration.simulator.simulated import SimulatedCluster
 from metastore import Client
 from metastore.client.machines import follower
-from metastore.testing import SimulatedCluster
 
 PARTS = (
     "a parts log log/commands log/marks workers parties parties/state messages taken attempts dead"

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 import metastore
+from integration.simulator.simulated import SimulatedCluster
 from metastore import ClientMisused, InvalidRequest, LeaseLost, TimedOut, aio, ops
 from metastore.client.tests.failing_requests import fail_next
-from metastore.testing import SimulatedCluster
 
 TTL_S = 5
 

@@ -1,7 +1,8 @@
 """Provides certificates."""
 
 import pytest
-from certificates import Authority
+
+from integration.support.certificates import Authority
 
 
 @pytest.fixture(scope="session")

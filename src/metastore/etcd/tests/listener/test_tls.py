@@ -10,10 +10,10 @@ from typing import Any
 
 import aiohttp
 import pytest
-from certificates import Authority
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
+from integration.support.certificates import Authority
 from metastore.base.etcd_options import TlsFilesInvalid
 from metastore.base.tls import Tls, TlsFiles
 from metastore.etcd.tests.grpc.grpc_serving import LIMIT_S, PUT, status_of

@@ -7,8 +7,8 @@ import aiohttp
 import grpc
 import pytest
 from aiohttp import web
-from certificates import Authority
 
+from integration.support.certificates import Authority
 from metastore.base.tls import TlsFiles
 from metastore.etcd.listener import Listener
 from metastore.etcd.tests.grpc.grpc_serving import served

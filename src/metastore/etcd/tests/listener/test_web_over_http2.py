@@ -11,8 +11,8 @@ import h2.events
 import httpx
 import pytest
 from aiohttp import web
-from certificates import Authority
 
+from integration.support.certificates import Authority
 from metastore.base.tls import TlsFiles
 from metastore.etcd.grpc.server import GrpcServer
 from metastore.etcd.grpc.web_request import ResponseReader

@@ -2,13 +2,20 @@
 
 from pathlib import Path
 
-import compile_protocol
+import pytest
 from google.protobuf import descriptor_pool
 
+from integration import ROOT
 from metastore.etcd.protocol import messages
 
 
-def test_the_descriptor_file_is_up_to_date_with_the_proto_files(tmp_path: Path) -> None:
+@pytest.mark.extended
+def test_the_descriptor_file_is_up_to_date_with_the_proto_files(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.syspath_prepend(ROOT / "scripts")
+    import compile_protocol
+
     made = tmp_path / messages.DESCRIPTORS
     assert compile_protocol.compile_to(made) == 0
     kept = compile_protocol.FOLDER / messages.DESCRIPTORS

@@ -1,0 +1,109 @@
+"""The base of all simulated clients of a load: a real driver that events run, and its calls.
+
+The driver contains discovery, connections, routing, sessions and watches of the
+real library. Raises Violation if a call ends too late (scenario G2).
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from integration.simulator.clients.environment import ClientEnvironment, DriverRunner, Network
+from integration.simulator.simulation import Simulation, Violation
+from metastore.client.client import TIMEOUT_S, make_call
+from metastore.client.connections.connection import PendingRequest
+from metastore.client.connections.discovery import Discovery
+from metastore.client.connections.driver import Driver
+from metastore.client.errors import MetastoreError, OutcomeUnknown
+from metastore.client.leases.keeper import Keeper
+from metastore.client.results import BatchResult, ErrorResult, decode_result
+from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.operations import Operation
+
+OK, FAILED, UNKNOWN = "ok", "failed", "unknown"
+LATE_S = 0.3  # seconds after its deadline by which a call must have ended
+
+
+@dataclass(frozen=True, slots=True)
+class CallResult:
+    """The result of an operation. FAILED means that a write was certainly not applied, or that a
+    read got no reply."""
+
+    outcome: str
+    result: BatchResult | None = None  # if OK
+    error: MetastoreError | None = None
+
+
+class Agent:
+    """`name` must be unique in the simulation."""
+
+    def __init__(
+        self, simulation: Simulation, network: Network, endpoints: Sequence[str], name: str
+    ) -> None:
+        self.simulation = simulation
+        self.name = name
+        self.rng = simulation.rng(f"load {name}")
+        self.under_way = 0  # operations that have not ended
+        self._network = network
+        self._endpoints = list(endpoints)
+        self._starts = 0
+        self._start_process()
+
+    def _start_process(self) -> None:
+        self._starts += 1
+        endpoints = self._endpoints
+        self.rng.shuffle(endpoints)
+        environment = ClientEnvironment(
+            self.simulation, self._network, f"{self.name}.{self._starts}"
+        )
+        self.driver = Driver(environment, Discovery(endpoints, False))
+        self.turning = DriverRunner(self.simulation, self.driver)
+        self.keeper = Keeper(self.driver, environment, TIMEOUT_S)
+        environment.on_news = self.turning.turn
+
+    def restart(self) -> None:
+        """Continues as a new client with new connections, another session, and possibly other
+        nodes."""
+        self.close()
+        self._start_process()
+
+    def close(self) -> None:
+        self.turning.streams.clear()
+        self.driver.close()
+        self.turning.turn()
+
+    def perform(
+        self,
+        operation: Operation,
+        then: Callable[[CallResult], None],
+        *,
+        timeout_s: float,
+        level: ReadLevel = ReadLevel.LINEARIZABLE,
+        uses_session: bool = True,
+    ) -> None:
+        """Starts an operation. `then` is called from a later event, at the latest LATE_S seconds
+        after the timeout."""
+        deadline = self.driver.now() + timeout_s
+        call = make_call([operation], deadline, level, use_sessions=uses_session)
+        latest_s = self.simulation.now + timeout_s + LATE_S
+        self.under_way += 1
+        self.turning.perform(call, lambda ended: self._end(ended, latest_s, then))
+
+    def _end(
+        self, call: PendingRequest, latest_s: float, then: Callable[[CallResult], None]
+    ) -> None:
+        self.under_way -= 1
+        late_s = self.simulation.now - latest_s
+        if late_s > 0:
+            text = f"{call.operations} ended {LATE_S + late_s:.3f} s after its deadline"
+            raise Violation(f"{self.name}: {text}")
+        then(answer_of(call))
+
+
+def answer_of(call: PendingRequest) -> CallResult:
+    """Returns the result of a call with one operation."""
+    if isinstance(call.error, OutcomeUnknown):
+        return CallResult(UNKNOWN, error=call.error)
+    if call.error is not None:
+        return CallResult(FAILED, error=call.error)
+    result = decode_result(call.operations[0], call.results[0])
+    return CallResult(FAILED if isinstance(result, ErrorResult) else OK, result)

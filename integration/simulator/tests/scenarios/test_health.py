@@ -1,0 +1,181 @@
+"""Tests the reports to operators when a cluster has a problem: one log line for each event, and the
+verdict about the health of the cluster.
+"""
+
+from collections import defaultdict
+from datetime import UTC, datetime
+from typing import Any
+
+import pytest
+
+from integration.simulator.clients.environment import simulated_client
+from integration.simulator.cluster import SimulatedNodes
+from integration.simulator.machine.node import QuietLogger
+from integration.simulator.simulation import Simulation
+from metastore import Client, RequestRefused
+from metastore.health.verdict import Health, Verdict, judge
+
+NOW = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
+MISSING = {"error": {"code": "no_answer", "message": "no answer within 0.5 s"}}
+
+
+class Observed:
+    """Three nodes, and everything that they log from level info on."""
+
+    def __init__(self, **settings: Any) -> None:
+        self.simulation = Simulation(7)
+        self.lines: defaultdict[int, list[str]] = defaultdict(list)
+        self.cluster = SimulatedNodes(
+            self.simulation,
+            options={"log_level": "info", **settings},
+            logger_of=self._logger_of,
+        )
+        self.cluster.start()
+        assert self.simulation.run_until(self.cluster.has_settled, 60.0)
+        self.run_for(1.0)
+        leader = self.cluster.leader_or_none()
+        assert leader is not None
+        self.leader = leader.node_id
+        self.followers = [node_id for node_id in self.cluster.nodes if node_id != self.leader]
+
+    def _logger_of(self, node_id: int) -> QuietLogger:
+        return QuietLogger(lambda line: self.lines[node_id].append(line))
+
+    def run_for(self, seconds: float) -> None:
+        self.simulation.run_for(seconds)
+
+    def kill(self, *node_ids: int) -> None:
+        for node_id in node_ids:
+            self.cluster.nodes[node_id].kill()
+
+    def log(self, node_id: int) -> list[str]:
+        """Returns the lines since the last call."""
+        return self.lines.pop(node_id, [])
+
+    def verdict(self) -> Verdict:
+        nodes = self.cluster.nodes.values()
+        return judge(
+            {
+                node.node_id: node.real.status_board.answer("status")
+                if node.is_running
+                else MISSING
+                for node in nodes
+            },
+            NOW,
+        )
+
+
+def test_an_election_logs_one_line_on_each_node_and_the_cluster_is_healthy() -> None:
+    observed = Observed()
+    for node_id in observed.cluster.nodes:
+        (line,) = observed.log(node_id)
+        assert line.startswith(f"new leader leader={observed.leader} term=")
+    assert observed.verdict().health is Health.HEALTHY
+
+
+@pytest.mark.long
+def test_a_lost_follower_is_logged_in_one_line_and_the_verdict_contains_the_time() -> None:
+    observed = Observed()
+    lost = observed.followers[0]
+    observed.log(observed.leader)
+    observed.kill(lost)
+    observed.run_for(125.5)
+    (line,) = observed.log(observed.leader)
+    assert line.startswith(f"follower lost node={lost} silent_s=1.")
+    verdict = observed.verdict()
+    assert verdict.health is Health.DEGRADED
+    assert f"node {lost} is missing since 2026-01-02 03:0" in verdict.summary
+    assert " UTC (2 min 5 s)" in verdict.summary
+
+    observed.cluster.nodes[lost].start()
+    observed.run_for(5.0)
+    (line,) = observed.log(observed.leader)
+    assert line.startswith(f"follower returned node={lost} silent_s=12")
+    assert observed.verdict().health is Health.HEALTHY
+
+
+def test_a_lost_quorum_is_logged_in_one_line_with_the_missing_voters() -> None:
+    observed = Observed()
+    observed.log(observed.leader)
+    observed.kill(*observed.followers)
+    observed.run_for(30.0)
+    *lost, line = observed.log(observed.leader)
+    assert all(before.startswith("follower lost") for before in lost)
+    assert line.startswith(f"quorum lost missing={observed.followers} voters=[1, 2, 3]")
+    verdict = observed.verdict()
+    assert verdict.health is Health.UNAVAILABLE
+    assert verdict.summary.startswith("unavailable: no node knows a leader since 2026-01-02 03:03")
+    assert all(
+        f"node {node_id} is missing since" in verdict.summary for node_id in observed.followers
+    )
+
+
+def fill_store(client: Client) -> None:
+    """Writes 100 kB, or less if the store is full before that."""
+    for number in range(100):
+        client.put(f"key {number}", b"x" * 1_000)
+
+
+def test_the_cluster_is_reported_as_unavailable_until_its_full_store_has_space_again() -> None:
+    observed = Observed(quota_bytes=20_000)
+    observed.log(observed.leader)
+    cluster = observed.cluster
+    client = simulated_client(
+        observed.simulation, cluster.networks.clients, cluster.endpoints, "client"
+    )
+    with pytest.raises(RequestRefused, match="space"):
+        fill_store(client)
+    observed.run_for(1.0)
+    for node_id in cluster.nodes:
+        raised = [line for line in observed.log(node_id) if "alarm" in line]
+        assert len(raised) == 1
+        assert raised[0].startswith("alarm raised alarm=NOSPACE size_bytes=")
+        assert raised[0].endswith("quota_bytes=20000")
+    verdict = observed.verdict()
+    assert verdict.health is Health.UNAVAILABLE
+    assert "NOSPACE" in verdict.summary
+    assert len(verdict.findings) == 1
+
+    with client:
+        client.delete_range("key", prefix=True)
+        observed.run_for(5.0)
+        client.put("key", b"x")
+    for node_id in cluster.nodes:
+        cleared = [line for line in observed.log(node_id) if "alarm" in line]
+        assert len(cleared) == 1
+        assert cleared[0].startswith("alarm cleared alarm=NOSPACE")
+    assert observed.verdict().health is Health.HEALTHY
+
+
+@pytest.mark.long
+def test_a_resumed_node_logs_its_pause_and_the_verdict_contains_the_pause_temporarily() -> None:
+    observed = Observed()
+    paused = observed.followers[0]
+    observed.log(paused)
+    observed.cluster.nodes[paused].sleep()
+    observed.run_for(8.0)
+    observed.cluster.nodes[paused].wake()
+    observed.run_for(1.0)
+    stalled = [line for line in observed.log(paused) if "stalled" in line]
+    assert len(stalled) == 1
+    assert stalled[0].startswith("node stalled took_s=")
+    assert f"node {paused}: it was paused for " in observed.verdict().summary
+    observed.run_for(120.0)
+    assert observed.verdict().health is Health.HEALTHY
+
+
+def test_the_status_of_a_new_leader_never_reports_that_there_is_no_leader() -> None:
+    simulation = Simulation(1)
+    cluster = SimulatedNodes(simulation, size=3)
+    cluster.start()
+    leaderless_s = []
+
+    def look(node: Any) -> None:
+        status = node.real.status_board.answer("status")
+        if status["state"] == "leader":
+            leaderless_s.append(status["leaderless_s"])
+
+    cluster.checkers.on_turn = look  # type: ignore[method-assign]
+    simulation.run_for(5)
+    assert leaderless_s
+    assert not any(leaderless_s)

@@ -1,0 +1,60 @@
+"""A node returns at other addresses while the cluster has no quorum without it."""
+
+from dataclasses import replace
+
+import pytest
+
+from integration.simulator.cluster import SimulatedNodes, member_of
+from integration.simulator.simulation import Simulation
+
+MOVED_TO = 102  # another machine
+
+
+@pytest.mark.parametrize("seed", range(1, 5))
+def test_a_cluster_of_two_voters_elects_a_leader_after_one_voter_changed_its_addresses(
+    seed: int,
+) -> None:
+    simulation = Simulation(seed)
+    cluster = SimulatedNodes(simulation, size=2)
+    cluster.start()
+    cluster.settle()
+    moved = cluster.nodes[1 + seed % 2]
+    moved.kill()
+    address = str(member_of(MOVED_TO).addresses)
+    moved.settings = replace(moved.settings, address=address, listen=address)
+    simulation.run_for(5.0)  # the leader gives up
+    moved.start()
+    cluster.settle()
+
+
+def test_stopped_nodes_that_exchange_their_addresses_find_each_other() -> None:
+    cluster = SimulatedNodes(Simulation(1), size=3)
+    cluster.start()
+    cluster.settle()
+    members = tuple(replace(member_of(n % 3 + 1), node_id=n) for n in cluster.nodes)
+    for node, member in zip(cluster.nodes.values(), members, strict=True):
+        node.kill()
+        address = str(member.addresses)
+        node.settings = replace(node.settings, members=members, address=address, listen=address)
+    cluster.start()
+    cluster.settle()
+
+
+def test_a_node_without_a_log_learns_the_new_address_of_a_leader_that_it_hears() -> None:
+    simulation = Simulation(1)
+    cluster = SimulatedNodes(simulation, size=1)
+    cluster.start()
+    cluster.settle()
+    leader, new = cluster.nodes[1], cluster.join(2, "learner")
+    # As with `open`, the settings of the new node already contain the next address of the leader.
+    moved = replace(member_of(MOVED_TO), node_id=1)
+    new.settings = replace(new.settings, join=(*new.settings.join, moved.client))
+    assert simulation.run_until(
+        lambda: bool(new.loop and new.real.cluster.address_book.leader_members), 30
+    )
+    assert not new.real.core.last_index
+    leader.kill()
+    address = str(moved.addresses)
+    leader.settings = replace(leader.settings, members=(moved,), address=address, listen=address)
+    leader.start()
+    assert simulation.run_until(lambda: new.real.core.last_index > 0, 30.0)
