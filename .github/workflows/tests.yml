@@ -30,6 +30,7 @@ jobs:
           cache: pip
           cache-dependency-path: requirements-dev.txt
       - run: python3 scripts/run_tests.py
+      - run: python3 scripts/run_tests.py --extended
 
   complete:
     name: As root, without skipped tests

@@ -52,6 +52,7 @@ def held(client: Client) -> list[str]:
     return [item.key.decode().partition("/")[0] for item in items if item.lease]
 
 
+@pytest.mark.smoke
 def test_threads_of_one_client_exclude_each_other_and_meet_in_rounds(
     node: LocalCluster,
 ) -> None:

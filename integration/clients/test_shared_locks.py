@@ -21,6 +21,7 @@ def store() -> Iterator[LocalCluster]:
         yield cluster
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("limit", [1, 3])
 def test_threads_take_turns_and_see_their_own_tokens(store: LocalCluster, limit: int) -> None:
     shared, together = store.client().semaphore("threads", limit), threading.Barrier(limit)

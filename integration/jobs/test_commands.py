@@ -25,6 +25,7 @@ def command(node: LocalCluster, *arguments: str, code: int = 0) -> Result:
     return result
 
 
+@pytest.mark.smoke
 def test_an_operator_finds_a_failing_job_and_acts_on_it(node: LocalCluster, first: Client) -> None:
     def digest() -> None:
         raise ConnectionError("no mail server\x1b")
@@ -62,6 +63,7 @@ def test_a_job_of_once_runs_again_after_its_removal(node: LocalCluster, first: C
     assert first.once("migration", Runs())
 
 
+@pytest.mark.smoke
 def test_dead_messages_are_shown_requeued_and_discarded(node: LocalCluster, first: Client) -> None:
     queue = first.namespace("shop/").queue("mails", max_attempts=1)
     for name in ("ann", "bob", "eve"):

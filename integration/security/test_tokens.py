@@ -41,6 +41,7 @@ def follower_of(cluster: LocalCluster) -> int:
     return min(set(cluster.node_ids) - {cluster.leader()})
 
 
+@pytest.mark.smoke
 def test_tokens_can_be_added_listed_and_revoked_with_both_clients(
     cluster: LocalCluster, operator: Client
 ) -> None:

@@ -14,6 +14,8 @@ from metastore.node import etcd_gateway as supervised
 from metastore.node.etcd_gateway import GatewayProcess
 from metastore.testing.waiting import eventually
 
+pytestmark = pytest.mark.extended  # starts processes
+
 UNTIL_STDIN_ENDS = "import sys; sys.stdin.read(); open(sys.argv[1], 'a').write('ended ')"
 
 

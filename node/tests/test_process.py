@@ -206,6 +206,7 @@ with StopSignals() as signals:
 """
 
 
+@pytest.mark.extended
 def test_the_second_signal_ends_the_process_at_once() -> None:
     done = subprocess.run([sys.executable, "-c", IMPATIENT], capture_output=True, check=False)
     assert done.stdout == b"asked\n"
@@ -223,6 +224,7 @@ def node(*arguments: str) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.extended
 def test_a_bad_setting_is_exit_code_2_of_the_real_process() -> None:
     done = node("--node-id", "0", "--data-dir", "x")
     assert done.returncode == 2
@@ -260,6 +262,7 @@ def test_an_engine_library_that_cannot_be_loaded_is_a_configuration_error(
     assert "a library is missing; pip install" in capsys.readouterr().err
 
 
+@pytest.mark.extended
 def test_a_data_directory_in_use_is_exit_code_6_of_the_real_process(tmp_path: Path) -> None:
     held = open_data_directory(tmp_path, parse_cluster_id("metastore"), 1, "memory")
     done = node("--node-id", "1", "--data-dir", str(tmp_path))
@@ -268,6 +271,7 @@ def test_a_data_directory_in_use_is_exit_code_6_of_the_real_process(tmp_path: Pa
     assert f"in use by process {os.getpid()}" in done.stderr
 
 
+@pytest.mark.extended
 def test_a_foreign_data_directory_is_exit_code_6_of_the_real_process(tmp_path: Path) -> None:
     open_data_directory(tmp_path, 5, 1, "memory").close()
     done = node("--node-id", "1", "--data-dir", str(tmp_path))
@@ -275,12 +279,14 @@ def test_a_foreign_data_directory_is_exit_code_6_of_the_real_process(tmp_path: P
     assert "belongs to cluster_id 5" in done.stderr
 
 
+@pytest.mark.extended
 def test_the_help_is_exit_code_0() -> None:
     done = node("--help")
     assert done.returncode == 0
     assert "--data-dir PATH" in done.stdout
 
 
+@pytest.mark.extended
 def test_a_taken_port_is_exit_code_5_of_the_real_process(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"tcp://127.0.0.1:{taken.getsockname()[1]}"
@@ -293,6 +299,7 @@ def test_a_taken_port_is_exit_code_5_of_the_real_process(tmp_path: Path) -> None
     )
 
 
+@pytest.mark.extended
 def test_a_real_node_starts_stops_at_sigterm_and_never_starts_again_without_its_log(
     tmp_path: Path,
 ) -> None:
@@ -346,6 +353,7 @@ def test_the_owner_of_a_file_is_named_as_the_cause_only_if_a_file_cannot_be_read
     assert "chown" not in exit_codes.describe(port)[1]
 
 
+@pytest.mark.extended
 def test_a_node_imports_no_large_package_that_it_does_not_need() -> None:
     """Each of them would slow down the start, and together they would take 11 MB."""
     code = """

@@ -217,6 +217,7 @@ def play(script: str, mounts: dict[str, Path]) -> str:
     return done.stdout
 
 
+@pytest.mark.extended
 def test_names_with_ipv4_or_ipv6_addresses_are_reached(tmp_path: Path) -> None:
     hosts = tmp_path / "hosts"
     hosts.write_text(NAMES)
@@ -254,6 +255,7 @@ print("ok" if slowest < 1 else f"silent for {slowest:.1f} s")
 """
 
 
+@pytest.mark.extended
 def test_nodes_exchange_messages_while_a_dns_server_does_not_answer(tmp_path: Path) -> None:
     resolver, hosts = tmp_path / "resolv.conf", tmp_path / "hosts"
     resolver.write_text("nameserver 127.0.0.1\n")

@@ -69,6 +69,7 @@ def test_a_greeting_skips_malformed_frames(connected: Connected) -> None:
     assert message_of(connected.client.greet(7, DEADLINE_S)) == "request 3"
 
 
+@pytest.mark.extended
 def test_a_request_ends_when_the_node_closes_the_connection() -> None:
     """A new node closes its sockets when it has its place in a cluster, and opens them again."""
     with zmq.Context() as context, context.socket(zmq.ROUTER) as router:

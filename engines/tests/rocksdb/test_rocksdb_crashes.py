@@ -372,5 +372,6 @@ def problems(tmp_path: Path, kind: type[ForgettingBinding]) -> set[str]:
     return found - {""}
 
 
+@pytest.mark.extended
 def test_a_crash_loses_no_acknowledged_entry_and_no_entry_is_applied_twice(tmp_path: Path) -> None:
     assert not problems(tmp_path, ForgettingBinding)

@@ -277,6 +277,7 @@ os._exit(0)  # closing would write files, and sync them
 """
 
 
+@pytest.mark.extended
 def test_a_process_killed_while_it_writes_loses_nothing_that_it_synced(
     tmp_path: Path, name: str
 ) -> None:
@@ -310,6 +311,7 @@ def syncs_of_a_writer(tmp_path: Path, name: str, count: int) -> int:
     return sum(".log>" in line and "resumed" not in line for line in trace.open())
 
 
+@pytest.mark.extended
 @pytest.mark.skipif(shutil.which("strace") is None, reason="strace is not installed")
 def test_each_sync_is_one_fdatasync_of_the_wal(tmp_path: Path, name: str) -> None:
     """Killing a process does not test syncs, because the kernel keeps its writes."""

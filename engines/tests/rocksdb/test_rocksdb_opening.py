@@ -30,6 +30,7 @@ def test_the_error_for_a_missing_binding_names_the_pip_extra_to_install(
         open_database(tmp_path, name="leveldb")
 
 
+@pytest.mark.extended
 def test_an_unrelated_module_with_the_name_rocksdb_is_refused(tmp_path: Path) -> None:
     (tmp_path / "rocksdb.py").write_text("class Database: ...\n")
     program = (

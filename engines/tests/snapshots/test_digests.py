@@ -198,6 +198,7 @@ for seed in range(3):
 """
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("other", [{"PYTHONHASHSEED": "1"}, {"PYTHONHASHSEED": "4242"}])
 def test_the_state_does_not_depend_on_hash_seed_locale_or_time_zone(
     other: dict[str, str], replica: Callable[[dict[str, str]], str]

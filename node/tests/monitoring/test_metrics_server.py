@@ -139,6 +139,7 @@ def test_the_server_survives_requests_that_are_not_http(
     assert ask(server, "/health")[0] == 200
 
 
+@pytest.mark.extended
 def test_slow_clients_are_disconnected_and_cannot_take_all_connections(
     server: MetricsServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -164,6 +165,7 @@ def test_a_further_connection_closes_the_oldest_one(server: MetricsServer) -> No
         assert oldest.recv(1) == b""
 
 
+@pytest.mark.extended
 def test_a_client_that_does_not_read_is_disconnected(
     server: MetricsServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -220,6 +222,7 @@ def test_a_port_in_use_is_an_error_and_frees_the_other_ports(
     socket.create_server(("127.0.0.1", port)).close()
 
 
+@pytest.mark.extended
 def test_closing_does_not_wait_for_open_connections(board: Board) -> None:
     with MetricsServer([URL], None, board, logs.get_logger()) as server:
         client = connect(server)

@@ -270,6 +270,7 @@ def same(left: list[WatchEvent], right: list[WatchEvent]) -> bool:
     )
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("first_seed", range(0, 40, 10))
 def test_every_watch_receives_each_event_once_or_is_canceled_by_a_compaction(
     first_seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

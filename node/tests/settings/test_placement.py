@@ -14,6 +14,8 @@ import pytest
 from metastore.node.settings.schema import NodeSettingsInvalid
 from metastore.node.settings.sources import load
 
+pytestmark = pytest.mark.extended  # starts processes
+
 LOCAL = ["--data-dir=data", "--members=127.0.0.1:7021,127.0.0.1:7011/learner,9=127.0.0.1:7001"]
 NETWORK = """set -e
 mount --bind "$1" /etc/hosts

@@ -203,6 +203,7 @@ sys.stdin.read()
 """
 
 
+@pytest.mark.extended
 def test_a_directory_in_use_is_refused_with_the_id_of_the_process_that_uses_it(
     tmp_path: Path,
 ) -> None:

@@ -97,6 +97,7 @@ def test_a_leader_connected_to_only_one_follower_is_replaced() -> None:
     assert network.leader is not network[OLD_LEADER]
 
 
+@pytest.mark.extended
 def test_without_three_connected_nodes_some_partitions_stop_the_cluster() -> None:
     """Documents a limit of Raft: without a connected quorum, the cluster may make no progress.
 

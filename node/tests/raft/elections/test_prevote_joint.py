@@ -107,6 +107,7 @@ def is_left(servers: Iterable[Server]) -> bool:
     return not newest.is_joint and all(one.core.raft.configuration == newest for one in members)
 
 
+@pytest.mark.extended
 def test_six_voters_elect_a_leader_during_a_membership_change_and_complete_it() -> None:
     found = list(cases())
     assert len(found) > 80

@@ -46,6 +46,7 @@ def _script(*paths: Path) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.extended
 def test_the_script_runs_files_and_folders(tmp_path: Path) -> None:
     passed = _script(DATA / "quorum", DATA / "testdata" / "single_node.txt")
     assert (passed.returncode, passed.stdout) == (0, "4 passed, 0 failed\n")

@@ -34,6 +34,7 @@ def test_a_sync_fails_if_the_cache_of_the_disk_is_not_flushed_although_it_could_
             sync(file.fileno())
 
 
+@pytest.mark.extended
 def test_the_limit_of_open_files_is_raised_as_far_as_wanted_or_possible_and_never_lowered() -> None:
     program = """
 import resource
@@ -65,6 +66,7 @@ def test_a_connection_gets_keepalive_and_its_end_is_seen_behind_unread_data() ->
             os.sched_yield()
 
 
+@pytest.mark.extended
 def test_the_process_behind_a_socket_with_a_long_path_is_found_and_its_end_is_reported(
     tmp_path: Path,
 ) -> None:

@@ -63,6 +63,7 @@ def test_the_version_is_printed_without_a_cluster(run: Run) -> None:
     assert (done.exit_code, done.stdout) == (0, f"metastore {__version__}\n")
 
 
+@pytest.mark.extended
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="there is no full device")
 @pytest.mark.usefixtures("run")  # for the endpoint in the environment
 def test_a_write_error_on_the_standard_output_is_reported_in_one_line() -> None:
@@ -166,6 +167,7 @@ def test_status_also_queries_members_that_are_missing_in_the_cluster_file(
     assert shown.stdout.splitlines()[-1] == "healthy: node 1 leads, all 2 members answer"
 
 
+@pytest.mark.extended
 def test_status_does_not_wait_for_stopped_nodes_one_after_the_other(
     make_cluster: Any, run: Run
 ) -> None:
@@ -268,6 +270,7 @@ def run_python(*arguments: str, **options: Any) -> "subprocess.CompletedProcess[
     return subprocess.run([sys.executable, *arguments], capture_output=True, timeout=60, **options)
 
 
+@pytest.mark.extended
 def test_help_does_not_import_rich_the_client_or_the_node() -> None:
     script = (
         "import sys\n"
@@ -280,6 +283,7 @@ def test_help_does_not_import_rich_the_client_or_the_node() -> None:
     assert (done.returncode, done.stderr) == (0, b"")
 
 
+@pytest.mark.extended
 def test_the_client_does_not_import_the_node_or_the_engines() -> None:
     script = (
         "import sys, metastore as c\n"

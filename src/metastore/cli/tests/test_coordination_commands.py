@@ -24,6 +24,8 @@ from metastore.client.tests.scripted_watches import send_events, watches
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.operations import LeaseKeepAlive
 
+pytestmark = pytest.mark.extended  # starts processes
+
 WAIT_S = 20.0
 Run = Callable[..., Result]
 

@@ -124,6 +124,7 @@ def test_the_manual_page_is_up_to_date() -> None:
     assert (ROOT / "docs" / "metastore.1").read_text() == manual.page()
 
 
+@pytest.mark.extended
 @pytest.mark.skipif(shutil.which("groff") is None, reason="groff is not installed")
 def test_the_manual_page_has_no_formatting_error() -> None:
     command = ["groff", "-man", "-ww", "-z", "-Kutf8", str(ROOT / "docs" / "metastore.1")]
@@ -154,6 +155,7 @@ while read line; echo (complete -C $line | string split -f1 \\t); end
 """
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("shell", "script"), [("bash", BASH), ("zsh", ZSH), ("fish", FISH)])
 def test_shells_complete_commands_and_options(shell: str, script: str, tmp_path: Path) -> None:
     if shutil.which(shell) is None:
@@ -180,6 +182,7 @@ def test_shells_complete_commands_and_options(shell: str, script: str, tmp_path:
     assert found == [sorted(words.split()) for words in lines.values()], done.stderr
 
 
+@pytest.mark.extended
 def test_completing_a_command_name_imports_no_subcommand() -> None:
     code = (
         "import sys, click\n"
@@ -191,6 +194,7 @@ def test_completing_a_command_name_imports_no_subcommand() -> None:
     subprocess.run([sys.executable, "-c", code], check=True)
 
 
+@pytest.mark.extended
 def test_the_help_of_all_commands_needs_no_extra() -> None:
     code = (
         "import sys\n"

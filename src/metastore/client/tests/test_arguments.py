@@ -225,6 +225,7 @@ def test_a_method_has_the_options_and_defaults_of_what_it_calls(method: Any, rec
     assert options(receiver).items() <= options(method).items()
 
 
+@pytest.mark.extended
 @pytest.mark.metastore(nodes=1)
 def test_a_time_to_live_can_be_a_timedelta(store: Client) -> None:
     minute = timedelta(seconds=59.5)

@@ -196,6 +196,7 @@ def test_a_namespace_shares_the_lease_of_its_client_and_ends_only_with_it(
         shop.get("a")
 
 
+@pytest.mark.extended
 @pytest.mark.metastore(nodes=1)
 def test_the_asyncio_client_has_namespaces(metastore_cluster: Any) -> None:
     async def body() -> None:

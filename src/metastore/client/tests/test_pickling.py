@@ -106,6 +106,7 @@ with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as pool:
 """
 
 
+@pytest.mark.extended
 def test_an_error_with_a_cause_comes_back_from_a_process_pool() -> None:
     done = subprocess.run([sys.executable, "-c", POOL], capture_output=True, text=True, timeout=60)
     assert done.returncode == 0, done.stderr

@@ -102,6 +102,7 @@ def test_the_public_module_exports_every_function_that_creates_an_operation() ->
     assert own - set(metastore.ops.__all__) == {"clearing", "lease_id_of"}
 
 
+@pytest.mark.extended
 def test_the_public_modules_can_be_imported_in_either_way() -> None:
     code = """
 import metastore.ops
@@ -112,6 +113,7 @@ assert metastore.ops.put and members.remove is remove and metastore.aio.Client
     subprocess.run([sys.executable, "-c", code], check=True)
 
 
+@pytest.mark.extended
 def test_importing_the_node_does_not_import_the_client() -> None:
     code = """
 import sys
@@ -139,6 +141,7 @@ def test_the_client_logs_a_failover(make_cluster: Any, caplog: pytest.LogCapture
     ]
 
 
+@pytest.mark.extended
 def test_a_client_prints_nothing_to_the_standard_error_without_logging_configuration(
     unused_address: str,
 ) -> None:

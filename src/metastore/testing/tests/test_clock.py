@@ -19,6 +19,7 @@ def clock(store: Client) -> Iterator[Clock]:
         yield made
 
 
+@pytest.mark.extended
 def test_ticks_and_delayed_messages_come_in_their_order(store: Client, clock: Clock) -> None:
     mails, seen = store.namespace("shop/").queue("mails"), []
 
@@ -33,6 +34,7 @@ def test_ticks_and_delayed_messages_come_in_their_order(store: Client, clock: Cl
     assert clock.now == START + timedelta(days=3)
 
 
+@pytest.mark.extended
 def test_a_frequent_job_runs_for_its_last_ticks(
     store: Client, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -47,6 +49,7 @@ def test_a_frequent_job_runs_for_its_last_ticks(
     assert minutes[6:] == [17, 55, 56, 57]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("year", [2020, 2100])
 def test_the_time_of_a_message_is_that_of_the_clock(store: Client, year: int) -> None:
     mails, seen = store.queue("mails"), []
@@ -60,6 +63,7 @@ def test_the_time_of_a_message_is_that_of_the_clock(store: Client, year: int) ->
         assert seen == ["now", "later"]
 
 
+@pytest.mark.extended
 def test_drain_reports_each_run_that_exceeds_its_time(aio_store: aio.Client, clock: Clock) -> None:
     async def hang(_message: object) -> None:
         await asyncio.Event().wait()
@@ -74,6 +78,7 @@ def test_drain_reports_each_run_that_exceeds_its_time(aio_store: aio.Client, clo
     assert [type(failure) for failure in asyncio.run(main())] == [TimedOut] * 12
 
 
+@pytest.mark.extended
 def test_drain_follows_messages_through_several_queues(store: Client, clock: Clock) -> None:
     first, second, seen = store.queue("first"), store.queue("second"), []
 
@@ -90,6 +95,7 @@ def test_drain_follows_messages_through_several_queues(store: Client, clock: Clo
     assert seen == [3, 2, 1, 0]
 
 
+@pytest.mark.extended
 def test_the_test_gets_the_exceptions_of_runs(store: Client, clock: Clock) -> None:
     job = store.every("@daily", lambda: 1 / 0, name="divide")
     with pytest.raises(ZeroDivisionError):
@@ -104,6 +110,7 @@ def test_the_test_gets_the_exceptions_of_runs(store: Client, clock: Clock) -> No
     assert [failure.args for failure in failures] == [(1,), (2,), (3,), (4,)]
 
 
+@pytest.mark.extended
 def test_a_coroutine_runs_in_the_loop_of_the_test(aio_store: aio.Client, clock: Clock) -> None:
     loops = []
 

@@ -15,6 +15,8 @@ import pytest
 from metastore.testing.guardian import Guardian, end_group
 from metastore.testing.waiting import eventually
 
+pytestmark = pytest.mark.extended  # starts processes
+
 SLEEPER = (sys.executable, "-c", "import signal; signal.pause()")
 PROGRAM = """
 import os, signal, subprocess, sys, threading, time

@@ -32,6 +32,7 @@ def cluster(running: LocalCluster) -> LocalCluster:
     return running
 
 
+@pytest.mark.extended
 def test_a_started_cluster_serves_blocking_and_asyncio_clients(cluster: LocalCluster) -> None:
     assert cluster.node_ids == cluster.running == [1, 2, 3]
     assert cluster.leader() in cluster.node_ids
@@ -59,6 +60,7 @@ def value_at(cluster: LocalCluster, node_id: int, key: str) -> bytes | None:
     return found.value if found is not None else None
 
 
+@pytest.mark.extended
 def test_a_killed_leader_is_replaced_and_still_has_its_data_after_a_restart(
     cluster: LocalCluster,
 ) -> None:
@@ -74,6 +76,7 @@ def test_a_killed_leader_is_replaced_and_still_has_its_data_after_a_restart(
     assert value_at(cluster, first, "k") == b"v"
 
 
+@pytest.mark.extended
 def test_a_paused_node_can_be_stopped_and_exits_without_an_error(cluster: LocalCluster) -> None:
     follower = cluster.others(cluster.leader())[0]
     cluster.pause(follower)
@@ -139,6 +142,7 @@ def test_a_write_whose_reply_is_lost_is_applied(cluster: LocalCluster, is_connec
     assert found.value == b"after"
 
 
+@pytest.mark.extended
 def test_a_reset_removes_the_data_leases_and_faults_of_the_previous_test(
     cluster: LocalCluster,
 ) -> None:
@@ -202,6 +206,7 @@ def test_invalid_cluster_options_are_refused_before_a_node_starts(
         LocalCluster(**options)  # type: ignore[arg-type]
 
 
+@pytest.mark.extended
 def test_a_failed_start_raises_an_error_with_the_log_of_the_node() -> None:
     cluster = LocalCluster(1, settings={"quota_bytes": "much"})
     with pytest.raises(NodeFailed, match=r"ended with exit code 2(.*\n)+.*quota_bytes = 'much'"):
@@ -227,6 +232,7 @@ class Harness(LocalCluster):
         return ["env", "WRAPPED=yes"]
 
 
+@pytest.mark.extended
 def test_a_cluster_can_continue_in_a_kept_folder_and_a_subclass_can_change_its_nodes(
     tmp_path: Path,
 ) -> None:
@@ -254,6 +260,7 @@ def grow_and_shrink() -> None:
         raise ZeroDivisionError
 
 
+@pytest.mark.extended
 def test_nodes_can_be_added_and_removed_and_an_error_contains_the_state_of_the_nodes() -> None:
     with pytest.raises(ZeroDivisionError) as failed:
         grow_and_shrink()
@@ -271,6 +278,7 @@ with LocalCluster(2) as cluster:
 """
 
 
+@pytest.mark.extended
 def test_nodes_do_not_outlive_a_test_process_that_is_killed() -> None:
     with subprocess.Popen(
         [sys.executable, "-c", PROGRAM], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
@@ -285,6 +293,7 @@ def test_nodes_do_not_outlive_a_test_process_that_is_killed() -> None:
     eventually("the nodes and their folder are gone", is_gone)
 
 
+@pytest.mark.extended
 def test_a_cluster_with_a_secret_serves_only_its_own_clients() -> None:
     with LocalCluster(1, secret=True) as cluster:
         cluster.client().put("key", "value")

@@ -53,6 +53,7 @@ class TestAlone:
 """
 
 
+@pytest.mark.extended
 def test_tests_share_a_cluster_that_is_reset_before_each_test(tmp_path: Path) -> None:
     done = run(tmp_path, SHARED, "--metastore-nodes", "2")
     assert "2 passed" in done.stdout, done.stdout
@@ -116,6 +117,7 @@ def test_after_an_early_open(store): pass
 """
 
 
+@pytest.mark.extended
 def test_a_program_uses_the_cluster_of_its_test_and_leaves_nothing_to_the_next(
     tmp_path: Path,
 ) -> None:
@@ -184,6 +186,7 @@ def test_the_job_of_a_module_runs_on_request(store, metastore_clock):
 """
 
 
+@pytest.mark.extended
 def test_a_store_that_is_opened_at_an_import_is_redirected_and_works_in_each_test(
     tmp_path: Path,
 ) -> None:
@@ -214,6 +217,7 @@ def test_value(metastore_cluster): pass
 """
 
 
+@pytest.mark.extended
 def test_an_invalid_marker_is_reported_and_tests_without_a_cluster_do_not_import_the_kit(
     tmp_path: Path,
 ) -> None:

@@ -49,6 +49,7 @@ def test_a_free_port_is_returned_only_once_even_if_no_process_listens_there() ->
     assert len({free_ports(1)[0] for _ in range(50)}) == 50
 
 
+@pytest.mark.extended
 def test_another_process_does_not_get_the_ports_of_nodes_that_do_not_listen_yet() -> None:
     """Two test runs on one machine once gave the same port to two nodes."""
     own = set(free_ports(20))

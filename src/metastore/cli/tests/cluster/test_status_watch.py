@@ -9,6 +9,8 @@ import sys
 import time
 from typing import Any
 
+import pytest
+
 from metastore.client.cluster.status_client import ANSWER_S
 
 WAIT_S = 20.0
@@ -20,6 +22,7 @@ def command(cluster: Any, *arguments: str) -> list[str]:
     return [*python, *endpoints, "status", "--watch", "--interval", "0.1", *arguments]
 
 
+@pytest.mark.extended
 def test_each_update_is_one_block_and_ctrl_c_ends_the_command(cluster: Any) -> None:
     process = subprocess.Popen(command(cluster), stdout=subprocess.PIPE, stderr=subprocess.PIPE)
     with process:
@@ -37,6 +40,7 @@ def test_each_update_is_one_block_and_ctrl_c_ends_the_command(cluster: Any) -> N
         assert empty == b"\n"
 
 
+@pytest.mark.extended
 def test_updates_are_json_lines_until_the_reader_has_gone(make_cluster: Any) -> None:
     cluster = make_cluster(2)
     process = subprocess.Popen(command(cluster, "-o", "json"), stdout=subprocess.PIPE)
@@ -52,6 +56,7 @@ def test_updates_are_json_lines_until_the_reader_has_gone(make_cluster: Any) -> 
         assert process.wait(WAIT_S) == 141
 
 
+@pytest.mark.extended
 def test_a_terminal_shows_the_newest_status_and_ctrl_c_restores_the_cursor(cluster: Any) -> None:
     terminal, inner = pty.openpty()
     environment = os.environ | {"TERM": "xterm", "COLUMNS": "200"}

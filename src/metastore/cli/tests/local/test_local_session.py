@@ -17,6 +17,8 @@ from metastore.cli.local import folders, layout, processes, status
 from metastore.cli.local.command import Launcher, LaunchFailed
 from metastore.cli.local.layout import ClusterLayout, LayoutFailed, NodeLayout
 
+pytestmark = pytest.mark.extended  # starts processes
+
 STUB = Path(__file__).parents[1] / "stub_node.py"
 Make = Callable[[str], Launcher]
 

@@ -8,6 +8,8 @@ from typing import Any
 
 import pytest
 
+pytestmark = pytest.mark.extended  # starts processes
+
 
 def run(cluster: Any, redirection: str, *arguments: str) -> "subprocess.CompletedProcess[str]":
     """Runs the command in a shell that closes streams, for example with `>&-`."""

@@ -24,6 +24,7 @@ from metastore.transport.protocol.operations import (
 )
 
 
+@pytest.mark.extended
 def test_the_time_limit_of_a_call_starts_when_the_program_no_longer_blocks_the_loop(
     cluster: Any,
 ) -> None:

@@ -233,6 +233,7 @@ clients[1].put("a", "2", timeout_s=10)
 """
 
 
+@pytest.mark.extended
 def test_a_shortage_of_file_descriptors_raises_unavailable(cluster: Any) -> None:
     program = FEW_DESCRIPTORS.format(address=cluster.leader.address)
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)

@@ -44,6 +44,7 @@ def in_child(body: Callable[[], object], meanwhile: Callable[[], object] = lambd
         assert os.waitpid(child, 0)[1] == 0
 
 
+@pytest.mark.extended
 def test_a_child_writes_in_its_own_session_although_the_client_was_locked(cluster: Any) -> None:
     def use() -> None:
         client.put("a", "child")
@@ -67,6 +68,7 @@ def test_a_child_writes_in_its_own_session_although_the_client_was_locked(cluste
     in_child(use_closed)
 
 
+@pytest.mark.extended
 def test_a_watch_continues_in_both_processes_with_the_first_unread_event(cluster: Any) -> None:
     node = cluster.leader
 
@@ -88,6 +90,7 @@ def test_a_watch_continues_in_both_processes_with_the_first_unread_event(cluster
         assert keys(watch, 2) == [b"b", b"c"]
 
 
+@pytest.mark.extended
 def test_a_child_neither_sends_nor_waits_for_the_requests_of_a_pipeline(cluster: Any) -> None:
     def use() -> None:
         for refused in (held.result, held.exception, pipeline.finish, lambda: pipeline.get("a")):
@@ -106,6 +109,7 @@ def test_a_child_neither_sends_nor_waits_for_the_requests_of_a_pipeline(cluster:
         cluster.leader.release()
 
 
+@pytest.mark.extended
 def test_an_asyncio_client_and_its_watch_work_in_the_loop_of_a_child(cluster: Any) -> None:
     node = cluster.leader
 

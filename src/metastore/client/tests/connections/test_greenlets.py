@@ -30,6 +30,7 @@ with Client({address!r}) as client, client.watch("a") as watch:
 """
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("library", PATCHES)
 def test_a_call_that_waits_lets_other_greenlets_run(cluster: Any, library: str) -> None:
     cluster.answers[LeaseGrant] = [0, 3, 7, 60]

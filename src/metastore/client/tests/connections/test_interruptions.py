@@ -27,6 +27,7 @@ def interrupt_put(client: Client, function: str) -> None:
         sys.setprofile(None)
 
 
+@pytest.mark.extended
 def test_the_program_gets_the_exception_and_the_client_continues() -> None:
     with LocalCluster(1) as cluster:
         client = cluster.client(timeout_s=60)

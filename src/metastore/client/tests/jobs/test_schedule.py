@@ -66,6 +66,7 @@ def ticks_by_watching(zone: tzinfo, times: range, pattern: str, is_fixed: bool) 
     return ticks
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("make_zone", [ZoneInfo, pytz.timezone], ids=["zoneinfo", "pytz"])
 @pytest.mark.parametrize(
     ("name", "change"),

@@ -145,6 +145,7 @@ def test_an_entry_that_is_newer_than_the_list_of_keys_is_not_lost() -> None:
     assert (keeper._compare(lease, TimeToLive(25, 9, 10, ())), entry.is_lost) == ([], False)
 
 
+@pytest.mark.extended
 @pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore:coroutine .* was never awaited")
 @pytest.mark.parametrize("name", [*sorted(RECIPES.keys() - {"election"}), "lead"])
 def test_ctrl_c_at_any_point_leaves_nothing_held(

@@ -52,6 +52,7 @@ def test_every_depth_that_can_be_encoded_can_be_decoded() -> None:
             decode(encode(value, "a command"))
 
 
+@pytest.mark.extended
 def test_the_digest_does_not_depend_on_the_process() -> None:
     program = (
         "from metastore.client.machines.machine import digest_of\n"

@@ -83,6 +83,7 @@ def test_an_invalid_token_spec_is_refused_with_the_reason(spec: str, message: st
         read_spec(spec)
 
 
+@pytest.mark.extended
 def test_a_gateway_without_jwts_does_not_load_their_libraries() -> None:
     """The JWT libraries take 11 MB."""
     code = "import sys, metastore.gateway.process; sys.exit('jwt' in sys.modules)"

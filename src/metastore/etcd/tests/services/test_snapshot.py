@@ -74,6 +74,7 @@ async def collect(files: SnapshotFiles) -> list[Any]:
     return [message async for message in files.messages()]
 
 
+@pytest.mark.extended
 def test_the_pieces_form_an_etcd_snapshot_and_report_the_remaining_bytes(
     tmp_path: Path, asked: list[dict[str, Any]]
 ) -> None:
@@ -128,6 +129,7 @@ def test_a_failed_backup_returns_the_reason_and_leaves_no_files(
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.extended
 def test_a_failed_conversion_returns_the_error_text_of_the_conversion_command(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -162,6 +164,7 @@ async def test_a_cancelled_snapshot_call_stops_fetching_the_backup(
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.extended
 async def test_at_most_two_snapshots_are_created_at_a_time(
     asked: list[dict[str, Any]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -179,6 +182,7 @@ async def test_at_most_two_snapshots_are_created_at_a_time(
     await under_way[1].aclose()  # type: ignore[attr-defined]
 
 
+@pytest.mark.extended
 async def test_a_conversion_that_is_cancelled_leaves_no_process(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -200,6 +204,7 @@ async def test_a_conversion_that_is_cancelled_leaves_no_process(
     assert started[0].returncode is not None
 
 
+@pytest.mark.extended
 def test_a_conversion_that_fails_without_output_is_reported_with_its_exit_code(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
