@@ -28,24 +28,29 @@ from metastore.testing.waiting import eventually
 from metastore.transport.addresses import parse_node_address
 
 AT_ONCE = """
-    import os, pathlib, metastore
+    import os, pathlib, traceback, metastore
     from metastore.embedded.files import connect_or_none
     from metastore.base.system import peer_process_id
     metastore.open
     for number in range({rounds}):
-        (go, say_go), (results, report) = os.pipe(), os.pipe()
+        (go, say_go), (results, report), (end, say_end) = os.pipe(), os.pipe(), os.pipe()
         for _ in range(32):
             if not os.fork():
                 try:
-                    os.close(say_go), os.read(go, 1)
+                    os.close(say_go), os.close(say_end), os.read(go, 1)
                     store = metastore.open(f"data-{{number}}", timeout_s=60)
                     node = peer_process_id(connect_or_none(pathlib.Path(f"data-{{number}}")))
                     os.write(report, b"%d:%d " % (node, store.counter("n").add()))
+                    # Without users, the node would stop before a slow process has opened it.
+                    os.close(report), os.read(end, 1)
+                except BaseException:
+                    traceback.print_exc()
                 finally:
                     os._exit(0)
         os.close(say_go), os.close(report), os.close(go)
         with open(results) as lines:
             print(lines.read())
+        os.close(say_end), os.close(end)
         for _ in range(32):
             os.wait()
 """

@@ -18,8 +18,8 @@ from typing import Any
 import grpc
 import psutil
 import pytest
-import raw_http2 as h2
 
+from integration.etcd import raw_http2 as h2
 from integration.etcd.raw_http2 import connect
 from integration.etcd.services.compared_systems import stub
 from integration.support.gateways import GatewayCluster, get_json

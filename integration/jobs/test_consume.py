@@ -73,7 +73,7 @@ def test_a_consumer_claims_what_it_can_begin_and_ends_messages_with_its_next_cla
         calls.wait_for(8)
         assert len(taken(first)) == 8
         (listed,) = first.activity().queues[0].consumers
-        assert (listed.concurrency, listed.function) == (8, "test_consume:Calls")
+        assert (listed.concurrency, listed.function) == (8, f"{__name__}:Calls")
         calls.gate.set()
         settle(consumer)
         assert set(requests[1:]) == {Claim}

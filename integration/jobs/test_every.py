@@ -296,7 +296,7 @@ def test_two_clients_of_a_process_cannot_give_one_name_to_two_functions(
     first: Client, second: Client
 ) -> None:
     first.every(60, Runs(), name="job")
-    with pytest.raises(InvalidRequest, match=r"another job named 'job' \(job_runs:Runs"):
+    with pytest.raises(InvalidRequest, match=r"another job named 'job' \(\S*job_runs:Runs"):
         second.every(60, print, name="job")
     second.namespace("shop/").every(60, print, name="job")
 

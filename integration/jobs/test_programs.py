@@ -174,7 +174,7 @@ def test_another_function_of_another_process_causes_a_warning(
     job_of(first)
     first.every(3600, Runs(), name="note")
     (text,) = eventually("it warns", lambda: caplog.messages)
-    assert "is job_runs:Runs here, but app:note in another process" in text
+    assert "job_runs:Runs here, but app:note in another process" in text
 
 
 def test_a_waiter_takes_over_when_the_process_of_a_run_is_killed(

@@ -7,7 +7,8 @@ import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
-from integration.support.gateways import BINARIES, START_S, is_healthy
+from integration.support.etcd_tools import BINARIES
+from integration.support.gateways import START_S, is_healthy
 from metastore.cli.local.processes import LoggedProcess
 from metastore.testing.ports import free_ports
 from metastore.testing.waiting import eventually

@@ -77,10 +77,11 @@ def pytest_configure(config: pytest.Config) -> None:
     config.add_cleanup(patch.undo)
 
 
-def pytest_runtest_logstart() -> None:
-    """Forgets the children of earlier tests, except those that a shared fixture keeps running."""
+def pytest_runtest_logfinish() -> None:
+    """Forgets the children of a test, except those that a fixture keeps running. The logs of the
+    cluster that pytest-xprocess keeps are shown only for tests that use it."""
     for pid, child in list(_children.items()):
-        if not child.is_running:
+        if not child.is_running or (child.file and child.file.name == "xprocess.log"):
             del _children[pid]
 
 

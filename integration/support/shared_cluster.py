@@ -78,6 +78,7 @@ class ClusterStarter(ProcessStarter):
     popen_kwargs = MappingProxyType({"stdin": subprocess.DEVNULL})
     env = MappingProxyType(
         {k: v for k, v in os.environ.items() if not k.startswith(("COV_CORE", "COVERAGE"))}
+        | {"METASTORE_PYTHON": sys.executable}  # the launcher must not install while tests run
     )
 
     def __init__(self, control_dir: Any, process: XProcess) -> None:

@@ -6,13 +6,13 @@ from collections.abc import Callable
 
 import pytest
 
+from integration.simulator import simulated
 from integration.simulator.clients.environment import simulated_client
 from integration.simulator.cluster import SimulatedNodes
 from integration.simulator.machine.node import SimulatedNode
 from integration.simulator.network import address_of
 from integration.simulator.simulation import Simulation
 from metastore import Client
-from metastore.testing import simulated
 
 HEARTBEAT_S = 0.2
 

@@ -1,6 +1,6 @@
 """A planned stop of the leader, in whole nodes."""
 
-from metastore.testing.simulated import SimulatedCluster
+from integration.simulator.simulated import SimulatedCluster
 
 
 def test_a_stopping_leader_transfers_the_leadership_to_the_node_with_the_highest_priority() -> None:
