@@ -21,6 +21,7 @@ import fcntl
 import hashlib
 import json
 import os
+import re
 import subprocess
 import time
 import tomllib
@@ -109,18 +110,18 @@ def _install(extras: Sequence[str]) -> None:
     advice = "check the network or the package index that pip is configured for, and run this again"
     if "dev" in extras:
         _run([*pip, "-q", "--no-deps", "-r", LOCK], "pip could not install the tools", advice)
-    names = ",".join(name for name in extras if name not in ("dev", "test"))
-    wanted = ["-e", f".[{names}]" if names else "."]
+    names, wanted = [name for name in extras if name not in ("dev", "test")], []
     if "test" in extras and "dev" not in extras:
-        wanted += ["--constraint", LOCK, *_test_group()]
-    _run([*pip, "-q", *wanted], "pip could not install", advice)
-
-
-def _test_group() -> list[str]:
-    """Returns the requirements of the group. pip's own option --group needs pip 25.1."""
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))
-    own_name = project["project"]["name"]  # the package index must not be asked for this name
-    return [one.replace(own_name, ".") for one in project["dependency-groups"]["test"]]
+        # pip's own option --group needs pip 25.1, and would ask the index for this project.
+        project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))
+        wanted = ["--constraint", LOCK]
+        for requirement in project["dependency-groups"]["test"]:
+            if own := re.fullmatch(rf"{project['project']['name']}\[(.*)\]", requirement):
+                names.append(own[1])
+            else:
+                wanted.append(requirement)
+    checkout = f".[{','.join(names)}]" if names else "."
+    _run([*pip, "-q", "-e", checkout, *wanted], "pip could not install", advice)
 
 
 def _run(command: Sequence[str], problem: str, advice: str) -> None:
