@@ -3,6 +3,9 @@
 The survey is a coroutine that reads the node's own store. The loop runs a short slice of it in each
 turn. A survey begins only after somebody has read the status, so an idle node stays idle. The
 result contains no names, because the status and the metrics need no permission.
+
+Any token can write the keys that the survey reads. The reader therefore limits the size of each key
+and value, so that the work between two pauses is short whatever they contain.
 """
 
 import math
@@ -11,13 +14,15 @@ from collections.abc import Callable, Coroutine, Generator, Sequence
 from types import coroutine
 from typing import Any, get_args
 
+from msgspec.structs import replace
+
 from metastore.activity.entries import utc_time
 from metastore.activity.findings import Rule
 from metastore.activity.reader import Item, Page
 from metastore.activity.search import Namespaces, find_namespaces
 from metastore.activity.survey import survey
 from metastore.engines.contract import StorageDamaged, StorageFailed
-from metastore.engines.reading.response_budget import ResponseBudget
+from metastore.engines.reading.response_budget import BudgetExceeded, ResponseBudget
 from metastore.engines.store import Store
 from metastore.node.logs import Logger
 from metastore.node.monitoring.status_board import StatusBoard
@@ -31,7 +36,13 @@ SEARCH_S = 300  # between two searches for namespaces, which can read 40,000 key
 VALID_S = 600  # an older result is not shown
 SLICE_KEYS = 500  # the work of one turn, which takes some milliseconds
 STEP_KEYS = 10  # a read, or the work between two pauses, counts as this many keys
-READ_BYTES_MAX = 4 << 20
+SLICE_S = 0.01  # ends a slice earlier if its values are large
+READ_KEYS = 16  # in one read of the store; RocksDB loads the values even if only keys are requested
+READ_BYTES_MAX = 4 << 20  # a read that exceeds it is repeated key by key
+KEY_BYTES_MAX = 2048  # longer keys are skipped
+VALUE_BYTES_MAX = 256 << 10  # longer values are truncated, and then look like foreign data
+SURVEY_BYTES_MAX = 128 << 20  # the memory of all items of one survey
+ITEM_BYTES = 200  # the memory of an item without its key and value
 
 
 class ActivityMonitor:
@@ -51,7 +62,6 @@ class ActivityMonitor:
         self._store, self._board, self._log = store, board, log
         self._clock, self._wall_ms = clock, wall_ms
         self._is_current = is_current
-        self._reader = _SlicedReader(store)
         self._work: Coroutine[None, None, None] | None = None
         self._namespaces = Namespaces(frozenset())
         self._summary: dict[str, Any] = {}
@@ -86,15 +96,16 @@ class ActivityMonitor:
         return is_rested and not self._store.is_busy and self._is_current()
 
     async def _survey(self) -> None:
-        clock = self._clock
+        clock, reader = self._clock, _SlicedReader(self._store, self._clock)
         try:
             if clock() - self._searched_s >= SEARCH_S:
-                self._namespaces, self._searched_s = await find_namespaces(self._reader), clock()
+                self._namespaces, self._searched_s = await find_namespaces(reader), clock()
             now = utc_time(self._wall_ms())
-            found = await survey(self._reader, self._namespaces, now, is_exact=False)
+            found = await survey(reader, self._namespaces, now, is_exact=False)
             counts = Counter(finding.rule for finding in found.findings)
             findings = {rule: counts[rule] for rule in get_args(Rule)}
-            self._summary = {"findings": findings, "is_partial": bool(found.omissions)}
+            is_partial = bool(found.omissions) or reader.is_partial
+            self._summary = {"findings": findings, "is_partial": is_partial}
         except (StorageDamaged, StorageFailed):
             raise
         except Exception as error:  # clients write these keys, and must not be able to stop a node
@@ -104,29 +115,63 @@ class ActivityMonitor:
 
 
 class _SlicedReader:
-    """Implements Reader of activity/reader.py, and suspends its caller after each slice."""
+    """Implements Reader of activity/reader.py for one survey, and suspends its caller after each
+    slice. `is_partial` is set when a key was skipped or a value was truncated."""
 
-    def __init__(self, store: Store) -> None:
-        self._store = store
+    def __init__(self, store: Store, clock: Callable[[], float]) -> None:
+        self._store, self._clock = store, clock
         self._keys_count = 0  # in this slice
+        self._slice_end_s = clock() + SLICE_S
+        self._bytes_left = SURVEY_BYTES_MAX
+        self.is_partial = False
 
     async def read(self, ranges: Sequence[Range]) -> list[Page]:
-        pages = []
-        for one in ranges:
+        """Raises ValueError if the survey has read SURVEY_BYTES_MAX. Does not count ranges."""
+        return [await self._read_page(one) for one in ranges]
+
+    async def _read_page(self, whole: Range) -> Page:
+        items: list[Item] = []
+        start, step = whole.key, READ_KEYS
+        wanted = whole.limit or 1  # only the read of a single key has no limit
+        while True:
             await self.pause()
-            reply = self._store.read([one], ResponseBudget(READ_BYTES_MAX, 2 * one.limit + 2))
-            (result,) = schema.decode_results([one], reply)
-            if not isinstance(result, RangeOk):
-                raise ValueError(f"a read was refused: {result}")
-            pages.append(Page(list(map(Item._make, result.rows)), result.more, result.count))
-            self._keys_count += len(result.rows)
-        return pages
+            try:
+                part = self._read_part(
+                    replace(whole, key=start, limit=min(step, wanted - len(items))),
+                    ResponseBudget(READ_BYTES_MAX, step + 1) if step > 1 else None,
+                )
+            except BudgetExceeded:
+                step = 1
+                continue
+            self._keys_count += len(part.rows)
+            items += filter(None, map(self._limited_or_none, map(Item._make, part.rows)))
+            if not part.more or len(items) == wanted:
+                return Page(items, part.more, len(items))
+            start = part.rows[-1][0] + b"\0"
+
+    def _read_part(self, part: Range, budget: ResponseBudget | None) -> RangeOk:
+        (result,) = schema.decode_results([part], self._store.read([part], budget))
+        if not isinstance(result, RangeOk):
+            raise ValueError(f"a read was refused: {result}")
+        return result
+
+    def _limited_or_none(self, item: Item) -> Item | None:
+        if len(item.key) > KEY_BYTES_MAX:
+            self.is_partial = True
+            return None
+        if len(item.value) > VALUE_BYTES_MAX:
+            self.is_partial = True
+            item = item._replace(value=item.value[:VALUE_BYTES_MAX])
+        self._bytes_left -= len(item.key) + len(item.value) + ITEM_BYTES
+        if self._bytes_left < 0:
+            raise ValueError(f"their keys and values have more than {SURVEY_BYTES_MAX} bytes")
+        return item
 
     async def pause(self) -> None:
         self._keys_count += STEP_KEYS
-        if self._keys_count >= SLICE_KEYS:
-            self._keys_count = 0
+        if self._keys_count >= SLICE_KEYS or self._clock() >= self._slice_end_s:
             await _next_turn()
+            self._keys_count, self._slice_end_s = 0, self._clock() + SLICE_S
 
 
 @coroutine

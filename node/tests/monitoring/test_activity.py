@@ -5,6 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from metastore.activity import jobs as stored_jobs
+from metastore.activity import queues as stored_queues
 from metastore.activity.jobs import Record
 from metastore.health.verdict import why_unhealthy
 from metastore.metrics.node_metrics import of_status, to_text
@@ -55,8 +57,40 @@ def test_the_survey_runs_in_slices_and_shows_no_names(bench: Bench) -> None:
 def test_keys_that_cannot_be_read_do_not_stop_the_node(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(activity, "READ_BYTES_MAX", 1000)
+    monkeypatch.setattr(activity, "SURVEY_BYTES_MAX", 1000)
     bench.do(schema.put(b"_jobs/every/large", bytes(2000)))
     text, _ = scrape(bench)
     assert "metastore_activity_partial 1.0" in text
     assert "metastore_activity_findings{" not in text
+
+
+def test_huge_keys_and_values_do_not_hide_other_jobs(bench: Bench) -> None:
+    for number in range(4):
+        bench.do(schema.put(b"_jobs/every/a%d" % number + b"_queues/" * 150_000, STOPPED))
+        bench.do(schema.put(b"_jobs/every/b%d" % number, STOPPED + b" " * 1_200_000 + b"]"))
+    bench.do(schema.put(b"_jobs/every/c", STOPPED))
+    text, _ = scrape(bench)
+    # The truncated values are still valid records.
+    assert 'metastore_activity_findings{rule="job_without_process"} 5.0' in text
+    assert "metastore_activity_partial 1.0" in text
+
+
+def test_a_turn_parses_only_one_slow_value(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    parse, parsed = stored_jobs.parse_json, []
+
+    def slowly(value: bytes) -> object:
+        bench.environment.wait(2 * activity.SLICE_S)
+        parsed.append(value)
+        return parse(value)
+
+    for module in (stored_jobs, stored_queues):
+        monkeypatch.setattr(module, "parse_json", slowly)
+    keys = (b"_jobs/every/%d", b"_queues/q/#ready/%d", b"_queues/q/#consumers/%d@consumer,h,1,1")
+    bench.do(*(schema.put(key % number, b"{}") for key in keys for number in range(3)))
+    bench.node.status_board.answer("status")
+    counts, has_more = [], True
+    while has_more:
+        has_more = bench.node.monitoring.activity.continue_work()
+        counts.append(len(parsed))
+        parsed.clear()
+    assert (max(counts), sum(counts)) == (1, 9)

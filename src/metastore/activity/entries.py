@@ -17,6 +17,7 @@ from metastore.activity.reader import Item
 # The part of an entry's key after the name. A lease id has at most 16 digits.
 SUFFIX = re.compile(rb"([0-9a-f]{0,16})(?:-[0-9a-f]{0,16}(?:@[^/]*)?)?")
 _LABEL = re.compile(rb"@([a-z]+)([0-9]{0,19}),([^/,]*),([0-9]{1,10}),([0-9]{1,14})\Z")
+_LABEL_BYTES_MAX = 512  # a host name has at most 255
 _NOT_IN_HOST = re.compile(r"[^\w.-]", re.ASCII)
 
 
@@ -38,7 +39,7 @@ class Label(NamedTuple):
 
 def label_or_none(key: bytes) -> Label | None:
     """Returns the label of an entry's key. The entries of etcd's clients have none."""
-    if (found := _LABEL.search(key)) is None:
+    if (found := _LABEL.search(key, max(0, len(key) - _LABEL_BYTES_MAX))) is None:
         return None
     role, places, host, pid, since_ms = (part.decode(errors="replace") for part in found.groups())
     return Label(role, int(places or 1), host, int(pid), int(since_ms))

@@ -19,6 +19,7 @@ LATE_S = 3600  # for a run without a limit of its own, as those of `once`
 BACKLOG_S = 15 * 60
 ATTEMPTS_USUAL = 11  # a message with the default limit is dead by then
 ERROR_CHARACTERS_MAX = 200
+NAME_BYTES_MAX = 500  # in the text of a finding
 
 Subject: TypeAlias = Literal["job", "queue"]
 Rule: TypeAlias = Literal[
@@ -72,7 +73,7 @@ def _job_problems(job: JobInfo, now: datetime) -> Iterator[tuple[Rule, str, str]
         text = "has failed"
         text += f" {job.failures_in_row} times in a row" if job.failures_in_row > 1 else ""
         if last is not None and last.error:
-            text += f" ({last.error.splitlines()[0][:ERROR_CHARACTERS_MAX]})"
+            text += f" ({last.error[:ERROR_CHARACTERS_MAX].splitlines()[0]})"
         advice = "read its traceback, and run it again after the repair"
         if last is not None and last.duration_s is None:  # its process has stored no result
             advice = (
@@ -127,6 +128,6 @@ def _queue_problems(queue: QueueInfo, now: datetime) -> Iterator[tuple[Rule, str
 def _finding(
     subject: Subject, of: JobInfo | QueueInfo, rule: Rule, text: str, advice: str
 ) -> ActivityFinding:
-    name = (of.namespace + of.name).decode(errors="backslashreplace")
+    name = (of.namespace + of.name)[:NAME_BYTES_MAX].decode(errors="backslashreplace")
     text = f"the {subject} {name!r} {text}"
     return ActivityFinding(subject, of.namespace, of.name, rule, text, advice)

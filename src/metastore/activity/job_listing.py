@@ -26,7 +26,8 @@ JobState: TypeAlias = Literal["running", "idle", "paused", "stopped", "done"]
 
 FOLDER_OF: dict[JobKind, bytes] = {"every": EVERY, "once": ONCE}
 ONCE_KEYS_MAX = 1000  # a program can leave any number of finished records
-ENTRIES_MAX = 1000  # of a job that is read alone
+ENTRIES_MAX = 1000  # of one job
+HOST_CHARACTERS_MAX = 255
 HISTORY_KEYS_MAX = 100
 
 
@@ -112,7 +113,7 @@ async def read_jobs(
         is_whole = not has_more or item.key + b"/g" <= items[-1].key
         if is_whole and not item.lease:
             ordered = sorted(entries.get(item.key, ()), key=lambda entry: entry.create_revision)
-            if job := _info_or_none(namespace, kind, item, ordered):
+            if job := _info_or_none(namespace, kind, item, ordered[:ENTRIES_MAX]):
                 jobs.append(job)
     if has_more and kind == "once":
         names = await _failed_once(reader, namespace) - {job.name for job in jobs}
@@ -232,7 +233,7 @@ def _run_info(run: Run) -> RunInfo:
         number=run.number,
         tick=utc_time(run.tick_ms),
         attempt=run.attempt,
-        host=run.host,
+        host=run.host[:HOST_CHARACTERS_MAX],
         pid=run.pid,
         started=utc_time(run.started_ms),
         late_after_s=None if run.late_after_ms is None else run.late_after_ms / 1000,

@@ -32,8 +32,13 @@ class Stored(msgspec.Struct, frozen=True, kw_only=True):
     @classmethod
     def decode(cls, value: bytes) -> Self:
         """Raises ValueError if another program has written the value."""
+        return cls.from_fields(parse_json(value))
+
+    @classmethod
+    def from_fields(cls, fields: object) -> Self:
+        """Does the same as `decode`, given the result of `parse_json`."""
         try:
-            return msgspec.convert(_set_unknown_aside(cls, json.loads(value)), cls)
+            return msgspec.convert(_set_unknown_aside(cls, fields), cls)
         except RecursionError:
             raise ValueError("it is nested too deeply") from None
 
@@ -114,6 +119,14 @@ class Record(Stored, frozen=True, kw_only=True):
         return replace(record, failures_in_row=self.failures_in_row + (run.outcome == FAILED))
 
 
+def parse_json(value: bytes) -> Any:
+    """Raises ValueError if the value is not JSON, and no other exception."""
+    try:
+        return json.loads(value)
+    except RecursionError:
+        raise ValueError("it is nested too deeply") from None
+
+
 def history_prefix(namespace: bytes, kind: bytes, name: bytes) -> bytes:
     """`kind` is EVERY or ONCE. "runs/" or "failures/" and a number follow the prefix."""
     return namespace + HISTORY + kind.removeprefix(JOBS) + name + b"/#"
@@ -137,6 +150,8 @@ def _ticks_of(*runs: Run | None) -> list[int]:
 
 
 def _set_unknown_aside(kind: type[Stored], fields: object) -> object:
+    if isinstance(fields, int) and fields.bit_length() > 64:
+        raise ValueError("a number is too large")  # Python refuses to print the largest ones
     if not isinstance(fields, dict):
         return fields
     names = set(kind.__struct_fields__) - {"unknown"}

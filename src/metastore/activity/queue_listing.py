@@ -185,12 +185,14 @@ async def read_queues(
         since_ms = None if taken.more else waiting_since_ms(prefix, keys, now_ms)
         counts = Counts.of([page.total for page in counted])
         since = None if since_ms is None else utc_time(since_ms)
-        found = tuple(filter(None, map(_consumer_or_none, consumers[position].items)))
+        found = await _consumers(reader, consumers[position].items)
         leases = {one.lease for one in found}
         consumed = [item for item in taken.items if item.lease in leases]
         oldest = next(iter(_oldest_claims(prefix, consumed, found, 1).values()), None)
-        places = (*first_ready.items, *first_timed.items)
-        attempts = max((_attempts(prefix, place) for place in places), default=0)
+        attempts = 0
+        for place in (*first_ready.items, *first_timed.items):
+            await reader.pause()
+            attempts = max(attempts, _attempts(prefix, place))
         queues.append(QueueInfo(namespace, name, *counts, since, found, oldest, attempts))
     return queues
 
@@ -226,7 +228,7 @@ def _oldest_claims(
 ) -> dict[bytes, ClaimInfo]:
     """Returns at most `count` claims by the keys of their places, the oldest first."""
     processes = {one.lease: (one.host, one.pid) for one in consumers}
-    timed = (item for item in items if item.value.isdigit() and len(item.value) <= 14)
+    timed = (item for item in items if len(item.value) <= 14 and item.value.isdigit())
     claims = {}
     for item in nsmallest(count, timed, key=lambda item: int(item.value)):
         if parsed := parse_place(place := item.key.removeprefix(prefix + TAKEN)):
@@ -282,6 +284,15 @@ def _id_of(rest: bytes) -> bytes:
 
 def _first(prefix: bytes, limit: int, *, keys_only: bool = False) -> Range:
     return first_keys(prefix, prefix_end(prefix), limit, keys_only=keys_only)
+
+
+async def _consumers(reader: Reader, items: Sequence[Item]) -> tuple[ConsumerInfo, ...]:
+    consumers = []
+    for item in items:
+        await reader.pause()
+        if consumer := _consumer_or_none(item):
+            consumers.append(consumer)
+    return tuple(consumers)
 
 
 def _consumer_or_none(item: Item) -> ConsumerInfo | None:

@@ -16,13 +16,12 @@ A reader needs no body, and no list of all places:
                     be tried again; pass each to `history_of`
 """
 
-import json
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple, Self
 
 from msgspec.structs import replace
 
-from metastore.activity.jobs import Stored
+from metastore.activity.jobs import Stored, parse_json
 from metastore.transport.protocol.operations import prefix_end
 from metastore.transport.protocol.queue_keys import (
     DEAD,
@@ -83,9 +82,12 @@ class History(Stored, frozen=True, kw_only=True):
         if not note:
             return cls()
         try:
-            history, listed = cls.decode(note), json.loads(note).get("failures", ())
-            failures = (FailedAttempt.decode(json.dumps(one).encode()) for one in listed)
-            return replace(history, failures=tuple(failures))
+            fields = parse_json(note)
+            listed = fields.pop("failures", []) if isinstance(fields, dict) else None
+            if not isinstance(listed, list):
+                raise ValueError("it has no list of failures")
+            failures = map(FailedAttempt.from_fields, listed[-REASONS_KEPT:])
+            return replace(cls.from_fields(fields), failures=tuple(failures))
         except ValueError:
             reason = note[:REASON_CHARACTERS_MAX].decode(errors="replace")
             return cls(failures=(FailedAttempt(attempt=0, reason=reason),))

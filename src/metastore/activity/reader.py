@@ -34,7 +34,8 @@ class Reader(Protocol):
         ...
 
     async def pause(self) -> None:
-        """Is called often during a long computation, so that a node can do other work."""
+        """Lets a node do other work. Must be called before each stored value is parsed, and often
+        during any other long computation."""
         ...
 
 

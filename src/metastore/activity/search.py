@@ -10,6 +10,8 @@ import heapq
 import re
 from typing import NamedTuple
 
+from metastore.activity.jobs import JOBS
+from metastore.activity.queues import NAME_END, QUEUES
 from metastore.activity.reader import Reader, first_keys
 from metastore.transport.protocol.operations import prefix_end
 
@@ -19,8 +21,8 @@ READS_AT_ONCE = 20
 SHARE = 8  # a folder gets this many reads for each read of one of its subfolders
 NAMESPACES_MAX = 1000
 _NO_END = b"\0"
-_FOLDERS = (b"_jobs/", b"_queues/")
-_OURS = re.compile(rb"(.*?)(_jobs/(?=every/|once/|history/)|_queues/(?=.+/#))", re.DOTALL)
+_FOLDERS = (JOBS, QUEUES)
+_JOBS = re.compile(rb"_jobs/(?=every/|once/|history/)")
 _SEPARATOR = re.compile(rb"[/:]")
 
 
@@ -53,19 +55,32 @@ async def find_namespaces(reader: Reader, prefix: bytes = b"") -> Namespaces:
             for part in chosen
         ]
         for part, page in zip(chosen, await reader.read(ranges), strict=True):
-            matches = (_OURS.match(item.key, len(prefix)) for item in page.items)
-            found.update(prefix + match[1] for match in matches if match)
+            await reader.pause()
+            for item in page.items:
+                if span := _folder_span_or_none(item.key, len(prefix)):
+                    found.add(item.key[: span[0]])
             if page.more:
                 for rest in _rest_of(part, page.items[-1].key, len(prefix)):
                     heapq.heappush(parts, rest)
     return Namespaces(frozenset(found), bool(parts))
 
 
+def _folder_span_or_none(key: bytes, start: int) -> tuple[int, int] | None:
+    """Returns the position of the first folder of jobs or queues in the key, from `start` on.
+
+    A regular expression would search for NAME_END again after each QUEUES, in quadratic time."""
+    spans = [jobs.span()] if (jobs := _JOBS.search(key, start)) else []
+    first = key.find(QUEUES, start)
+    if first >= 0 and key.find(NAME_END, first + len(QUEUES) + 1) >= 0:
+        spans.append((first, first + len(QUEUES)))
+    return min(spans, default=None)
+
+
 def _rest_of(part: _Part, last: bytes, prefix_bytes: int) -> list[_Part]:
     """Divides the keys of a part that follow the key `last`."""
     rank, step, folder, _ = part
-    if ours := _OURS.match(last, prefix_bytes):  # skips the messages and the records
-        inner, after = [], prefix_end(last[: ours.end()])
+    if span := _folder_span_or_none(last, prefix_bytes):  # skips the messages and the records
+        inner, after = [], prefix_end(last[: span[1]])
     elif separator := _SEPARATOR.search(last, len(folder)):
         subfolder = last[: separator.end()]
         after = prefix_end(subfolder)

@@ -59,7 +59,9 @@ async def survey(
     for job in jobs:
         await reader.pause()
         findings += judge_job(job, now)
-    findings += [finding for queue in queues for finding in judge_queue(queue, now)]
+    for queue in queues:
+        await reader.pause()
+        findings += judge_queue(queue, now)
     return Activity(tuple(jobs), tuple(queues), tuple(findings), tuple(dict.fromkeys(omissions)))
 
 

@@ -5,12 +5,13 @@ from datetime import UTC, datetime
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from integration.simulator.simulated import SimulatedCluster
 from metastore import Activity, Client, ops
 from metastore.activity import search, survey
 from metastore.activity.jobs import Record, Run
-from metastore.activity.queues import ConsumerRecord
+from metastore.activity.queues import REASONS_KEPT, ConsumerRecord, History
 from metastore.client.activity.reading import read_activity
 from metastore.client.coroutine_runner import run
 from metastore.transport.protocol.queue_keys import ready_place, timed_place
@@ -189,3 +190,31 @@ def test_a_job_whose_processes_were_not_read_is_left_out(
     found = Counting(client).activity()
     assert ([job.name for job in found.jobs], found.findings) == ([b"a", b"b"], ())
     assert found.omissions
+
+
+def test_a_key_that_repeats_the_folder_of_queues_is_searched_in_linear_time(
+    simulated: SimulatedCluster,
+) -> None:
+    """A quadratic search takes minutes, and exceeds the time limit of the test."""
+    client = simulated.client()
+    client.put("a/" + "_queues/" * 180_000, "")
+    put_job(client, "b/_jobs/every/job", has_process=False)
+    assert [job.namespace for job in Counting(client).activity().jobs] == [b"b/"]
+
+
+def test_forged_records_give_short_findings(simulated: SimulatedCluster) -> None:
+    client, long = simulated.client(), "x" * 100_000
+    last = replace(a_run(1, outcome="failed", error=long), host=long)
+    put_job(client, f"_jobs/every/{long}", has_process=False, failures_in_row=1, last=last)
+    notes = (b'{"attempts":%s}' % (b"9" * 4300), b'{"attempts":NaN}', b"[" * 100_000, b"1", b"[]")
+    for number, note in enumerate(notes):
+        client.put(b"_queues/%d/#%s" % (number, ready_place(ID, NOW_MS)), b"1 " + note)
+    findings = Counting(client).activity().findings
+    assert [one.rule for one in findings] == ["job_failing", "job_without_process"]
+    assert max(len(str(one)) for one in findings) < 2000
+
+
+def test_only_the_last_failures_of_a_note_are_converted() -> None:
+    listed = b",".join(b'{"attempt":%d,"reason":""}' % number for number in range(1000))
+    failures = History.from_note(b'{"failures":[%s]}' % listed).failures
+    assert [one.attempt for one in failures] == list(range(1000 - REASONS_KEPT, 1000))
