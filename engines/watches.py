@@ -9,8 +9,12 @@ ready watch. Every other ready watch with a position inside the slice gets its p
 too. Afterwards these watches move to the end of the queue, so that every watch gets its turn.
 
 Watches with the same range, view and position share the encoded events.
+
+The work of one call is limited, however many watches and events there are. A watch whose events
+exceed the limits falls behind, and catches up in later calls.
 """
 
+from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
@@ -27,6 +31,10 @@ Range: TypeAlias = tuple[bytes, bytes]
 
 FRAME_BYTES: Final = 1 << 20  # a frame is filled with whole revisions up to this size
 TOGETHER_MAX: Final = 1_024  # maximum number of watches that share a slice of the history
+COMPARISONS_MAX: Final = 100_000  # of a new event with a range or a prefix, in one call
+CUT_EVENTS_MAX: Final = 20_000  # cut into pieces in one call, for all watches together
+PREFIX_BYTES_MAX: Final = 256  # limits the number of prefixes that are looked up for one key
+EVENT_BYTES: Final = 8 << 10  # reading this many bytes of the history costs as much as one event
 
 
 def normal_range_or_none(key: bytes, range_end: bytes) -> Range | None:
@@ -54,14 +62,16 @@ class WatchedRanges(Generic[T]):
     """Stores one value per range, and finds the ranges with a key without checking all of them.
 
     A dict finds single keys. Other ranges are grouped by the common prefix of their two bounds. A
-    key is only compared with the groups that are a prefix of it, which are usually few."""
+    key is only compared with the groups that are a prefix of it, which are usually few.
+    `comparisons` counts the prefixes and ranges that `find` has examined."""
 
-    __slots__ = ("_groups", "_keys", "_lengths")
+    __slots__ = ("_groups", "_keys", "_lengths", "comparisons")
 
     def __init__(self) -> None:
         self._keys: dict[bytes, T] = {}
         self._groups: dict[bytes, dict[Range, T]] = {}  # by common prefix; no group is empty
         self._lengths: Counter[int] = Counter()  # the number of groups by the length of the prefix
+        self.comparisons = 0
 
     def __iter__(self) -> Iterator[T]:
         yield from self._keys.values()
@@ -99,16 +109,19 @@ class WatchedRanges(Generic[T]):
     def find(self, key: bytes) -> Sequence[T]:
         """Returns the values of all ranges that contain the key."""
         found = [self._keys[key]] if key in self._keys else []
+        self.comparisons += len(self._lengths)
         for length in self._lengths:
             group = self._groups.get(key[:length]) if length <= len(key) else None
             if group is not None:
+                self.comparisons += len(group)
                 found += [value for watched, value in group.items() if is_in_range(key, watched)]
         return found
 
 
 def _prefix(watched: Range) -> bytes:
-    """Returns the common prefix of both bounds. `watched` must have a range_end."""
-    start, range_end = watched
+    """Returns the common prefix of both bounds, up to PREFIX_BYTES_MAX. `watched` must have a
+    range_end."""
+    start, range_end = watched[0][:PREFIX_BYTES_MAX], watched[1]
     if range_end == NO_END:
         return b""
     differences = (place for place, byte in enumerate(start) if range_end[place] != byte)
@@ -260,14 +273,26 @@ class WatchTable:
             # synced watches must catch up.
             self._fall_behind(self._watched_ranges, revision)
             return ()
-        self.published = revision
         by_range: dict[WatchedRange, list[Event]] = {}
+        ranges = self._watched_ranges
+        ranges.comparisons = 0
         for event in events:
-            for watched_range in self._watched_ranges.find(event[0][KEY]):
+            if ranges.comparisons > COMPARISONS_MAX:
+                self._leave_to_history(events, first, revision)
+                return ()
+            for watched_range in ranges.find(event[0][KEY]):
                 if watched_range.synced:
                     by_range.setdefault(watched_range, []).append(event)
+        self.published = revision
         synced = ((watched_range, list(watched_range.synced)) for watched_range in by_range)
-        return self._cut_for(synced, by_range, Position(first), Position(revision + 1))
+        return self._cut_for(synced, by_range.__getitem__, Position(first), Position(revision + 1))
+
+    def _leave_to_history(self, events: Sequence[Event], first: int, revision: int) -> None:
+        """Lets the synced watches of these events, which begin at `first`, fall behind."""
+        self.published = first - 1  # the events of a large delete may have advanced it
+        index = _EventIndex(events)
+        touched = (one for one in self._watched_ranges if one.synced and index.span(one.watched))
+        self._fall_behind(touched, revision)
 
     def _fall_behind(self, ranges: Iterable[WatchedRange], revision: int) -> None:
         synced = [watch for watched_range in ranges for watch in watched_range.synced]
@@ -283,40 +308,61 @@ class WatchTable:
         inside the slice. `history` must contain the events from the position of the first ready
         watch up to `published`. See `read_slice` for `events_max`.
 
-        Returns the pieces for each watch, and the number of events that were read. The caller must
-        then call `settle` or `wait` for each returned watch."""
+        Returns the pieces for each watch, and the number of events that were read, in which a large
+        event counts several times. The caller must then call `settle` or `wait` for each returned
+        watch."""
         start = next(iter(self.ready)).position._replace(sent=0)
         events, end = read_slice(history, events_max, start, self.published + 1)
         by_watchers: dict[WatchedRange, list[WatchCursor]] = {}
         within = (watch for watch in self.ready if _is_within(watch.position, start, end))
         for watch in islice(within, TOGETHER_MAX):
             by_watchers.setdefault(watch.watched_range, []).append(watch)
-        by_range: dict[WatchedRange, list[Event]] = {}
-        for event in events:
-            for watched_range in self._watched_ranges.find(event[0][KEY]):
-                if watched_range in by_watchers:
-                    by_range.setdefault(watched_range, []).append(event)
-        pending = self._cut_for(by_watchers.items(), by_range, start, end)
-        return pending, len(events)
+        pending = self._cut_for(by_watchers.items(), _EventIndex(events).select, start, end)
+        return pending, len(events) + sum(map(_event_bytes, events)) // EVENT_BYTES
 
     def _cut_for(
         self,
         watchers: Iterable[tuple[WatchedRange, list[WatchCursor]]],
-        by_range: dict[WatchedRange, list[Event]],
+        events_of: Callable[[WatchedRange], Sequence[Event]],
         first: Position,
         end: Position,
     ) -> Sequence[PendingEvents]:
         pending: list[PendingEvents] = []
+        events_left = CUT_EVENTS_MAX
         for watched_range, watches in watchers:
             shared: dict[tuple[View, Position], tuple[Sequence[EventPiece], Position]] = {}
             for watch in watches:
                 start = max(watch.position, first)
                 made = shared.get((watch.view, start))
-                if made is None:
-                    made = cut(by_range.get(watched_range, ()), watch.view, start, end)
-                    shared[watch.view, start] = made
-                pending.append(PendingEvents(watch, start, *made))
+                if made is None and events_left > 0:
+                    events = events_of(watched_range)
+                    events_left -= len(events)
+                    made = shared[watch.view, start] = cut(events, watch.view, start, end)
+                pieces, position = made or ((), start)  # without pieces, the watch stays behind
+                pending.append(PendingEvents(watch, start, pieces, position))
         return pending
+
+
+class _EventIndex:
+    """Finds the events of a range by binary search."""
+
+    def __init__(self, events: Sequence[Event]) -> None:
+        self._events = events
+        keys = [record[KEY] for record, _ in events]
+        self._order = sorted(range(len(keys)), key=keys.__getitem__)
+        self._keys = [keys[place] for place in self._order]
+
+    def span(self, watched: Range) -> range:
+        """Returns the positions of the range's events among the sorted keys."""
+        start, range_end = watched
+        end = range_end or start + b"\0"
+        last = len(self._keys) if end == NO_END else bisect_left(self._keys, end)
+        return range(bisect_left(self._keys, start), last)
+
+    def select(self, watched_range: WatchedRange) -> list[Event]:
+        """Returns the events of the range in their original order."""
+        span = self.span(watched_range.watched)
+        return [self._events[place] for place in sorted(self._order[span.start : span.stop])]
 
 
 def _is_within(position: Position, start: Position, end: Position) -> bool:

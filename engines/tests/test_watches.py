@@ -319,3 +319,24 @@ def test_finding_the_ranges_of_a_key_does_not_examine_all_ranges(
         assert len(ranges.find(b"%s%03d/a" % (prefix, number))) == 1
         ranges.remove(another)
     assert len(compared) <= 2 * 1_000
+
+
+def test_long_prefixes_of_many_lengths_need_few_lookups() -> None:
+    ranges: WatchedRanges[int] = WatchedRanges()
+    for length in range(1, 1_000):
+        ranges.put((b"a" * length, b"a" * length + b"b"), length)
+    assert ranges.find(b"c" * 1_000) == []
+    assert ranges.comparisons <= watches.PREFIX_BYTES_MAX
+    assert sorted(ranges.find(b"a" * 500)) == list(range(1, 501))
+
+
+def test_a_watch_that_falls_behind_during_a_large_delete_misses_no_event(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(watches, "COMPARISONS_MAX", 0)
+    table = watches.WatchTable()
+    table.published = 4
+    watch = table.add(None, (b"a", b"c"), View(), 5, 1)
+    table.settle(watch, Position(5))
+    assert not table.publish([event(b"a", 5), event(b"b", 6)], 7, (b"x", b"y"))
+    assert (table.published, table.position_of(watch)) == (7, Position(5))

@@ -48,6 +48,7 @@ RANGE_BYTES_MAX: Final = 64 << 20  # total size of the keys and range ends of al
 CREDIT_MAX: Final = 1_024  # maximum credit of one watch
 FLUSH_EVENTS_MAX: Final = 1_024  # events read from the history in one flush
 SLICE_EVENTS_MAX: Final = 512
+WATCHES_PER_EVENT: Final = 32  # each slice checks all ready watches; this many cost one event
 EMPTY_RANGE = "mvcc: watcher range is empty"
 TOO_MANY = "metastore: too many watches"
 DUPLICATE_ID = "another watch of this connection already has this id"
@@ -324,7 +325,7 @@ class WatchService:
                 continue
             history = self._store.history(revision, self.table.published, skipped)
             pending, events_read = self.table.catch_up(history, SLICE_EVENTS_MAX)
-            events_left -= events_read + len(pending)
+            events_left -= events_read + len(pending) + len(ready) // WATCHES_PER_EVENT
             self._send(pending, room)
         return bool(ready)
 

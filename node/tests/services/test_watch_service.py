@@ -2,6 +2,8 @@
 
 import pytest
 
+from metastore.engines import watches
+from metastore.engines.tests.engines_under_test import run
 from metastore.node.services import watch_service
 from metastore.node.tests.watchers import Bench
 from metastore.transport.protocol.envelope import WatchFlag
@@ -227,3 +229,23 @@ def test_a_stale_node_ends_and_refuses_only_the_watches_that_must_be_current(ben
     bench.watching.set_stale("")
     bench.watch(5, flags=WatchFlag.CURRENT)
     assert bench.take() == [("watched", 5, 1)]
+
+
+@pytest.mark.parametrize("limit", ["COMPARISONS_MAX", "CUT_EVENTS_MAX"])
+def test_watches_beyond_the_work_limit_get_all_their_events_later(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch, limit: str
+) -> None:
+    monkeypatch.setattr(watches, limit, 4)
+    for number in range(1, 6):
+        bench.watch(number, b"a%d" % number, b"x")
+    bench.watch(6, b"z")
+    bench.take()
+    run(bench.store, put(b"m", b"1"), put(b"k", b"2"), put(b"y", b"3"), put(b"m", b"4"))
+    bench.watching.publish()
+    behind = bench.watching.table.ready
+    assert len(behind) >= 3
+    assert 6 not in [watch.owner.request_id for watch in behind]
+    while bench.watching.flush():
+        pass
+    expected = [("events", number, 5, ["m=1@2", "k=2@3", "m=4@5"]) for number in range(1, 6)]
+    assert sorted(bench.take()) == expected
