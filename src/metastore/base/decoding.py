@@ -22,6 +22,7 @@ _PROBLEM_CHARACTERS_MAX = 100  # msgspec quotes an invalid value of an enum, whi
 # the soft time limit of Celery.
 _UNPACK_ERRORS = (
     msgpack.UnpackException,
+    msgspec.DecodeError,
     ValueError,
     TypeError,
     OverflowError,
@@ -34,6 +35,12 @@ _UNPACK_ERRORS = (
 # data in the packer.
 pack: Callable[[object], bytes] = msgpack.Packer().pack
 
+# msgpack allocates an array as soon as it has read its length, which may be that of the whole data.
+# So a thousand nested array headers cost gigabytes, although their elements are missing. This
+# decoder only skips over the data, and allocates nothing.
+_check_complete = msgspec.msgpack.Decoder(msgspec.Raw).decode
+_UNCHECKED_BYTES_MAX = 2048
+
 
 def decode(kind: type[_T], data: bytes, error: _ErrorType = ValueError) -> _T:
     """Returns the `kind` that `data` encodes."""
@@ -43,6 +50,8 @@ def decode(kind: type[_T], data: bytes, error: _ErrorType = ValueError) -> _T:
 def unpack(data: bytes, error: _ErrorType = ValueError) -> Any:
     """Returns whatever `data` encodes, with tuples for arrays."""
     try:
+        if len(data) > _UNCHECKED_BYTES_MAX:
+            _check_complete(data)
         return msgpack.unpackb(data, use_list=False, ext_hook=_refuse_extension)
     except _UNPACK_ERRORS as cause:
         raise error(f"not msgpack: {type(cause).__name__}") from None

@@ -103,7 +103,7 @@ export class Keys {
 
 /** Returns a link to each folder above a prefix. */
 function pathOf(prefix) {
-  const names = prefix.match(/[^/]*\//g) ?? [];
+  const names = prefix.split("/").slice(0, -1).map((name) => `${name}/`);
   const link = (name, index) =>
     el("a", { href: at({ prefix: names.slice(0, index + 1).join("") }) }, oneLine(name));
   return [el("a", { href: at({}) }, "All keys"), names.map(link)];

@@ -39,7 +39,7 @@ UNKNOWN_ACTION = "etcdserver: unknown method"
 _ALARMS = {int(alarm) for alarm in Alarm}
 _SWITCHES = (rpc.AlarmRequest.ACTIVATE, rpc.AlarmRequest.DEACTIVATE)
 _32_BITS = (1 << 32) - 1
-_VERSION = re.compile(r"(0|[1-9]\d*)\.(0|[1-9]\d*)(\.(0|[1-9]\d*))?")
+_VERSION = re.compile(r"(0|[1-9]\d{0,18})(\.(0|[1-9]\d{0,18})){1,2}")
 
 
 class MaintenanceService:
