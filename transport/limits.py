@@ -23,6 +23,9 @@ VERDICT_QUEUE_MAX = 16  # refusals that a node sends back to a peer
 # Clients. The limits of a request are settings of each node, see RequestLimits.
 SETTING_BYTES_MIN, SETTING_BYTES_MAX = 1 << 10, 10 << 20  # etcd recommends at most 10 MiB
 SETTING_OPERATIONS_MAX = 16_384
+# The comparisons and operations in all transactions of one request, five per top-level operation.
+# The size of a request alone would allow 300,000, which would block every node for seconds.
+TXN_ITEMS_MAX = 20_480
 REQUEST_HEADROOM_BYTES = 16 << 10  # for headers and the encoding
 REQUEST_BYTES_MAX = SETTING_BYTES_MAX + REQUEST_HEADROOM_BYTES  # with the highest setting
 CLIENT_FRAME_OVERHEAD_BYTES = 64
@@ -111,6 +114,12 @@ class RequestLimits(NamedTuple):
     def frame_bytes(self) -> int:
         """The node closes a connection on which a larger frame arrives."""
         return self.encoded_bytes + CLIENT_FRAME_OVERHEAD_BYTES
+
+    @property
+    def txn_items(self) -> int:
+        """The limit for the comparisons and operations in all transactions of a request. It always
+        allows one transaction whose three lists are full."""
+        return max(TXN_ITEMS_MAX, 3 * self.txn_operations)
 
     def too_large(self, size_bytes: int) -> str:
         """Returns the error text for a request of this size."""

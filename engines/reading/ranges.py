@@ -5,6 +5,7 @@ revision first.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from operator import itemgetter
 from typing import Any
 
@@ -215,9 +216,11 @@ def read_range(
     limit, revision = min(operation.limit, LIMIT_MAX), operation.revision
     if revision < 0 or revision == newest:
         revision = 0
+    if budget is not None:
+        budget.check_time()
+    counting = partial(count, records, key, range_end, revision, newest, known)
     if flags & Flag.COUNT_ONLY:
-        at_once = 0 if budget is None else budget.counted_at_once(0)
-        total = count(records, key, range_end, revision, newest, known, at_once)
+        total = counting() if budget is None else budget.count_in_slices(counting, 0)
         return RangeOk(newest, (), False, total)
     is_filtered = isinstance(operation, FilteredRange)
     # One record more than the limit shows whether there are more.
@@ -234,8 +237,7 @@ def read_range(
             found = select_within(budget, records, key, range_end, revision, wanted, strips_early)
     total = len(found)
     if total == wanted > 0 and not flags & Flag.NO_COUNT:
-        at_once = 0 if budget is None else budget.counted_at_once(total)
-        total = count(records, key, range_end, revision, newest, known, at_once)
+        total = counting() if budget is None else budget.count_in_slices(counting, total)
         if budget is not None and not revision:
             # The client usually reads the next pages at this revision. Without a budget, the newest
             # revision can still change, because a transaction may be running.
@@ -263,6 +265,7 @@ def select_within(
 
     Raises BudgetExceeded as soon as `budget` is exceeded, before the whole range is in memory.
     Raises ReadUnfinished if too many keys must be skipped at an old revision."""
+    budget.check_time()
     if revision and range_end:
         return _select_old_within(budget, records, key, range_end, revision, wanted, strips)
     found: list[KeyValue] = []

@@ -3,20 +3,20 @@
 For requests that go through the log, see write_costs.py.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, TypeAlias
 
 from msgspec import structs
 
 from metastore.engines.records import KEY, VALUE, KeyValue, OldPage
-from metastore.transport.protocol.results import Result
+from metastore.transport.protocol.results import Result, TimeToLiveOk
 from metastore.transport.protocol.schema import encode_results
 
 # The maximum overhead of a record in a reply, in addition to its key and value: four numbers and
 # their encoding.
 FRAMING_BYTES: Final = 48
-# A request may count this many ranges in slices. It counts all others at once, because it would
-# have to count the first ones again when their counts are replaced by later ones.
+# A request may count this many ranges over several turns. It counts all others in one turn, because
+# it would have to count the first ones again when their counts are replaced by later ones.
 SLICED_RANGES_MAX: Final = 8
 COUNTED_AT_ONCE: Final = 10_000  # keys or changes; takes about 10 ms
 VISITED_AT_ONCE: Final = 4_000  # keys of an old revision; takes up to 30 ms
@@ -24,6 +24,10 @@ VISITED_AT_ONCE: Final = 4_000  # keys of an old revision; takes up to 30 ms
 
 class BudgetExceeded(Exception):
     """Raised when a request reads more than its ResponseBudget allows."""
+
+
+class ReadTooSlow(BudgetExceeded):
+    """Raised when the operations of a read-only request together take too long."""
 
 
 class ReadUnfinished(Exception):
@@ -42,11 +46,28 @@ which to continue, or None. They stay valid, because old revisions do not change
 class ResponseBudget:
     """The bytes and keys that one request may still read, over all its operations.
 
-    The methods `take...` raise BudgetExceeded. Without `kept`, the request is never interrupted."""
+    The methods `take...` raise BudgetExceeded. Without `kept`, the request is never interrupted.
 
-    __slots__ = ("_ranges_counted", "_visits_left", "bytes_left", "kept", "keys_left")
+    `is_overdue` limits the work that no reply shows, such as counting keys or loading values that
+    are not returned. It reads a clock, so a request in the log must never have it."""
 
-    def __init__(self, bytes_max: int, keys_max: int, kept: Kept | None = None) -> None:
+    __slots__ = (
+        "_is_overdue",
+        "_ranges_counted",
+        "_visits_left",
+        "bytes_left",
+        "kept",
+        "keys_left",
+    )
+
+    def __init__(
+        self,
+        bytes_max: int,
+        keys_max: int,
+        kept: Kept | None = None,
+        is_overdue: Callable[[], bool] | None = None,
+    ) -> None:
+        self._is_overdue = is_overdue
         self.bytes_left = bytes_max
         self.keys_left = keys_max
         self._ranges_counted = 0
@@ -61,14 +82,27 @@ class ResponseBudget:
         self.bytes_left = min(self.bytes_left, other.bytes_left)
         self.keys_left = min(self.keys_left, other.keys_left)
 
-    def counted_at_once(self, found: int) -> int:
-        """Returns how many keys may be counted for the next range before ReadUnfinished is raised.
-        0 means no limit. `found` is the number of records that were already read for this range.
-        They are read again after each interruption, so more keys must then be counted."""
+    def check_time(self) -> None:
+        """Raises ReadTooSlow if the request may not begin more work."""
+        if self._is_overdue is not None and self._is_overdue():
+            raise ReadTooSlow
+
+    def count_in_slices(self, count: Callable[[int], int], found: int) -> int:
+        """Returns the count of the next range. Raises ReadUnfinished or ReadTooSlow.
+
+        `count(at_once)` raises ReadUnfinished after so many keys, and its next call continues.
+        `found` is the number of records that were already read for this range. They are read again
+        after each interruption, so more keys must then be counted."""
         self._ranges_counted += 1
-        if self.kept is None or self._ranges_counted > SLICED_RANGES_MAX:
-            return 0
-        return max(COUNTED_AT_ONCE, 10 * found)
+        if self.kept is None:
+            return count(0)
+        if self._ranges_counted <= SLICED_RANGES_MAX:
+            return count(max(COUNTED_AT_ONCE, min(10 * found, 10 * COUNTED_AT_ONCE)))
+        while True:
+            try:
+                return count(COUNTED_AT_ONCE)
+            except ReadUnfinished:
+                self.check_time()
 
     @property
     def must_pause(self) -> bool:
@@ -113,6 +147,8 @@ class ResponseBudget:
         listed = sum(
             [len(field) for field in structs.astuple(result) if isinstance(field, list | tuple)]
         )
+        if type(result) is TimeToLiveOk and (size := sum(map(len, result.keys))) > self.bytes_left:
+            self._spend(0, size)  # raises before gigabytes of keys are encoded
         self._spend(0, len(encode_results((result,))) + listed * FRAMING_BYTES)
 
     def _spend(self, keys: int, size_bytes: int) -> None:

@@ -181,6 +181,7 @@ class RequestAdmission:
         self._connections_max = connections_max
         self._limits = limits
         self._request_bytes_max = limits.encoded_bytes
+        self._txn_items_max = limits.txn_items
         self._idle_ticks_max = max(1, IDLE_MS_MAX // tick_ms)
         # Enough to check all connections within the idle time.
         self._checks_per_tick = max(IDLE_CHECKS_MIN, connections_max // self._idle_ticks_max + 1)
@@ -242,9 +243,9 @@ class RequestAdmission:
         if is_confirmed is None and identity in self.held.identities:
             denial = "an earlier request waits"  # the frames of a connection must stay in order
         elif self._store.user_of_token(key) is not None:
-            operations = (
-                schema.decode_client_request(frame.request) if isinstance(frame, Request) else ()
-            )
+            operations: Sequence[Operation] = ()
+            if isinstance(frame, Request):
+                operations = schema.decode_client_request(frame.request, self._txn_items_max)
             if not (denial := self._denial(key, operations_to_allow(frame, operations))):
                 return _with_header(key, frame, operations)
         # The other node has accepted a forwarded key, which can be that of the next secret.

@@ -9,6 +9,7 @@ leadership, and then its successor (etcd#12342). Another thread computes a Hash.
 """
 
 import math
+import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
@@ -18,6 +19,7 @@ from msgspec import Struct
 from metastore.engines.reading.response_budget import (
     BudgetExceeded,
     Kept,
+    ReadTooSlow,
     ReadUnfinished,
     ResponseBudget,
 )
@@ -51,6 +53,10 @@ Question = tuple[int, int]
 # After this time, the remaining reads wait for the next turn. The limit is a tenth of a heartbeat
 # interval, and small reads rarely reach it.
 READING_S_PER_TURN: Final = 0.01
+# A read of several ranges is refused after this much CPU time in one turn. An election timeout
+# above one second raises the limit in proportion.
+READ_CPU_S_MAX: Final = 0.4
+TOO_SLOW: Final = "the reads of the request take too long together; send them in several requests"
 ENVELOPE_BYTES: Final = 256  # the maximum size of a reply without its records
 TOO_LARGE: Final = (
     f"the answer would have more than {ANSWER_FRAME_BYTES_MAX} bytes or {ANSWER_KEYS_MAX} keys; "
@@ -171,6 +177,23 @@ class PendingReads:
         return expired
 
 
+class ReadTimer:
+    """Decides whether one read has taken `limit_s`, both by `clock` and in CPU time. A busy or
+    paused machine must not make a node refuse cheap reads."""
+
+    def __init__(self, clock: Callable[[], float], limit_s: float) -> None:
+        self._clock, self._limit_s = clock, limit_s
+        # None before the first range of a read, so that a get needs no system call.
+        self.deadlines_s: tuple[float, float] | None = None
+
+    def is_overdue(self) -> bool:
+        if self.deadlines_s is None:
+            self.deadlines_s = (self._clock() + self._limit_s, time.thread_time() + self._limit_s)
+            return False
+        wall_s, cpu_s = self.deadlines_s
+        return self._clock() >= wall_s and time.thread_time() >= cpu_s
+
+
 class ReadRequests:
     """The reads of one node.
 
@@ -205,6 +228,9 @@ class ReadRequests:
         self._hashing: dict[Question, list[Waiter]] = {}
         self._served: list[tuple[str, float]] = []  # in this turn; for RequestTimes
         self._reading_s = 0.0  # in this turn
+        election_s = core.config.election_timeout_ticks * ticks.tick_s
+        self._timer = ReadTimer(lambda: times.clock(), READ_CPU_S_MAX * max(1.0, election_s))
+        self._is_overdue = self._timer.is_overdue
 
     def add(self, request: DecodedRequest, level: int) -> None:
         """Serves the read now if this is possible. Otherwise, the read waits."""
@@ -275,12 +301,15 @@ class ReadRequests:
         began_s = self._times.clock()
         is_full = self._unsent_bytes() >= UNSENT_BYTES_MAX
         bytes_max = LARGE_ANSWER_BYTES if is_full else ANSWER_FRAME_BYTES_MAX
-        budget = ResponseBudget(bytes_max - ENVELOPE_BYTES, ANSWER_KEYS_MAX, kept)
+        self._timer.deadlines_s = None
+        budget = ResponseBudget(bytes_max - ENVELOPE_BYTES, ANSWER_KEYS_MAX, kept, self._is_overdue)
         try:
             reply = self._store.read(request.operations, budget)
             self._replies.answer([request.waiter], [reply], self._store.last_applied)
         except ReadUnfinished:
             return False
+        except ReadTooSlow:
+            self._replies.refuse([request.waiter], ErrorCode.TOO_LARGE, TOO_SLOW)
         except BudgetExceeded:
             if is_full:
                 self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, TOO_MANY)

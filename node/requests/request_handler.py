@@ -66,6 +66,7 @@ class RequestHandler:
         limits: RequestLimits,
     ) -> None:
         self._limits = limits
+        self._txn_items_max = limits.txn_items
         self._core = core
         self._reads = reads
         self._writes = writes
@@ -142,7 +143,7 @@ class RequestHandler:
             operations = (
                 frame.operations
                 if type(frame) is TokenRequest
-                else schema.decode_client_request(data)
+                else schema.decode_client_request(data, self._txn_items_max)
             )
         except schema.MalformedRequest as error:
             if isinstance(error, UnknownOperation) and self._core.role is not RaftRole.LEADER:

@@ -4,7 +4,7 @@ Start with `NodeLoop.turn`, whose steps docs/internals/architecture.md describes
 names. No other thread uses the core or changes the store.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import assert_never, cast
 
 from metastore.engines.contract import StorageDamaged
@@ -38,6 +38,7 @@ DISK_CLOSE_S = 0.5
 
 PEER_BUDGET = 256  # payloads taken from peers in one turn
 CLIENT_BUDGET = 2048  # messages taken from clients in one turn
+CLIENTS_S_PER_TURN = 0.05  # after this time, the remaining messages wait for the next turn
 HEARTBEAT_LATE_TICKS = 0.5  # how long the ticks of a follower wait for a late heartbeat
 # The longest sleep of an idle node without other members. Waking up costs more than the ticks.
 SLEEP_S_MAX = 2.0
@@ -71,6 +72,7 @@ class NodeLoop:
         self.has_more = False  # whether the next turn has work even without new input
         self._had_requests = False  # since the last tick
         self._postponed: list[Saved | SnapshotReceived] = []  # reports that wait for a large delete
+        self._unserved: Sequence[ClientMessage] = ()  # taken from the socket in an earlier turn
         self._last_turn_s = 0.0
         # Whether the inbox and the sockets may have input. `run` sets the values after each poll,
         # because a read without input is expensive.
@@ -210,9 +212,11 @@ class NodeLoop:
         """Handles the messages of peers, then those of clients. Returns whether there were any."""
         had_payloads = self._has_peers and self._take_peers()
         self._follow_leader()
-        messages = self.node.sockets.clients.drain(CLIENT_BUDGET) if self._has_clients else ()
+        messages = self._unserved
+        if not messages and self._has_clients:
+            messages = self.node.sockets.clients.drain(CLIENT_BUDGET)
         if messages:
-            self._serve_clients(messages)
+            self._unserved = self._serve_for_a_turn(messages)
         self._serve_held()
         return had_payloads or bool(messages)
 
@@ -252,7 +256,7 @@ class NodeLoop:
         """Decides whether the loop continues at once, sleeps or stops."""
         node = self.node
         has_lost_peer = bool(node.sockets.peers.closed)  # found while sending
-        self.has_more = has_more or has_lost_peer or node.serving.has_more
+        self.has_more = has_more or has_lost_peer or node.serving.has_more or bool(self._unserved)
         if ticks:
             is_idle = not (self._had_requests or had_input or self.has_more)
             node.ticks.deferred = self._deferrable_ticks() if is_idle else 0
@@ -437,8 +441,23 @@ class NodeLoop:
         except RaftError as error:
             self._log.debug("message dropped", type=message.name, reason=str(error))
 
+    def _serve_for_a_turn(self, messages: Sequence[ClientMessage]) -> Sequence[ClientMessage]:
+        """Returns the messages for which the turn had no time. Decoding and checking one large
+        request can take as long as thousands of ordinary ones."""
+        clock = self.node.serving.times.clock
+        end_s, remaining = clock() + CLIENTS_S_PER_TURN, iter(messages)
+
+        def in_time() -> Iterator[ClientMessage]:
+            for message in remaining:
+                yield message
+                if clock() >= end_s:
+                    return
+
+        self._serve_clients(in_time())
+        return list(remaining)
+
     def _serve_clients(
-        self, messages: Sequence[ClientMessage], is_confirmed: bool | None = None
+        self, messages: Iterable[ClientMessage], is_confirmed: bool | None = None
     ) -> None:
         node = self.node
         self._had_requests = True

@@ -16,6 +16,7 @@ import msgspec
 
 from metastore.base.decoding import pack, unpack
 from metastore.transport.limits import REQUEST_BYTES_MAX as REQUEST_BYTES_MAX
+from metastore.transport.limits import SETTING_OPERATIONS_MAX
 from metastore.transport.protocol.auth_ops import (
     AuthOperation,
     CallerHeader,
@@ -241,12 +242,34 @@ def decode_requests(batch: Sequence[bytes]) -> Sequence[Sequence[Operation]]:
     return requests
 
 
-def decode_client_request(data: bytes) -> Sequence[Operation]:
-    """Does the same as `decode_request`, but also accepts one MemberOperation."""
+def decode_client_request(
+    data: bytes, txn_items_max: int = 3 * SETTING_OPERATIONS_MAX
+) -> Sequence[Operation]:
+    """Does the same as `decode_request`, but also accepts one MemberOperation. Refuses a request
+    whose transactions together have more than `txn_items_max` comparisons and operations."""
     arrays = _unpack_array(data)
+    if len(data) > txn_items_max:  # each item has several bytes
+        _check_txn_items(arrays[: OPERATIONS_MAX + 1], txn_items_max)
     if len(arrays) == 1 and _code_or_none(arrays[0]) in _MEMBER_OPERATIONS:
         return _convert(arrays, _MemberRequest)
     return _store_operations(arrays)
+
+
+def _check_txn_items(arrays: tuple[Any, ...], count_max: int) -> None:
+    """Counts in the unchecked arrays, because converting too many would already take too long."""
+    count, branches, txn_code = 0, [arrays], code_of(Txn)
+    while branches:
+        for array in branches.pop():
+            if _code_or_none(array) != txn_code:
+                continue
+            lists = [field for field in array[1:4] if type(field) is tuple]
+            count += sum(map(len, lists))
+            if count > count_max:
+                raise MalformedRequest(
+                    f"the transactions of the request have more than {count_max} comparisons and "
+                    "operations in total; send them in several requests"
+                )
+            branches += lists[1:]
 
 
 def _store_operations(arrays: tuple[Any, ...]) -> Sequence[Operation]:
