@@ -153,7 +153,7 @@ class UserRights:
         return not self.has_token if owner is None else bool(owner) and owner == self.name
 
     def use_lease(self, lease_id: int, *, is_renewal: bool = False) -> str:
-        """Checks whether the user may renew the lease, or end it and attach keys to it."""
+        """Checks whether the user may renew the lease, or attach keys to it."""
         lease = self.leases.get(lease_id)
         if lease is None:
             return ""  # the operation will fail, unless its own request grants the lease
@@ -164,6 +164,12 @@ class UserRights:
         if self.owns(lease.owner) and (not needs_keys or self.writes.covers_all(lease.keys)):
             return ""
         return f"use the lease {lease_id:x}, which is not its own"
+
+    def revoke_lease(self, lease_id: int) -> str:
+        """Owning the lease is not enough, because the administrator can attach any key to it."""
+        may_delete = self.writes.covers_all(self.leases.keys_of(lease_id))
+        missing = "" if may_delete else f"delete all keys of the lease {lease_id:x}"
+        return self.use_lease(lease_id) or missing
 
     def grant_lease(self) -> str:
         return "" if self.writes or not self.is_strict else "write, so it may not grant a lease"

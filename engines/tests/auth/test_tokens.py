@@ -241,3 +241,13 @@ def test_the_header_of_a_token_does_not_count_towards_the_limit_of_operations() 
     machine, reads = with_tenants(Machine()), [range_(b"k")] * schema.OPERATIONS_MAX
     assert done(*with_token(machine, "a", *reads))
     assert not done(*with_token(machine, "a", *reads, range_(b"k")))
+
+
+def test_the_owner_of_a_lease_cannot_revoke_it_with_keys_that_it_may_not_write() -> None:
+    machine = with_tenants(Machine())
+    assert done(*with_token(machine, "a", *CREATE))
+    assert done(*machine.run(put(b"z", b"", lease=LEASE)))
+    assert is_denied(with_token(machine, "a", USES["revoke"]))
+    assert done(*with_token(machine, "a", USES["renew"], USES["put"]))
+    assert done(*machine.run(put(b"z", b"")))
+    assert done(*with_token(machine, "a", USES["revoke"]))
