@@ -68,6 +68,7 @@ class Restored(NamedTuple):
     compacted_revision: int
     key_count: int
     largest_bytes: int  # the size of the largest existing key with its value
+    has_tokens: bool
     keys_without_lease: int = 0  # keys of an etcd snapshot whose lease is not in the snapshot
 
 
@@ -136,7 +137,12 @@ def _fill(directory: DataDirectory, backup: Path, start: NewStart, progress: Pro
         if store.has_tokens:  # only a cluster with a secret has them
             directory.identity = replace(directory.identity, has_secret=True)
         return Restored(
-            start.meta, store.revision, store.compacted_revision, store.key_count, largest_bytes
+            start.meta,
+            store.revision,
+            store.compacted_revision,
+            store.key_count,
+            largest_bytes,
+            store.has_tokens,
         )
 
 

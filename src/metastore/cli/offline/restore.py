@@ -28,6 +28,10 @@ from metastore.transport.limits import DEFAULT_LIMITS, SETTING_BYTES_MAX
 
 _OF_ETCD = ("name", "initial_cluster", "initial_cluster_token", "initial_advertise_peer_urls")
 _OF_SERVE = ("cluster_id", "node_id", "members")
+_NO_SECRET = (
+    "no secret is set, so the restored node will start without one, and will not ask clients for a "
+    "secret or a token; if the old cluster had a secret, start the node with --secret-file"
+)
 _SWITCHES = ("--skip-hash-check", "--mark-compacted")
 
 
@@ -42,6 +46,7 @@ class _Target(NamedTuple):
     etcd_name: str | None = None
     request_bytes_max: int = DEFAULT_LIMITS.size_bytes
     has_secret: bool = False
+    is_insecure: bool = False
 
 
 class _Command(click.Command):
@@ -166,6 +171,10 @@ def restore(
     contents = f"{result.key_count} keys, revision {result.revision}"
     click.echo(f"{target.data_dir}: {member}, {contents}; {_prepare_start(ctx, target)}")
     click.echo(_members_line([member.node_id for member in initial_members]))
+    # A folder creates its own secret, and a store with tokens does not start without one.
+    needs_secret = global_options(ctx).folder or (result.has_tokens and not target.is_insecure)
+    if not (target.has_secret or needs_secret):
+        warn(_NO_SECRET)
     if count := result.keys_without_lease:
         warn(f"{count} keys name leases that are not in {file}; they stay, without a lease")
     if result.largest_bytes > target.request_bytes_max:
@@ -190,10 +199,11 @@ def _target(ctx: click.Context, flags: Mapping[str, Any]) -> _Target:
         engine = written.get("engine", "memory")
         size_max = values.get("request_bytes_max", DEFAULT_LIMITS.size_bytes)
         has_secret = bool(values.get("secret_file") or global_options(ctx).secret_file)
+        is_insecure = bool(values.get("insecure"))
         data_dir = flags.get("data_dir", values.get("data_dir"))
         if flags.keys() & _OF_ETCD or not written.keys() & _OF_SERVE:
             return _target_for_etcd(ctx, flags, data_dir, engine)._replace(
-                request_bytes_max=size_max, has_secret=has_secret
+                request_bytes_max=size_max, has_secret=has_secret, is_insecure=is_insecure
             )
         if data_dir is None:
             ctx.fail("--data-dir is needed, as a flag or as a setting")
@@ -206,7 +216,9 @@ def _target(ctx: click.Context, flags: Mapping[str, Any]) -> _Target:
     if not node_id:
         ctx.fail("--node-id is needed for a node with the setting `join`")
     cluster_id = str(written.get("cluster_id", DEFAULT_CLUSTER))
-    return _Target(data_dir, engine, cluster_id, node_id, members, None, size_max, has_secret)
+    return _Target(
+        data_dir, engine, cluster_id, node_id, members, None, size_max, has_secret, is_insecure
+    )
 
 
 def _target_for_etcd(

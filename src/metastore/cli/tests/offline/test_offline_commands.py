@@ -46,6 +46,16 @@ def test_a_restored_backup_can_be_verified_and_inspected(backup: Path, tmp_path:
     assert "removed: node_ids [7]" in shown.stdout
 
 
+def test_restore_warns_if_the_node_will_start_without_a_secret(
+    backup: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert "no secret is set" in restore(backup, tmp_path / "open").stderr
+    assert run("secret", "create", tmp_path / "secret").exit_code == 0
+    monkeypatch.setenv("METASTORE_SECRET_FILE", str(tmp_path / "secret"))
+    guarded = restore(backup, tmp_path / "guarded")
+    assert (guarded.exit_code, guarded.stderr) == (0, "")
+
+
 def test_restore_names_the_members_of_the_new_cluster(backup: Path, tmp_path: Path) -> None:
     alone = restore(backup, tmp_path / "alone")
     assert "node 1 is the only member; for a larger cluster, start the other" in alone.stdout
