@@ -100,6 +100,7 @@ def test_browsers_are_led_to_the_page_and_etcd_clients_get_404_as_from_etcd(
         ("/dashboard/api/queue", {"name": "YQ==", "action": "delete"}, 400),
         ("/dashboard/api/queue", {"name": "YQ==", "action": "discard", "id": None}, 400),
         ("/dashboard/api/queue", {"name": "YQ==", "action": "discard", "id": "1"}, 404),
+        ("/dashboard/api/queue", {"name": "YQ==", "action": "discard", "id": "9" * 20}, 404),
         ("/dashboard/api/key", {}, 400),
         ("/dashboard/api/key", {"key": "YQ==", "revision": "9" * 19}, 400),
         ("/dashboard/api/key", {"key": "YQ==", "revision": "9" * 12}, 400),

@@ -75,7 +75,8 @@ def test_dead_messages_are_shown_requeued_and_discarded(node: LocalCluster, firs
     assert "has 3 dead messages" in listed.stderr
     assert command(node, "queues", "shop/mails", code=1).stdout.count("raise KeyError(name)") == 1
     shown = json.loads(command(node, "queues", "shop/mails", "-o", "json", code=1).stdout)
-    bob = str(shown["dead_messages"][1]["id"])
+    bob = shown["dead_messages"][1]["id"]
+    assert isinstance(bob, str)  # jq would round the large ids of a restored store
 
     command(node, "queues", "shop/mails", "--discard", f"_queues/bills/#bodies/{bob}", code=2)
     command(node, "queues", "shop/mails", "--discard", f"_queues/mails/#bodies/{bob:0>20}")

@@ -17,7 +17,7 @@ from aiohttp import web
 
 from metastore.activity.job_listing import FOLDER_OF
 from metastore.base import clock
-from metastore.client.activity.dead_messages import end_dead_messages
+from metastore.client.activity.dead_messages import MESSAGE_ID_END, end_dead_messages
 from metastore.client.activity.job_control import JobControl
 from metastore.client.errors import MetastoreError
 from metastore.dashboard import activity, contents, history
@@ -211,7 +211,7 @@ class PageServer:
         """Requeues or discards the dead message `id`. Without an id, it affects all of them."""
         queue = _bytes_in(body, "namespace"), _bytes_in(body, "name")
         is_requeued = _choice_in(body, "action", ("requeue", "discard")) == "requeue"
-        ids = [_number_in(body, "id")] if "id" in body else None
+        ids = [_number_in(body, "id", end=MESSAGE_ID_END)] if "id" in body else None
         calls = UserCalls(self._link, caller)
         count = await end_dead_messages(calls, *queue, ids, is_requeued=is_requeued)
         if ids and not count:
@@ -273,9 +273,9 @@ def _bytes_in(body: Any, name: str) -> bytes:
         raise ApiError(Status.INVALID_ARGUMENT, f"metastore: {name} must be in base64") from None
 
 
-def _number_in(body: Any, name: str, default: str = "") -> int:
+def _number_in(body: Any, name: str, default: str = "", *, end: int = 1 << 64) -> int:
     text = body.get(name, default) if isinstance(body, dict) else None
-    if not (isinstance(text, str) and re.fullmatch("[0-9]{1,20}", text) and int(text) < 1 << 64):
+    if not (isinstance(text, str) and re.fullmatch("[0-9]{1,20}", text) and int(text) < end):
         raise ApiError(Status.INVALID_ARGUMENT, f"metastore: {name} must be a number in quotes")
     return int(text)
 

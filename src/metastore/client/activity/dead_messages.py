@@ -16,6 +16,7 @@ from metastore.transport.protocol.operations import Operation, prefix_end
 from metastore.transport.protocol.queue_keys import BODIES, DEAD, join_value, ready_place
 
 BATCH_MESSAGES = 100
+MESSAGE_ID_END = 10**20  # an id has up to 20 digits, and can exceed 64 bits in a restored store
 
 
 def to_message_id(given: object, namespace: bytes, name: bytes) -> int:
