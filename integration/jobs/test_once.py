@@ -110,8 +110,9 @@ def test_a_result_is_stored_after_an_outage() -> None:
     assert len(runs.ticks) == 1
 
 
-def test_a_foreign_value_is_not_taken_for_a_record(first: Client) -> None:
-    first.put("_jobs/once/migration", "[]")
+@pytest.mark.parametrize("value", ["[]", f'{{"writer":1,"usual_ms":{10**30}}}'])
+def test_a_foreign_value_is_not_taken_for_a_record(first: Client, value: str) -> None:
+    first.put("_jobs/once/migration", value)
     with pytest.raises(RequestRefused, match="another name"):
         first.once("migration", Runs())
 

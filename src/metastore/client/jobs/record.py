@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import timedelta
 
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from metastore.activity.jobs import (
     FAILED,
@@ -25,7 +25,7 @@ from metastore.activity.jobs import (
     history_prefix,
 )
 from metastore.client import ops
-from metastore.client.arguments import to_name
+from metastore.client.arguments import INT64_MAX, to_name
 from metastore.client.comparisons import mod_revision
 from metastore.client.errors import MetastoreError, RequestRefused
 from metastore.client.jobs.calls import Call, reason_of, traceback_of
@@ -145,13 +145,22 @@ class StoredRecord:
 
     def _take_in(self, found: RangeResult) -> None:
         try:
-            self.record = Record.decode(found.items[0].value) if found.items else NO_RECORD
+            self.record = _decode(found.items[0].value) if found.items else NO_RECORD
         except ValueError as error:
             raise RequestRefused(
                 f"the key {self.key!r} contains no record of a job ({error}); another program "
                 "seems to use it, so give the job another name"
             ) from None
         self.revision = found.items[0].mod_revision if found.items else 0
+
+
+def _decode(value: bytes) -> Record:
+    """Raises ValueError, also for numbers that would fail later, in the middle of a run."""
+    record = Record.decode(value)
+    for part in filter(None, (record, record.current, record.last)):
+        if any(isinstance(one, int) and not 0 <= one <= INT64_MAX for one in astuple(part)):
+            raise ValueError("a number is out of range")
+    return record
 
 
 def wall_ms(backend: Backend) -> int:

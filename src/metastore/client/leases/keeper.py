@@ -216,6 +216,7 @@ class Keeper(ForkAware):
 
     async def _keep(self, lease: LeaseState) -> None:
         due_at = min(self.now() + lease.pause_s, lease.ends_at - lease.ttl_s + lease.pause_s)
+        failure = None
         try:
             while not lease.lost_reason:
                 _report_losses(lease)
@@ -226,12 +227,13 @@ class Keeper(ForkAware):
                     await self._rest(lease, min(due_at, lease.ends_at))
         except Exception as error:
             lease.lose(f"it could not be kept alive: {error}")
-            if not isinstance(error, MetastoreError):
-                raise
+            failure = None if isinstance(error, MetastoreError) else error
         self._leases.pop(lease, None)
         self._unpin_unwanted()
         held = [entry for entry in list(lease.entries) if entry.is_held and entry.protects_work]
         _report_losses(lease)
+        if failure is not None:  # only now, because the holders must learn of the loss
+            raise failure
         if lease.is_shared and lease.lost_reason == NEW_HISTORY:
             await self._revoke_after(held, lease)
 

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Self
 
 from metastore.activity.queues import FailedAttempt, History
+from metastore.client.arguments import INT64_MAX
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import (
     ClientClosed,
@@ -27,7 +28,29 @@ from metastore.transport.protocol.operations import Ending, Settle
 from metastore.transport.protocol.queue_keys import BODIES, parse_place
 
 RETRY_DELAY_S_MAX = 3600  # the delay stops growing here
+NOTE_BYTES_MAX = 800 << 10  # above the longest history that workers write, and below one request
 _NO_HISTORY = History()
+
+
+class MalformedMessage(Exception):
+    """No further attempt can succeed, so a message that fails with this error is dead at once."""
+
+
+def read_history(note: bytes) -> History:
+    """Returns the history in a note, which any client with write access can have forged."""
+    with suppress(RecursionError):
+        history = History.from_note(note)
+        if 0 <= history.attempts <= INT64_MAX and 0 <= history.interruptions <= INT64_MAX:
+            return history
+    return History(failures=(FailedAttempt(attempt=0, reason="its history is malformed"),))
+
+
+def _note_of(history: History) -> bytes:
+    """A forged history can be too large or too deeply nested to be stored again."""
+    with suppress(RecursionError):
+        if len(note := history.encode()) <= NOTE_BYTES_MAX:
+            return note
+    return history.shortened().encode()
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,7 +117,7 @@ class BaseMessage(Holder, HasValue):
         super().__init__(backend)
         self._rules = rules
         self._place, claims, note, self.value = row
-        self._history = History.from_note(note) if note else _NO_HISTORY
+        self._history = read_history(note) if note else _NO_HISTORY
         # Whether the worker of the last attempt has ended without a result.
         self._was_interrupted = claims > 1
         if self._was_interrupted:
@@ -148,13 +171,15 @@ class BaseMessage(Holder, HasValue):
             pid=pid,
         )
         self._history = self._history.with_failure(failure)
-        return self._postponement(entry)
+        return self._postponement(entry, is_final=isinstance(cause, MalformedMessage))
 
-    def _postponement(self, entry: LeaseEntry, delay_s_min: float = 0) -> Settle:
+    def _postponement(
+        self, entry: LeaseEntry, delay_s_min: float = 0, *, is_final: bool = False
+    ) -> Settle:
         """Returns the ending that stores the history, and lets the message wait or die."""
         history = self._history.shortened() if self._is_store_full else self._history
-        attempts, note = history.attempts, history.encode()
-        if self._rules.is_last(attempts):
+        attempts, note = history.attempts, _note_of(history)
+        if is_final or self._rules.is_last(attempts):
             return self._ending(entry, Ending.DEAD, note=note)
         return self._ending(
             entry, Ending.RETRY, max(delay_s_min, self._rules.delay_s(attempts)), note

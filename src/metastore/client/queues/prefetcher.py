@@ -28,10 +28,10 @@ from metastore.client.errors import (
 from metastore.client.jobs.dispatcher import LOG
 from metastore.client.queues.claims import Exchange
 from metastore.client.queues.consumer import Presence
-from metastore.client.queues.message import QueueMessage, QueueRules
+from metastore.client.queues.message import MalformedMessage, QueueMessage, QueueRules
 from metastore.client.queues.queue import Queue
 
-Outcome: TypeAlias = Literal["done", "requeue", "release"]
+Outcome: TypeAlias = Literal["done", "requeue", "release"] | MalformedMessage
 UNDELIVERED_MAX = 100  # without a prefetch count, so many messages wait for the event loop
 RETRY_S = 0.5
 GRACE_S = 3.0  # after an outage, until all workers have claimed their messages again
@@ -156,6 +156,7 @@ class Prefetcher:
         except ClientClosed:
             pass
         except Exception as error:
+            LOG.exception("the thread that takes messages has failed")
             self._on_error(error)
         finally:
             self._withdraw(set(self._presences))
@@ -286,3 +287,5 @@ def _return_unfinished(ended: Mapping[QueueMessage, Outcome]) -> None:
                     message.release()
                 elif outcome == "requeue":
                     message.fail("it was requeued")
+                elif isinstance(outcome, MalformedMessage):
+                    message.fail(outcome)

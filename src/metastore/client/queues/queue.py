@@ -9,7 +9,6 @@ from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Any, Generic, Self, overload
 
-from metastore.activity.queues import History
 from metastore.client import ops
 from metastore.client.activity.dead_messages import end_dead_messages, to_message_id
 from metastore.client.arguments import (
@@ -51,6 +50,7 @@ from metastore.client.queues.message import (
     DeadMessage,
     QueueMessage,
     QueueRules,
+    read_history,
 )
 from metastore.client.queues.waiting import WatchingOutlook
 from metastore.client.recipes.backend import HasBackend
@@ -255,7 +255,7 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
             # A message without a body was requeued or discarded in between.
             for body in await self._get_all(keys[start : start + MESSAGES_PER_REQUEST]):
                 past, key = (
-                    History.from_note(notes[body.key]),
+                    read_history(notes[body.key]),
                     self._backend.namespace.short_key(body.key),
                 )
                 found.append(

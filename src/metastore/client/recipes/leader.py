@@ -110,7 +110,7 @@ class BaseCampaign(BaseElection, ABC):
                 try:
                     await self.lead()
                     return
-                except Exception:
+                except (Exception, SystemExit):  # SystemExit would end the thread without a trace
                     self._check_running()
                     LOG.exception("the work of a leader has failed name=%r", self._name)
                     await self._backend.sleep(RETRY_S)

@@ -279,3 +279,23 @@ def test_a_dead_message_can_be_named_by_its_key_or_its_id(simulated: SimulatedCl
     for wrong in (b"other/" + key, key.replace(b"mails", b"bills"), -1, True, ""):
         with pytest.raises(InvalidRequest, match="of this queue"):
             queue.discard(wrong)
+
+
+FORGED_NOTES = {
+    "negative": '{"attempts":-1000000}',
+    "too many digits": '{"attempts":' + "9" * 4300 + "}",
+    "grows when encoded": '{"new":"' + "é" * 400_000 + '"}',
+}
+
+
+@pytest.mark.parametrize("name", FORGED_NOTES)
+def test_a_message_with_a_forged_note_can_fail_and_die(
+    simulated: SimulatedCluster, name: str
+) -> None:
+    client = simulated.client()
+    queue = client.queue("mails", max_attempts=1)
+    queue.put("poison")
+    (place,) = client.range("_queues/mails/#ready/", prefix=True)
+    client.put(place.key, f"0 {FORGED_NOTES[name]}")
+    take(queue).fail("no server")
+    assert [(one.attempts, one.reason) for one in queue.dead_messages()] == [(1, "no server")]
