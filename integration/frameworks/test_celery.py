@@ -145,7 +145,8 @@ def test_a_worker_runs_tasks_and_workflows_and_obeys_commands(
         assert worker.wait(WAIT_S) == 0
         assert store.queue("celery").count() == store.queue("sums").count() == 0
         left = [item.key for item in store.scan("_celery/", prefix=True)]
-        assert not [key for key in left if b"/results/" not in key and b"/bindings/" not in key]
+        assert {key.split(b"/")[1] for key in left} == {b"results", b"leases", b"exchanges"}
+        assert not [key for key in left if b"/exchanges/" in key and b"/bindings/" not in key]
 
 
 @pytest.mark.long
@@ -264,12 +265,13 @@ def test_a_sender_routes_by_bindings_that_another_connection_has_declared(
     assert (store.queue("all").count(), store.queue("paid").count()) == (3, 1)
 
 
-def test_a_foreign_message_is_deleted_and_ends_no_consumer(idle: Celery, store: Client) -> None:
+def test_a_foreign_message_is_dead_and_ends_no_consumer(idle: Celery, store: Client) -> None:
     store.queue("mails").put("no JSON")
     with idle.connection() as connection, connection.SimpleQueue("mails") as queue:
         queue.put("hello")
         assert queue.get(timeout=WAIT_S).payload == "hello"
     assert store.queue("mails").count() == 1
+    assert "JSONDecodeError" in store.queue("mails").dead_messages()[0].reason
 
 
 def test_a_message_that_is_too_large_is_refused(idle: Celery, store: Client) -> None:

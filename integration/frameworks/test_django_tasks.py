@@ -88,6 +88,19 @@ class BackendTests(TestCase):
         store.queue("tasks/default/default").put(json=record)
         assert [str(one) for one in run()] == ["os.mkdir is no task"]
 
+    def test_a_malformed_message_is_dead_at_once(self):
+        queue = metastore.Client().queue("tasks/default/default")
+        fail.enqueue("")
+        with queue.take() as message:
+            changes = [{"enqueued_at": "never"}, {"args": 1}, {"random": "/"}]
+            values = ["{", "[" * 200_000, *(json.dumps(message.json() | one) for one in changes)]
+        for value in values:
+            queue.put(value)
+        result = add.enqueue(1, second=2)
+        run(result)
+        dead = [(m.text, m.attempts, "not a task" in m.reason) for m in queue.dead_messages()]
+        assert (result.status, dead) == ("SUCCESSFUL", [(one, 1, True) for one in values])
+
     def test_a_finished_task_does_not_run_again_and_its_result_expires(self):
         options = fail.get_backend()._options
         result = send_ticket.enqueue("ann@example.com", 17)
@@ -173,7 +186,7 @@ def project(programs: Programs) -> Iterator[Project]:
 
 
 def test_tasks_run_in_the_tests_of_a_project(project: Project) -> None:
-    assert "Ran 9 tests" in project.run("manage.py", "test")
+    assert "Ran 10 tests" in project.run("manage.py", "test")
     assert not (project.root / "shop-store").exists()
 
 

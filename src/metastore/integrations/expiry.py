@@ -1,20 +1,28 @@
 """Leases that many results share, because a store has at most 500,000 leases.
 
-Time is divided into periods. The id of a lease follows from the period, so all processes use the
-same one without asking for it. Each process renews the lease at its first use. So a key lives at
+Time is divided into periods. The first process that needs a lease in a period grants it, and
+attaches this key to it, through which the other processes find the lease:
+
+    <prefix>leases/<time to live>/<period>/<number of the user>
+
+The id must not be computable: any token could grant it first, and would then control the lifetime
+of keys that it may not write. Each process renews the lease at its first use. So a key lives at
 least for its time, whatever the clocks show, and at most two periods longer.
 """
 
-import hashlib
 import math
+import secrets
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TypeVar
 
 from metastore.client import ops
+from metastore.client.arguments import INT64_MAX
 from metastore.client.client import Client
+from metastore.client.comparisons import version
 from metastore.client.errors import PermissionDenied, RequestRefused
-from metastore.client.results import ErrorResult, KeepAlive
+from metastore.client.results import KeepAlive, decode_only, raise_if_refused
 from metastore.transport.protocol.results import Code
 
 PERIODS = 2000  # within the time of a key. More periods mean fewer keys that are deleted at once.
@@ -28,37 +36,49 @@ class SharedLeases:
 
     def __init__(self, store: Client) -> None:
         self._store = store
-        self._known: dict[float, tuple[int, int]] = {}  # the period and the lease for each time
+        self._known: dict[tuple[str, float], tuple[int, int]] = {}  # the period and its lease
 
-    def write(self, expires_s: float | None, write: Callable[[int], T]) -> T:
-        """Calls `write` with the id of a lease that lasts for `expires_s`, or 0 for no limit."""
+    def write(self, prefix: str, expires_s: float | None, write: Callable[[int], T]) -> T:
+        """Calls `write` with the id of a lease that lasts for `expires_s`, or 0 for no limit.
+        All keys that `write` attaches to the lease must begin with `prefix`."""
         if not expires_s:
             return write(0)
         period_s = math.ceil(expires_s / PERIODS)
         period = int(time.time() // period_s)
-        known_period, lease = self._known.get(expires_s, (0, 0))
+        known_period, lease = self._known.get((prefix, expires_s), (0, 0))
         if known_period == period:
             try:
                 return write(lease)
             except RequestRefused as error:
                 if error.code != Code.NOT_FOUND:  # for example, after a restore
                     raise
-        lease = self._grant(math.ceil(expires_s) + period_s, period)
-        self._known[expires_s] = period, lease
+        ttl_s = math.ceil(expires_s) + period_s
+        lease = self._find_or_grant(f"{prefix}leases/{ttl_s}/{period}/", ttl_s)
+        self._known[prefix, expires_s] = period, lease
         return write(lease)
 
-    def _grant(self, ttl_s: int, period: int) -> int:
+    def _find_or_grant(self, keys: str, ttl_s: int) -> int:
+        store = self._store
         for user in range(USERS_MAX):
-            digest = hashlib.sha256(f"results {ttl_s} {period} {user}".encode()).digest()
-            lease = int.from_bytes(digest[:8]) >> 1
-            # The grant fails if the lease exists.
-            both = [ops.lease_grant(ttl_s, lease), ops.lease_keep_alive(lease)]
-            try:
-                granted, renewed = self._store.batch(both, return_errors=True)
-            except PermissionDenied:
-                continue
-            if isinstance(renewed, KeepAlive) and renewed.ttl_s > 0:
-                return lease
-            if isinstance(granted, ErrorResult) and granted.code == Code.RESOURCE_EXHAUSTED:
-                raise RequestRefused(granted.message, granted.code)
-        return self._store.lease(ttl_s, keep_alive=False).id
+            key = f"{keys}{user}"
+            if (found := store.get(key)) is None:
+                lease = self._grant(ttl_s)
+                if store.txn(version(key) == 0, [ops.put(key, "", lease=lease)]):
+                    return lease
+                store.batch([ops.lease_revoke(lease)], return_errors=True)
+                found = store.get(key)  # another process was faster
+            if found is not None and self._renew(found.lease) == ttl_s:
+                return found.lease
+        return self._grant(ttl_s)
+
+    def _grant(self, ttl_s: int) -> int:
+        lease = 1 + secrets.randbelow(INT64_MAX)
+        raise_if_refused(self._store.batch([ops.lease_grant(ttl_s, lease)], return_errors=True)[0])
+        return lease
+
+    def _renew(self, lease: int) -> int:
+        """Returns the time to live, or 0 if the lease has ended or belongs to another user."""
+        with suppress(PermissionDenied):
+            results = self._store.batch([ops.lease_keep_alive(lease)], return_errors=True)
+            return decode_only(results, KeepAlive).ttl_s
+        return 0

@@ -34,13 +34,15 @@ class Inbox:
                     self._writer.send(b"!")
                 self._deliveries += deliveries
 
-    def fail(self, error: Exception) -> None:
-        """Raises the error of another thread in that of the consumers."""
+    def fail(self, owner: object, error: Exception) -> None:
+        """Raises the error of another thread in the thread of the consumers, again and again until
+        the deliveries of `owner` are removed. Celery ignores the errors of its first read."""
 
         def throw() -> None:
+            self.fail(owner, error)
             raise error
 
-        self.add([Delivery(self, "", throw)])
+        self.add([Delivery(owner, "", throw)])
 
     def deliver_one(self, timeout_s: float | None) -> bool:
         """Carries out the next delivery. Returns False if there is none in time."""

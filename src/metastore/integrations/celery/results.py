@@ -12,6 +12,7 @@ A chord counts keys, and not returns. So a task that runs twice cannot start the
 import math
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from typing import Any
 
 from celery import states
@@ -20,6 +21,7 @@ from celery.canvas import maybe_signature
 from celery.exceptions import ChordError
 from celery.exceptions import TimeoutError as CeleryTimeoutError
 from celery.result import GroupResult, allow_join_result
+from kombu.exceptions import DecodeError
 
 from metastore.client import ops
 from metastore.client.client import Client
@@ -35,7 +37,6 @@ from metastore.client.errors import (
 from metastore.client.results import KeyValue
 from metastore.integrations.celery.outages import LOG, RETRY_S, through_outage
 from metastore.integrations.celery.stores import KEYS, check, shown, store_of
-from metastore.integrations.expiry import SharedLeases
 
 CHORD_S_MIN = 86400  # a chord can take longer than its results are kept
 KEYS_PER_READ = 500
@@ -64,9 +65,8 @@ class ResultBackend(KeyValueStoreBackend):  # type: ignore[misc]
     def store(self) -> Client:
         return store_of(self.url, self._options).client
 
-    @property
-    def _leases(self) -> SharedLeases:
-        return store_of(self.url, self._options).leases
+    def _write(self, expires_s: float | None, write: Callable[[int], Any]) -> Any:
+        return store_of(self.url, self._options).leases.write(KEYS, expires_s, write)
 
     def as_uri(self, include_password: bool = False) -> str:
         return str(self.url) if include_password else shown(self.url)
@@ -92,7 +92,7 @@ class ResultBackend(KeyValueStoreBackend):  # type: ignore[misc]
         return self.mget(keys[: len(keys) // 2]) + self.mget(keys[len(keys) // 2 :])
 
     def set(self, key: bytes, value: str | bytes) -> None:
-        self._leases.write(self.expires, lambda lease: self.store.put(key, value, lease=lease))
+        self._write(self.expires, lambda lease: self.store.put(key, value, lease=lease))
 
     def delete(self, key: bytes) -> None:
         self.store.delete(key)
@@ -110,18 +110,24 @@ class ResultBackend(KeyValueStoreBackend):  # type: ignore[misc]
             put, revision = ops.put(key, value, lease=lease), 0
             while not (txn := self.store.txn(mod_revision(key) == revision, [put], [ops.get(key)])):
                 found: Any = txn.results[0]
-                if found.items and self.decode(found.items[0].value)["status"] == states.SUCCESS:
+                if found.items and self._is_success(found.items[0].value):
                     return
                 revision = found.items[0].mod_revision if found.items else 0
 
         try:
-            through_outage("store a result", lambda: self._leases.write(self.expires, replace))
+            through_outage("store a result", lambda: self._write(self.expires, replace))
         except RequestRefused as error:
             if request is None:
                 raise
             # In a worker, the error would drop a task before its run, or end the main process.
             LOG.error("the state %s of the task %s is not stored: %s", state, task_id, error)
         return result
+
+    def _is_success(self, stored: bytes) -> bool:
+        """A malformed value is no success, so the real result replaces it."""
+        with suppress(DecodeError, LookupError, TypeError):
+            return bool(self.decode(stored)["status"] == states.SUCCESS)
+        return False
 
     def wait_for_pending(
         self, result: Any, callback: Any = None, propagate: bool = True, **options: Any
@@ -208,7 +214,7 @@ class ResultBackend(KeyValueStoreBackend):  # type: ignore[misc]
         return max(self.expires, CHORD_S_MIN) if self.expires else None
 
     def _put_for_chord(self, key: bytes, value: str | bytes) -> None:
-        self._leases.write(self._chord_s, lambda lease: self.store.put(key, value, lease=lease))
+        self._write(self._chord_s, lambda lease: self.store.put(key, value, lease=lease))
 
     def set_chord_size(self, group_id: str, chord_size: int) -> None:
         self._put_for_chord(self.get_key_for_chord(group_id, "/size"), str(chord_size))
@@ -240,12 +246,13 @@ class ResultBackend(KeyValueStoreBackend):  # type: ignore[misc]
 
         try:
             size, parts, added = through_outage(
-                "count a task of a chord", lambda: self._leases.write(self._chord_s, add_part)
+                "count a task of a chord", lambda: self._write(self._chord_s, add_part)
             )
-        except RequestRefused as error:
+            is_complete = size.items and parts.count == int(size.items[0].value) + added.count
+        except (RequestRefused, ValueError) as error:
             LOG.error("the body of the chord %s will not run: %s", request.group, error)
             return
-        if size.items and parts.count == int(size.items[0].value) + added.count:
+        if is_complete:
             self._finish_chord(request, chord)
             # Only now, so that a second run of this task starts the body if this process is killed.
             through_outage("delete a chord", lambda: self.store.delete(chord, prefix=True))

@@ -10,21 +10,23 @@ message from a watch. So a listener that has departed leaves nothing behind.
     _celery/broadcasts/<exchange>/.<routing key>/<id>/<count>  each part of a large one
 """
 
+import functools
 import json
-import re
 import threading
 import time
 import uuid
 from collections.abc import Callable
-from contextlib import suppress
 from urllib.parse import quote, unquote
 
+import msgspec
+
 from metastore.client import ops
+from metastore.client.arguments import to_queue_prefix
 from metastore.client.client import Client
-from metastore.client.errors import ClientClosed, Compacted, OperationalError
+from metastore.client.errors import ClientClosed, Compacted, InvalidRequest, OperationalError
 from metastore.client.recipes.holder import from_reserve
 from metastore.client.recipes.registry import Registration
-from metastore.client.results import raise_if_refused
+from metastore.client.results import KeyValue, raise_if_refused
 from metastore.client.watch import Watch
 from metastore.integrations.celery.outages import LOG, RETRY_S
 from metastore.integrations.celery.stores import KEYS
@@ -33,15 +35,43 @@ PART_BYTES = 512 << 10  # the revoked tasks that a new worker asks for can excee
 
 
 def pattern_of(exchange_type: str, routing_key: str) -> str:
-    """Returns the regular expression of a binding, for a routing key with a dot before it."""
+    """Returns "~" and a routing key with the wildcards of AMQP, or "=" and an exact routing key.
+    A stored regular expression could be forged to keep every sender busy forever."""
     if exchange_type == "fanout":
-        return ".*"
-    wildcards = {"*": r"\.[^.]*", "#": r"(\..*)?"} if exchange_type == "topic" else {}
-    return "".join(wildcards.get(word, re.escape(f".{word}")) for word in routing_key.split("."))
+        return "~#"
+    return ("~" if exchange_type == "topic" else "=") + routing_key
 
 
 def _matches(pattern: str, routing_key: str) -> bool:
-    return re.fullmatch(pattern, f".{routing_key}") is not None
+    if not pattern.startswith("~"):
+        return pattern == f"={routing_key}"
+    words = routing_key.split(".")
+    counts = {0}  # how many words the parts so far can have matched
+    for part in pattern[1:].split("."):
+        if part == "#":
+            counts = set(range(min(counts), len(words) + 1))
+        else:
+            counts = {at + 1 for at in counts if at < len(words) and part in ("*", words[at])}
+        if not counts:
+            return False
+    return len(words) in counts
+
+
+def _binding_or_none(item: KeyValue) -> tuple[str | None, str] | None:
+    """Returns the queue, which is None for a listener, and the pattern."""
+    try:
+        queue, pattern = msgspec.json.decode(item.value, type=tuple[str | None, str])
+        if queue is not None:
+            to_queue_prefix(queue)
+    except (msgspec.DecodeError, ValueError, InvalidRequest):
+        _warn_of_binding(item.key[:200])
+        return None
+    return queue, pattern
+
+
+@functools.lru_cache(maxsize=1000)  # once, and not for each message
+def _warn_of_binding(key: bytes) -> None:
+    LOG.warning("ignoring a malformed binding; delete it key=%r", key)
 
 
 class Exchange:
@@ -62,9 +92,10 @@ class Exchange:
 
     def route(self, routing_key: str) -> tuple[list[str], bool]:
         """Returns the queues that get a message, and whether listeners get it."""
-        bindings = [item.json(list) for item in self.store.range(f"{self.name}/", prefix=True)]
+        items = self.store.range(f"{self.name}/", prefix=True)
+        bindings = filter(None, map(_binding_or_none, items))
         queues = {queue for queue, pattern in bindings if _matches(pattern, routing_key)}
-        return sorted(queues - {None}), None in queues
+        return sorted(filter(None, queues)), None in queues
 
     def broadcast(self, routing_key: str, message: bytes) -> None:
         key = f"{self.broadcasts}.{quote(routing_key, safe='')}"
@@ -121,16 +152,20 @@ class Listener:
             self.unbind(pattern)
 
     def _run(self, on_message: Callable[[bytes], object]) -> None:
-        with suppress(ClientClosed):
-            while self._thread is not None:
-                try:
-                    self._listen(on_message)
-                except Compacted as error:
-                    LOG.warning("a listener has missed messages key=%r", self._exchange.name)
-                    self._revision = error.revision
-                except OperationalError as error:
-                    LOG.warning("cannot listen key=%r: %s", self._exchange.name, error)
-                    time.sleep(RETRY_S)
+        while self._thread is not None:
+            try:
+                self._listen(on_message)
+            except Compacted as error:
+                LOG.warning("a listener has missed messages key=%r", self._exchange.name)
+                self._revision = error.revision
+            except OperationalError as error:
+                LOG.warning("cannot listen key=%r: %s", self._exchange.name, error)
+                time.sleep(RETRY_S)
+            except ClientClosed:
+                return
+            except Exception:  # without this thread, a worker would obey no command
+                LOG.exception("a listener has failed, and continues key=%r", self._exchange.name)
+                time.sleep(RETRY_S)
 
     def _listen(self, on_message: Callable[[bytes], object]) -> None:
         store, prefix, first = self._exchange.store, self._exchange.broadcasts, self._revision + 1
@@ -142,8 +177,9 @@ class Listener:
             for event in watch:
                 self._revision = event.item.mod_revision
                 key = event.item.key
-                routing_key, *of_part = map(unquote, key.decode()[len(prefix) + 1 :].split("/"))
+                rest = key[len(prefix) + 1 :].decode(errors="replace")
+                routing_key, *of_part = map(unquote, rest.split("/"))
                 if any(_matches(pattern, routing_key) for pattern in list(self._registrations)):
                     self._parts.setdefault(key, []).append(event.item.value)
-                    if not of_part or len(self._parts[key]) == int(of_part[-1]):
+                    if not of_part or str(len(self._parts[key])) == of_part[-1]:
                         on_message(b"".join(self._parts.pop(key)))

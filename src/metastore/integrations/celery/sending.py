@@ -17,6 +17,7 @@ from urllib.parse import quote
 from kombu import exceptions
 from kombu.utils import json
 
+from metastore.activity.queues import QUEUES
 from metastore.client import ops
 from metastore.client.client import Client
 from metastore.client.comparisons import version
@@ -70,16 +71,26 @@ def _send_from_task(store: Client, puts: Sequence[ops.Operation], request: Any) 
 
 def revoke(store: Client, task_ids: Iterable[object]) -> None:
     """Lets the waiting messages of these tasks expire, so that a worker ends them as revoked."""
-    for prefix in map(_index_of, task_ids):
+    for task_id in task_ids:
+        prefix = _index_of(task_id)
         for entry in store.range(prefix, prefix=True):
-            if (body := store.get(entry.key.removeprefix(prefix))) is None:
+            # Whoever can write the index must not make this client change any other key.
+            key = entry.key.removeprefix(prefix)
+            body = store.get(key) if key.startswith(QUEUES) else None
+            if body is None or (message := _message_or_none(body.value, task_id)) is None:
                 continue
-            message = json.loads(body.value)
             message["headers"]["expires"] = LONG_AGO
             try:
                 store.txn(version(body.key) > 0, [ops.put(body.key, json.dumps(message))])
             except RequestRefused:  # the store is full
                 store.delete(body.key)
+
+
+def _message_or_none(value: bytes, task_id: object) -> Any:
+    with suppress(Exception):  # kombu's JSON calls the constructors of many types
+        if str((message := json.loads(value))["headers"]["id"]) == str(task_id):
+            return message
+    return None
 
 
 def _index(store: SharedStore, task_id: str, keys: Sequence[bytes], delay_s: float) -> None:
@@ -90,7 +101,7 @@ def _index(store: SharedStore, task_id: str, keys: Sequence[bytes], delay_s: flo
         # Few different times, so that many keys share a lease. Leases cannot last for centuries.
         days = 2 ** min(int(delay_s / DAY_S + 0.5).bit_length(), 12)
         try:
-            store.leases.write(days * DAY_S, write)
+            store.leases.write(KEYS, days * DAY_S, write)
         except OperationalError as error:  # the task has been sent, so its sender must not fail
             LOG.warning("only workers will remember a revoke of the task %s: %s", task_id, error)
 

@@ -24,11 +24,11 @@ from metastore.activity.queues import ConsumerRecord
 from metastore.client.arguments import check_number
 from metastore.client.client import Client
 from metastore.client.errors import OutcomeUnknown, Unavailable
-from metastore.client.queues.message import QueueMessage
+from metastore.client.queues.message import MalformedMessage, QueueMessage
 from metastore.client.queues.prefetcher import Outcome, Prefetcher
 from metastore.client.queues.queue import Queue
 from metastore.client.recipes.contender import TTL_S
-from metastore.integrations.celery import sending
+from metastore.integrations.celery import malformed, sending
 from metastore.integrations.celery.inbox import Delivery, Inbox
 from metastore.integrations.celery.outages import LOG, through_outage_in_task
 from metastore.integrations.celery.routing import Exchange, Listener, pattern_of
@@ -53,6 +53,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         self._transport = connection
         self._subscriptions: dict[str, Subscription] = {}
         self._unacknowledged: dict[str, QueueMessage] = {}
+        self._delivering = ""  # the tag of the message whose callback is running
         self._prefetch_count = 0
         self._drops_events_until = 0.0
         self._prefetcher: Prefetcher | None = None
@@ -197,8 +198,10 @@ class Channel(virtual.Channel):  # type: ignore[misc]
 
     def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
         self._flush()
-        taken = self._transport.queue(queue).take(timeout_s=0)
-        return None if taken is None else self._receive(taken, no_ack)
+        while (taken := self._transport.queue(queue).take(timeout_s=0)) is not None:
+            if (message := self._receive(taken, no_ack)) is not None:
+                return message
+        return None
 
     def basic_ack(self, delivery_tag: str, multiple: bool = False) -> None:
         self._end(delivery_tag, "done")
@@ -239,7 +242,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
                 ConsumerRecord(function="celery worker", late_after_s=transport.late_after_s),
                 on_taken=partial(self._on_taken, transport.inbox),
                 on_return=transport.bind_again,
-                on_error=transport.inbox.fail,
+                on_error=partial(transport.inbox.fail, self),
             )
             atexit.register(self.close)  # sends the last acknowledgements
         return self._prefetcher
@@ -264,7 +267,32 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         if subscription is None or not taken.is_held:
             self._started().end(taken, "release")
         elif (message := self._receive(taken, subscription.no_ack)) is not None:
+            self._call(subscription, message)
+
+    def deliver_broadcast(self, subscription: Subscription, value: bytes) -> None:
+        try:
+            message = self.Message(json.loads(value), channel=self)
+            malformed.check_message(message)
+        except Exception as error:  # a broadcast has no queue, and so no dead messages
+            LOG.error("ignoring a malformed broadcast value=%.200r: %r", value, error)
+        else:
+            self._call(subscription, message)
+
+    def _call(self, subscription: Subscription, message: Any) -> None:
+        self._delivering = message.delivery_tag
+        try:
+            malformed.check_task(message, subscription.callback)
             subscription.callback(message)
+        except MalformedMessage as error:
+            self._end(message.delivery_tag, error)
+        except Exception as error:
+            if not malformed.is_caused_by_message(error):
+                raise
+            LOG.exception("the worker cannot handle a message queue=%r", subscription.queue)
+            reason = malformed.as_malformed(error, "Celery cannot handle the message")
+            self._end(str(message.delivery_tag), reason)
+        finally:
+            self._delivering = ""
 
     def _receive(self, taken: QueueMessage, no_ack: bool) -> Any:
         self._started().hold(taken)
@@ -276,16 +304,18 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             payload["properties"]["delivery_tag"] = delivery_tag
             payload["properties"]["delivery_info"]["redelivered"] = taken.attempts > 1
             message = self.Message(payload, channel=self)
-        except (ValueError, LookupError, TypeError, AttributeError):
-            # Like Celery with an unknown message. Otherwise, it would end one worker after another.
-            LOG.error("deleting a message that is not from kombu: %.200r", taken.value)
-            message = None
-        if no_ack or message is None:
+            malformed.check_message(message)
+        except Exception as error:  # kombu's JSON calls the constructors of many types
+            self._end(delivery_tag, malformed.as_malformed(error, "kombu cannot read the message"))
+            return None
+        if no_ack:
             self._end(delivery_tag, "done")
         return message
 
     def _end(self, delivery_tag: str, outcome: Outcome) -> None:
         if (taken := self._unacknowledged.pop(delivery_tag, None)) is not None:
+            if outcome == "done" and delivery_tag == self._delivering:
+                outcome = malformed.rejection_or_none() or outcome
             self._started().end(taken, outcome)
 
 
@@ -385,7 +415,7 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         def deliver() -> None:
             for channel in self.channels:
                 if subscription := channel.subscription_or_none(queue):
-                    subscription.callback(channel.Message(json.loads(value), channel=channel))
+                    channel.deliver_broadcast(subscription, value)
                     return
 
         inbox.add([Delivery(self, queue, deliver)])

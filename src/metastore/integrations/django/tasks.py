@@ -18,9 +18,10 @@ import traceback
 from collections.abc import Callable, Sequence
 from datetime import datetime
 from importlib import import_module
-from typing import Any, TypeVar, cast
+from typing import Annotated, Any, TypedDict, TypeVar, cast
 
 import django
+import msgspec
 from django.core.exceptions import ImproperlyConfigured
 from django.utils import timezone
 from django.utils.module_loading import import_string
@@ -31,6 +32,7 @@ from metastore.client.comparisons import version
 from metastore.client.errors import InvalidRequest, OutcomeUnknown, RequestRefused, Unavailable
 from metastore.client.queues.consumed import ConsumedMessage
 from metastore.client.queues.consumer import Consumer
+from metastore.client.queues.message import MalformedMessage
 from metastore.client.results import KeyValue, RangeResult
 from metastore.integrations.urls import SCHEME, SharedStore, shared_store
 from metastore.transport.protocol.queue_keys import BODIES
@@ -46,6 +48,7 @@ except ModuleNotFoundError as error:
     raise ImportError("this module needs Django 6, or: pip install django-tasks") from error
 
 LOG = logging.getLogger("metastore.jobs")
+KEYS = "_tasks/"
 CONCURRENCY = 4
 DAY_S = 86_400
 STARTS_MAX = 5  # below the attempts of the queue, so that such a task gets a result
@@ -63,6 +66,18 @@ _ID = re.compile(r"([0-9]{20})-([0-9a-f]{32})")
 
 T = TypeVar("T")
 Record = dict[str, Any]
+
+
+class _Enqueued(TypedDict):
+    """The fields of a message."""
+
+    task: str
+    args: list[Any]
+    kwargs: dict[str, Any]
+    queue: str
+    run_after: str | None
+    enqueued_at: str
+    random: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{32}\Z")]
 
 
 class WorkerLost(Exception):
@@ -212,7 +227,7 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
     def _run(self, message: ConsumedMessage) -> None:
         """An exception lets the queue try again. During a deployment, for example, only the new
         workers can import a new task."""
-        record = json.loads(message.value)
+        record = _record_of(message.value)
         task, result_id = self._task(record), _id(message.key, record)
         if (starts := self._start(message, result_id)) is None:
             return  # the last worker has stored the result, but could not end the message
@@ -284,10 +299,20 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
         """Waits through an outage for as long as this worker holds the message."""
         while True:
             try:
-                return self._store.leases.write(ttl_s, write)
+                return self._store.leases.write(KEYS, ttl_s, write)
             except (Unavailable, OutcomeUnknown):
                 message.stop.wait(RETRY_S)
                 message.check()
+
+
+def _record_of(value: bytes) -> Record:
+    try:
+        record: Record = dict(msgspec.convert(json.loads(value), _Enqueued))
+        for name in ("run_after", "enqueued_at"):
+            _time(record[name])
+    except (msgspec.ValidationError, ValueError, RecursionError) as error:
+        raise MalformedMessage(f"the message is not a task of Django: {error}") from error
+    return record
 
 
 def _id(message_key: bytes, record: Record) -> str:
@@ -295,7 +320,7 @@ def _id(message_key: bytes, record: Record) -> str:
 
 
 def _keys(result_id: str) -> str:
-    return f"_tasks/{result_id}/"
+    return f"{KEYS}{result_id}/"
 
 
 def _end_or_none(items: Sequence[KeyValue]) -> Record | None:

@@ -1,0 +1,101 @@
+"""Recognizes malformed messages, which would otherwise end one worker after another.
+
+Celery trusts the types of a message's fields, and has no hook for the errors that follow. So the
+transport checks the fields that a worker uses in its pool or timer. For all others, it tells from
+the traceback of an error whether Celery's worker has failed to handle the message.
+"""
+
+import pickle
+import sys
+import traceback
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import UTC, datetime
+from types import FrameType
+from typing import Any
+
+from kombu import exceptions
+
+from metastore.client.errors import OperationalError
+from metastore.client.jobs.calls import reason_of
+from metastore.client.queues.message import MalformedMessage
+
+NESTING_MARGIN = 30  # the pool pickles a task with more frames on the stack than the check
+_WORKER = "celery.worker.consumer.consumer"
+_NOT_CAUSED_BY_MESSAGES = (OperationalError, exceptions.OperationalError, OSError, MemoryError)
+
+
+def check_message(message: Any) -> None:
+    """Raises an exception of any type if this message of kombu is malformed."""
+    if message.errors:
+        raise message.errors[0][1]
+
+
+def check_task(message: Any, callback: object) -> None:
+    """Raises MalformedMessage if `callback` belongs to a worker, whose pool would fail at the
+    message. After such a failure, a process of the pool would never get another task."""
+    consumer: Any = getattr(callback, "__self__", None)
+    if getattr(getattr(consumer, "on_message", None), "__module__", "") != _WORKER:
+        return
+    message.accept, parts = consumer.accept, [message.headers]
+    with suppress(exceptions.DecodeError, exceptions.ContentDisallowed):  # Celery reports these
+        if isinstance(message.payload, dict):  # protocol 1 has all fields in the body
+            parts.append(message.payload)
+    try:
+        for fields in parts:
+            _check_fields(fields)
+        nested: object = (parts, message.properties)
+        for _ in range(NESTING_MARGIN):
+            nested = [nested]
+        with suppress(pickle.PicklingError, TypeError):  # not every pool needs pickle
+            pickle.dumps(nested)
+    except (ValueError, OverflowError, RecursionError) as error:
+        raise as_malformed(error, "the pool cannot run the task") from error
+
+
+def _check_fields(fields: dict[str, Any]) -> None:
+    limits, names = fields.get("timelimit") or (None, None), fields.get("stamped_headers") or ()
+    if not (_is_list_of(limits, _is_time_limit) and len(limits) == 2):
+        raise ValueError(f"timelimit must be two numbers of seconds, not {limits!r:.100}")
+    if not _is_list_of(names, lambda name: isinstance(name, str)):
+        raise ValueError(f"stamped_headers must be a list of names, not {names!r:.100}")
+    if not isinstance(fields.get("stamps") or {}, dict):
+        raise ValueError("stamps must be a dict")
+    if isinstance(eta := fields.get("eta"), str):
+        with suppress(ValueError):  # Celery accepts further formats, and rejects the rest
+            datetime.fromisoformat(eta).astimezone(UTC)  # can raise OverflowError
+
+
+def _is_list_of(value: object, is_item: Callable[[object], bool]) -> bool:
+    return isinstance(value, list | tuple | set) and all(map(is_item, value))
+
+
+def is_caused_by_message(error: Exception) -> bool:
+    """Returns whether Celery's worker has failed at a message. The errors of other consumers of
+    kombu belong to their program, and after an outage the message must run as usual."""
+    modules = (_module_of(frame) for frame, _ in traceback.walk_tb(error.__traceback__))
+    is_of_worker = any(name.startswith("celery.worker.") for name in modules)
+    return is_of_worker and not isinstance(error, _NOT_CAUSED_BY_MESSAGES)
+
+
+def rejection_or_none() -> MalformedMessage | None:
+    """Returns the reason if Celery's worker is discarding a message that it cannot run. The worker
+    does so in an `except` block, and passes no reason to the transport."""
+    _, error, frames = sys.exc_info()
+    if error and frames and _module_of(frames.tb_frame) == _WORKER:
+        return as_malformed(error, "Celery cannot decode the message, or does not know its task")
+    return None
+
+
+def as_malformed(error: BaseException, text: str) -> MalformedMessage:
+    malformed = MalformedMessage(f"{text}: {reason_of(error)}")
+    malformed.__cause__ = error
+    return malformed
+
+
+def _is_time_limit(seconds: object) -> bool:
+    return seconds is None or (isinstance(seconds, int | float) and abs(seconds) <= sys.maxsize)
+
+
+def _module_of(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__"))
