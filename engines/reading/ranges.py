@@ -269,10 +269,12 @@ def select_within(
     if revision and range_end:
         return _select_old_within(budget, records, key, range_end, revision, wanted, strips)
     found: list[KeyValue] = []
+    slice_keys = SLICE_KEYS
     while True:
-        limit = min(SLICE_KEYS, wanted - len(found)) if wanted else SLICE_KEYS
+        limit = min(slice_keys, wanted - len(found)) if wanted else slice_keys
         part = select(records, key, range_end, revision, limit)
         if strips:
+            slice_keys = _next_slice_keys(budget, part)
             part = _without_values(part)
         budget.take(part)
         found += part
@@ -315,18 +317,29 @@ def _select_old_within(
     kept: Kept = {} if budget.kept is None else budget.kept
     found, rest = kept.get(request, ([], key))
     budget.take(found)
+    slice_keys = SLICE_KEYS
     while rest is not None and not 0 < wanted <= len(found):
         if budget.must_pause:
             raise ReadUnfinished
-        limit = min(SLICE_KEYS, wanted - len(found)) if wanted else SLICE_KEYS
+        limit = min(slice_keys, wanted - len(found)) if wanted else slice_keys
         page = records.select_at(rest, end, revision, limit, SLICE_VISITS)
         if strips:
+            slice_keys = _next_slice_keys(budget, page.records)
             page = page._replace(records=_without_values(page.records))
         budget.take_page(page)
         found += page.records
         rest = page.rest
         kept[request] = (found, rest)
     return [*found]
+
+
+def _next_slice_keys(budget: ResponseBudget, stripped: list[KeyValue]) -> int:
+    """Returns the size of the slice after one whose values are not returned. RocksDB loads these
+    values nevertheless, and only the time limits them. Raises ReadTooSlow."""
+    if total_bytes(stripped) < PAGE_BYTES:
+        return SLICE_KEYS
+    budget.check_time()
+    return FIRST_PAGE_KEYS
 
 
 def _without_values(found: list[KeyValue]) -> list[KeyValue]:

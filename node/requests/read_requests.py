@@ -53,10 +53,10 @@ Question = tuple[int, int]
 # After this time, the remaining reads wait for the next turn. The limit is a tenth of a heartbeat
 # interval, and small reads rarely reach it.
 READING_S_PER_TURN: Final = 0.01
-# A read of several ranges is refused after this much CPU time in one turn. An election timeout
-# above one second raises the limit in proportion.
+# A read of many ranges or values is refused after this much CPU time in one turn. An election
+# timeout above one second raises the limit in proportion.
 READ_CPU_S_MAX: Final = 0.4
-TOO_SLOW: Final = "the reads of the request take too long together; send them in several requests"
+TOO_SLOW: Final = "the read takes too long; read with a limit, or send fewer ranges in one request"
 ENVELOPE_BYTES: Final = 256  # the maximum size of a reply without its records
 TOO_LARGE: Final = (
     f"the answer would have more than {ANSWER_FRAME_BYTES_MAX} bytes or {ANSWER_KEYS_MAX} keys; "

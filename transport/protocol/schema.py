@@ -214,6 +214,7 @@ _HEADER_PAIRS = (
     (SessionHeader, TokenHeader),
     (TokenHeader, SessionHeader),
 )
+_NESTED_TXN_ITEMS = 4  # a nested transaction takes as long as this many other operations
 _TOO_DEEP = f"transactions nested more than {NESTING_MAX} deep"
 
 
@@ -259,11 +260,12 @@ def _check_txn_items(arrays: tuple[Any, ...], count_max: int) -> None:
     """Counts in the unchecked arrays, because converting too many would already take too long."""
     count, branches, txn_code = 0, [arrays], code_of(Txn)
     while branches:
-        for array in branches.pop():
+        branch = branches.pop()
+        for array in branch:
             if _code_or_none(array) != txn_code:
                 continue
             lists = [field for field in array[1:4] if type(field) is tuple]
-            count += sum(map(len, lists))
+            count += sum(map(len, lists)) + (0 if branch is arrays else _NESTED_TXN_ITEMS - 1)
             if count > count_max:
                 raise MalformedRequest(
                     f"the transactions of the request have more than {count_max} comparisons and "

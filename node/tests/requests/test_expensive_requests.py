@@ -77,8 +77,24 @@ def test_the_time_limit_also_ends_a_long_count(
     assert reply_to(bench, range_(b"k", b"l", revision=3, count_only=True)).message == TOO_SLOW
 
 
+@pytest.mark.parametrize("is_old", [False, True])
+@pytest.mark.parametrize("value_bytes", [0, 1000])
+def test_one_range_is_refused_only_if_it_loads_large_values_in_vain(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch, is_old: bool, value_bytes: int
+) -> None:
+    bench.do(*(put(b"v%d" % number, bytes(value_bytes)) for number in range(100)))
+    revision = bench.node.store.revision if is_old else 0
+    bench.do(put(b"other", b""))
+    monkeypatch.setattr(ranges, "SLICE_KEYS", 2)
+    monkeypatch.setattr(ranges, "FIRST_PAGE_KEYS", 2)
+    monkeypatch.setattr(ranges, "PAGE_BYTES", 1000)
+    slow_down(bench, monkeypatch, uses_cpu=True)
+    reply = reply_to(bench, range_(b"v", b"w", revision=revision, keys_only=True))
+    assert isinstance(reply, envelope.Error if value_bytes else envelope.Results)
+
+
 def test_the_transactions_of_a_request_are_limited_together(bench: Bench) -> None:
-    nested = txn([], [txn([EXISTS] * 31)], [txn([], [range_(b"k")] * 31)])  # 64 items
+    nested = txn([], [txn([EXISTS] * 28)], [txn([], [range_(b"k")] * 28)])  # 64 items
     allowed = [nested] * (TXN_ITEMS_MAX // 64)
     assert isinstance(reply_to(bench, *allowed), envelope.Results)
     refusal = reply_to(bench, *allowed, txn([EXISTS]))

@@ -39,7 +39,7 @@ pack: Callable[[object], bytes] = msgpack.Packer().pack
 # So a thousand nested array headers cost gigabytes, although their elements are missing. This
 # decoder only skips over the data, and allocates nothing.
 _check_complete = msgspec.msgpack.Decoder(msgspec.Raw).decode
-_UNCHECKED_BYTES_MAX = 2048
+_UNCHECKED_BYTES_MAX = 256
 
 
 def decode(kind: type[_T], data: bytes, error: _ErrorType = ValueError) -> _T:
@@ -53,6 +53,8 @@ def unpack(data: bytes, error: _ErrorType = ValueError) -> Any:
         if len(data) > _UNCHECKED_BYTES_MAX:
             _check_complete(data)
         return msgpack.unpackb(data, use_list=False, ext_hook=_refuse_extension)
+    except RecursionError:
+        raise error("not msgpack, or nested more than the recursion limit allows") from None
     except _UNPACK_ERRORS as cause:
         raise error(f"not msgpack: {type(cause).__name__}") from None
 

@@ -253,6 +253,12 @@ def test_a_leadership_transfer_is_requested_unless_the_target_is_the_leader() ->
         (VALIDATE, "x", (3, "etcdserver: wrong downgrade target version format")),
         (VALIDATE, "3", (3, "etcdserver: wrong downgrade target version format")),
         (VALIDATE, "3.04", (3, "etcdserver: wrong downgrade target version format")),
+        pytest.param(
+            VALIDATE,
+            "3." + "1" * 5000,
+            (3, "etcdserver: wrong downgrade target version format"),
+            id="too many digits for int",
+        ),
         (VALIDATE, "3.6", (3, "etcdserver: invalid downgrade target version")),
         (VALIDATE, "3.3.0", (3, "etcdserver: invalid downgrade target version")),
         (ENABLE, "3.5.0", (9, "etcdserver: not capable")),
