@@ -4,7 +4,7 @@
     state                    applies the entries of the log to the state of the cluster
     mvcc                     the semantics of keys, with reading/ and validation.py
     transactions             transactions and atomic operations
-    queues                   the claims of messages
+    queues                   the claims of messages; queue_search.py finds the free ones
     rate_limits              the counters of rate limits
     leases, sessions, auth/  the other parts of the state, with alarms.py and history.py
     records, meta_rows       what an engine stores: the versions of keys, and all other state

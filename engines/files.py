@@ -142,9 +142,14 @@ class Files:
         finally:
             self.close(descriptor)
 
-    def write_atomically(self, path: Path, pieces: Iterable[bytes]) -> None:
-        """Creates a durable file, which gets the name `path` only when it is complete. After any
-        exception, also of `pieces`, the temporary file is removed."""
+    def write_atomically(
+        self,
+        path: Path,
+        pieces: Iterable[bytes],
+        check: Callable[[Path], object] = lambda path: None,
+    ) -> None:
+        """Creates a durable file, which gets the name `path` only when it is complete and `check`
+        has accepted it. After any exception, the temporary file is removed."""
         aside = path.with_name(path.name + UNFINISHED)
         try:
             descriptor = self.create(aside)
@@ -154,6 +159,7 @@ class Files:
                 self.sync(descriptor)
             finally:
                 self.close(descriptor)
+            check(aside)
             self.rename(aside, path)
         except BaseException:
             with suppress(OSError):

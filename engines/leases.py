@@ -5,12 +5,13 @@ and proposes a log entry when a lease has expired.
 """
 
 import struct
-from bisect import bisect_left, bisect_right
+from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from heapq import heappop, heappush
 from typing import Protocol
 
 from msgspec import Struct, field
+from sortedcontainers import SortedList
 
 from metastore.engines.contract import LeaseChange, StorageDamaged
 from metastore.engines.meta_rows import decode_owner, encode_owner, in_order
@@ -51,6 +52,7 @@ LEASE_TTL_MIN_S = 2
 LEASES_MAX = 500_000  # about 200 MB
 SHARED_LEASES_EXTRA = 50_000  # so that keys with a TTL cannot use up the leases of locks
 EMPTIED_AT_ONCE = 2_000  # leases; part of the rules of the replicated state
+LISTED_KEYS_MAX = 20_000  # a lease with more keys keeps them in a SortedList
 CHOSEN_LEASE_MIN = 1 << 53  # ids that the store chooses are at least this large, as in etcd
 
 LEASE_ROW = b"lease/"
@@ -83,8 +85,9 @@ class StoredLease(Struct):
     remaining_s: int = 0
     is_own: bool = False
     owner: str | None = None
-    # In ascending order, so that a range of keys is found without a look at every key.
-    keys: list[bytes] = field(default_factory=list)
+    # In ascending order, so that a range of keys is found without a look at every key. A plain
+    # list needs less memory, but an insertion moves all later keys.
+    keys: list[bytes] | SortedList = field(default_factory=list)
     moment: int = 0
     stamp: Stamp | None = None
 
@@ -143,7 +146,9 @@ class Leases:
     def attach(self, lease: int, key: bytes) -> None:
         keys = self._to_change(lease).keys
         place, is_there = _find(keys, key)
-        if not is_there:
+        if not is_there and isinstance(keys, SortedList):
+            keys.add(key)
+        elif not is_there:
             keys.insert(place, key)
         if self.changed_rows is not None:
             self.changed_rows[leased_row(lease, key)] = b""
@@ -161,9 +166,13 @@ class Leases:
     def detach_all(self, lease: int, keys: Sequence[bytes]) -> None:
         # One by one, a list would move all later keys for each key.
         kept = self._to_change(lease).keys
-        first, end = bisect_left(kept, keys[0]), bisect_right(kept, keys[-1])
-        gone = set(keys)
-        kept[first:end] = [key for key in kept[first:end] if key not in gone]
+        first, _ = _find(kept, keys[0])
+        if kept[first : first + len(keys)] == list(keys):
+            del kept[first : first + len(keys)]
+        else:
+            for key in keys:
+                place, is_there = _find(kept, key)
+                del kept[place : place + is_there]
         if self._leases[lease].is_emptied:
             heappush(self.emptied, lease)
         if self.changed_rows is not None:
@@ -270,12 +279,14 @@ class Leases:
     def _to_change(self, lease: int) -> StoredLease:
         """Returns the object of an existing lease for a change."""
         kept = self._leases[lease]
+        if len(kept.keys) > LISTED_KEYS_MAX and isinstance(kept.keys, list):
+            kept.keys = SortedList(kept.keys)  # the same keys, so other threads may still read
         if kept.moment == self._moment:
             return kept
         self._leases[lease] = copy = StoredLease(
             kept.ttl_s, kept.renewed_at, kept.remaining_s, kept.is_own, kept.owner
         )
-        copy.keys, copy.moment, copy.stamp = kept.keys[:], self._moment, kept.stamp
+        copy.keys, copy.moment, copy.stamp = kept.keys.copy(), self._moment, kept.stamp
         return copy
 
     def take_changes(self) -> list[LeaseChange]:
@@ -433,7 +444,7 @@ def _rows(leases: Mapping[int, StoredLease]) -> Iterator[tuple[bytes, bytes]]:
 
 def _find(keys: Sequence[bytes], key: bytes) -> tuple[int, bool]:
     """Returns the place of `key` in the ascending `keys`, and whether the key is there."""
-    place = bisect_left(keys, key)
+    place: int = keys.bisect_left(key) if isinstance(keys, SortedList) else bisect_left(keys, key)
     return place, place < len(keys) and keys[place] == key
 
 

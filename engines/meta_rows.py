@@ -1,6 +1,7 @@
 """The stored form of all state except the records: *meta rows*, each a name and a value in bytes.
 
 auth/...                       auth/tables.py
+cursor/HASH                    queue_search.py
 lease/ID  leased/ID KEY        leases.py
 scalars                        revisions, sizes, alarms, quarantined replicas and the history
 session/ID  reply/ID SEQUENCE  sessions.py

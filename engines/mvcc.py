@@ -6,21 +6,42 @@ while the alarm NOSPACE is set.
 """
 
 from collections.abc import Iterator, Sequence
+from operator import itemgetter
 
 from metastore.engines import transactions
 from metastore.engines.contract import Event, KeySpan, StorageDamaged
 from metastore.engines.leases import Leases
 from metastore.engines.meta_rows import Scalars
 from metastore.engines.reading.range_counts import OldCounts
-from metastore.engines.reading.ranges import PAGE_BYTES, SLICE_KEYS, pages, read_range
-from metastore.engines.reading.response_budget import ResponseBudget
-from metastore.engines.reading.write_costs import PlainOperation, WriteBudget, charge
+from metastore.engines.reading.ranges import (
+    LIMIT_MAX,
+    PAGE_BYTES,
+    SLICE_KEYS,
+    count,
+    pages,
+    read_range,
+    select,
+)
+from metastore.engines.reading.response_budget import (
+    COUNTED_AT_ONCE,
+    ReadUnfinished,
+    ResponseBudget,
+)
+from metastore.engines.reading.write_costs import (
+    BYTES_PER_WORK_UNIT,
+    PlainOperation,
+    WriteBudget,
+    records_read,
+)
 from metastore.engines.records import (
     CREATE,
     KEY,
     LEASE,
     MOD,
     RECORD_OVERHEAD_BYTES,
+    SLICE_COST_OF_READ,
+    SLICE_COST_OF_SEARCH,
+    VALUE,
     VERSION,
     KeyValue,
     Records,
@@ -63,6 +84,9 @@ FIRST_REVISION = 1  # the revision of an empty store; the first write has revisi
 COMPACT_AT_ONCE_CHANGES = 1_000
 DELETED_AT_ONCE = 500  # keys in one slice; takes about 2 ms in memory, and 10 ms with RocksDB
 BYTES_PER_KEY = 4096  # deleting values of this size counts as one more key of the slice
+# The work of a range at an old revision, and of counting its keys, for which the later changes
+# must be read; see write_costs.py.
+OLD_RANGE_WORK, OLD_COUNT_WORK_PER_KEY = 500, 16
 EVENTS_MAX = 1_000  # a delete adds no events beyond this number; see `unreported`
 # Small operations can replace or delete large values, which the events and the unwritten changes of
 # an engine then hold in memory. After so many bytes, both are released.
@@ -73,8 +97,11 @@ class KeySpace:
     """All versions of all keys under one revision counter. Owned by one thread.
 
     Methods with an `operation` return its result. The operation must have been checked by
-    schema.decode_request. Methods that can delete keys work in slices. Between two slices, the key
-    space contains a part of a revision, which no client may see.
+    schema.decode_request. Methods that can take long work in slices. Between two slices, the key
+    space can contain a part of a revision, which no client may see.
+
+    A key changes at most once per revision. Snapshots, watches and the engines rely on that. All
+    changes go through `put_at` and `delete_at`, which enforce it.
 
     Every new version is appended to `events`, unless `events` is None. The events of a large delete
     are left out, and so are events with many replaced bytes. `unreported` includes their keys."""
@@ -94,11 +121,15 @@ class KeySpace:
         self.budget: ResponseBudget | None = None
         # The limit of the request that is being applied; None while reads are served.
         self.write_budget: WriteBudget | None = None
-        self.replaceable_bytes = REPLACED_BYTES_MAX  # if negative, the caller must call `release`
+        self.replaceable_bytes = REPLACED_BYTES_MAX  # if negative, the caller must call `end_slice`
+        self.left_in_slice: float = DELETED_AT_ONCE  # likewise if it is not positive
+        # The attempts to change a key twice in one revision. Each one is a bug of an operation.
+        self.repeated_changes = 0
+        self._last_delete_revision = 0
         self.now_ms = 0  # the time in the entry that is being applied, if it has one
         self._physically_compacted = 0
         self._is_compaction_urgent = False
-        self._slice_keys = self._left_in_slice = DELETED_AT_ONCE
+        self._slice_keys = DELETED_AT_ONCE
         self._old_counts = OldCounts()
         self._leases = leases
         self._get = records.get  # the hot path
@@ -109,14 +140,92 @@ class KeySpace:
             refusal = put_refusal(operation) or self._put_problem(operation)
             if refusal is not None:
                 return refusal
-            if operation.has_read_cost:
-                self.charge((operation,))
+            if operation.has_read_cost and self.write_budget is not None:
+                self.write_budget.check()
+                if (previous := self._get(operation.key)) is not None:
+                    self.write_budget.take_one(previous)
         return self.put_at(operation, self.revision + 1)
 
-    def charge(self, operations: Sequence[PlainOperation]) -> None:
-        """Must be called before the operations are carried out. Raises BudgetExceeded."""
+    def charge(self, operations: Sequence[PlainOperation]) -> Sliced[None]:
+        """Counts what the operations will read against `write_budget`. Must be called before they
+        are carried out. Raises BudgetExceeded."""
+        budget = self.write_budget
+        if budget is None or not any(operation.has_read_cost for operation in operations):
+            return
+        budget.check_work()
+        for record in records_read(budget, self.records, operations):
+            if record is not None:
+                budget.take_one(record)
+            self.left_in_slice -= SLICE_COST_OF_READ if record else SLICE_COST_OF_SEARCH
+            if self.left_in_slice <= 0:
+                yield from self.end_slice()
+        for operation in operations:
+            if isinstance(operation, Range):
+                yield from self._charge_count(operation)
+                if self.left_in_slice <= 0:
+                    yield from self.end_slice()
+
+    def _charge_count(self, operation: Range) -> Sliced[None]:
+        """Counts the work of a range beyond the records that it returns. The count of its keys runs
+        here in slices, and the range itself then finds the result in a cache."""
+        key, end, flags = operation.key, operation.range_end, operation.flags
+        revision = operation.revision if 0 < operation.revision < self.revision else 0
+        is_limited = 0 < operation.limit < LIMIT_MAX and not operation.reads_whole_range
+        self.check_work()
+        if revision and end:
+            self.add_work(OLD_RANGE_WORK)
+        if not flags & Flag.COUNT_ONLY:
+            if not (end and is_limited):
+                return
+            # The range reads one more record, to learn whether there are more.
+            found = select(self.records, key, end, revision, operation.limit + 1)
+            self.left_in_slice -= SLICE_COST_OF_SEARCH
+            self.examined(found[operation.limit :])
+            if flags & Flag.NO_COUNT or len(found) <= operation.limit:
+                return
+        # RocksDB loads the values of the keys that it counts, so a count is not a measure of work.
+        self.left_in_slice -= SLICE_COST_OF_SEARCH
+        for page in pages(self.records, key, end, revision):
+            self.examined(page)
+            self.add_work(len(page) * OLD_COUNT_WORK_PER_KEY if revision else len(page) // 2)
+            if self.left_in_slice <= 0:
+                yield from self.end_slice()
+            if self.write_budget is not None and self.write_budget.work_left < 0:
+                break  # this range still gets its count, but no later one does
+        known = self._old_counts
+        while end:
+            try:
+                count(self.records, key, end, revision, self.revision, known, COUNTED_AT_ONCE)
+                break
+            except ReadUnfinished:
+                yield from self.end_slice()
+
+    def examine(self, key: bytes) -> KeyValue | None:
+        """Returns the live record of a key that the operation neither returns nor replaces, and
+        counts the read as work. Without this limit, each of thousands of small operations could
+        read the same large value from the disk."""
+        record = self._get(key)
+        self.left_in_slice -= SLICE_COST_OF_READ
+        if record is not None and (size := len(record[VALUE])) >= BYTES_PER_WORK_UNIT:
+            self.add_work(size // BYTES_PER_WORK_UNIT)
+        return record
+
+    def examined(self, records: Sequence[KeyValue]) -> None:
+        """Counts records that the caller has read, as `examine` does."""
+        self.left_in_slice -= len(records) * SLICE_COST_OF_READ
+        self.add_work(total_bytes(records) // BYTES_PER_WORK_UNIT)
+
+    def add_work(self, units: int) -> None:
+        """Counts work against the slice and `write_budget`. Never raises."""
+        self.left_in_slice -= units * SLICE_COST_OF_READ
         if self.write_budget is not None:
-            charge(self.write_budget, self.records, operations)
+            self.write_budget.work_left -= units
+
+    def check_work(self) -> None:
+        """Raises BudgetExceeded if the request has used up its work. An operation may call this
+        method only before its first change."""
+        if self.write_budget is not None:
+            self.write_budget.check_work()
 
     def put_at(self, operation: Put, revision: int) -> PutOk:
         """Carries out a put that was already found to be valid, at `revision`.
@@ -125,6 +234,8 @@ class KeySpace:
         made this revision the newest one."""
         key, value, lease, flags = operation.key, operation.value, operation.lease, operation.flags
         previous = self._get(key)
+        if revision <= self.revision:
+            revision = self._revision_after(self._has_changed(key, previous))
         if previous is None:
             record: KeyValue = (key, value, revision, revision, 1, lease)
             self.live_bytes += len(key) + len(value) + RECORD_OVERHEAD_BYTES
@@ -149,6 +260,22 @@ class KeySpace:
             self.events.append((record, previous))
         return PutOk(revision, previous if flags & Flag.PREV_KV else None)
 
+    def _has_changed(self, key: bytes, live: KeyValue | None) -> bool:
+        """Returns whether the newest revision has changed the key, whose live record is given."""
+        if live is None and self._last_delete_revision == self.revision:
+            live = self.records.get_at(key, self.revision)
+        return live is not None and live[MOD] == self.revision
+
+    def _revision_after(self, is_repeated: bool) -> int:
+        """Returns the revision for a further change of an operation that has already changed keys.
+
+        No operation should change a key twice. If one does, it continues in a new revision, so the
+        second change supersedes the first like any later write, and the state stays valid."""
+        if not is_repeated:
+            return self.revision
+        self.repeated_changes += 1
+        return self.revision + 1
+
     def _put_problem(self, operation: Put) -> Failure | None:
         """Returns an error if the current state does not allow a well-formed put, else None.
 
@@ -166,20 +293,24 @@ class KeySpace:
             self._leases.attach(new, key)
 
     def begin_slice(self, keys_max: int) -> None:
-        """Begins a slice. This one and all later ones end after about `keys_max` deleted keys.
+        """Begins a slice. This one and all later ones end after about `keys_max` deleted keys, or
+        after other work that takes as long.
 
         Operations share a slice, so many small deletes are interrupted like a large one."""
-        self._slice_keys = self._left_in_slice = keys_max
+        self._slice_keys = self.left_in_slice = keys_max
         self.replaceable_bytes = REPLACED_BYTES_MAX
 
-    def release(self) -> Sliced[None]:
-        """Drops the events, and ends the slice so that the engine writes its changes."""
-        if self.events:
-            keys = [record[KEY] for record, _ in self.events]
-            self._leave_unreported(min(keys), max(keys))
-            self.events.clear()
+    def end_slice(self) -> Sliced[None]:
+        """Pauses, so that the engine writes its changes and the node serves its peers. Drops the
+        events if they hold too many replaced bytes."""
+        if self.replaceable_bytes < 0:
+            self.replaceable_bytes = REPLACED_BYTES_MAX
+            if self.events:
+                keys = [record[KEY] for record, _ in self.events]
+                self._leave_unreported(min(keys), max(keys))
+                self.events.clear()
         yield
-        self.begin_slice(self._slice_keys)
+        self.left_in_slice = self._slice_keys
 
     def _leave_unreported(self, first: bytes, last: bytes) -> None:
         lowest, highest = self.unreported or (first, last)
@@ -189,7 +320,7 @@ class KeySpace:
         if not operation.key:
             return NO_KEY
         if operation.has_read_cost:
-            self.charge((operation,))
+            yield from self.charge((operation,))
         return (yield from self.delete_range_at(operation, self.revision + 1))
 
     def delete_range_at(self, operation: DeleteRange, revision: int) -> Sliced[DeleteOk]:
@@ -197,14 +328,15 @@ class KeySpace:
 
         If the range contains no key, the revision of the store does not change."""
         self.delete_count += 1
-        count = 0
+        self.left_in_slice -= SLICE_COST_OF_SEARCH if operation.range_end else 0
+        deleted_count = 0
         previous: list[KeyValue] = []
         for deleted in pages(self.records, operation.key, operation.range_end, 0, self._slice_keys):
             yield from self.delete_at(deleted, revision)
-            count += len(deleted)
+            deleted_count += len(deleted)
             if operation.flags & Flag.PREV_KV:
                 previous += deleted
-        return DeleteOk(self.revision, count, previous)
+        return DeleteOk(self.revision, deleted_count, previous)
 
     def delete_leased(self, lease: int) -> Sliced[None]:
         """Deletes all keys of the lease, in key order and at one revision."""
@@ -226,6 +358,9 @@ class KeySpace:
         """Deletes the keys of the given records, and pauses if the slice is then full.
 
         All other requests wait meanwhile, so the work for each key is as small as possible."""
+        if revision <= self.revision:
+            revision = self._revision_after(self.revision in map(itemgetter(MOD), deleted))
+        self._last_delete_revision = revision
         tombstones = self.records.delete(deleted, revision)
         leased: dict[int, list[bytes]] = {}
         for record in deleted:
@@ -241,13 +376,10 @@ class KeySpace:
             self.events.extend(zip(tombstones, deleted, strict=True))
         elif self.events is not None:
             self._leave_unreported(deleted[0][KEY], deleted[-1][KEY])
-        self._left_in_slice -= len(deleted) + deleted_bytes // BYTES_PER_KEY
+        self.left_in_slice -= len(deleted) + deleted_bytes // BYTES_PER_KEY
         self.replaceable_bytes -= deleted_bytes
-        if self.replaceable_bytes < 0:
-            yield from self.release()
-        elif self._left_in_slice <= 0:
-            yield
-            self._left_in_slice = self._slice_keys
+        if self.replaceable_bytes < 0 or self.left_in_slice <= 0:
+            yield from self.end_slice()
 
     def range(self, operation: Range, *, may_encode: bool = False) -> RangeOk | Failure:
         """Carries out a range. The result contains the records, not copies.
@@ -274,15 +406,17 @@ class KeySpace:
         if 0 < revision < self.compacted_revision:
             return COMPACTED_AWAY
         known, budget = self._old_counts, self.budget
-        return read_range(
+        result = read_range(
             self.records, operation, self.revision, known, budget, may_encode=may_encode
         )
+        self.left_in_slice -= SLICE_COST_OF_SEARCH + len(result.rows) * SLICE_COST_OF_READ
+        return result
 
-    def charged_range(self, operation: Range) -> Result:
+    def charged_range(self, operation: Range) -> Sliced[Result]:
         """Carries out a range outside of a transaction, within `write_budget`."""
         key, revision = operation.key, operation.revision
         if key and (revision <= 0 or self.compacted_revision <= revision <= self.revision):
-            self.charge((operation,))
+            yield from self.charge((operation,))
         return self.range(operation)
 
     def txn(self, operation: Txn) -> Sliced[Result]:

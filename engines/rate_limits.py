@@ -2,11 +2,14 @@
 
     <prefix><name>            a counter: "start_ms window_ms expires_ms previous current"
     <prefix>~<time><name>     an entry of the index, from whose time on the counter may have expired
-    <prefix>~                 the summary of the index: "entries first_ms"
+    <prefix>~                 the summary of the index: "entries first_ms latest_ms offset_ms"
 
 A hit on an existing counter writes only this counter. Each hit also visits a few entries that are
 due. It deletes their counters, or moves the entry if the counter is still in use. So counters need
 no leases, and no request deletes many keys. A value of another form counts as missing.
+
+The times in the index are the leader's time plus `offset_ms`. When the leader's clock goes back,
+the offset grows by the same amount, so that the entries still become due on schedule.
 """
 
 import re
@@ -22,6 +25,7 @@ from metastore.transport.protocol.operations import (
     Put,
     prefix_end,
 )
+from metastore.transport.protocol.queue_keys import TIME_MS_MAX
 from metastore.transport.protocol.results import Code, Failure, HitOk, Result
 
 VISITS_MAX = 8  # of one hit, which adds at most one entry
@@ -34,7 +38,7 @@ TOO_MANY_COUNTERS = Failure(
 )
 
 _COUNTER = re.compile(rb"(\d{1,16}) ([1-9]\d{0,15}) (\d{1,16}) (\d{1,19}) (\d{1,19})")
-_SUMMARY = re.compile(rb"(\d{1,19}) (\d{1,16})")
+_SUMMARY = re.compile(rb"(\d{1,18}) (\d{1,16}) (\d{1,16}) (\d{1,15})")
 _ENTRY = re.compile(rb"(\d{16})([^~].{0,%d})" % (HIT_NAME_BYTES_MAX - 1), re.DOTALL)
 
 
@@ -63,15 +67,19 @@ class Counter(NamedTuple):
 class Summary(NamedTuple):
     entries: int
     first_ms: int  # no entry is earlier; a search from here passes no deleted entries
+    latest_ms: int  # the time of the index at the last change of the summary
+    offset_ms: int
 
 
 def hit(keys: KeySpace, operation: Hit) -> Sliced[Result]:
+    """Raises BudgetExceeded, and writes nothing in this case."""
     prefix, name, amount = operation.prefix, operation.name, operation.amount
     if not prefix or not name or name.startswith(HIT_INDEX):
         return NO_NAME
+    keys.check_work()
     now_ms, revision = keys.now_ms, keys.revision + 1
     index = Index(keys, prefix, revision)
-    stored = _counter_or_none(keys.records.get(prefix + name))
+    stored = _counter_or_none(keys.examine(prefix + name))
     counter = (stored and stored.at(now_ms)) or Counter(now_ms, operation.window_ms, now_ms, 0, 0)
     weighted = counter.previous * counter.left_ms(now_ms) // counter.window_ms + counter.current
     is_allowed = operation.limit is None or weighted + amount <= operation.limit
@@ -84,10 +92,13 @@ def hit(keys: KeySpace, operation: Hit) -> Sliced[Result]:
         )
         if stored is None:
             if index.is_full(operation.counters_max):
+                # The due entries must move on even if every hit is refused.
+                yield from index.delete_expired()
+                index.save()
                 return TOO_MANY_COUNTERS
             index.add(name, counter.expires_ms)
     if is_counted or (amount and stored and counter.start_ms < stored.start_ms):
-        keys.put_at(Put(prefix + name, b"%d %d %d %d %d" % counter, 0, 0), revision)
+        _put_counter(keys, prefix + name, counter, revision)
     yield from index.delete_expired()
     index.save()
     left_ms = counter.left_ms(now_ms) if counter.previous or counter.current else 0
@@ -102,64 +113,90 @@ class Index:
         self._prefix = prefix
         self._key = prefix + HIT_INDEX
         self._revision = revision
-        record = keys.records.get(self._key)
+        record = keys.examine(self._key)
         found = _SUMMARY.fullmatch(record[VALUE]) if record else None
-        self._stored = Summary(*map(int, found.groups())) if found else Summary(0, NEVER_MS)
-        self._entries, self._first_ms = self._stored
+        self._stored = Summary(*map(int, found.groups())) if found else Summary(0, NEVER_MS, 0, 0)
+        self._entries, self._first_ms, latest_ms, offset_ms = self._stored
+        self._offset_ms = min(max(offset_ms, latest_ms - keys.now_ms), TIME_MS_MAX)
+        self._now_ms = keys.now_ms + self._offset_ms
 
     def is_full(self, counters_max: int) -> bool:
         """At the maximum, a hit may add a counter only if it will delete one. The entry of a
         counter in use can be due, too, but is only moved."""
         if self._entries < counters_max:
             return False
-        records, now_ms = self._keys.records, self._keys.now_ms
-        if self._first_ms > now_ms:
+        if self._first_ms > self._now_ms:
             return True
-        start, end = (b"%s%016d" % (self._key, ms) for ms in (self._first_ms, now_ms + 1))
-        due = records.select(start, end, VISITS_MAX)
+        keys = self._keys
+        start, end = (b"%s%016d" % (self._key, ms) for ms in (self._first_ms, self._now_ms + 1))
+        due = keys.records.select(start, end, VISITS_MAX)
+        keys.examined(due)
         names = (one[KEY][len(start) :] for one in due)
-        counters = (_counter_or_none(records.get(self._prefix + name)) for name in names)
-        return bool(due) and all(one and one.expires_ms > now_ms for one in counters)
+        counters = (_counter_or_none(keys.examine(self._prefix + name)) for name in names)
+        return bool(due) and all(one and one.expires_ms > keys.now_ms for one in counters)
 
     def add(self, name: bytes, expires_ms: int) -> None:
-        key = b"%s%016d%s" % (self._key, expires_ms, name)
-        if self._keys.records.get(key) is None:  # a deleted counter can have left it
+        """Adds an entry. `expires_ms` is a time of the leader, after the current one."""
+        due_ms = expires_ms + self._offset_ms
+        key = b"%s%016d%s" % (self._key, due_ms, name)
+        if self._keys.examine(key) is None:  # a deleted counter can have left it
             self._keys.put_at(Put(key, b"", 0, 0), self._revision)
             self._entries += 1
-            self._first_ms = min(self._first_ms, expires_ms)
+            self._first_ms = min(self._first_ms, due_ms)
 
     def delete_expired(self) -> Sliced[None]:
         keys = self._keys
-        if self._first_ms > keys.now_ms:
+        if self._first_ms > self._now_ms:
             return
         start, end = b"%s%016d" % (self._key, self._first_ms), prefix_end(self._key)
         for visits in range(VISITS_MAX + 1):
             if not (page := keys.records.select(start, end, 1)):
                 self._entries, self._first_ms = 0, NEVER_MS
                 return
+            keys.examined(page)
             start = page[0][KEY]
             if entry := _ENTRY.fullmatch(start, len(self._key)):
                 self._first_ms = int(entry[1])
-            if visits == VISITS_MAX or self._first_ms > keys.now_ms:
+            if visits == VISITS_MAX or self._first_ms > self._now_ms:
                 return
             yield from keys.delete_at(page, self._revision)
             self._entries = max(0, self._entries - 1)
-            if entry and (record := keys.records.get(self._prefix + entry[2])):
-                counter = _counter_or_none(record)
-                if counter and counter.expires_ms > keys.now_ms:
-                    self.add(entry[2], counter.expires_ms)
-                else:
-                    yield from keys.delete_at([record], self._revision)
+            if entry:
+                yield from self._visit(entry[2])
+
+    def _visit(self, name: bytes) -> Sliced[None]:
+        """Deletes the counter of a due entry, or gives it a new entry if it is still in use."""
+        keys = self._keys
+        if (record := keys.examine(self._prefix + name)) is None:
+            return
+        stored = _counter_or_none(record)
+        if stored is None or (counter := stored.at(keys.now_ms)) is None:
+            yield from keys.delete_at([record], self._revision)
+            return
+        if counter.start_ms < stored.start_ms:  # it was written before the clock went back
+            _put_counter(keys, record[KEY], counter, self._revision)
+        self.add(name, counter.expires_ms)
 
     def save(self) -> None:
-        if (summary := Summary(self._entries, self._first_ms)) != self._stored:
-            self._keys.put_at(Put(self._key, b"%d %d" % summary, 0, 0), self._revision)
+        stored = self._stored
+        summary = Summary(self._entries, self._first_ms, stored.latest_ms, self._offset_ms)
+        if summary != stored:
+            value = b"%d %d %d %d" % summary._replace(latest_ms=self._now_ms)
+            self._keys.put_at(Put(self._key, value, 0, 0), self._revision)
+
+
+def _put_counter(keys: KeySpace, key: bytes, counter: Counter, revision: int) -> None:
+    keys.put_at(Put(key, b"%d %d %d %d %d" % counter, 0, 0), revision)
 
 
 def _counter_or_none(record: KeyValue | None) -> Counter | None:
+    """Accepts only counters whose successors are valid, too. Otherwise, a hit could write a counter
+    and then delete it as a foreign value."""
     found = _COUNTER.fullmatch(record[VALUE]) if record else None
     if found is None:
         return None
     counter = Counter(*map(int, found.groups()))
+    if max(counter.start_ms, counter.window_ms) > TIME_MS_MAX:
+        return None
     is_valid = counter.start_ms < counter.expires_ms <= counter.start_ms + 2 * counter.window_ms
     return counter if is_valid and max(counter.previous, counter.current) <= COUNT_MAX else None

@@ -12,8 +12,13 @@ from typing import Final, NamedTuple, Protocol, TypeAlias, TypeVar
 T = TypeVar("T")
 
 Sliced: TypeAlias = Generator[None, None, T]
-"""Work that may delete many keys. Each `next` carries out one slice. The generator returns the
-result, which does not depend on the size of the slices."""
+"""Work that may take long. Each `next` carries out one slice. The generator returns the result,
+which does not depend on the size of the slices."""
+
+# The share of a slice that other work than a delete takes, where 1 is a deleted key.
+SLICE_COST_OF_OPERATION = 0.1  # so that the largest batch of plain puts needs no pause
+SLICE_COST_OF_READ = 0.125
+SLICE_COST_OF_SEARCH = 2  # the start of a range, even an empty one
 
 ChangePosition: TypeAlias = tuple[int, int]
 """A place in the list of changes: (revision, number of earlier changes of this revision)."""

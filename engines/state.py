@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain
 from types import GeneratorType
-from typing import Any, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 from metastore.engines.alarms import Alarms, allowed
 from metastore.engines.auth.authorizer import Authorizer
@@ -22,6 +22,7 @@ from metastore.engines.contract import SKIPPED, EntryUnreadable, LogEntry, Stora
 from metastore.engines.leases import LEASE_ROW, LEASED_ROW, LeaseOperations, Leases
 from metastore.engines.meta_rows import SCALARS_ROW, MetaRow, Scalars, decode_scalars
 from metastore.engines.mvcc import KeySpace
+from metastore.engines.queue_search import CURSOR_ROW, Cursors
 from metastore.engines.queues import QueueOperations
 from metastore.engines.rate_limits import hit
 from metastore.engines.reading.ranges import encode_read_results
@@ -31,7 +32,7 @@ from metastore.engines.reading.write_costs import (
     READS_TOO_MUCH,
     WriteBudget,
 )
-from metastore.engines.records import Records, Sliced, at_once
+from metastore.engines.records import SLICE_COST_OF_OPERATION, Records, Sliced, at_once
 from metastore.engines.sessions import REPLY_ROW, SESSION_ROW, SessionTable
 from metastore.transport.protocol.auth_ops import CallerHeader, TokenHeader
 from metastore.transport.protocol.operations import (
@@ -92,6 +93,16 @@ NOT_A_READ = "only reads are answered without the log"
 _READS_TOO_MUCH = Failure(Code.INVALID_ARGUMENT, f"metastore: {READS_TOO_MUCH}")
 
 
+class Tables(NamedTuple):
+    """The whole state except the records."""
+
+    leases: Leases
+    sessions: SessionTable
+    auth: AuthTables
+    cursors: Cursors
+    scalars: Scalars
+
+
 class State:
     """The replicated state of one node, loaded from `records` and `meta_rows`.
 
@@ -103,16 +114,13 @@ class State:
     seconds."""
 
     def __init__(self, records: Records, meta_rows: Iterable[MetaRow] = ()) -> None:
-        self.leases = Leases()
-        self.sessions = SessionTable()
-        self.auth = AuthTables()
+        self.leases, self.sessions, self.auth, self.cursors, scalars = load_tables(meta_rows)
         self.remaining_s: Callable[[int], int] | None = None
-        scalars = self._load(meta_rows)
         self.alarms = Alarms(scalars.alarms, scalars.quarantined)
         self.history = scalars.history
         self.leases.salt = self.history.began_us
         self.keys = KeySpace(records, self.leases, scalars)
-        self.queues = QueueOperations(self.keys, self.leases, self.alarms)
+        self.queues = QueueOperations(self.keys, self.leases, self.alarms, self.cursors)
         self._lease_operations = LeaseOperations(self.leases, self.keys)
         self._auth_operations = AuthOperations(self.auth, self.keys)
         self.authorizer = Authorizer(self.auth, self.leases, self.sessions)
@@ -135,6 +143,7 @@ class State:
             **self._all_operations,
             LeaseTimeToLive: self._time_to_live,
             Range: partial(self.keys.range, may_encode=True),
+            FilteredRange: self.keys.range,
             Txn: lambda operation: at_once(self.keys.txn(operation)),
         }
         self._choose_tables()
@@ -178,11 +187,11 @@ class State:
         replies = []
         self.entry_cost = 0.0
         budget = self.keys.write_budget = WriteBudget()
-        unused_bytes = budget.bytes_left
+        unused_bytes, unused_work = budget.bytes_left, budget.work_left
         for operations in requests:
             reply = yield from self._answer(operations, budget)
             replies.append(reply)
-            if budget.bytes_left != unused_bytes:
+            if budget.bytes_left != unused_bytes or budget.work_left != unused_work:
                 self.entry_cost += budget.cost
                 budget = self.keys.write_budget = WriteBudget()
         self.keys.write_budget = None
@@ -240,15 +249,16 @@ class State:
             return SKIPPED
         if isinstance(header := operations[0], CallerHeader):
             table, operations = self._as_user(table, header, operations[1:])
-        results = []
+        results, keys = [], self.keys
         for operation in operations:
             try:
                 result = table[type(operation)](operation)
                 results.append((yield from result) if type(result) is GeneratorType else result)
             except BudgetExceeded:
                 results.append(_READS_TOO_MUCH)
-            if self.keys.replaceable_bytes < 0:
-                yield from self.keys.release()
+            keys.left_in_slice -= SLICE_COST_OF_OPERATION
+            if keys.replaceable_bytes < 0 or keys.left_in_slice <= 0:
+                yield from keys.end_slice()
         reply = encode_results(results)
         if isinstance(first, SessionHeader):
             self.sessions.keep(first.session, first.sequence, reply)
@@ -376,6 +386,7 @@ class State:
         while entries are applied. The call itself is fast, however large the state is."""
         return chain(
             self.auth.meta_rows(),
+            self.cursors.meta_rows(),
             self.leases.meta_rows(),
             self.sessions.reply_rows(),
             ((SCALARS_ROW, self._scalars().encode()),),
@@ -384,7 +395,7 @@ class State:
 
     def collect_changed_rows(self) -> None:
         """Begins to collect the changes that `take_changed_rows` returns."""
-        for table in (self.leases, self.sessions, self.auth):
+        for table in (self.leases, self.sessions, self.auth, self.cursors):
             table.changed_rows = self._changed
         self._stored_scalars = self._scalars()
 
@@ -421,27 +432,32 @@ class State:
             self.history,
         )
 
-    def _load(self, meta_rows: Iterable[MetaRow]) -> Scalars:
-        scalars = Scalars()
-        of_leases: list[MetaRow] = []
-        of_sessions: list[MetaRow] = []
-        of_auth: list[MetaRow] = []
-        for row in meta_rows:
-            name, value = row
-            if name.startswith((LEASE_ROW, LEASED_ROW)):
-                of_leases.append(row)
-            elif name.startswith((SESSION_ROW, REPLY_ROW)):
-                of_sessions.append(row)
-            elif name.startswith(AUTH_ROW):
-                of_auth.append(row)
-            elif name == SCALARS_ROW:
-                scalars = decode_scalars(value)
-            else:
-                raise StorageDamaged(f"unknown meta row {name!r}: written by a later release?")
-        self.leases.load(of_leases)
-        self.sessions.load(of_sessions)
-        self.auth.load(of_auth)
-        return scalars
+
+def load_tables(meta_rows: Iterable[MetaRow]) -> Tables:
+    """Decodes meta rows, which can be in any order. Raises StorageDamaged if they are invalid."""
+    leases, sessions, auth, cursors = Leases(), SessionTable(), AuthTables(), Cursors()
+    scalars = Scalars()
+    of_leases: list[MetaRow] = []
+    of_sessions: list[MetaRow] = []
+    of_auth: list[MetaRow] = []
+    for row in meta_rows:
+        name, value = row
+        if name.startswith((LEASE_ROW, LEASED_ROW)):
+            of_leases.append(row)
+        elif name.startswith((SESSION_ROW, REPLY_ROW)):
+            of_sessions.append(row)
+        elif name.startswith(AUTH_ROW):
+            of_auth.append(row)
+        elif name.startswith(CURSOR_ROW):
+            cursors.load(name, value)
+        elif name == SCALARS_ROW:
+            scalars = decode_scalars(value)
+        else:
+            raise StorageDamaged(f"unknown meta row {name!r}: written by a later release?")
+    leases.load(of_leases)
+    sessions.load(of_sessions)
+    auth.load(of_auth)
+    return Tables(leases, sessions, auth, cursors, scalars)
 
 
 def _refuse_hash(_: Hash) -> Result:

@@ -26,7 +26,7 @@ from metastore.engines.history import History
 from metastore.engines.meta_rows import MetaRow
 from metastore.engines.mvcc import DELETED_AT_ONCE, KeySpace
 from metastore.engines.reading.ranges import select_within
-from metastore.engines.reading.response_budget import BudgetExceeded, ResponseBudget
+from metastore.engines.reading.response_budget import BudgetExceeded, ReadTooSlow, ResponseBudget
 from metastore.engines.reading.write_costs import WriteBudget
 from metastore.engines.records import KeyValue, Sliced, at_once
 from metastore.engines.snapshots.background import Work
@@ -45,9 +45,8 @@ from metastore.transport.protocol.operations import (
     Range,
     Settle,
     Txn,
-    prefix_end,
+    with_nested,
 )
-from metastore.transport.protocol.queue_keys import BODIES
 from metastore.transport.protocol.results import Failure
 
 WRITER, HASHER, DIGESTER = "snapshot-writer", "hasher", "digester"  # names of background work
@@ -135,6 +134,11 @@ class Store(ABC):
         }
 
     @property
+    def repeated_changes(self) -> int:
+        """How often an operation has tried to change a key twice in one revision; should be 0."""
+        return self._state.keys.repeated_changes
+
+    @property
     def alarms(self) -> Sequence[int]:
         """The active alarms of the whole cluster."""
         return self._state.alarms.active
@@ -171,9 +175,9 @@ class Store(ABC):
     def apply_in_slices(
         self, entries: Sequence[LogEntry], slice_keys: int
     ) -> Sliced[Sequence[Applied]]:
-        """Does the same as `apply`, but pauses whenever about `slice_keys` keys were deleted, or
-        many bytes were replaced. Leaves out the remaining entries when the first ones have read
-        much, so that the caller can release their replies."""
+        """Does the same as `apply`, but pauses after the work of about `slice_keys` deletions,
+        and when many bytes were replaced. Leaves out the remaining entries when the first ones have
+        read much, so that the caller can release their replies."""
         for previous, entry in enumerate(entries, self.applied.index):
             self._check_next(entry.index, previous)
         keys = self._state.keys
@@ -298,15 +302,23 @@ class Store(ABC):
         (auth_ops.py), or None if they are allowed. Also works while the store is busy."""
         return self._state.authorizer.refusal_or_none(header, operations)
 
-    def cost_of(self, operations: Sequence[Operation]) -> float:
+    def cost_of(
+        self, operations: Sequence[Operation], is_overdue: Callable[[], bool] | None = None
+    ) -> float:
         """Returns how much a write would read from the current state, as a share of READ_BYTES_MAX
-        or READ_KEYS_MAX. The result is infinite if the write exceeds a limit."""
+        or READ_KEYS_MAX. The result is infinite if the write exceeds a limit. The estimate ends
+        early when `is_overdue` returns True."""
         reading = [operation for operation in operations if operation.has_read_cost]
         if not reading:
             return 0.0
-        budget = WriteBudget()
+        budget = WriteBudget(is_overdue)
         try:
             _read(self._state, reading, budget)
+        except ReadTooSlow:
+            # The replicas enforce the limits in slices. But they cannot count the deleted keys that
+            # a read of an old revision skips, because their compactions differ.
+            ranges = (one for one in with_nested(reading) if isinstance(one, Range))
+            return math.inf if any(one.revision > 0 and one.range_end for one in ranges) else 1.0
         except BudgetExceeded:
             return math.inf
         return budget.cost
@@ -502,12 +514,8 @@ def _read(state: State, operations: Sequence[Operation], budget: ResponseBudget)
                 _read(state, operation.success, budget)
                 _read(state, operation.failure, other)
                 budget.reduce_to(other)
-            case Claim(queue=queue):  # the first body stands for those that it will return
-                select_within(
-                    budget, records, queue + BODIES, prefix_end(queue + BODIES), 0, 1, False
-                )
-            case Settle(queue=queue, place=place):
-                select_within(budget, records, queue + place, b"", 0, 1, False)
+            case Claim() | Settle():
+                pass  # they adapt to the budget, so that no content of a queue gets them refused
             case Put(key=key) | ExtendedPut(key=key):
                 record = records.get(key)
                 if record is not None:

@@ -16,7 +16,6 @@ client would have to repeat a transaction until no other client comes between it
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import chain
 from operator import eq, gt, lt, ne
 from typing import Any, NamedTuple, Protocol, TypeAlias, cast
 
@@ -31,6 +30,8 @@ from metastore.engines.records import (
     KEY,
     LEASE,
     MOD,
+    SLICE_COST_OF_OPERATION,
+    SLICE_COST_OF_SEARCH,
     VALUE,
     VERSION,
     KeyValue,
@@ -83,6 +84,7 @@ from metastore.transport.protocol.schema import put
 
 NUMBERS = range(-(1 << 63), 1 << 63)
 KEYS_PER_REVISION = 10_000  # of a sequence, so that its numbers grow with the revision
+TAKEN_NAME_WORK = 4  # for each number of a sequence that a plain put has taken; see write_costs.py
 
 _NUMBER = re.compile(rb"-?[0-9]{1,19}")
 
@@ -119,16 +121,12 @@ class OperationRefused(Exception):
 
 
 class Resolver:
-    """Resolves the operations of one transaction. `revision` is the one before the transaction."""
+    """Resolves the operations of one transaction. Must be created before its first write."""
 
-    def __init__(
-        self, records: Records, revision: int, now_ms: int, budget: WriteBudget | None
-    ) -> None:
-        self._budget = budget
+    def __init__(self, keys: "TxnKeys") -> None:
         self.is_used = False
-        self._records = records
-        self._now_ms = now_ms
-        self._number = (revision + 1) * KEYS_PER_REVISION
+        self._keys = keys
+        self._number = (keys.revision + 1) * KEYS_PER_REVISION
 
     def resolve(self, operation: AtomicOperation) -> Resolved:
         """Raises OperationRefused or BudgetExceeded."""
@@ -146,10 +144,10 @@ class Resolver:
         key, flags = operation.key, operation.flags
         if flags & Flag.SEQUENTIAL:
             key = self._next_key(key)
-        previous = self._records.get(key) if flags & (Flag.PREV_KV | Flag.IF_ABSENT) else None
+        previous = _examine(self._keys, key) if flags & (Flag.PREV_KV | Flag.IF_ABSENT) else None
         shown = previous if flags & Flag.PREV_KV else None
-        if shown is not None and self._budget is not None:
-            self._budget.take_one(shown)
+        if shown is not None and self._keys.write_budget is not None:
+            self._keys.write_budget.take_one(shown)
         if flags & Flag.IF_ABSENT and previous is not None:
             return Resolved((), ExtendedPutOk(_NO_REVISION, shown, None))
         write = put(key, operation.value, lease=operation.lease)
@@ -159,12 +157,14 @@ class Resolver:
         while True:
             key = b"%s%020d" % (prefix, self._number)
             self._number += 1
-            if self._records.get(key) is None:  # a plain put can have taken the name
+            if self._keys.examine(key) is None:  # a plain put can have taken the name
                 return key
+            self._keys.add_work(TAKEN_NAME_WORK)
+            self._keys.check_work()
 
     def _add(self, key: bytes, amount: int) -> tuple[Put, int]:
         """Returns the put that stores the sum, and the sum."""
-        record = self._records.get(key)
+        record = _examine(self._keys, key)
         if record is not None and not _NUMBER.fullmatch(record[VALUE]):
             raise OperationRefused(NOT_A_NUMBER)
         number = amount if record is None else int(record[VALUE]) + amount
@@ -174,7 +174,7 @@ class Resolver:
         return put(key, b"%d" % number, lease=lease), number
 
     def _enqueue(self, operation: Enqueue) -> Resolved:
-        queue, now_ms = operation.queue, self._now_ms
+        queue, now_ms = operation.queue, self._keys.now_ms
         key = self._next_key(queue + BODIES)
         message_id = key.removeprefix(queue + BODIES)
         due_ms = max(now_ms + operation.delay_ms, operation.at_ms)
@@ -193,12 +193,17 @@ class TxnKeys(Protocol):
     budget: ResponseBudget | None
     write_budget: WriteBudget | None
     replaceable_bytes: int
+    left_in_slice: float
     revision: int
     compacted_revision: int
     now_ms: int
 
-    def charge(self, operations: Sequence[PlainOperation]) -> None: ...
-    def release(self) -> Sliced[None]: ...
+    def charge(self, operations: Sequence[PlainOperation]) -> Sliced[None]: ...
+    def examine(self, key: bytes) -> KeyValue | None: ...
+    def examined(self, records: Sequence[KeyValue]) -> None: ...
+    def add_work(self, units: int) -> None: ...
+    def check_work(self) -> None: ...
+    def end_slice(self) -> Sliced[None]: ...
     def range(self, operation: Range) -> RangeOk | Failure: ...
     def put_at(self, operation: Put, revision: int) -> PutOk: ...
     def delete_range_at(self, operation: DeleteRange, revision: int) -> Sliced[DeleteOk]: ...
@@ -226,56 +231,76 @@ def execute_atomic(keys: TxnKeys, leases: Leases, operation: AtomicOperation) ->
 
 
 def _execute(keys: TxnKeys, leases: Leases, operation: Txn) -> Sliced[TxnOk | Failure]:
-    resolver = Resolver(keys.records, keys.revision, keys.now_ms, keys.write_budget)
+    resolver = Resolver(keys)
     try:
-        plan = _plan(keys, resolver, operation)
+        plan = yield from _plan(keys, resolver, operation)
         operations = list(_flat(plan, leases))
     except OperationRefused as refused:
         return refused.result
     # The keys of resolved operations were not known when the transaction was validated.
     if resolver.is_used and len(operations) > 1 and writes_twice(operations):
         return KEY_TWICE
-    refusal = _put_problem(keys.records, operations, leases.exists)
+    refusal = _put_problem(keys, operations, leases.exists)
     refusal = refusal or _range_problem(keys, operations)
     if refusal is not None:
         return refusal
-    keys.charge(operations)
+    yield from keys.charge(operations)
     results = yield from _run(keys, leases, plan, keys.revision + 1)
     return TxnOk(keys.revision, plan.succeeded, results)
 
 
-def _plan(keys: TxnKeys, resolver: Resolver, operation: Txn) -> _Branch:
-    succeeded = all(_compare(keys, compare) for compare in operation.compares)
+def _plan(keys: TxnKeys, resolver: Resolver, operation: Txn) -> Sliced[_Branch]:
+    succeeded = True
+    for compare in operation.compares:
+        if not (succeeded := (yield from _compare(keys, compare))):
+            break
     steps: list[_Step] = []
     for step in operation.success if succeeded else operation.failure:
         if isinstance(step, PlainOperation):
             steps.append(step)
         elif isinstance(step, Txn):
-            steps.append(_plan(keys, resolver, step))
+            steps.append((yield from _plan(keys, resolver, step)))
         else:
             steps.append(resolver.resolve(step))
+            if keys.left_in_slice <= 0:
+                yield from keys.end_slice()
     return _Branch(succeeded, steps)
 
 
-def _compare(keys: TxnKeys, compare: Compare) -> bool:
+def _examine(keys: TxnKeys, key: bytes) -> KeyValue | None:
+    """Raises BudgetExceeded."""
+    keys.check_work()
+    return keys.examine(key)
+
+
+def _compare(keys: TxnKeys, compare: Compare) -> Sliced[bool]:
     """Returns whether a comparison holds. A comparison of a range must hold for every key in it."""
     target, key, range_end = compare.target, compare.key, compare.range_end
     budget = keys.write_budget if range_end else None
     if budget is not None:
         budget.check()
-    found: Iterable[KeyValue]
+    keys.check_work()
+    found: Iterable[list[KeyValue]]
     if keys.budget is None:
-        found = chain.from_iterable(pages(keys.records, key, range_end))
+        found = pages(keys.records, key, range_end)
     else:
         strips = target != CompareTarget.VALUE
-        found = select_within(keys.budget, keys.records, key, range_end, 0, 0, strips)
+        found = [select_within(keys.budget, keys.records, key, range_end, 0, 0, strips)]
     holds, field, is_missing = _HOLDS[compare.result], _FIELD[target], True
-    for record in found:
-        is_missing = False
-        if budget is not None:
-            budget.take_one(tombstone(record[KEY], 0))  # the value does not stay in memory
-        if not holds(record[field], compare.operand):
-            return False
+    keys.left_in_slice -= SLICE_COST_OF_SEARCH if range_end else SLICE_COST_OF_OPERATION
+    if keys.left_in_slice <= 0:
+        yield from keys.end_slice()
+    for page in found:
+        keys.check_work()
+        keys.examined(page)
+        for record in page:
+            is_missing = False
+            if budget is not None:
+                budget.take_one(tombstone(record[KEY], 0))  # the value does not stay in memory
+            if not holds(record[field], compare.operand):
+                return False
+        if keys.left_in_slice <= 0:
+            yield from keys.end_slice()
     # A missing key has no value, so no comparison of values holds. Its numbers are 0.
     return not is_missing or (target != CompareTarget.VALUE and holds(0, compare.operand))
 
@@ -294,11 +319,11 @@ def _flat(plan: _Branch, leases: Leases) -> Iterator[PlainOperation]:
 
 
 def _put_problem(
-    records: Records, operations: Sequence[Operation], lease_exists: Callable[[int], bool]
+    keys: TxnKeys, operations: Sequence[Operation], lease_exists: Callable[[int], bool]
 ) -> Failure | None:
     for operation in operations:
         if isinstance(operation, Put):
-            if operation.flags & IGNORES and records.get(operation.key) is None:
+            if operation.flags & IGNORES and _examine(keys, operation.key) is None:
                 return NO_SUCH_KEY
             if operation.lease and not lease_exists(operation.lease):
                 return NO_SUCH_LEASE
@@ -333,6 +358,7 @@ def _run(keys: TxnKeys, leases: Leases, plan: _Branch, revision: int) -> Sliced[
             results.append((yield from keys.delete_range_at(step, revision)))
         else:
             results.append(cast(RangeOk, keys.range(step)))  # its key and revision were checked
-        if keys.replaceable_bytes < 0:
-            yield from keys.release()
+        keys.left_in_slice -= SLICE_COST_OF_OPERATION
+        if keys.replaceable_bytes < 0 or keys.left_in_slice <= 0:
+            yield from keys.end_slice()
     return results

@@ -22,15 +22,26 @@ from metastore.engines.files import Files
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.mvcc import KeySpace
 from metastore.engines.records import KeyValue
-from metastore.engines.snapshots.background import BackgroundWork, Work
+from metastore.engines.snapshots.background import PAUSE_S, BackgroundWork, Work
 from metastore.engines.snapshots.directory import SnapshotDirectory, snapshot_name
 from metastore.engines.snapshots.snapshot_format import (
     SnapshotHeader,
     SnapshotReader,
+    WritingStopped,
     write_snapshot,
+)
+from metastore.engines.snapshots.verification import (
+    check_revisions,
+    reporting_invalid_content,
+    verify,
 )
 from metastore.engines.state import State
 from metastore.engines.store import Store
+
+
+class SnapshotRejected(Exception):
+    """A new snapshot could not have been loaded, and was discarded. Unlike StorageDamaged, this
+    does not stop the node, because its log and its previous snapshot are intact."""
 
 
 class Loaded(NamedTuple):
@@ -50,27 +61,18 @@ def empty_state() -> Loaded:
 def load_state(path: Path, files: Files) -> Loaded:
     """Loads a snapshot file, on any thread. Raises OSError, and StorageDamaged with the file name
     if the file is damaged or invalid."""
-    with SnapshotReader(path, files) as reader:
-        try:
-            return _load(reader)
-        except (StorageDamaged, OSError):
-            raise
-        except Exception as error:
-            # The checksums are correct, but the content is invalid. Another version of this program
-            # must have written the file.
-            raise StorageDamaged(f"{path}: {type(error).__name__}: {error}") from error
+    with SnapshotReader(path, files) as reader, reporting_invalid_content(path):
+        return _load(reader)
 
 
 def _load(reader: SnapshotReader) -> Loaded:
     header = reader.header
     records = MemoryRecords(reader.versions(), reader.order(), header.compacted_revision)
     state = State(records, reader.meta_rows())
-    keys = state.keys
-    if (keys.revision, keys.compacted_revision) != (header.revision, header.compacted_revision):
-        raise ValueError(f"{header} disagrees with the meta rows: revision {keys.revision}")
+    check_revisions(header, state.keys.revision, state.keys.compacted_revision)
     # The size in the meta rows also counts versions that were compacted but not yet removed. The
     # file does not contain these versions.
-    keys.size_bytes = reader.footer.version_bytes
+    state.keys.size_bytes = reader.footer.version_bytes
     return Loaded(header.meta, records, state)
 
 
@@ -121,6 +123,21 @@ class MemoryStore(Store):
     ) -> Callable[[], None]:
         """Copies only the list of keys and the tables of leases and sessions."""
         frozen = self._records.freeze(header.revision)
+
+        def pause(seconds: float = PAUSE_S) -> None:
+            if self._work.is_closing():
+                raise WritingStopped("saving a snapshot was stopped")
+            self._work.pause(SLOW_PAUSE_S if may_be_slow() else seconds)
+
+        def check(path: Path) -> None:
+            # Once this file has its name, it replaces the log and the previous snapshot.
+            try:
+                verify(path, self._files, pause)
+            except StorageDamaged as error:
+                raise SnapshotRejected(
+                    f"the new snapshot failed verification, so the log is kept: {error}"
+                ) from error
+
         return partial(
             write_snapshot,
             self._snapshots.file_of(header.meta),
@@ -130,7 +147,8 @@ class MemoryStore(Store):
             frozen.order(header.compacted_revision),
             self._frozen_rows(),
             self._work.is_closing,
-            lambda seconds: self._work.pause(SLOW_PAUSE_S if may_be_slow() else seconds),
+            pause,
+            check,
         )
 
     def prepare_snapshot(self, meta: SnapshotMeta, received: Path) -> None:

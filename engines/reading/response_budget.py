@@ -75,7 +75,7 @@ class ResponseBudget:
         self.kept = kept
 
     def copy(self) -> "ResponseBudget":
-        return ResponseBudget(self.bytes_left, self.keys_left)
+        return ResponseBudget(self.bytes_left, self.keys_left, None, self._is_overdue)
 
     def reduce_to(self, other: "ResponseBudget") -> None:
         """Keeps the smaller limits of the two."""

@@ -1,17 +1,20 @@
-"""Limits how much a request in the log reads, so that no entry can use up the memory of the nodes.
+"""Limits how much a request in the log reads, so that no entry can use up the memory of the nodes
+or stall them.
 
 Each operation is counted before it is carried out. So an operation that exceeds the limit has no
 effect. The limits and the way of counting are rules of the replicated state: they depend neither on
 the engine nor on the progress of the compaction, and a change needs a new cluster version.
 """
 
-from bisect import bisect_left, insort
-from collections.abc import Iterator, Sequence
+from bisect import bisect_left
+from collections.abc import Callable, Iterator, Sequence
 from itertools import chain, islice
 from typing import TypeAlias
 
+from sortedcontainers import SortedList
+
 from metastore.engines.reading.ranges import LIMIT_MAX, NO_END, SLICE_KEYS, pages
-from metastore.engines.reading.response_budget import ResponseBudget
+from metastore.engines.reading.response_budget import BudgetExceeded, ResponseBudget
 from metastore.engines.records import VALUE, KeyValue, Records
 from metastore.transport.protocol.operations import (
     DeleteRange,
@@ -22,23 +25,43 @@ from metastore.transport.protocol.operations import (
 
 READ_BYTES_MAX = 16 << 20
 READ_KEYS_MAX = 100_000  # as many as in the reply of a read
+# Reads that are not returned count as work. One unit is about the time in which RocksDB looks up
+# one key or reads BYTES_PER_WORK_UNIT, so the limit is about a third of a second.
+WORK_MAX = 65_536
+BYTES_PER_WORK_UNIT = 4_096
 # A cost of 1 is the limit of one request. A leader fills an entry up to an estimated cost of 1.
 ENTRY_COST_MAX = 2.0
 READS_TOO_MUCH = (
     f"the request writes, and would also read or return more than {READ_KEYS_MAX} keys or "
-    f"{READ_BYTES_MAX >> 20} MiB; read in a request of its own, and delete without prev_kv"
+    f"{READ_BYTES_MAX >> 20} MiB, or compare or count too much; read in a request of its own, "
+    "split the request, or delete without prev_kv"
 )
 
 PlainOperation: TypeAlias = Put | DeleteRange | Range
 
 
 class WriteBudget(ResponseBudget):
-    """The bytes and keys that one request in the log may still read."""
+    """The bytes and keys that one request in the log may still read, and the work that it may
+    still cause. `work_left` can become negative; the next `check_work` then raises."""
 
-    __slots__ = ()
+    __slots__ = ("work_left",)
 
-    def __init__(self) -> None:
-        super().__init__(READ_BYTES_MAX, READ_KEYS_MAX)
+    def __init__(self, is_overdue: Callable[[], bool] | None = None) -> None:
+        """Only the leader's estimate may have `is_overdue`."""
+        super().__init__(READ_BYTES_MAX, READ_KEYS_MAX, None, is_overdue)
+        self.work_left = WORK_MAX
+
+    def check_work(self) -> None:
+        """Raises BudgetExceeded if the request has used up its work."""
+        if self.work_left < 0:
+            raise BudgetExceeded
+
+    def take_if_left(self, size_bytes: int) -> bool:
+        """Counts the bytes if they fit. Returns whether they did, and never raises."""
+        fits = size_bytes <= self.bytes_left
+        if fits:
+            self.bytes_left -= size_bytes
+        return fits
 
     @property
     def cost(self) -> float:
@@ -46,36 +69,39 @@ class WriteBudget(ResponseBudget):
         return 1.0 - min(self.bytes_left / READ_BYTES_MAX, self.keys_left / READ_KEYS_MAX)
 
 
-def charge(budget: ResponseBudget, records: Records, operations: Sequence[PlainOperation]) -> None:
-    """Counts at least what these valid puts, deletes and ranges will read if they are carried out
-    as one transaction. Raises BudgetExceeded."""
+def records_read(
+    budget: ResponseBudget, records: Records, operations: Sequence[PlainOperation]
+) -> Iterator[KeyValue | None]:
+    """Yields at least the records that these valid puts, deletes and ranges will read if they are
+    carried out as one transaction. Yields None before each operation that reads, so that the caller
+    can pause. Raises BudgetExceeded if `budget` is already exceeded."""
     # Both lists are sorted. A search through all of them for each operation would take seconds for
     # a transaction of 4,000 operations.
-    written: list[KeyValue] = []
+    written = SortedList()
     deleted: list[tuple[bytes, bytes]] = []
     for operation in operations:
         if is_reading := operation.has_read_cost:
             budget.check()
+            yield None
         if isinstance(operation, Put):
             key, value = operation.key, operation.value
             if is_reading and (previous := records.get(key)) is not None:
-                budget.take_one(previous)
+                yield previous
                 value = previous[VALUE] if operation.flags & Flag.IGNORE_VALUE else value
-            insort(written, (key, value, 0, 0, 0, 0))
+            written.add((key, value, 0, 0, 0, 0))
         elif isinstance(operation, DeleteRange):
             key, range_end = operation.key, operation.range_end
-            for record in _remaining(records, key, range_end, deleted) if is_reading else ():
-                budget.take_one(record)
+            if is_reading:
+                yield from _remaining(records, key, range_end, deleted)
             _add_gap(deleted, key, range_end or key + b"\0")
         else:
-            for record in _read_by(operation, records, written, deleted):
-                budget.take_one(record)
+            yield from _read_by(operation, records, written, deleted)
 
 
 def _read_by(
     operation: Range,
     records: Records,
-    written: Sequence[KeyValue],
+    written: SortedList,
     deleted: Sequence[tuple[bytes, bytes]],
 ) -> Iterator[KeyValue]:
     """Yields all records that a range can read after the earlier writes of its transaction."""
@@ -92,8 +118,7 @@ def _read_by(
         return
     yield from islice(_remaining(records, key, range_end, deleted, limit), limit)
     end = range_end or key + b"\0"
-    last = len(written) if end == NO_END else bisect_left(written, (end,))
-    yield from written[bisect_left(written, (key,)) : last]
+    yield from written.irange((key,), None if end == NO_END else (end,))
 
 
 def _add_gap(gaps: list[tuple[bytes, bytes]], start: bytes, end: bytes) -> None:

@@ -6,7 +6,7 @@ on the format of records.
 """
 
 from bisect import bisect_left
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from heapq import merge
 from itertools import chain, islice, repeat
 from operator import itemgetter
@@ -68,7 +68,8 @@ class OverlaidFamily:
     def rows(self, start: bytes, end: bytes | None) -> Iterator[Row]:
         """Returns the rows with start <= key < end in key order, as they are at this call. The
         caller must not call `set` while reading the rows."""
-        return self._with_written(self._binding.iterate(self.name, start, end), start, end)
+        stored, written = self._binding.iterate(self.name, start, end), [*self._changed(start, end)]
+        return _laid_over(stored, written) if written else stored
 
     def rows_now(self, start: bytes, end: bytes | None) -> Iterator[Row]:
         """Returns the same rows as `rows`, but skips gaps. The caller must finish reading before
@@ -76,7 +77,7 @@ class OverlaidFamily:
         iterate, name, gaps = self._binding.iterate, self.name, self._gaps
         pieces = gaps.pieces(start, end)
         stored = chain.from_iterable(iterate(name, *piece, self._on_gap) for piece in pieces)
-        return self._with_written(stored, start, end)
+        return _laid_over(stored, self._changed(start, end)) if self._written else stored
 
     def read(self, start: bytes, end: bytes | None, limit: int) -> list[Row]:
         """Returns the first rows of `rows_now`, at most `limit`; 0 means no limit."""
@@ -139,11 +140,8 @@ class OverlaidFamily:
         self._order = None
         return writes
 
-    def _with_written(
-        self, stored: Iterator[Row], start: bytes, end: bytes | None
-    ) -> Iterator[Row]:
-        written = [(key, self._written[key]) for key in self._written_keys(start, end)]
-        return _laid_over(stored, written) if written else stored
+    def _changed(self, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes | None]]:
+        return ((key, self._written[key]) for key in self._written_keys(start, end))
 
     def _written_keys(
         self, start: bytes, end: bytes | None, *, reverse: bool = False
@@ -156,7 +154,9 @@ class OverlaidFamily:
         return keys
 
 
-def _laid_over(stored: Iterator[Row], written: list[tuple[bytes, bytes | None]]) -> Iterator[Row]:
+def _laid_over(
+    stored: Iterator[Row], written: Iterable[tuple[bytes, bytes | None]]
+) -> Iterator[Row]:
     last: bytes | None = None
     # If a key is in both sources, `merge` returns the row of `written` first.
     for key, value in merge(written, stored, key=itemgetter(0)):

@@ -6,6 +6,7 @@ other changes. Only the records of the last puts are kept in memory. An iterator
 as its caller uses the iterator.
 """
 
+import time
 from collections.abc import Iterable, Iterator, Sequence
 from heapq import merge
 from itertools import groupby, islice, repeat, takewhile
@@ -43,6 +44,7 @@ from metastore.engines.rocksdb.encoding import (
 from metastore.engines.rocksdb.overlay import MANY, OverlaidFamily
 
 CHANGES_PER_ROW = 128  # a reader of one change decodes its whole row
+COUNTED_ROWS, COUNTING_CPU_S = 256, 0.1  # the time is checked after so many rows
 _NEWEST = 1 << 64
 _LAST_REVISION = (0xFF << 56) - 1  # the largest that past_key allows; never reached
 # A put needs the previous record of its key. Keys that are written once are often written again
@@ -221,7 +223,20 @@ class RocksRecords:
             return self._live_keys
         if end is not None and end <= start:
             return 0
-        return self._counts.count(start, end, self._current.count, at_once)
+        return self._counts.count(start, end, self._count_rows, at_once)
+
+    def _count_rows(self, start: bytes, end: bytes | None, limit: int) -> tuple[int, bytes | None]:
+        """Implements range_counts.Scan. With a limit, it also stops after COUNTING_CPU_S, because
+        RocksDB loads the values of the rows, which can have megabytes each."""
+        if not limit:
+            return self._current.count(start, end)
+        total, end_s = 0, time.thread_time() + COUNTING_CPU_S
+        while True:
+            count, place = self._current.count(start, end, min(limit - total, COUNTED_ROWS))
+            total += count
+            if place is None or total == limit or time.thread_time() > end_s:
+                return total, place
+            start = place
 
     def added_keys(
         self, start: bytes, end: bytes | None, first: ChangePosition, changes_max: int

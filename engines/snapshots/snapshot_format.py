@@ -2,7 +2,7 @@
 
 This module depends on no engine and on no directory layout. A file is written and read block by
 block, so neither side needs a second copy of the state in memory. Each block is verified when it is
-read. A caller that must not act on half a file calls `verify` first, which reads the whole file.
+read. A caller that must not act on half a file first uses verification.py.
 
     HEADER    [index, term, configuration, revision, compacted revision]
     VERSIONS  [record, ...]                in key order, per key by ascending mod_revision
@@ -193,6 +193,7 @@ def write_snapshot(
     meta_rows: Iterable[MetaRow],
     stopped: Callable[[], bool] = lambda: False,
     pause: Callable[[float], None] = lambda seconds: None,
+    check: Callable[[Path], object] = lambda path: None,
 ) -> None:
     """Writes a snapshot file and makes it durable under the name `path`.
 
@@ -200,10 +201,11 @@ def write_snapshot(
     must be in key order, and per key by ascending revision. Versions that are not visible at the
     revisions in `header` are left out. `versions`, `order` and `meta_rows` are read one after the
     other. `pause` is called with a number of seconds after each block. A node must pass a function
-    that sleeps, because its requests and heartbeats must not wait for a snapshot.
+    that sleeps, because its requests and heartbeats must not wait for a snapshot. `check` is called
+    with the path of the complete temporary file.
 
     Raises OSError, WritingStopped if `stopped` returns True, and any exception of the three
-    iterators. The temporary file is then removed."""
+    iterators or of `check`. The temporary file is then removed."""
 
     def pieces() -> Iterator[bytes]:
         for piece in encode_blocks(_contents(header, versions, order, meta_rows)):
@@ -212,23 +214,13 @@ def write_snapshot(
             yield piece
             pause(PAUSE_S)
 
-    files.write_atomically(path, pieces())
+    files.write_atomically(path, pieces(), check)
 
 
 def is_snapshot(path: Path) -> bool:
     """Returns whether the file begins like a snapshot, even a damaged one. Raises OSError."""
     with path.open("rb") as file:
         return file.read(len(_MAGIC)) == _MAGIC
-
-
-def verify(path: Path, files: Files) -> SnapshotHeader:
-    """Reads the whole file to verify it, and returns its header. Raises OSError, and StorageDamaged
-    if the file is damaged."""
-    with SnapshotReader(path, files) as reader:
-        for part in (reader.versions(), reader.order(), reader.meta_rows()):
-            for _ in part:
-                pass
-        return reader.header
 
 
 def check_bytes(path: Path, files: Files) -> None:

@@ -8,9 +8,11 @@ import pytest
 from msgspec import structs
 
 from metastore.base.decoding import unpack
-from metastore.engines import queues
+from metastore.engines import queue_search
 from metastore.engines.contract import LogRecord
 from metastore.engines.reading import write_costs
+from metastore.engines.state import State
+from metastore.engines.tests.engines_under_test import run
 from metastore.engines.tests.state_machine import Machine
 from metastore.engines.validation import NO_SUCH_LEASE
 from metastore.transport.protocol import schema
@@ -24,7 +26,7 @@ from metastore.transport.protocol.operations import (
     Operation,
     Settle,
 )
-from metastore.transport.protocol.results import Code
+from metastore.transport.protocol.queue_keys import TAKEN, ready_place
 
 QUEUE = b"q/#"
 LEASE = 7
@@ -112,32 +114,85 @@ def test_keys_of_other_programs_do_not_stop_a_queue(machine: Timed) -> None:
     assert machine.state.keys.records.get(QUEUE + b"ready/0") is None, "each claim would skip it"
 
 
-def test_a_claim_is_limited_in_bytes(machine: Timed, monkeypatch: pytest.MonkeyPatch) -> None:
-    machine.run(*[add(bytes(600_000))] * 4)
-    assert len(machine.bodies()) == 2
-    monkeypatch.setattr(write_costs, "READ_BYTES_MAX", 700_000)
-    revision = machine.state.keys.revision
-    assert machine.one(Claim(QUEUE, 2, LEASE))[0] == Code.INVALID_ARGUMENT
-    assert machine.state.keys.revision == revision
+def test_a_claim_is_limited_in_bytes_but_returns_at_least_one_message(machine: Timed) -> None:
+    machine.run(*[add(bytes(400_000))] * 3, add(bytes(2_000_000)), add())
+    assert [len(machine.bodies()) for _ in range(4)] == [2, 1, 1, 1]
+
+
+def test_no_content_of_the_queues_gets_a_claim_or_a_release_refused(
+    store: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(write_costs, "READ_BYTES_MAX", 3_000_000)
+    names = [b"q%d/" % number for number in range(5)]
+    for name in names:
+        run(store, Enqueue(name, bytes(900_000), 0, 0, False))
+    claims = [Claim(name, 1, 0) for name in names]
+    assert store.cost_of(claims) < 1
+    results = run(store, *claims)
+    assert [len(result[4]) for result in results] == [1, 1, 1, 0, 0]
+    assert results[-1][3] == results[-1][2], "the next claim is due at once"
+    results = (*results[:3], *run(store, *claims[3:]))
+    taken = [(name, result[4][0][0]) for name, result in zip(names, results, strict=True)]
+    for name, place in taken:
+        run(store, schema.put(name + place, b"1 " + bytes(900_000)))
+    releases = [Settle(name, place, 0, 1 << 62, Ending.RELEASE, 0, b"") for name, place in taken]
+    assert store.cost_of(releases) < 1
+    assert [result[2] for result in run(store, *releases)] == [True] * 5
+    run(store, schema.put(b"".join(taken[0]), b"0 " + bytes(2_500_000)))
+    assert run(store, claims[0])[0][4][0][2:] == (b"", bytes(900_000)), "without the forged note"
+
+
+def test_a_request_skips_a_limited_number_of_claimed_messages_and_the_next_one_continues(
+    store: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(write_costs, "WORK_MAX", 100 * queue_search.SKIP_WORK)
+    places = [ready_place(b"%020d" % number, 0) for number in range(250)]
+    run(store, *(schema.put(QUEUE + part + one, b"") for one in places for part in (b"", TAKEN)))
+    run(store, add(b"free"))
+    for _ in range(2):
+        for _, _, now_ms, due_ms, messages, _ in run(store, *[Claim(QUEUE, 1, 0)] * 50):
+            assert (due_ms, messages) == (now_ms, ())
+    assert run(store, Claim(QUEUE, 1, 0))[0][4][0][3] == b"free"
+
+
+def test_a_released_message_does_not_make_the_next_claim_skip_all_others(
+    machine: Timed, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    machine.run(*[add()] * 250)
+    release = structs.replace(
+        ending(machine.one(Claim(QUEUE, 250, LEASE)), Ending.RELEASE), token=1 << 62
+    )
+    get = Mock(wraps=machine.state.keys._get)
+    monkeypatch.setattr(machine.state.keys, "_get", get)
+    results = machine.run(*[release, Claim(QUEUE, 1, LEASE)] * 100)
+    assert [len(claimed[4]) for claimed in results[1::2]] == [1] * 100
+    assert get.call_count < 20 * 100
+
+
+def test_the_cursors_are_part_of_a_snapshot(machine: Timed) -> None:
+    machine.run(*[add()] * 20, Claim(QUEUE, 20, LEASE))
+    rows = list(machine.state.meta_rows())
+    assert any(name.startswith(queue_search.CURSOR_ROW) for name, _ in rows)
+    assert list(State(machine.state.keys.records, rows).meta_rows()) == rows
 
 
 def test_a_claim_visits_neither_delayed_messages_nor_the_claims_of_all_others(
     machine: Timed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     machine.run(*[add(delay_ms=1)] * 1000, *[add()] * 500)
-    records = machine.state.keys.records
-    get = Mock(wraps=records.get)
-    monkeypatch.setattr(records, "get", get)
+    get = Mock(wraps=machine.state.keys._get)
+    monkeypatch.setattr(machine.state.keys, "_get", get)
     machine.run(*[Claim(QUEUE, 1, LEASE)] * 500)
-    assert get.call_count < 6 * 500
+    assert get.call_count < 8 * 500
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_cursors_never_change_the_result_of_a_claim(
+def test_a_cursor_never_hides_a_free_message(
     store: Any, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A replica that has just started has no cursors, and must still agree with the others."""
-    monkeypatch.setattr(queues, "CURSOR_SKIPS_MIN", 0)
+    """Within the work limit, the results must equal those of a search from the first place."""
+    monkeypatch.setattr(queue_search, "CURSOR_SKIPS_MIN", 0)
+    monkeypatch.setattr(queue_search, "FREED_MAX", 1 + seed)
     rng, restarted, places = random.Random(seed), Machine(), [b""]
     for index in range(1, 600):
         claim, revision = Claim(QUEUE, rng.randrange(4), 0), restarted.state.keys.revision
@@ -147,7 +202,7 @@ def test_cursors_never_change_the_result_of_a_claim(
         chosen = Compact(revision, True) if index % 50 == 0 else rng.choice(choices)
         now_ms = index + rng.randrange(30)  # sometimes goes back
         data = schema.encode_batch([schema.encode_request([chosen])], now_ms)
-        restarted.state.queues.cursors.clear()
+        restarted.state.cursors._cursors.clear()
         replies = restarted.apply(data)
         assert store.apply([LogRecord(1, index, 0, data)])[0].replies == replies
         if chosen is claim:

@@ -3,6 +3,8 @@
 import random
 from typing import Any
 
+import pytest
+
 from metastore.base.decoding import unpack
 from metastore.engines.rate_limits import VISITS_MAX
 from metastore.engines.records import KEY
@@ -115,3 +117,30 @@ def test_foreign_values_and_jumping_clocks_never_stop_a_replica() -> None:
         machine.hit(rng.choice((b"a", b"b")), rng.choice((0, 1, 2**63 - 1)), rng.choice((None, 3)))
         written = [one[KEY] for one in machine.state.keys.records.changes(revision, revision)]
         assert len(written) == len(set(written))
+
+
+def test_a_forged_counter_is_not_written_and_deleted_in_one_revision() -> None:
+    machine = Limited()
+    machine.run(Hit(b"l/", b"a", 1, 1_000, None, 10))
+    machine.run(schema.put(b"l/a", b"0 9999999999999999 9999999999999999 0 0"))
+    machine.now_ms += 1_200
+    machine.run(Hit(b"l/", b"a", 1, 1_000, 5, 10))
+    assert machine.state.keys.repeated_changes == 0
+    assert b"l/a" in machine.keys()
+
+
+@pytest.mark.parametrize("is_hit_again", [True, False])
+def test_counters_expire_after_a_clock_that_was_ahead_is_corrected(is_hit_again: bool) -> None:
+    machine = Limited()
+    old = [Hit(b"l/", b"old%d" % number, 1, 1_000, None, 5) for number in range(5)]
+    new = Hit(b"l/", b"new", 1, 1_000, None, 5)
+    machine.now_ms += 86_400_000
+    machine.run(*old)
+    machine.now_ms -= 86_400_000
+    machine.run(*old if is_hit_again else [new])
+    codes = []
+    for _ in range(2):
+        machine.now_ms += 1_001
+        codes.append(machine.run(new)[0][0])
+    assert codes == [Code.OK if is_hit_again else Code.RESOURCE_EXHAUSTED, Code.OK]
+    assert machine.state.keys.repeated_changes == 0

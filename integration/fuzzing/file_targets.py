@@ -34,7 +34,8 @@ from metastore.engines.rocksdb.log import (
     SNAPSHOT_KEY,
     RocksLog,
 )
-from metastore.engines.snapshots.snapshot_format import FORMAT_VERSION, verify
+from metastore.engines.snapshots.snapshot_format import FORMAT_VERSION
+from metastore.engines.snapshots.verification import verify
 from metastore.node.settings.schema import NodeSettingsInvalid
 from metastore.node.settings.sources import load
 from metastore.node.storage.identity import DataDirectoryForeign, read_identity
@@ -116,8 +117,11 @@ def _snapshot_bytes(parts: Parts) -> bytes:
 
 def _snapshot(data: bytes) -> None:
     files = _InMemory(_PATH.name, data)
-    load_state(_PATH, files)
-    verify(_PATH, files)  # a file that can be loaded must also be valid
+    verify(_PATH, files)
+    try:
+        load_state(_PATH, files)
+    except StorageDamaged as error:
+        raise RuntimeError("the verifier has accepted a file that cannot be loaded") from error
 
 
 # --- logs: a part is one byte for the kind of a record, and its payload

@@ -203,6 +203,8 @@ class StandingCheckers:
         store = node.real.store
         if store.is_busy:  # a busy store has applied a part of a group
             return
+        if store.repeated_changes:
+            raise Violation(f"node {node.node_id} has changed a key twice in one revision")
         state = (
             store.revision,
             store.compacted_revision,

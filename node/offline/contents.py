@@ -17,7 +17,8 @@ from metastore.engines.files import Files
 from metastore.engines.memory.recovery import read_segments
 from metastore.engines.memory.store import empty_state, load_state
 from metastore.engines.snapshots.directory import find_snapshots, snapshot_name
-from metastore.engines.snapshots.snapshot_format import SnapshotHeader, verify
+from metastore.engines.snapshots.snapshot_format import SnapshotHeader
+from metastore.engines.snapshots.verification import verify
 from metastore.engines.state import State
 
 

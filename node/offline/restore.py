@@ -28,9 +28,9 @@ from metastore.engines.sessions import REPLY_ROW, SESSION_ROW
 from metastore.engines.snapshots.snapshot_format import (
     SnapshotHeader,
     SnapshotReader,
-    verify,
     write_snapshot,
 )
+from metastore.engines.snapshots.verification import verify
 from metastore.engines.state import State
 from metastore.engines.store import Store
 from metastore.node.member_record import MemberRecord, Membership, first_membership, membership_of

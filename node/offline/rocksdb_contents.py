@@ -22,7 +22,8 @@ from metastore.engines.rocksdb.log import RocksLog
 from metastore.engines.rocksdb.opening import open_database
 from metastore.engines.rocksdb.records import RocksRecords, family_names
 from metastore.engines.snapshots.directory import snapshot_name
-from metastore.engines.snapshots.snapshot_format import SnapshotHeader, verify
+from metastore.engines.snapshots.snapshot_format import SnapshotHeader
+from metastore.engines.snapshots.verification import verify
 from metastore.engines.state import State
 from metastore.node.offline.contents import KeptSnapshot, Progress, ReadingFiles, StoredState
 

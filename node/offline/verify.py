@@ -13,7 +13,7 @@ from metastore.engines.contract import RecoveredLog, SnapshotMeta, StorageDamage
 from metastore.engines.durable_log import DurableLog
 from metastore.engines.records import KEY, LEASE, MOD, KeyValue, is_tombstone, mark_newest
 from metastore.engines.snapshots.digests import hash_versions
-from metastore.engines.snapshots.snapshot_format import verify as verify_snapshot
+from metastore.engines.snapshots.verification import verify as verify_snapshot
 from metastore.engines.state import State
 from metastore.engines.store import Store
 from metastore.node.member_record import MemberRecord, Membership, membership_of

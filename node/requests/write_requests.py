@@ -13,6 +13,7 @@ from metastore.node.membership.manager import MembershipManager
 from metastore.node.raft.model import Entry, ProposalDropped, RaftRole
 from metastore.node.raft.node import RaftCore
 from metastore.node.replies import ANSWERED, STOPPING, DecodedRequest, Replies, RequestTimes, Waiter
+from metastore.node.requests.read_requests import ReadTimer
 from metastore.node.services.lease_clock import Downtime
 from metastore.node.services.quota import Quota
 from metastore.node.storage.disk import Disk
@@ -31,6 +32,7 @@ from metastore.transport.protocol.queue_keys import SHORT_NOTE_BYTES
 # While this many appends are not durable, new writes wait. The waiting writes are then proposed
 # together.
 APPENDS_IN_FLIGHT_MAX = 2
+ESTIMATE_CPU_S_MAX = 0.2  # for the cost of one write
 WAITING_BYTES_MAX = 64 << 20
 ENTRY_BYTES_MAX = 1 << 20  # an append with one entry stays well below the limit of a peer message
 # Smaller writes continue while the history is too large, so that locks and leases are not affected.
@@ -75,6 +77,7 @@ class WriteRequests:
         self._members = members
         self._replies = replies
         self._times = times
+        self._timer = ReadTimer(lambda: times.clock(), ESTIMATE_CPU_S_MAX)
         self.pending: dict[int, Proposal] = {}  # by log index
         # With the weight of each: its share of the reads that one entry may cause (Store.cost_of).
         self._waiting: list[tuple[DecodedRequest, float]] = []
@@ -104,7 +107,8 @@ class WriteRequests:
         elif is_upgrading and (text := self._why_too_new(operations)):
             self._replies.refuse([request.waiter], ErrorCode.INVALID, text)
         else:
-            weight = self._store.cost_of(operations)
+            self._timer.deadlines_s = None
+            weight = self._store.cost_of(operations, self._timer.is_overdue)
             self._checked_weight += weight
             if weight > 1.0:
                 self._replies.refuse([request.waiter], ErrorCode.INVALID, READS_TOO_MUCH)

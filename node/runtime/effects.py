@@ -199,10 +199,12 @@ class Effects:
                 # One entry can take a long time. The other nodes must not wait for it, but apply
                 # their own entries meanwhile.
                 self._node.send_messages()
-            self._apply_next()
-            while self._unapplied and self._clock() < end_s:
-                self._apply_next()
-            if self._clock() >= end_s:
+            # Reads wait while a group is applied in slices. They get a turn at its end, because the
+            # next group may need slices, too.
+            are_reads_due = self._apply_next()
+            while self._unapplied and not are_reads_due and self._clock() < end_s:
+                are_reads_due = self._apply_next()
+            if are_reads_due or self._clock() >= end_s:
                 return bool(self._unapplied) or self._core.has_ready()
             self._carry_out_ready()
         return False
@@ -316,9 +318,10 @@ class Effects:
                 return False
         return True
 
-    def _apply_next(self) -> None:
-        """Applies the next group of entries, or its next slice."""
-        message, began_s = self._unapplied[0], self._clock()
+    def _apply_next(self) -> bool:
+        """Applies the next group of entries, or its next slice. Returns whether this was the last
+        of several slices."""
+        message, began_s, was_paused = self._unapplied[0], self._clock(), self._slices is not None
         slices, self._slices = self._slices or self._apply_group(message.entries), None
         for _ in slices:
             self._slices = slices
@@ -336,6 +339,7 @@ class Effects:
             for response in message.responses:
                 self._core.step(response)
             self._snapshots.maybe_save()
+        return was_paused and self._slices is None
 
     def _apply_group(self, entries: Sequence[Entry]) -> Sliced[None]:
         """Applies some of the entries from position `_applied_count` on, and counts them there."""

@@ -12,13 +12,14 @@ Ids grow with the revision. Times are milliseconds since 1970, by the clock of t
 a fixed width, so the places are in the order in which workers get them.
 
 The value of a place is the number of its claims without a result, followed by the note that the
-last result has left. A place without a body is deleted at its next claim or result.
+last result has left. A place without a body is deleted at its next claim.
 Only clients read notes; see activity/queues.py.
 """
 
 import re
 
 BODIES, READY, TIMED, TAKEN, DEAD = b"bodies/", b"ready/", b"timed/", b"taken/", b"dead/"
+PLACE_BYTES = 42  # the length of every place
 SHORT_NOTE_BYTES = 320  # a full store accepts such notes without a limit, so that workers go on
 TIME_MS_MAX = 10**15 - 1
 

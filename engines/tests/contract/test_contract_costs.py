@@ -68,8 +68,8 @@ def test_overlapping_deletes_of_a_transaction_are_charged_once_for_each_key() ->
         }
         budget = ResponseBudget(1 << 20, 100)
         deletes = [delete_range(*span, prev_kv=True) for span in spans]
-        write_costs.charge(budget, keys.records, deletes)
-        assert 100 - budget.keys_left == len(deleted), spans
+        records = filter(None, write_costs.records_read(budget, keys.records, deletes))
+        assert sorted(record[0] for record in records) == sorted(deleted), spans
 
 
 def test_a_transaction_costs_what_its_more_expensive_branch_does(

@@ -20,7 +20,7 @@ from metastore.engines.contract import LogRecord, SnapshotMeta, StorageDamaged, 
 from metastore.engines.files import Files
 from metastore.engines.memory import records as records_module
 from metastore.engines.memory.records import MemoryRecords
-from metastore.engines.memory.store import MemoryStore, empty_state
+from metastore.engines.memory.store import MemoryStore, SnapshotRejected, empty_state
 from metastore.engines.snapshots.background import BackgroundWork
 from metastore.engines.snapshots.directory import SNAPSHOTS_KEPT, snapshot_name
 from metastore.engines.snapshots.snapshot_format import (
@@ -35,8 +35,10 @@ from metastore.engines.tests.engines_under_test import (
     install,
     run,
     run_each,
+    save,
 )
 from metastore.engines.tests.record_changes import put as put_record
+from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import (
     Compact,
     ComputeDigest,
@@ -479,3 +481,30 @@ def test_replaced_records_are_freed_in_small_steps(monkeypatch: pytest.MonkeyPat
     records.dissolve()
     assert left == [6, 2, 0]
     assert list(records.changes(0, 99)) == records.select(b"", None, 0) == []
+
+
+@pytest.mark.parametrize("damage", ["versions", "order", "meta rows", "revision"])
+def test_a_snapshot_that_could_not_be_loaded_does_not_replace_the_previous_one(
+    disk: Any, damage: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = opened(disk.files)
+    run(store, schema.txn([], [schema.put(b"a", b""), schema.put(b"b", b"")]))
+    previous = save(store)
+    run(store, schema.put(b"c", b""))
+    frozen, rows = store._records.freeze(store.revision), list(store._state.meta_rows())
+    with monkeypatch.context() as patch:
+        if damage == "versions":
+            twice = sorted([*frozen.versions()] * 2)
+            patch.setattr(type(frozen), "versions", lambda _: iter(twice))
+        elif damage == "order":
+            patch.setattr(type(frozen), "order", lambda *_: iter([(2, [b"a", b"x"])]))
+        else:
+            invalid = [(b"lease/1", b""), *rows] if damage == "meta rows" else []
+            patch.setattr(store._state, "meta_rows", lambda: iter(invalid))
+        done: Answers = queue.Queue()
+        store.save_snapshot(done.put)
+        error = done.get(timeout=30)
+    assert isinstance(error, SnapshotRejected)
+    assert not isinstance(error, StorageDamaged), "that would stop the node"
+    assert store.latest_snapshot() == opened(disk.files).applied == previous
+    assert save(store) == opened(disk.files).applied

@@ -15,7 +15,7 @@ from metastore.engines.files import Files
 from metastore.engines.rocksdb import loading
 from metastore.engines.rocksdb.opening import open_database
 from metastore.engines.rocksdb.store import RocksStore
-from metastore.engines.snapshots.snapshot_format import verify
+from metastore.engines.snapshots.verification import verify
 from metastore.engines.tests.engines_under_test import ALL, export, hash_of, read, run, save
 from metastore.engines.tests.rocks_crashes import (
     CutBinding,

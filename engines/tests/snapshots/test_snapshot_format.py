@@ -21,7 +21,6 @@ from metastore.engines.snapshots.snapshot_format import (
     WritingStopped,
     check_bytes,
     encode_blocks,
-    verify,
     write_snapshot,
 )
 
@@ -29,6 +28,13 @@ HEADER = SnapshotHeader(SnapshotMeta(9, 2, b"members"), 77, 5)
 ORDER = [(7, [b"z", b"a"]), (9, [b"%05d" % place for place in range(700, 0, -1)])]
 ROWS = [(b"row/%05d" % place, b"value") for place in range(600)]
 WHOLE = [(1, (9, 2, b"members", 77, 5)), (5, (0, 0, 0))]
+
+
+def read_whole(path: Path, files: Any) -> SnapshotHeader:
+    with SnapshotReader(path, files) as reader:
+        for part in (reader.versions(), reader.order(), reader.meta_rows()):
+            list(part)
+        return reader.header
 
 
 def keys_with(versions: Sequence[int], count: int, value: bytes = b"v") -> list[KeyValue]:
@@ -62,7 +68,7 @@ def test_a_snapshot_reads_back_as_it_was_written(path: Path, count: int) -> None
     size = sum(map(record_bytes, versions))
     footer = SnapshotFooter(count, count * 3, size)
     assert contents(path) == (HEADER, versions, ORDER, ROWS, footer)
-    assert verify(path, Files()) == HEADER
+    assert read_whole(path, Files()) == HEADER
     check_bytes(path, Files())
 
 
@@ -98,12 +104,12 @@ def test_a_snapshot_file_with_a_flipped_or_missing_byte_is_refused(path: Path) -
         for damaged in (flipped, whole[:place]):
             path.write_bytes(damaged)
             with pytest.raises(StorageDamaged, match=path.name):
-                verify(path, Files())
+                read_whole(path, Files())
             with pytest.raises(StorageDamaged, match=path.name):
                 check_bytes(path, Files())
     path.write_bytes(whole + b"\x00")
     with pytest.raises(StorageDamaged, match="follows the footer"):
-        verify(path, Files())
+        read_whole(path, Files())
 
 
 def test_an_intact_block_of_another_snapshot_is_refused(tmp_path: Path) -> None:
@@ -114,7 +120,7 @@ def test_an_intact_block_of_another_snapshot_is_refused(tmp_path: Path) -> None:
     mixed = tmp_path / "mixed"
     mixed.write_bytes(ours[:start] + theirs[start:end] + ours[end:])
     with pytest.raises(StorageDamaged, match="checksum"):
-        verify(mixed, Files())
+        read_whole(mixed, Files())
 
 
 RECORD = (b"k", b"", 6, 6, 1, 0)
@@ -149,7 +155,7 @@ def test_blocks_with_valid_checksums_but_invalid_content_are_refused(
 ) -> None:
     path.write_bytes(b"".join(encode_blocks(blocks)))
     with pytest.raises(StorageDamaged, match=problem):
-        verify(path, Files())
+        read_whole(path, Files())
 
 
 @pytest.mark.parametrize(
@@ -160,7 +166,7 @@ def test_another_kind_of_file_is_refused(path: Path, start: bytes, problem: str)
     whole = write(path, []).read_bytes()
     path.write_bytes(start + whole[len(start) :])
     with pytest.raises(StorageDamaged, match=problem):
-        verify(path, Files())
+        read_whole(path, Files())
 
 
 # Writing

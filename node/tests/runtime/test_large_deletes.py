@@ -99,6 +99,19 @@ def test_reads_and_backups_wait_for_the_end_of_a_delete(deleting: Runtime) -> No
     assert node.store.latest_snapshot() == node.store.applied
 
 
+def test_reads_get_a_turn_between_two_entries_that_need_slices(
+    make_runtime: Callable[..., Runtime],
+) -> None:
+    node = one_key_per_turn(make_runtime((1, 2, 3)))
+    node.effects.applying_s_per_turn = 3_600
+    node.step(append([normal(2, FILL), normal(3, DELETE), normal(4, FILL)], commit=4))
+    node.effects.carry_out_some()
+    node.effects.on_durable(node.disk.work(len(node.disk.jobs)))
+    assert node.effects.carry_out_some()
+    assert not node.store.is_busy
+    assert 2 <= node.store.last_applied < 4
+
+
 def commit(node: Runtime) -> None:
     """Commits the waiting writes, and applies one more slice."""
     node.writes.flush()

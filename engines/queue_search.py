@@ -1,0 +1,222 @@
+"""Finds the places of a queue that no worker has claimed.
+
+A claimed place stays where it is, so that it is free again as soon as the lease of its claim ends.
+A search must therefore skip the claimed places, and a cursor remembers how far it has come. The
+work of one request is limited, and the next request continues at the cursor. Because that limit
+affects the result of a claim, the cursors are part of the replicated state.
+"""
+
+from collections.abc import Iterator
+from hashlib import blake2b
+from typing import NamedTuple
+
+import msgpack
+
+from metastore.base.decoding import decode
+from metastore.engines.contract import StorageDamaged
+from metastore.engines.meta_rows import MetaRow
+from metastore.engines.mvcc import KeySpace
+from metastore.engines.reading.ranges import FIRST_PAGE_KEYS, PAGE_BYTES
+from metastore.engines.records import (
+    KEY,
+    SLICE_COST_OF_SEARCH,
+    VERSION,
+    KeyValue,
+    Sliced,
+    total_bytes,
+)
+from metastore.transport.protocol.operations import prefix_end
+from metastore.transport.protocol.queue_keys import PLACE_BYTES, TAKEN, parse_place
+
+CURSOR_ROW = b"cursor/"
+# These limits are rules of the replicated state.
+PAGE_KEYS_MAX = 64
+SKIP_WORK = 2  # see write_costs.py; one request skips about 32,000 places at most
+CURSOR_SKIPS_MIN = 8  # a search that skips fewer places is cheaper than a cursor
+CURSOR_CHANGES_MAX = 10_000
+CURSORS_MAX = 1_000
+FREED_MAX = 64
+
+
+class Cursor(NamedTuple):
+    """At `revision`, all places before `position` were claimed, except perhaps those in `freed`.
+    There were about `skipped` of them. Positions and places do not include the queue's prefix."""
+
+    revision: int
+    position: bytes
+    skipped: int
+    freed: tuple[bytes, ...]  # ascending
+
+
+class Cursors:
+    """The cursors by the names of their meta rows."""
+
+    def __init__(self) -> None:
+        self._cursors: dict[bytes, Cursor] = {}
+        self.changed_rows: dict[bytes, bytes | None] | None = None  # None if not collected
+
+    def get(self, name: bytes) -> Cursor | None:
+        return self._cursors.get(name)
+
+    def put(self, name: bytes, cursor: Cursor) -> None:
+        if len(self._cursors) >= CURSORS_MAX and name not in self._cursors:
+            self.remove(min(self._cursors, key=lambda old: (self._cursors[old].revision, old)))
+        self._cursors[name] = cursor
+        if self.changed_rows is not None:
+            self.changed_rows[name] = msgpack.packb(cursor)
+
+    def remove(self, name: bytes) -> None:
+        if self._cursors.pop(name, None) is not None and self.changed_rows is not None:
+            self.changed_rows[name] = None
+
+    def meta_rows(self) -> Iterator[MetaRow]:
+        """Returns the cursors by ascending name, as they are at this call."""
+        return ((name, msgpack.packb(cursor)) for name, cursor in sorted(self._cursors.items()))
+
+    def load(self, name: bytes, value: bytes) -> None:
+        """Raises StorageDamaged if the meta row is invalid."""
+        self._cursors[name] = decode(
+            Cursor, value, lambda problem: StorageDamaged(f"an invalid cursor {name!r}: {problem}")
+        )
+
+
+class FreePlace(NamedTuple):
+    record: KeyValue
+    place: bytes
+    message_id: bytes  # empty if the key is not a valid place
+    due_ms: int
+
+
+class Search:
+    """One claim's search for the free places of one kind, in their order.
+
+    Attributes:
+        head: The next free place, or None.
+        is_unfinished: Whether the request has used up its work before the search found `head`.
+    """
+
+    def __init__(self, keys: KeySpace, cursors: Cursors, queue: bytes, kind: bytes) -> None:
+        self.head: FreePlace | None = None
+        self.is_unfinished = False
+        self._keys = keys
+        self._cursors = cursors
+        self._queue = queue
+        self._kind = kind
+        # A hash, because a queue's prefix can be as large as a request.
+        self._name = CURSOR_ROW + blake2b(queue + kind, digest_size=16).digest()
+        self._position, self._skipped = kind, 0  # as in Cursor
+        self._freed: list[bytes] = []
+        self._page: list[KeyValue] = []  # the next records from `_position` on, in reverse order
+        self._page_keys = 1  # the first place is often all that a claim needs
+        self._wanted = 0
+        self._has_begun = False
+
+    def begin(self, wanted: int) -> Sliced[None]:
+        """Finds the first free place. `wanted` is the number of places that the claim may take."""
+        if self._is_out_of_work():
+            return
+        self._wanted, self._has_begun = wanted, True
+        if (cursor := self._cursors.get(self._name)) is not None:
+            yield from self._resume(cursor)
+        yield from self._find()
+
+    def advance(self) -> Sliced[None]:
+        """Passes the head, which the caller will claim or delete, and finds the next free place."""
+        self._pass_place()
+        yield from self._find()
+
+    def save(self) -> None:
+        """Stores the cursor. Must be called after the changes of the claim."""
+        if not self._has_begun:
+            return
+        if self._skipped < CURSOR_SKIPS_MIN:
+            self._cursors.remove(self._name)
+        else:
+            # An invalid key can be very long. Any earlier position is correct, too.
+            position = self._position[: PLACE_BYTES + 1]
+            freed = tuple(place for place in self._freed if place < position)
+            self._cursors.put(
+                self._name, Cursor(self._keys.revision, position, self._skipped, freed)
+            )
+
+    def _find(self) -> Sliced[None]:
+        keys, queue = self._keys, self._queue
+        self.head = None
+        while not self._is_out_of_work():
+            if self._freed:
+                if (record := keys.examine(queue + self._freed[0])) is None:
+                    del self._freed[0]
+                    continue
+            elif self._page or self._read_page():
+                record = self._page[-1]
+            else:
+                return
+            place = record[KEY][len(queue) :]
+            # The claim deletes an invalid key like a place without a body, so that no later search
+            # has to skip it.
+            parsed = parse_place(place)
+            if parsed is None or keys.examine(queue + TAKEN + place) is None:
+                self.head = FreePlace(record, place, *(parsed or (b"", 0)))
+                return
+            self._pass_place()
+            keys.add_work(SKIP_WORK)
+            if keys.left_in_slice <= 0:
+                yield from keys.end_slice()
+
+    def _read_page(self) -> bool:
+        """Reads the next places, and returns whether there are any."""
+        start, end = self._queue + self._position, prefix_end(self._queue + self._kind)
+        page = self._keys.records.select(start, end, self._page_keys)
+        self._keys.examined(page)
+        self._keys.left_in_slice -= SLICE_COST_OF_SEARCH
+        if total_bytes(page) < PAGE_BYTES:
+            self._page_keys = min(max(2 * self._page_keys, self._wanted), PAGE_KEYS_MAX)
+        else:
+            self._page_keys = min(self._page_keys, FIRST_PAGE_KEYS)
+        self._page = page[::-1]
+        return bool(page)
+
+    def _pass_place(self) -> None:
+        self._skipped += 1
+        if self._freed:
+            del self._freed[0]
+        else:
+            self._position = self._page.pop()[KEY][len(self._queue) :] + b"\0"
+
+    def _is_out_of_work(self) -> bool:
+        budget = self._keys.write_budget
+        self.is_unfinished = budget is not None and budget.work_left < 0
+        return self.is_unfinished
+
+    def _resume(self, cursor: Cursor) -> Sliced[None]:
+        """Continues at the cursor, after updating it with the changes since its revision. Starts
+        at the first place instead if that is cheaper than reading these changes."""
+        keys, queue = self._keys, self._queue
+        changes_max = min(cursor.skipped, CURSOR_CHANGES_MAX)
+        is_old = 2 * (keys.revision - cursor.revision) > changes_max
+        if is_old or cursor.revision < keys.compacted_revision:
+            return
+        position, skipped, freed = cursor.position, cursor.skipped, set(cursor.freed)
+        places, claims = queue + self._kind, queue + TAKEN + self._kind
+        for number, change in enumerate(keys.records.changes(cursor.revision + 1, keys.revision)):
+            if number >= changes_max or self._is_out_of_work():
+                return
+            keys.examined((change,))
+            keys.add_work(1)
+            key = change[KEY]
+            if change[VERSION] == 1 and key.startswith(places):
+                freed.add(key[len(queue) :])
+            elif not change[VERSION] and key.startswith(claims):
+                skipped -= 1
+                if keys.examine(queue + (place := key[len(queue + TAKEN) :])) is not None:
+                    freed.add(place)
+        for place in sorted(freed):
+            if place >= position:
+                break
+            if len(self._freed) == FREED_MAX or len(place) > PLACE_BYTES:
+                position = place
+                break
+            self._freed.append(place)
+        self._position, self._skipped = position, skipped
+        if keys.left_in_slice <= 0:
+            yield from keys.end_slice()

@@ -1,0 +1,120 @@
+"""No request leaves an invalid state, or causes unlimited work, on any engine."""
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from metastore.engines import leases, mvcc
+from metastore.engines.contract import LogRecord
+from metastore.engines.files import Files
+from metastore.engines.memory.store import load_state
+from metastore.engines.reading import write_costs
+from metastore.engines.records import Sliced
+from metastore.engines.tests.engines_under_test import ALL, TERM, export, read, run, save
+from metastore.transport.protocol import schema
+from metastore.transport.protocol.operations import (
+    Add,
+    CompareResult,
+    CompareTarget,
+    Ending,
+    Enqueue,
+    ExtendedPut,
+    Flag,
+    Hit,
+    LeaseGrant,
+    LeaseRevoke,
+    LeaseTimeToLive,
+    Operation,
+    Settle,
+)
+from metastore.transport.protocol.queue_keys import TAKEN, ready_place
+from metastore.transport.protocol.results import Code, StoreOk
+from metastore.transport.protocol.schema import compare, delete_range, put, range_, txn
+
+PLACE = ready_place(b"0" * 20, 0)
+LARGE_KEY = b"q/" + TAKEN + PLACE
+
+
+@pytest.mark.parametrize("changes", ["put put", "put delete", "delete put", "put delete put"])
+def test_a_second_change_of_a_key_supersedes_the_first_in_a_new_revision(
+    store: Any, changes: str, tmp_path: Path
+) -> None:
+    keys: mvcc.KeySpace = store._state.keys
+
+    def faulty_operation(_: Operation) -> Sliced[StoreOk]:
+        revision = keys.revision + 1
+        for number, change in enumerate(changes.split()):
+            if change == "put":
+                keys.put_at(put(b"key", b"%d" % number), revision)
+            else:
+                yield from keys.delete_range_at(delete_range(b"key"), revision)
+        return StoreOk(keys.revision)
+
+    before = run(store, put(b"key", b"old"))[0][1]
+    store._state._table[Add] = faulty_operation
+    run(store, Add(b"key", 1, 0))
+    count = len(changes.split())
+    assert (store.revision, store.repeated_changes) == (before + count, count - 1)
+    expected = [(b"key", b"%d" % (count - 1))] if changes.endswith("put") else []
+    assert list(store.scan()) == expected
+    loaded = load_state(export(store, save(store), tmp_path / "snapshot"), Files())
+    assert [record[:2] for record in loaded.records.select(b"", None, 0)] == expected
+
+
+@pytest.mark.parametrize(
+    "operation",
+    [
+        txn([compare(CompareTarget.VERSION, CompareResult.GREATER, LARGE_KEY, 0)]),
+        txn([compare(CompareTarget.VERSION, CompareResult.EQUAL, b"q/", 0, b"r")]),
+        txn([], [put(LARGE_KEY, b"", ignore_value=True), put(b"x", b"", lease=404)]),
+        Add(LARGE_KEY, 1, 0),
+        ExtendedPut(LARGE_KEY, b"", 0, Flag.IF_ABSENT, 0),
+        Hit(b"q/", TAKEN + PLACE, 0, 1, None, 1),
+        Settle(b"q/", PLACE, 404, 1, Ending.DONE, 0, b""),
+        range_(LARGE_KEY, count_only=True),
+        range_(b"q/", b"r", count_only=True),
+        range_(b"q/", b"r", limit=1, no_count=True),
+    ],
+    ids=lambda operation: type(operation).__name__,
+)
+def test_a_request_cannot_read_a_large_value_again_and_again(
+    store: Any, operation: Operation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(write_costs, "WORK_MAX", 250)
+    run(store, put(b"q/a", b""), put(LARGE_KEY, bytes(100 * write_costs.BYTES_PER_WORK_UNIT)))
+    *results, last = run(store, *[operation] * 5, put(b"plain", b""))
+    is_refused = [write_costs.READS_TOO_MUCH in str(result[1]) for result in results]
+    assert is_refused == [False] * 3 + [True] * 2
+    assert last[0] == Code.OK
+    assert write_costs.READS_TOO_MUCH not in str(run(store, operation))
+
+
+def test_a_sequence_skips_a_limited_number_of_taken_names(
+    store: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(write_costs, "WORK_MAX", 100)
+    first = (store.revision + 2) * 10_000
+    run(store, txn([], [put(b"q/bodies/%020d" % (first + n), b"") for n in range(100)]))
+    assert run(store, Enqueue(b"q/", b"", 0, 0, False))[0][0] == Code.INVALID_ARGUMENT
+
+
+@pytest.mark.parametrize("is_txn", [False, True])
+def test_many_small_operations_are_applied_in_slices(store: Any, is_txn: bool) -> None:
+    puts: list[Operation] = [put(b"%d" % number, b"") for number in range(100)]
+    request = schema.encode_request([txn([], puts)] if is_txn else puts)
+    entry = LogRecord(TERM, 1, 0, schema.encode_batch([request]))
+    assert len(list(store.apply_in_slices([entry], 2))) >= 4
+    assert store.key_count == 100
+
+
+def test_a_lease_with_many_keys_behaves_like_a_small_one(
+    store: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(leases, "LISTED_KEYS_MAX", 3)
+    run(store, LeaseGrant(7, 60), *(put(bytes([key]), b"", lease=7) for key in b"hgfedcba"))
+    save(store)
+    run(store, put(b"c", b""), delete_range(b"b", b"f"), put(b"z", b"", lease=7))
+    assert read(store, LeaseTimeToLive(7, True))[-1] == (b"a", b"f", b"g", b"h", b"z")
+    run(store, LeaseRevoke(7))
+    assert read(store, range_(*ALL, count_only=True))[-1] == 0
