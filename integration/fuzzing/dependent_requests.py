@@ -6,8 +6,6 @@ compacts physically. Their replies and their states must be equal.
 """
 
 import random
-import tempfile
-import time
 import tracemalloc
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
@@ -138,13 +136,3 @@ def play_round(seed: str, folder: Path) -> None:
             outcomes.append((replies, store.revision, list(store.scan())))
     if outcomes[0] != outcomes[1]:
         raise EntryFinding("the engines have different replies or states")
-
-
-def run(seconds: float, seed: int, report: Callable[[int], None]) -> None:
-    """Plays rounds until the time is over, and reports the number of entries. Raises Finding."""
-    end, rounds = time.monotonic() + seconds, 0
-    while time.monotonic() < end:
-        with tempfile.TemporaryDirectory() as folder:
-            play_round(f"{seed}/{rounds}", Path(folder))
-        rounds += 1
-        report(rounds * ENTRIES)

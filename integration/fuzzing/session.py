@@ -4,6 +4,7 @@ input.
 
 import secrets
 import shlex
+import tempfile
 import threading
 import time
 import traceback
@@ -14,7 +15,7 @@ from typing import Any
 from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
 
-from integration.fuzzing import decoding, dependent_requests, siege
+from integration.fuzzing import decoding, dependent_requests, forged_keys, siege
 from integration.fuzzing.all_targets import all_targets
 from integration.fuzzing.decoding import Counts, Finding
 from integration.fuzzing.nodes import own_nodes
@@ -61,7 +62,7 @@ def fuzz(seconds: float, seed: int | None, only: str, folder: Path) -> int:
     if only in ("", NODES):
         run.start(lambda: _besiege(seconds, seed, run.report_acts))
     if only in ("", ENTRIES):
-        run.start(lambda: dependent_requests.run(seconds, seed, run.report_entries))
+        run.start(lambda: _apply_entries(seconds, seed, run.report_entries))
     run.show()
     for error in run.errors:
         if not isinstance(error, Finding):
@@ -79,6 +80,21 @@ def fuzz(seconds: float, seed: int | None, only: str, folder: Path) -> int:
         f"{run.entries:,} entries, {seconds:.0f} s, seed {seed}"
     )
     return FOUND if run.errors else NOTHING_FOUND
+
+
+def _apply_entries(seconds: float, seed: int, report: Callable[[int], None]) -> None:
+    """Fuzzes the state machine until the time is over, and reports the number of entries."""
+    end, rounds, entries = time.monotonic() + seconds, 0, 0
+    while time.monotonic() < end:
+        with tempfile.TemporaryDirectory() as folder:
+            if rounds % 3 == 0:  # these rounds take longer
+                dependent_requests.play_round(f"{seed}/{rounds}", Path(folder))
+                entries += dependent_requests.ENTRIES
+            else:
+                forged_keys.play_round(f"{seed}/{rounds}", Path(folder))
+                entries += forged_keys.SEQUENCES * forged_keys.ENTRIES
+        rounds += 1
+        report(entries)
 
 
 class _Stopped(Exception):

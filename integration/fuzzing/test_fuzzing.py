@@ -16,11 +16,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from integration.fuzzing import decoding, dependent_requests, session
+from integration.fuzzing import decoding, dependent_requests, forged_keys, session
 from integration.fuzzing.all_targets import all_targets
 from integration.fuzzing.decoding import Finding, input_of
 from integration.fuzzing.mutation import Parts
 from integration.fuzzing.targets import Broken, Target, check
+from metastore.engines import rate_limits
 
 TARGETS = all_targets()
 INPUTS = int(os.environ.get("METASTORE_FUZZ_INPUTS", "150"))  # for each decoder
@@ -93,7 +94,25 @@ def test_dependent_requests_need_little_memory_and_have_one_outcome(
     dependent_requests.play_round(f"{SEED}/{seed}", tmp_path)
 
 
+@pytest.mark.parametrize("seed", range(3))
+def test_forged_internal_keys_leave_a_valid_state_on_both_engines(
+    seed: int, tmp_path: Path
+) -> None:
+    forged_keys.play_round(f"{SEED}/{seed}", tmp_path)
+
+
 # --- findings that the fuzzer must report
+
+
+@pytest.mark.long
+def test_the_fuzzer_finds_a_counter_that_a_hit_writes_and_deletes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(rate_limits, "TIME_MS_MAX", rate_limits.NEVER_MS)  # removes the range check
+    with pytest.raises(Finding, match="a key changed twice in one revision"):  # noqa: PT012
+        for seed in range(50):
+            (tmp_path / str(seed)).mkdir()
+            forged_keys.play_round(f"1/{seed}", tmp_path / str(seed))
 
 
 def test_the_fuzzer_reports_an_undocumented_error() -> None:
