@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import BinaryIO, ParamSpec, TypeVar
 
 from metastore.base import system
+from metastore.base.private_files import data_file_mode
 
 UNFINISHED = ".unfinished"  # the suffix of a file that is still being written
 _READ_BYTES = 1 << 20
@@ -75,7 +76,7 @@ class Files:
 
         An existing file with this name is truncated."""
         flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND | os.O_CLOEXEC
-        return with_descriptor(os.open, path, flags, 0o600)
+        return with_descriptor(os.open, path, flags, data_file_mode())
 
     def open_append(self, path: Path) -> int:
         return with_descriptor(os.open, path, os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC)

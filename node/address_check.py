@@ -33,8 +33,8 @@ class AddressCheck:
         names = {at.host for at in map(parse_bind_address, places) if _is_public_name(at)}
         self._bound = {name: ips[0] for name in names if (ips := this_machine.bindable(name))}
         self._joined = [parse_bind_address(text) for text in settings.join]
-        own = parse_bind_address(settings.own_member.peer)
-        self._routed_ip = own.host if settings.is_address_routed and not own.is_loopback else ""
+        own = parse_bind_address(settings.own_member.peer) if settings.is_address_routed else None
+        self._routed_ip = own.host if own is not None and not own.is_loopback else ""
         self._findings: deque[str] = deque(maxlen=STEADY_CHECKS)
         self._change = ""
         self._stopping = threading.Event()

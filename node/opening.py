@@ -35,6 +35,7 @@ from metastore.node.storage.identity import (
 )
 from metastore.node.storage.rocksdb_log_check import check_database
 from metastore.transport.addresses import check_listening
+from metastore.transport.local_socket import LocalClients
 
 if TYPE_CHECKING:
     from metastore.base.tls import Tls
@@ -123,6 +124,7 @@ def open_loops(
     settings: Settings,
     directory: DataDirectory,
     security: NodeSecurity | None,
+    local: LocalClients | None = None,
 ) -> Iterator[NodeLoop]:
     """Opens the node and yields its loop, which the caller must run or end.
 
@@ -137,7 +139,7 @@ def open_loops(
             directory.note_place(enrolled.node_id, joins=enrolled.joins)
         own_settings = with_node_id(settings, directory.identity.node_id)
         initial_members = () if enrolled is None else enrolled.initial_members
-        loop = _open_loop(own_settings, directory, security, initial_members)
+        loop = _open_loop(own_settings, directory, security, initial_members, local)
         yield loop
         if (enrolled := loop.enrolled) is None:
             return
@@ -148,7 +150,7 @@ def open_loops(
 def check_secret(settings: Settings, identity: Identity) -> None:
     """Raises NodeSettingsInvalid if the node has lost the setting for its secret. The other nodes
     would refuse it, but it would serve its data to every client."""
-    is_allowed = settings.secret_file is not None or settings.insecure
+    is_allowed = settings.secret_file is not None or settings.insecure or not settings.has_network
     if identity.has_secret and identity.has_place and not is_allowed:
         expected = (
             f"the file of the secret with which the data in {settings.data_dir} were last served, "
@@ -162,6 +164,7 @@ def _open_loop(
     directory: DataDirectory,
     security: NodeSecurity | None,
     initial_members: Sequence[MemberRecord],
+    local: LocalClients | None = None,
 ) -> NodeLoop:
     gc_tuning.disable_while_loading()
     logger = logs.get_logger(node_id=settings.node_id)
@@ -169,7 +172,7 @@ def _open_loop(
     with ExitStack() as undo:
         undo.callback(store.close)
         undo.callback(raft_log.close)
-        environment = SystemEnvironment()
+        environment = SystemEnvironment(local)
         identity = directory.identity
         node = Node(
             settings,
@@ -219,7 +222,7 @@ def make_gateway(
 ) -> GatewayProcess:
     """Returns the etcd gateway of the node, a context manager that keeps it running."""
     command = command_of(settings, loop.node.sockets.with_ports(settings.binds))
-    private_id = cast(Sockets, loop.node.sockets).clients.private_id
+    private_id = cast(Sockets, loop.node.sockets).router.private_id
     gateway = GatewayProcess(
         command,
         logger,

@@ -28,6 +28,7 @@ from metastore.node.runtime.loop import NodeLoop
 from metastore.node.runtime.node import Node
 from metastore.node.settings.schema import NodeSettingsInvalid, Settings
 from metastore.node.settings.sources import from_flags, parse_flags, unknown_variables
+from metastore.transport.local_socket import LocalClients
 
 WAITING_S = 10.0  # between two requests for more time while the node is not ready
 
@@ -138,9 +139,11 @@ def run_node(
     settings: Settings,
     variables: MutableMapping[str, str],
     on_open: Callable[[NodeLoop], None] = lambda loop: None,
+    local: LocalClients | None = None,
 ) -> NodeExitCode:
     """Runs the node until SIGTERM or SIGINT. Calls `on_open` when the sockets listen, and again if
-    the node is opened a second time. Raises the errors that exit_codes.py describes."""
+    the node is opened a second time. `local` has the clients of a folder. Raises the errors that
+    exit_codes.py describes."""
     with suppress(OSError, ValueError):  # standard error may be unusable
         faulthandler.enable()
     service = ServiceState(ServiceManager(variables), has_gateway=bool(settings.etcd))
@@ -156,7 +159,7 @@ def run_node(
         StopSignals() as signals,
         AddressCheck(settings) as addresses,
     ):
-        for number, loop in enumerate(opening.open_loops(settings, directory, security)):
+        for number, loop in enumerate(opening.open_loops(settings, directory, security, local)):
             own_settings, logger = loop.node.settings, loop.node.log
             with ExitStack() as stack:
                 signals.forward_to(loop.request_stop)

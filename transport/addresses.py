@@ -16,6 +16,7 @@ import socket
 import stat
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
@@ -25,6 +26,10 @@ DEFAULT_PORT = 7001
 DEFAULT_ADDRESS = f"127.0.0.1:{DEFAULT_PORT}"
 _PORT_MAX = 65_535
 _SCHEME = "tcp://"
+INPROC = "inproc://"  # a socket that only its own process can reach
+# The sockets in a folder of `metastore.open`: for requests (local_socket.py), and for the status.
+FOLDER_SOCKET, FOLDER_STATUS = "socket", "status"
+_LOCAL, IPC = "unix://", "ipc://"
 _HOST_CHARACTERS_MAX = 255
 
 SCHEMES = ("http", "https")
@@ -156,7 +161,10 @@ def parse_listen_address(text: str, ports: Sequence[int] = ()) -> NodeAddress:
 
 def address_for_client(client: str) -> str:
     """Returns a node address with which a client connects to the socket `client`. Its other sockets
-    may be wrong, so it is only good for clients. Returns "" if `client` is malformed."""
+    may be wrong, so it is only good for clients. Returns "" if `client` is malformed, and the
+    path of the folder for a folder's socket."""
+    if (folder := folder_or_none(client)) is not None:
+        return str(folder)
     try:
         address = parse_connect_address(client)
     except BadAddress:
@@ -164,6 +172,21 @@ def address_for_client(client: str) -> str:
     if 1 < address.port <= _PORT_MAX - 2:
         return _short(replace(address, port=address.port - 1)).removesuffix(f":{DEFAULT_PORT}")
     return str(NodeAddress(client, client, client, client))
+
+
+def folder_endpoint(folder: Path) -> str:
+    """Returns the endpoint at which a client reaches the node of a folder."""
+    return f"{_LOCAL}{folder}"
+
+
+def folder_status(folder: Path) -> str:
+    """Returns the address of the status socket in a folder."""
+    return f"{IPC}{folder / FOLDER_STATUS}"
+
+
+def folder_or_none(endpoint: str) -> Path | None:
+    """Returns the folder of a `folder_endpoint`, and None for any other endpoint."""
+    return Path(endpoint.removeprefix(_LOCAL)) if endpoint.startswith(_LOCAL) else None
 
 
 def _ports_from(port: int) -> list[int]:

@@ -41,6 +41,7 @@ OWN_ID = "own id"
 CHOSE_ITS_ID = "metastore: a connection may not choose this id; set no ZeroMQ routing id"
 
 OWN_GATEWAY = "own gateway"  # in the place of a public key, for a connection with the private id
+FOLDER_USER = "folder user"  # likewise, for a connection to the Unix socket of a folder
 
 _ASSIGNED_IDS = b"\0"  # the first byte of all connection ids that libzmq assigns
 _ASSIGNED_ID_BYTES = 5
@@ -111,8 +112,9 @@ class ClientSocket:
             takes_over=False,
         )
         self.pollable = PolledSocket(self._router)
+        self.sources = (self.pollable,)
 
-    def drain(self, budget: int) -> list[ClientMessage]:
+    def drain(self, budget: int, ready: Sequence[object] | None = None) -> list[ClientMessage]:
         """Returns the messages that have arrived, without blocking.
 
         Stops after `budget` frames, after CLIENT_DRAIN_BYTES_MAX bytes, or when the socket is

@@ -54,7 +54,7 @@ class ConnectionGuard:
         self.on_disconnected(descriptor)  # libzmq does not report the end of every connection
         self._open.add(descriptor)
         self._unfinished[descriptor] = (address, self._clock())
-        if len(self._open) > limits.CONNECTIONS_GUARANTEED and _is_reserved(descriptor):
+        if len(self._open) > limits.CONNECTIONS_GUARANTEED and is_reserved(descriptor):
             self._shut_down(descriptor, NO_DESCRIPTORS)
         return address
 
@@ -119,7 +119,7 @@ class ConnectionGuard:
             os.dup2(self._null, self._spare, inheritable=False)
 
 
-def _is_reserved(descriptor: int) -> bool:
+def is_reserved(descriptor: int) -> bool:
     """Returns whether the descriptor is one of the last that the process can open.
 
     The system always assigns the lowest free number. So this check needs no count, and includes

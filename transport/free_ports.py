@@ -4,8 +4,6 @@ import secrets
 import socket
 from collections.abc import Callable
 
-from metastore.transport.addresses import NodeAddress
-
 HOST = "127.0.0.1"
 PORTS_PER_NODE = 4
 # Above the registered services and below the ports that Linux assigns to outgoing connections (from
@@ -23,11 +21,6 @@ def is_free(port: int) -> bool:
         except OSError:
             return False
     return True
-
-
-def random_address() -> str:
-    """Returns the address of a node with free ports."""
-    return str(NodeAddress.at(HOST, random_ports(PORTS_PER_NODE)))
 
 
 def random_ports(count: int, free: Callable[[int], bool] = is_free) -> list[int]:

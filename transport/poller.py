@@ -77,9 +77,10 @@ Source: TypeAlias = PolledSocket | int  # a socket, or a file descriptor
 
 class Poller:
     """Waits until one of its sources has input. A source must stay open while the poller is
-    used."""
+    used. The descriptors in `writers` are sources that also count when they accept output."""
 
-    def __init__(self, sources: Iterable[Source]) -> None:
+    def __init__(self, sources: Iterable[Source], writers: Sequence[int] = ()) -> None:
+        self.writers = writers
         self._by_descriptor = {
             source if isinstance(source, int) else source.descriptor: source for source in sources
         }
@@ -105,5 +106,6 @@ class Poller:
         client/connections)."""
         poll = select.poll()
         for descriptor in self._by_descriptor:
-            poll.register(descriptor, select.POLLIN)
+            writing = select.POLLOUT if descriptor in self.writers else 0
+            poll.register(descriptor, select.POLLIN | writing)
         return poll

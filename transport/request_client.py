@@ -15,7 +15,7 @@ from typing import NamedTuple, TypeAlias
 
 import zmq
 
-from metastore.transport.addresses import parse_connect_address
+from metastore.transport.addresses import INPROC, parse_connect_address
 from metastore.transport.dialing import connect_socket
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.errors import Malformed
@@ -164,7 +164,7 @@ def connect_to_node(
     failures and the end of the connection, after which no reply can arrive.
 
     Raises BadAddress, or zmq.ZMQError if the process has no free descriptors."""
-    endpoint = str(parse_connect_address(address))
+    endpoint = address if address.startswith(INPROC) else str(parse_connect_address(address))
     socket = make_dealer(
         context,
         routing_id=b"",

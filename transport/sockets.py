@@ -13,7 +13,7 @@ from typing import TypeAlias
 import zmq
 
 from metastore.transport import limits
-from metastore.transport.addresses import parse_connect_address, resolve_bind_address
+from metastore.transport.addresses import INPROC, IPC, parse_connect_address, resolve_bind_address
 from metastore.transport.dialing import connect_socket
 from metastore.transport.encryption.curve_keys import CurveClient, CurveServer, Keys
 from metastore.transport.errors import ListenFailed
@@ -46,7 +46,7 @@ def inproc_address(name: str) -> str:
     Addresses are never reused, because libzmq releases the address of a closed socket late. The
     id() of an object would sometimes collide, because Python reuses such ids at once.
     """
-    return f"inproc://{name}-{next(_inproc_numbers)}"
+    return f"{INPROC}{name}-{next(_inproc_numbers)}"
 
 
 def send_frames(socket: Socket, frames: Sequence[bytes]) -> None:
@@ -142,6 +142,7 @@ def open_router(
     curve: CurveServer | None = None,
     takes_over: bool = False,
     watch: MonitorHook = None,
+    listener: int = -1,
 ) -> tuple[Socket, str]:
     """Returns a listening ROUTER socket and its actual address. Close the socket with
     `close_router`.
@@ -154,9 +155,11 @@ def open_router(
     new connection replaces the open one and receives its messages. If False, libzmq ignores all
     messages from the new connection.
 
+    `listener` is the descriptor of a socket that listens at `bind` already. libzmq closes it.
+
     Raises ListenFailed if the socket cannot listen on `bind`.
     """
-    address = resolve_bind_address(bind)
+    address = None if bind.startswith((INPROC, IPC)) else resolve_bind_address(bind)
     _seed_connection_ids()
     socket = context.socket(zmq.ROUTER)
     try:
@@ -173,12 +176,14 @@ def open_router(
         socket.setsockopt(zmq.BACKLOG, limits.LISTEN_BACKLOG)
         # With IPv6, "*" accepts connections of both IP versions. libzmq falls back to IPv4 on a
         # machine without IPv6.
-        socket.setsockopt(zmq.IPV6, int(address.is_ipv6 or address.host == "*"))
+        if address is not None:
+            socket.setsockopt(zmq.IPV6, int(address.is_ipv6 or address.host == "*"))
+        socket.setsockopt(zmq.USE_FD, listener)
         if curve is not None:
             _set_curve_server(socket, curve)
         if watch is not None:
             watch(socket)
-        socket.bind(str(address))
+        socket.bind(str(address or bind))
         return socket, socket.getsockopt_string(zmq.LAST_ENDPOINT).rstrip("\0")
     except zmq.ZMQError as error:
         close_router(socket)

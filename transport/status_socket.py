@@ -53,7 +53,7 @@ class StatusServer:
     `is_known(public key)` is called for each request, because the key may have been removed since.
 
     The server's thread calls these functions, so they must not block. The constructor raises
-    ListenFailed if the server cannot listen on `bind`.
+    ListenFailed if the server cannot listen on `bind`. `open_router` describes `listener`.
     """
 
     def __init__(
@@ -65,6 +65,7 @@ class StatusServer:
         curve: CurveServer | None = None,
         is_known: Callable[[str], bool] = anybody,
         watch: MonitorHook = None,
+        listener: int = -1,
     ) -> None:
         self._answer = answer
         self._is_known = is_known
@@ -76,6 +77,7 @@ class StatusServer:
             receive_max=limits.STATUS_QUEUE_MAX,
             curve=curve,
             watch=watch,
+            listener=listener,
         )
         self._thread = SocketThread(context, self._router, "status", self._serve_one, died)
         self._thread.start()

@@ -12,6 +12,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from threading import Lock
 
+from metastore.base.private_files import share_directory
 from metastore.engines.contract import SnapshotMeta, StorageDamaged, StorageFailed
 from metastore.engines.files import UNFINISHED, Files
 from metastore.engines.rocksdb.binding import Binding, OpenIterator, Row
@@ -104,6 +105,7 @@ class Checkpoints(SnapshotDirectory):
             aside / _FROZEN, self._files, header, (), (), meta_rows, self._stopped, self._pause
         )
         self._binding.checkpoint(aside / _DATABASE)
+        share_directory(aside / _DATABASE)
         self._files.sync_directory(aside)
         # The applied entries must be durable in the database before the node deletes them from its
         # log.

@@ -414,14 +414,15 @@ class SimulatedClients:
         network.listen(self)
 
     @property
-    def pollable(self) -> None:
+    def sources(self) -> Sequence[object]:
         """There is no socket: the owner must call drain() at every turn."""
+        return ()
 
     def arrive(self, name: bytes, frames: list[bytes]) -> None:
         self._arrived.append((name, frames))
         self.on_arrival()
 
-    def drain(self, budget: int) -> list[ClientMessage]:
+    def drain(self, budget: int, ready: Sequence[object] | None = None) -> list[ClientMessage]:
         messages: list[ClientMessage] = []
         while self._arrived and len(messages) < budget:
             name, frames = self._arrived.popleft()

@@ -11,7 +11,7 @@ from typing import Any
 import psutil
 
 import metastore
-from metastore.embedded.files import HOST_MODULE
+from metastore.embedded.files import LAUNCHER
 from metastore.testing.waiting import eventually
 
 
@@ -22,7 +22,7 @@ def nodes_below(path: Path) -> list[psutil.Process]:
     for process in psutil.process_iter():
         with suppress(psutil.Error):
             words = process.cmdline() if process.create_time() >= began else []
-            if words[3:4] == [HOST_MODULE] and Path(words[4]).is_relative_to(path):
+            if words[4:5] == [LAUNCHER] and Path(words[5]).is_relative_to(path):
                 found.append(process)
     return found
 

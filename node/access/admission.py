@@ -22,7 +22,7 @@ from metastore.node.member_record import Membership
 from metastore.node.raft.node import RaftCore
 from metastore.node.read_barrier import ReadBarrier, Ticket
 from metastore.node.replies import FORWARDED, Replies
-from metastore.transport.client_socket import OWN_GATEWAY, ClientMessage
+from metastore.transport.client_socket import FOLDER_USER, OWN_GATEWAY, ClientMessage
 from metastore.transport.limits import REQUESTS_IN_FLIGHT_MAX, RequestLimits
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import UNKNOWN_TOKEN, Need, PermissionCheck, TokenHeader
@@ -51,6 +51,8 @@ REFUSED_MAX: Final = 256  # users with their own counters; the rest count as OTH
 OTHERS: Final = "(others)"
 FOREIGN_KEY: Final = "another key already uses the id of this connection"
 UNCONFIRMED: Final = "this node cannot confirm that its users and tokens are current; try again"
+# Trusted without a secret. The socket of a folder limits its connections itself.
+_OWN = (OWN_GATEWAY, FOLDER_USER)
 # The reason of a refusal, as a short word for the counters, and the code of its error.
 _CODES = {
     "permission": ErrorCode.PERMISSION_DENIED,
@@ -209,13 +211,13 @@ class RequestAdmission:
         except MalformedRequest as error:
             self._refuse(message, "malformed", str(error))
             return None
-        if self._membership is not None and key != OWN_GATEWAY:
+        if self._membership is not None and key not in _OWN:
             admitted = self._of_stranger(message, self._membership())
         if admitted is None:
             return None  # before the count, so that unknown tokens cannot use up the connections
         connection = self._connections.get(identity)
         if connection is None:
-            is_limited = is_token or (self._is_node is None and key != OWN_GATEWAY)
+            is_limited = is_token or (self._is_node is None and key not in _OWN)
             if is_limited and len(self._connections) >= self._connections_max:
                 text = f"this node serves {self._connections_max} connections at most"
                 self._refuse(message, "connections", f"{text} (setting connections_max)")

@@ -17,7 +17,7 @@ from typing import Any
 
 from metastore.node.logs import Logger
 from metastore.node.replies import DecodedRequest, Replies
-from metastore.transport.client_socket import OWN_GATEWAY
+from metastore.transport.client_socket import FOLDER_USER, OWN_GATEWAY
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.administration import actions_of, shortened, shown_grants_of
 from metastore.transport.protocol.auth_ops import TokenAdd, TokenHeader, TokensOk, UserHeader
@@ -59,6 +59,8 @@ class AuditLog:
 
     def _sender(self, key: str, operations: Sequence[Operation]) -> dict[str, str]:
         """Returns `who`, and in `via` how the node knows this. No user can choose `via`."""
+        if key == FOLDER_USER:
+            return {"who": ADMINISTRATOR, "via": "folder"}
         if self._is_node is not None and not self._is_node(key):
             return {"who": shortened(self._user_of_token(key) or UNKNOWN), "via": "token"}
         named = self._named_user(operations)

@@ -19,6 +19,7 @@ import zmq
 from metastore.node import logs
 from metastore.node.access.audit import user_name
 from metastore.node.settings.schema import Settings
+from metastore.transport.client_socket import FOLDER_USER
 from metastore.transport.encryption.curve_keys import (
     PEER_DOMAIN,
     SNAPSHOT_DOMAIN,
@@ -51,8 +52,9 @@ class NodeSecurity:
         self._log = logs.get_logger()
 
     def is_node(self, key: str) -> bool:
-        """Returns whether the public key is that of the nodes and the administrator."""
-        return key == self.secrets[0].client.keys.public
+        """Returns whether the public key is that of the nodes and the administrator. Whoever can
+        connect to the socket of a folder is an administrator, too."""
+        return key in (self.secrets[0].client.keys.public, FOLDER_USER)
 
     def why_not(self, domain: str, key: str) -> str:
         """Returns why the owner of `key` may not connect to the socket of this domain, or "".

@@ -50,6 +50,10 @@ from metastore.transport.protocol.member_ops import (
 BUSY = "another change of the members is under way, or this leader has only just been elected"
 TOO_EARLY = "this leader has only just been elected and does not know yet which members run"
 ENROLLING = "the leader is entering this node in the member list"
+NO_NETWORK = (
+    "metastore: this store has no network address, so no other node could reach it; open its "
+    "folder with the setting `address` or `members` first"
+)
 IS_ORIGINAL = "a node with the same data directory leads"
 SEAL_MAX = (1 << 64) - 1
 _TWO_BOOTSTRAPS = "one of the two is a mistake; keep the one that has the majority of the members"
@@ -301,6 +305,8 @@ class MembershipManager:
     def _plan(
         self, changes: Sequence[MemberChange], *, is_forced: bool = False
     ) -> ChangePlan | None:
+        if not self._own_peer and any(change.node_id != self._node_id for change in changes):
+            raise ChangeDenied(NO_NETWORK)
         alive = self.presence.alive()
         return plan(
             self.membership,

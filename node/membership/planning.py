@@ -237,7 +237,9 @@ def _check_applicant(membership: Membership, change: Enrollment | JoinRequest) -
     node_id = change.node_id
     if change.directory_id == 0:
         raise invalid_change("0 is not the id of a data directory")
-    check_addresses(node_id, addresses_in(change))
+    # The sole node of a folder has no address until a setting asks for the network.
+    if any(addresses_in(change)) or membership.active_ids != {node_id}:
+        check_addresses(node_id, addresses_in(change))
     if node_id in membership.removed:
         raise ChangeDenied(
             f"{REMOVED}; the id {node_id} cannot come back: start it with an empty data_dir and "
@@ -408,7 +410,7 @@ def check_places(draft: Draft) -> None:
             Code.RESOURCE_EXHAUSTED,
         )
     for record in draft.put.values():
-        if len(set(record.addresses)) < len(record.addresses):
+        if any(record.addresses) and len(set(record.addresses)) < len(record.addresses):
             raise invalid_change(
                 f"node {record.node_id} has one address for two sockets; give each socket its own"
             )

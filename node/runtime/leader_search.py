@@ -61,7 +61,8 @@ def make_registrar(resources: Resources, book: AddressBook, sockets: AllSockets)
     own = _own_record(resources, sockets)
     registration = RegistrationRequest(own)
     # A node that leads or is the only member registers with itself, so this address comes last.
-    last = [str(parse_bind_address(sockets.clients.address).seen_from_here)]
+    bound = sockets.clients.address
+    last = [str(parse_bind_address(bound).seen_from_here) if settings.has_network else bound]
     if is_enrolling(identity, book):
         listed, last = [to_record(member) for member in settings.initial_members], []
         registration = RegistrationRequest(

@@ -77,6 +77,7 @@ class NodeLoop:
         # Whether the inbox and the sockets may have input. `run` sets the values after each poll,
         # because a read without input is expensive.
         self._has_items = self._has_peers = self._has_clients = True
+        self._arrived: Sequence[object] | None = None
 
     def request_stop(self) -> None:
         """Requests a stop. Any thread and any signal handler may call this method."""
@@ -90,7 +91,7 @@ class NodeLoop:
         self.begin()
         peers, clients, inbox = (
             node.sockets.peers.pollable,
-            node.sockets.clients.pollable,
+            frozenset(node.sockets.clients.sources),
             node.inbox.fileno(),
         )
         monitors: frozenset[int] | None = None
@@ -98,13 +99,14 @@ class NodeLoop:
             while not self.is_stopped:
                 if monitors is not node.sockets.peers.monitors:
                     monitors = node.sockets.peers.monitors
-                    poller = Poller((peers, clients, inbox, *monitors))
+                    poller = Poller((peers, *clients, inbox, *monitors))
                 # 1. Wait
                 arrived = poller.wait(0.0 if self.has_more else self.next_turn_s - self._clock())
                 if not monitors.isdisjoint(arrived):
                     node.sockets.peers.check_connections()
                 self._has_items = inbox in arrived
-                self._has_peers, self._has_clients = peers in arrived, clients in arrived
+                self._has_peers = peers in arrived
+                self._has_clients, self._arrived = not clients.isdisjoint(arrived), arrived
                 self.turn()
                 on_turn(node)
         finally:
@@ -214,7 +216,7 @@ class NodeLoop:
         self._follow_leader()
         messages = self._unserved
         if not messages and self._has_clients:
-            messages = self.node.sockets.clients.drain(CLIENT_BUDGET)
+            messages = self.node.sockets.clients.drain(CLIENT_BUDGET, self._arrived)
         if messages:
             self._unserved = self._serve_for_a_turn(messages)
         self._serve_held()

@@ -28,7 +28,7 @@ from metastore.node.runtime.parts.services import ServiceParts
 from metastore.node.runtime.parts.serving import ServingParts
 from metastore.node.runtime.resources import Resources
 from metastore.node.settings.schema import Settings
-from metastore.node.storage.identity import Identity, NotYetJoined
+from metastore.node.storage.identity import Identity, JoinRefused, NotYetJoined
 from metastore.node.storage.promise_file import PromiseFile
 from metastore.node.storage.recovery import Recovered, recover
 
@@ -284,5 +284,10 @@ def _make_address_book(settings: Settings, identity: Identity, recovered: Recove
         recovered.committed,
         identity,
     )
+    if not (settings.has_network or address_book.is_sole_member):
+        raise JoinRefused(
+            "this store has other members, so its node needs an address; give the setting "
+            "`members` or `address` again"
+        )
     check_join(settings, identity, address_book)
     return address_book

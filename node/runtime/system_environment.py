@@ -30,7 +30,7 @@ from metastore.node.storage.disk import DiskReporter, DiskThread
 from metastore.node.storage.identity import Identity
 from metastore.node.storage.snapshots import SnapshotReceived
 from metastore.node.wake_queue import WakeQueue
-from metastore.transport.addresses import Address, NodeAddress, parse_bind_address
+from metastore.transport.addresses import INPROC, Address, NodeAddress, parse_bind_address
 from metastore.transport.client_socket import ClientSocket
 from metastore.transport.encryption.curve_keys import (
     CLIENT_DOMAIN,
@@ -39,6 +39,7 @@ from metastore.transport.encryption.curve_keys import (
     STATUS_DOMAIN,
 )
 from metastore.transport.encryption.secret import Secret
+from metastore.transport.local_socket import FolderClients, LocalClients
 from metastore.transport.peers.peer_transport import PeerTransport
 from metastore.transport.protocol.operations import Stamp
 from metastore.transport.snapshots.snapshot_receiver import SnapshotReceiver
@@ -67,7 +68,8 @@ class Sockets(Struct, frozen=True):
     """The loop owns `peers` and `clients`. The other sockets have their own threads."""
 
     peers: PeerTransport
-    clients: ClientSocket
+    clients: ClientSocket | FolderClients
+    router: ClientSocket  # the part of `clients` that ZeroMQ serves
     status_server: StatusServer
     sender: SnapshotSender
     receiver: SnapshotReceiver
@@ -83,6 +85,8 @@ class Sockets(Struct, frozen=True):
     def with_ports(self, addresses: Sequence[str]) -> NodeAddress:
         """Returns the sockets that other nodes must use. `addresses` are the configured ones. Port
         0 is replaced by the port that was bound."""
+        if self.router.address.startswith(INPROC):
+            return NodeAddress("", "", "", "")
         pairs = zip(map(parse_bind_address, addresses), self.bound.ports, strict=True)
         return NodeAddress(*(str(Address(at.host, at.port or port)) for at, port in pairs))
 
@@ -91,9 +95,9 @@ class Sockets(Struct, frozen=True):
         because they belong to it. Raises ListenFailed."""
         self.peers.set_secrets(secrets)
         if replaced is not None:
-            self.clients.ignored_key = replaced.client.keys.public
+            self.router.ignored_key = replaced.client.keys.public
             self.sender.change_key(secrets[0].client)
-            for listening in (self.clients, self.status_server, self.receiver):
+            for listening in (self.router, self.status_server, self.receiver):
                 listening.change_key(secrets[0].server)
 
     def has_peer_with(self, secret: Secret) -> bool:
@@ -163,6 +167,7 @@ def bind_sockets(
     prepare: Prepare,
     security: NodeSecurity | None,
     user_of_token: UserOfToken,
+    local: LocalClients | None = None,
 ) -> Sockets:
     """Binds all sockets. No other node is accepted yet, because there are no members.
 
@@ -185,7 +190,7 @@ def bind_sockets(
             watch=handshakes.watch(PEER_DOMAIN),
         )
         undo.callback(peers.close)
-        clients = ClientSocket(
+        router = ClientSocket(
             settings.binds.client,
             context,
             handshakes.curve(CLIENT_DOMAIN),
@@ -193,7 +198,7 @@ def bind_sockets(
             token_hex(16).encode() if settings.serves_only_gateway else b"",
             settings.request_limits.frame_bytes,
         )
-        undo.callback(clients.close)
+        undo.callback(router.close)
         status_server = _status_server(
             settings, context, inbox, board, handshakes, security, user_of_token
         )
@@ -203,13 +208,15 @@ def bind_sockets(
         sender = SnapshotSender(*ids, context, curve=secrets[0].client if secrets else None)
         handshakes.start()
         undo.pop_all()
-    return Sockets(peers, clients, status_server, sender, receiver, handshakes, context)
+    clients = router if local is None else FolderClients(router, local)
+    return Sockets(peers, clients, router, status_server, sender, receiver, handshakes, context)
 
 
 class SystemEnvironment:
-    """Implements environment.Environment for one node."""
+    """Implements environment.Environment for one node. `local` is given in a folder."""
 
-    def __init__(self) -> None:
+    def __init__(self, local: LocalClients | None = None) -> None:
+        self._local = local
         self.rng: RandomSource = SystemRandom()
         self.files = Files()
         self.clock = time.monotonic
@@ -253,7 +260,7 @@ class SystemEnvironment:
         user_of_token: UserOfToken,
     ) -> Sockets:
         sockets = bind_sockets(
-            settings, identity, self._context, inbox, board, prepare, security, user_of_token
+            settings, identity, self._context, inbox, board, prepare, security, user_of_token, self._local
         )
         if security is not None:
             security.sockets = sockets

@@ -231,6 +231,13 @@ def placed(settings: Settings, origins: Origins) -> Settings:
     )
 
 
+def without_network(settings: Settings) -> Settings:
+    """Returns complete settings for a sole node that only the processes of its folder can reach. It
+    has no address and no secret, and its ZeroMQ sockets exist only inside its process."""
+    settings = replace(settings, address="", listen="", secret_file=None)
+    return replace(settings, members=(settings.own_member,))
+
+
 def with_node_id(settings: Settings, node_id: int) -> Settings:
     """Returns complete settings with the id from the data directory, unless that id is 0.
 

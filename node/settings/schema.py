@@ -29,6 +29,7 @@ from metastore.node.settings.values import (
 from metastore.node.settings.values import parse_cluster_id as parse_cluster_id
 from metastore.transport.addresses import (
     DEFAULT_ADDRESS,
+    INPROC,
     NodeAddress,
     parse_listen_address,
     parse_listen_url,
@@ -424,8 +425,15 @@ class Settings(EtcdSettings):
         return () if self.join else self.members
 
     @property
+    def has_network(self) -> bool:
+        """Whether the node has an address, which is False only after checks.without_network."""
+        return bool(self.listen)
+
+    @property
     def binds(self) -> NodeAddress:
         """Returns where the four sockets listen. Valid only after checks.complete."""
+        if not self.has_network:
+            return NodeAddress(*(INPROC + name for name in NodeAddress._fields))
         return parse_listen_address(self.listen)
 
     @property
@@ -434,13 +442,14 @@ class Settings(EtcdSettings):
         checks.complete."""
         urls = (*self.metrics, *self.etcd, *self.etcd_metrics)
         of_urls = (u if socket_path_or_none(u) else str(parse_listen_url(u).address) for u in urls)
-        return tuple(dict.fromkeys((*self.binds, *of_urls)))
+        return tuple(dict.fromkeys((*(self.binds if self.has_network else ()), *of_urls)))
 
     @property
     def own_member(self) -> ListedMember:
         """Returns this node with its advertised addresses. Valid only after
         checks.complete."""
-        return ListedMember(self.node_id, *parse_listen_address(self.address), role=self.role)
+        addresses = parse_listen_address(self.address) if self.has_network else ("",) * 4
+        return ListedMember(self.node_id, *addresses, role=self.role)
 
     @property
     def serves_only_gateway(self) -> bool:

@@ -24,7 +24,7 @@ from msgspec.structs import asdict, astuple, replace
 
 from metastore.base import file_locks, system
 from metastore.base.decoding import checked
-from metastore.base.private_files import keep_mode
+from metastore.base.private_files import data_file_mode, keep_mode
 from metastore.node.settings.values import DEFAULT_CLUSTER, parse_cluster_id
 from metastore.transport.peers.peer_handshake import BootstrapId
 
@@ -329,7 +329,7 @@ def _create(path: Path) -> None:
 
 def _lock(path: Path) -> int:
     # The kernel releases this lock when the process ends, so a crash leaves nothing to clean up.
-    descriptor = os.open(path / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    descriptor = os.open(path / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, data_file_mode())
     try:
         _lock_after_readers(descriptor, path)
         os.ftruncate(descriptor, 0)

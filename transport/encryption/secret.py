@@ -199,13 +199,30 @@ def _check_access(path: Path, status: os.stat_result) -> None:
         raise SecretFileInvalid(path, "it is not a file")
     mode = stat.S_IMODE(status.st_mode)
     forbidden = 0o077
-    if status.st_uid == 0:  # systemd and Kubernetes give a file of root to the service's group
+    # systemd and Kubernetes give the file to the service's group.
+    if status.st_uid == 0 or _is_read_only_for_own_group(path, status):
         forbidden &= ~stat.S_IRGRP
+    if mode & forbidden and _can_group_replace(path, status):
+        forbidden &= ~(stat.S_IRGRP | stat.S_IWGRP)
     if mode & forbidden and _is_in_kubernetes_volume(path):
         forbidden &= ~(stat.S_IRGRP | stat.S_IROTH)
     if mode & forbidden:
         reason = f"other users can read or change it (mode {mode:04o}); run `chmod 600 {path}`"
         raise SecretFileInvalid(path, reason)
+
+
+def _is_read_only_for_own_group(path: Path, status: os.stat_result) -> bool:
+    if status.st_gid not in (os.getegid(), *os.getgroups()):
+        return False
+    return not status.st_mode & 0o222 or bool(os.statvfs(path).f_flag & os.ST_RDONLY)
+
+
+def _can_group_replace(path: Path, status: os.stat_result) -> bool:
+    """Returns whether the group of the file controls its directory anyway, as in a shared folder of
+    `metastore.open`. Kubernetes lets the fsGroup write every file of a volume."""
+    directory = Path(os.path.realpath(path)).parent
+    bits = system.effective_mode(directory) & (stat.S_IWGRP | stat.S_ISVTX)
+    return bits == stat.S_IWGRP and directory.stat().st_gid == status.st_gid
 
 
 def _is_in_kubernetes_volume(path: Path) -> bool:

@@ -18,7 +18,8 @@ from typing import Any
 
 HIDDEN = {
     os: "eventfd eventfd_read eventfd_write EFD_CLOEXEC EFD_NONBLOCK pipe2 fdatasync pidfd_open "
-    "memfd_create waitid sched_getaffinity posix_fadvise posix_fallocate O_PATH O_TMPFILE",
+    "memfd_create waitid sched_getaffinity posix_fadvise posix_fallocate O_PATH O_TMPFILE "
+    "getxattr",
     fcntl: "F_GETPIPE_SZ F_SETPIPE_SZ F_OFD_GETLK F_OFD_SETLK F_OFD_SETLKW",
     resource: "prlimit",
     select: "epoll POLLRDHUP",
@@ -137,8 +138,8 @@ def install() -> None:
     socket.socket.getsockopt, socket.socket.setsockopt = get_option, set_option
     select.poll, select.PIPE_BUF = Poll, 512
     # The module selectors chooses at its import, and must neither take epoll nor this kqueue.
-    del sys.modules["selectors"]
-    __import__("selectors")
+    with_descriptor = sys.modules.pop("selectors").EpollSelector
+    __import__("selectors").KqueueSelector = with_descriptor  # only for those who ask for it
     select.kqueue, select.KQ_FILTER_PROC, select.KQ_NOTE_EXIT = ProcessQueue, -5, 0x80000000
     select.kevent = lambda process_id, kind, fflags: (process_id, kind, fflags)
 

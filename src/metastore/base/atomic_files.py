@@ -40,7 +40,10 @@ Target: TypeAlias = Path | NamelessFile
 
 @contextmanager
 def atomic_write(
-    target: Target, check: Callable[[Path], object] = lambda path: None
+    target: Target,
+    check: Callable[[Path], object] = lambda path: None,
+    *,
+    follows_link: bool = True,
 ) -> Iterator[BinaryIO]:
     """Opens a temporary file for writing and reading, and renames it to `target` after the block.
 
@@ -50,6 +53,9 @@ def atomic_write(
 
     Also removes temporary files that a killed process has left beside `target`. Raises OSError if
     the file cannot be written.
+
+    If `target` is a symbolic link, the file that it names is replaced. Without `follows_link`, the
+    link itself is replaced, which is safe in a directory that other users can write.
 
     A NamelessFile is emptied and written in place, because nobody else can see it.
     """
@@ -61,13 +67,14 @@ def atomic_write(
         target.file.seek(0)  # on macOS, the path shares this position
         check(Path(f"/dev/fd/{target.file.fileno()}"))
         return
-    # The target of a symbolic link is replaced, not the link.
-    target = Path(os.path.realpath(target))
+    if follows_link:
+        target = Path(os.path.realpath(target))
     _remove_left_over(target)
     path, file = _new_file(target)
     try:
         with file:
-            keep_mode(file.fileno(), target)
+            if not target.is_symlink():
+                keep_mode(file.fileno(), target)
             yield file
             file.flush()
             system.sync_file(file.fileno())

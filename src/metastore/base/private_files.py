@@ -1,6 +1,7 @@
 """Permissions of new files, and the folder for temporary files.
 
-Files that nodes, commands and test clusters write are readable only by their owner.
+Files that nodes, commands and test clusters write are readable only by their owner. The only
+exception is the node of a folder that several users share (embedded/permissions.py).
 
 MetaStore's own processes set their umask once, when they start. Only the umask protects the files
 of RocksDB, because RocksDB creates files with the default mode. Code that runs in a user's process
@@ -18,6 +19,7 @@ _UMASK = 0o077
 _UNCHANGED = -1  # the value with which subprocess.Popen leaves the umask unchanged
 
 _inherited_umask = _UNCHANGED
+_shared_mode = 0  # the permissions of the group and of others
 
 
 def make_new_files_private() -> None:
@@ -25,6 +27,30 @@ def make_new_files_private() -> None:
     Only MetaStore's own processes may call this function, not a user's program."""
     global _inherited_umask
     _inherited_umask = os.umask(_UMASK)
+
+
+def share_new_files(directory_mode: int) -> None:
+    """Gives the group and others the permissions in `directory_mode` for new data files.
+    Only the node of a folder may call this function."""
+    global _shared_mode
+    _shared_mode = directory_mode & _UMASK
+    os.umask(_UMASK & ~_shared_mode)
+
+
+def data_file_mode() -> int:
+    """Returns the mode for a new file in a data directory."""
+    return FILE_MODE | (_shared_mode & 0o666)
+
+
+def share_directory(path: Path) -> None:
+    """Applies `share_new_files` to a directory of RocksDB, which lets only the owner write. Raises
+    OSError."""
+    if _shared_mode:
+        descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+        try:
+            os.fchmod(descriptor, stat.S_IMODE(os.fstat(descriptor).st_mode) | _shared_mode)
+        finally:
+            os.close(descriptor)
 
 
 def inherited_umask() -> int:

@@ -11,7 +11,9 @@ import fcntl
 import os
 import resource
 import select
+import selectors
 import socket
+import stat
 import struct
 import subprocess
 import sys
@@ -36,6 +38,9 @@ _UNSUPPORTED = (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL)
 # The fields tcpi_unacked and tcpi_last_ack_recv (in milliseconds) of Linux's struct tcp_info.
 _TCP_INFO = struct.Struct("=24xI28xI")
 _SYS_PIDFD_OPEN = 434  # Linux has the same number on x86, Arm, PowerPC, RISC-V and s390
+_SO_PEERPIDFD = 77  # since Linux 6.5, on the same processors
+# An entry of an access control list of Linux: tag, permissions and id (<linux/posix_acl_xattr.h>).
+_ACL_ENTRY, _ACL_HEADER_BYTES, _ACL_GROUP_OBJ = struct.Struct("<HHI"), 4, 0x04
 # Numbers of macOS that Python does not name.
 _F_FULLFSYNC = 51  # <fcntl.h>
 _OPEN_MAX = 10_240  # <sys/syslimits.h>
@@ -77,7 +82,26 @@ def _flush_disk_cache(descriptor: int) -> None:
                 raise
 
 
+def effective_mode(path: Path) -> int:
+    """Returns the permission bits of the owner, the group and others. Raises OSError.
+
+    If a file has an access control list, Linux reports the list's mask as the bits of the group.
+    The group itself can have fewer permissions."""
+    mode = stat.S_IMODE(path.stat().st_mode)
+    try:
+        entries = os.getxattr(path, "system.posix_acl_access")[_ACL_HEADER_BYTES:]
+    except (OSError, AttributeError):  # no list, or macOS
+        return mode
+    allowed = sum(bits for tag, bits, _ in _ACL_ENTRY.iter_unpack(entries) if tag == _ACL_GROUP_OBJ)
+    return mode & (~stat.S_IRWXG | allowed << 3)
+
+
 # Descriptors
+
+
+def pollable_selector() -> Any:
+    """Returns a selector whose `fileno()` is readable while one of its descriptors is ready."""
+    return (vars(selectors).get("EpollSelector") or vars(selectors)["KqueueSelector"])()
 
 
 def open_wake_channel() -> tuple[int, int]:
@@ -178,6 +202,16 @@ def peer_process_id(link: socket.socket) -> int:
         return 0
 
 
+def watch_peer_end(link: socket.socket) -> int | None:
+    """Like `watch_process_end`, for the process that has opened the other end of a Unix socket.
+    Since Linux 6.5, that process can be in another PID namespace."""
+    if hasattr(socket, "SO_PEERCRED"):
+        with suppress(OSError):
+            return link.getsockopt(socket.SOL_SOCKET, _SO_PEERPIDFD)
+    process_id = peer_process_id(link)
+    return watch_process_end(process_id) if process_id else None
+
+
 def watch_process_end(process_id: int) -> int | None:
     """Returns a new descriptor that becomes readable when the process has ended, or None if this
     system cannot report that. Raises ProcessLookupError if the process has ended already."""
@@ -210,13 +244,24 @@ def _watch_with_kqueue(calls: Any, process_id: int) -> int:
 
 @contextmanager
 def short_path(path: Path) -> Iterator[str]:
-    """Yields a name of the file that is short enough for the address of a Unix socket."""
-    if len(os.fsencode(path)) <= SOCKET_PATH_BYTES_MAX:
+    """Yields a name of the file that is short enough for the address of a Unix socket, and
+    that pyzmq can encode."""
+    if len(os.fsencode(path)) <= SOCKET_PATH_BYTES_MAX and str(path).isprintable():
         yield str(path)
         return
     with tempfile.TemporaryDirectory(dir="/tmp") as folder:  # TMPDIR can be too long itself
         os.symlink(path.parent, f"{folder}/to")
         yield f"{folder}/to/{path.name}"
+
+
+def connect_to_file(link: socket.SocketType, path: Path) -> None:
+    """Connects to the Unix socket at this path. Raises OSError.
+
+    Follows no symbolic link, with which the owner of a folder could redirect another user."""
+    if not stat.S_ISSOCK(path.lstat().st_mode):
+        raise ConnectionRefusedError(errno.ECONNREFUSED, "not a socket")
+    with short_path(path) as name:
+        link.connect(name)
 
 
 def boot_name() -> bytes:

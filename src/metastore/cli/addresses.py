@@ -7,6 +7,7 @@ priority over the other variables.
 
 import json
 import time
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -14,16 +15,18 @@ import click
 from click.core import ParameterSource
 
 from metastore.cli.exit_codes import warn
-from metastore.cli.folder import POLL_INTERVAL_S, existing_folder, last_start
-from metastore.cli.options import global_options
+from metastore.cli.folder import POLL_INTERVAL_S, check_access, existing_folder, last_start
+from metastore.cli.options import ReachedFolder, global_options
 from metastore.client.client import Client
 from metastore.client.connections.client_keys import ClientSecurity, read_security
 from metastore.client.errors import InvalidRequest
-from metastore.client.target import URL_VARIABLE, url_of_environment_or_none
+from metastore.client.target import URL_VARIABLE, Target, parse_endpoints, url_of_environment_or_none
 from metastore.embedded import files
 from metastore.embedded.attachment import Attachment
-from metastore.transport.addresses import DEFAULT_ADDRESS
+from metastore.transport.addresses import DEFAULT_ADDRESS, folder_endpoint
+from metastore.transport.encryption.secret import read_secret_file
 from metastore.transport.encryption.tokens import Token, Url, format_url, is_url
+from metastore.transport.errors import SecretFileInvalid
 
 CLUSTER_FILE = "cluster.json"
 
@@ -48,14 +51,23 @@ def open_client(
     endpoints = [endpoint] if endpoint else find_endpoints(ctx)
     token = _token_or_none(ctx)
     try:
-        return Client(
-            endpoints if token is None else format_url(token, endpoints),
-            timeout_s=global_options(ctx).timeout_s,
-            is_pinned=is_pinned,
-            secret_file=_find_secret_file(ctx),
-        )
+        target: str | Target
+        if token is None:
+            target = Target(client_sockets(ctx, endpoints), read_security(_find_secret_file(ctx)))
+        else:
+            target = format_url(token, endpoints)
+        return Client(target, timeout_s=global_options(ctx).timeout_s, is_pinned=is_pinned)
     except InvalidRequest as error:
         raise click.UsageError(str(error), ctx) from None
+
+
+def client_sockets(ctx: click.Context, addresses: Sequence[str]) -> list[str]:
+    """Returns the sockets of the nodes at these addresses. The address of the node of --dir is the
+    path of its folder. Raises InvalidRequest."""
+    folder = global_options(ctx).folder
+    if folder is not None and list(addresses) == [str(folder)]:
+        return [folder_endpoint(folder)]
+    return parse_endpoints(addresses)
 
 
 def given_timeout(ctx: click.Context) -> float | None:
@@ -81,7 +93,13 @@ def _find_secret_file(ctx: click.Context) -> str:
     if given and not _is_ignored(ctx, "secret_file"):
         return given
     if global_options(ctx).folder is not None:
-        return reach_folder(ctx).secret_file
+        reached = reach_folder(ctx)
+        try:
+            if reached.is_running and reached.secret_file:
+                read_secret_file(reached.secret_file)
+        except SecretFileInvalid:
+            return ""  # the node of the folder needs no key, and forwards to the other members
+        return reached.secret_file
     cluster = read_cluster_or_none(ctx)
     return "" if cluster is None else cluster.secret_file
 
@@ -124,8 +142,7 @@ def find_endpoints(ctx: click.Context) -> list[str]:
     if given:
         return given
     if global_options(ctx).folder is not None:
-        reached = reach_folder(ctx)
-        return [reached.address, *reached.others]
+        return reach_folder(ctx).endpoints
     if url := _url_or_none(ctx):
         return list(url.addresses)
     cluster = read_cluster_or_none(ctx)
@@ -162,38 +179,39 @@ def read_cluster_or_none(ctx: click.Context) -> ClusterFile | None:
     return found
 
 
-def reach_folder(ctx: click.Context) -> files.LastStart:
-    """Returns the address of the folder's node. Starts a sole node for the time of the command. A
+def reach_folder(ctx: click.Context) -> ReachedFolder:
+    """Returns the way to the folder's node. Starts a sole node for the time of the command. A
     member that was stopped stays so, and the result then leads to the other members."""
     options = global_options(ctx)
-    if options.reached is None:
-        folder = existing_folder(ctx)
-        last = last_start(folder)
-        if (link := files.connect_or_none(folder)) is not None:
-            link.close()
-        is_sole = not last.others
-        if link is not None or is_sole or (folder / files.REFUSAL).exists():
-            attachment = Attachment(folder, {})
-            ctx.find_root().call_on_close(attachment.close)
-            # The node names its members. The listed addresses can belong to another store.
-            last = last._replace(
-                address=attachment.address, secret_file=attachment.secret_file, others=[]
-            )
-            if is_sole and ctx.info_name in ("status", "doctor", "ready"):
-                if link is None:
-                    warn("the node did not run, so this command started it")
-                _wait_until_ready(last, options.timeout_s)
-        options.reached = last
+    if options.reached is not None:
+        return options.reached
+    folder = existing_folder(ctx)
+    check_access(folder)
+    last = last_start(folder)
+    if (link := files.connect_or_none(folder)) is not None:
+        link.close()
+    if link is None and last.others and not (folder / files.REFUSAL).exists():
+        addresses = [last.address, *last.others]
+        options.reached = ReachedFolder(False, addresses, last.address, last.secret_file)
+        return options.reached
+    attachment = Attachment(folder, {})
+    ctx.find_root().call_on_close(attachment.close)
+    # The node names its members. The listed addresses can belong to another store.
+    options.reached = ReachedFolder(True, [str(folder)], attachment.address, attachment.secret_file)
+    if not last.others and ctx.info_name in ("status", "doctor", "ready"):
+        if link is None:
+            warn("the node did not run, so this command started it")
+        _wait_until_ready(folder, options.timeout_s)
     return options.reached
 
 
-def _wait_until_ready(started: files.LastStart, limit_s: float) -> None:
+def _wait_until_ready(folder: Path, limit_s: float) -> None:
     """A node listens before it leads. Without this wait, a command would report its own start as a
     problem."""
     deadline = time.monotonic() + limit_s
-    with Client(started.address, secret_file=started.secret_file, timeout_s=limit_s) as client:
+    with Client(Target([folder_endpoint(folder)], None), timeout_s=limit_s) as client:
         while time.monotonic() < deadline:
-            details = (one.details for one in client.admin.status().values())
-            if all(one and not one["waits_for"] for one in details):
+            details = [one.details for one in client.admin.status().values() if one.details]
+            if details and not any(one["waits_for"] for one in details):
                 return
             time.sleep(POLL_INTERVAL_S)

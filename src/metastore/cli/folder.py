@@ -14,7 +14,7 @@ from metastore.cli.exit_codes import fail, warn
 from metastore.cli.options import global_options
 from metastore.client.errors import NodeStopped
 from metastore.client.target import URL_VARIABLE
-from metastore.embedded import files
+from metastore.embedded import files, permissions
 
 STOP_S_MAX = 60.0
 POLL_INTERVAL_S = 0.02
@@ -44,8 +44,14 @@ def refuse_folder(ctx: click.Context, path: Path) -> None:
 
 def folder_hint(ctx: click.Context) -> str:
     """Returns an addition to the error of a command that has found no node at the default address,
-    if the current directory has a folder of `metastore.open`. Otherwise returns ""."""
+    if the current directory has a folder of `metastore.open`. With --dir, the addition says that
+    the folder's node is stopped. Otherwise returns ""."""
     options = global_options(ctx)
+    if options.reached is not None and not options.reached.is_running:
+        return (
+            f"; the node of {options.folder} is stopped, and commands do not start a member of a "
+            "cluster: start a program that opens the folder"
+        )
     is_named = options.endpoints or options.cluster or options.folder or os.getenv(URL_VARIABLE)
     with suppress(OSError):
         for path in () if is_named else (Path(), *sorted(Path().iterdir())):
@@ -60,7 +66,7 @@ def last_start(folder: Path) -> files.LastStart:
     try:
         return files.read_last_start(folder)
     except (OSError, ValueError) as error:
-        advice = "; run the command as its owner" if isinstance(error, PermissionError) else ""
+        advice = "; run the command as a user who can write it" if isinstance(error, PermissionError) else ""
         raise NodeStopped(f"cannot use the folder {folder}: {error}{advice}") from None
 
 
@@ -68,6 +74,7 @@ def remember(folder: Path, **settings: str) -> None:
     """Adds settings for the next start of the folder's node."""
     last = last_start(folder)
     files.write_last_start(folder, last._replace(settings=last.settings | settings))
+    files.correct_modes(folder)
 
 
 def existing_folder(ctx: click.Context) -> Path:
@@ -96,7 +103,7 @@ def stop(ctx: click.Context) -> None:
     folder = existing_folder(ctx)
     users = stop_node(folder)
     if users is None:
-        (folder / files.CONTROL).unlink(missing_ok=True)  # of a killed node
+        _remove_sockets(folder)
         click.echo(f"the node of {folder} does not run")
     elif users:
         listed = ", ".join(str(one or "one in another container") for one in users)
@@ -106,8 +113,35 @@ def stop(ctx: click.Context) -> None:
         click.echo(f"the node of {folder} has stopped")
 
 
+def _remove_sockets(folder: Path) -> None:
+    """Removes the sockets of a killed node, which many tools cannot copy. Raises NodeStopped if a
+    node runs, but does not accept this user."""
+    check_access(folder)
+    lock = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        if not file_locks.try_lock(lock):
+            raise NodeStopped(f"another process has locked {folder}, but no node answers there")
+        for name in (files.SOCKET, files.STATUS):
+            (folder / name).unlink(missing_ok=True)
+    finally:
+        os.close(lock)
+
+
+def check_access(folder: Path, *, writes: bool = False) -> None:
+    """Raises NodeStopped if this user may not use the folder. With `writes`, the command itself
+    will write into it."""
+    try:
+        permissions.check_user(folder)
+        if writes:
+            permissions.check_entries(folder, files.STORED)
+    except permissions.UnsafeFolder as error:
+        raise NodeStopped(f"the folder {folder} {error}") from None
+
+
 def keep_stopped(ctx: click.Context, folder: Path) -> None:
-    """Stops the node. Until the command ends, the programs that use the folder cannot start it."""
+    """Stops the node. Until the command ends, the programs that use the folder cannot start it.
+    The files that the command creates then get the permissions of the folder."""
+    check_access(folder, writes=True)
     lock = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     ctx.call_on_close(lambda: os.close(lock))
     while not file_locks.try_lock(lock):
@@ -115,6 +149,8 @@ def keep_stopped(ctx: click.Context, folder: Path) -> None:
             time.sleep(POLL_INTERVAL_S)
         else:
             warn("the node was stopped; the programs that use the folder start it again later")
+    files.prepare_files(folder)
+    ctx.call_on_close(lambda: files.correct_modes(folder))
 
 
 def stop_node(folder: Path) -> list[int] | None:

@@ -5,7 +5,16 @@ from pathlib import Path
 
 import click
 
-from metastore.embedded.files import LastStart
+
+@dataclass(frozen=True)
+class ReachedFolder:
+    """How commands reach the store of --dir. `endpoints` has only the path of the folder while its
+    node runs. `address` and `secret_file` are those of the node, or "" if it has none."""
+
+    is_running: bool
+    endpoints: list[str]
+    address: str
+    secret_file: str
 
 
 @dataclass
@@ -18,7 +27,7 @@ class GlobalOptions:
     folder: Path | None  # absolute
     secret_file: str | None
     timeout_s: float
-    reached: LastStart | None = None  # the node of `folder`, after `reach_folder`
+    reached: ReachedFolder | None = None  # the node of `folder`, after `reach_folder`
 
 
 def global_options(ctx: click.Context) -> GlobalOptions:

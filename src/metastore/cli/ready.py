@@ -22,7 +22,7 @@ from metastore.health.findings import WARNING, Finding
 from metastore.health.verdict import ALL_ALARMS, judge_node, why_unhealthy
 from metastore.node.settings.schema import NodeSettingsInvalid
 from metastore.node.settings.sources import from_flags, options
-from metastore.transport.addresses import parse_bind_address, parse_node_address
+from metastore.transport.addresses import folder_status, parse_bind_address
 
 
 @click.command(params=options(UnlistedOption), options_metavar="[OPTIONS OF SERVE]")
@@ -69,9 +69,9 @@ def _find_node(
 ) -> tuple[str, ClientSecurity | None, int]:
     """Returns the status socket of the node, the keys for it, and its id if that is known."""
     try:
-        if global_options(ctx).folder is not None:
-            reached = reach_folder(ctx)
-            return parse_node_address(reached.address).status, read_security(reached.secret_file), 0
+        if (folder := global_options(ctx).folder) is not None:
+            reach_folder(ctx)
+            return folder_status(folder), None, 0
         settings = from_flags(flags, os.environ)
         address = str(parse_bind_address(settings.binds.status).seen_from_here)
         return address, read_security(settings.secret_file), settings.node_id

@@ -20,12 +20,14 @@ from metastore.base import clock
 from metastore.client.cluster.status_client import ask_statuses
 from metastore.client.connections.client_keys import ClientSecurity
 from metastore.client.connections.driver import FOREVER_S
-from metastore.client.connections.environment import CannotConnect
+from metastore.client.connections.environment import CannotConnect, Channel
+from metastore.client.connections.local_channel import LocalChannel
 from metastore.client.connections.sockets import NO_ROOM, SocketChannel, SocketPoll, has_room
 from metastore.client.errors import ClientClosed, Unavailable
 from metastore.client.leases.background import Background
 from metastore.client.leases.lease_state import LeaseState
 from metastore.client.log import LOG
+from metastore.transport.addresses import FOLDER_SOCKET, folder_or_none
 from metastore.transport.encryption.curve_keys import CurveClient
 
 RETRY_S = 0.1
@@ -55,7 +57,9 @@ class SocketEnvironment:
         # The threads of a context do not exist in a forked process. pyzmq makes a new default one.
         return self._first_context if os.getpid() == self._process_id else zmq.Context.instance()
 
-    def connect(self, endpoint: str, curve: CurveClient | None) -> SocketChannel:
+    def connect(self, endpoint: str, curve: CurveClient | None) -> Channel:
+        if (folder := folder_or_none(endpoint)) is not None:
+            return LocalChannel(folder / FOLDER_SOCKET)
         if not has_room():
             raise CannotConnect(NO_ROOM)
         return SocketChannel(self._context, endpoint, curve, self._private_id)

@@ -13,6 +13,7 @@ from metastore.etcd.calls import ApiError
 from metastore.etcd.node_client import NodeClient
 from metastore.health.statuses import has_leader
 from metastore.health.verdict import Verdict, judge
+from metastore.transport.addresses import IPC
 from metastore.transport.protocol.operations import ListAlarms
 
 READ_S = 0.5  # the limit for the measured read
@@ -71,6 +72,8 @@ class Overview:
         try:
             if not self._places:
                 self._places = await self._first_places()
+            if self._link.status_address.startswith(IPC):  # a folder's node may have no address
+                self._places[self._link.node_id] = self._link.status_address
             found, read_ms = await asyncio.gather(
                 self._link.statuses(self._places.values(), ANSWER_S), self._measure_read()
             )

@@ -1,10 +1,13 @@
 """The link of one process to the node of a folder. It starts the node, and starts it again.
 
-The link carries no requests. It shows the node who uses the folder, and it shows the user when the
-node ends. A thread waits for this end, so a member of a cluster comes back even if the client talks
-only to other nodes.
+Requests use other connections to the same socket. The link shows the node who uses the folder,
+and it shows the user when the node ends. A thread waits for this end, so a member of a cluster
+comes back even if the client talks only to other nodes.
+
+Only this module starts a node, and always with the interpreter of its own process.
 """
 
+import json
 import os
 import select
 import socket
@@ -19,13 +22,11 @@ from weakref import WeakSet
 
 from metastore import __version__
 from metastore.base import file_locks
-from metastore.base.system import peer_process_id
 from metastore.client.errors import BindFailed, MetastoreError, NodeStopped, SettingsInvalid
 from metastore.client.leases.lease_state import LeaseState
 from metastore.client.log import LOG
 from metastore.client.process_bound import ForkAware, abandon
-from metastore.embedded import files
-from metastore.transport.addresses import parse_connect_address, parse_node_address
+from metastore.embedded import files, permissions
 
 START_S_MAX = 60.0  # a node with much data reads it first
 TURN_S_MAX = 2.0  # after this time, a process no longer waits for another one that starts the node
@@ -35,6 +36,14 @@ ATTEMPTS_MAX = 20  # to reach a node, which can be stopping or be replaced at th
 RESTART_S_MIN = 1.0  # between two starts of a node that fails again and again
 RESTART_S_MAX = 30.0  # the same, while no call waits for the node
 _ERRORS = {error.__name__: error for error in (SettingsInvalid, BindFailed, NodeStopped)}
+# PYTHONPATH could not carry a directory with a colon in its name.
+_LAUNCH = (
+    "import json, os, sys; "
+    f"sys.path[:] = json.loads(os.environ[{files.LAUNCH_VARIABLE!r}])['import_path']; "
+    f"from {files.LAUNCHER} import main; main()"
+)
+# The variables that root passes to the node of another user, who can read them.
+_HARMLESS_VARIABLES = ("PATH", "LANG", "LC_", "TZ", "PYTHON", "LD_LIBRARY_PATH")
 
 
 class Attachment(ForkAware):
@@ -43,7 +52,7 @@ class Attachment(ForkAware):
     Any thread can use the object. A forked process attaches at its first use. Raises
     SettingsInvalid, BindFailed or NodeStopped."""
 
-    address: str  # of the node, which can have another one after a new start
+    address: str  # "" if the node has none; it can have another one after a restart
     secret_file: str  # "" if the node has none
 
     def __init__(self, folder: Path, settings: dict[str, str]) -> None:
@@ -51,7 +60,8 @@ class Attachment(ForkAware):
         self.folder = folder.resolve()  # the path can lead through a release that will be deleted
         self._is_closed = False
         # Resolved now, because the working directory can change or be deleted before a restart.
-        self._start = files.Start({}, __version__, _python(), _import_path(), {})
+        self._launcher = Launcher(self.folder)
+        self._start = files.Start({}, __version__, {})
         self._reset()
         self._keep_attached(self._attach(settings))
 
@@ -73,7 +83,7 @@ class Attachment(ForkAware):
     def problem(self) -> str:
         """Returns why the node does not run, or "". A node that has failed is then tried again."""
         self._follow_fork()
-        # Since a fork, the node of another folder may have taken the inherited address.
+        # Since a fork, the folder may have got a node that this process must not use.
         if not self._has_tried.wait(FORK_S_MAX):
             return f"the node of {self.folder} is starting"
         if problem := self._problem:
@@ -103,46 +113,66 @@ class Attachment(ForkAware):
                     link.shutdown(socket.SHUT_RDWR)
 
     def _attach(self, settings: dict[str, str]) -> socket.socket:
-        start = self._start._replace(settings=settings)
-        log = self.folder / files.LOG
         try:
-            for _ in range(ATTEMPTS_MAX):
-                if self._is_closed:  # while the thread waited for a node that has ended again
-                    raise NodeStopped(f"the client of {self.folder} is closed")
-                with ExitStack() as undo:
-                    link = _connect_or_none(self.folder, start)
-                    if link is not None and self._greet(undo.enter_context(link), start):
-                        undo.pop_all()
-                        return link
+            permissions.check_user(self.folder)
+            link = self._link_or_none(self._start._replace(settings=settings))
+        except permissions.UnsafeFolder as error:
+            raise SettingsInvalid(f"the folder {self.folder} {error}") from None
         except TimeoutError:
-            text = f"the node of {self.folder} did not answer within {START_S_MAX:g} s"
-            raise NodeStopped(f"{text}; see {log}") from None
-        except OSError as error:
+            raise NodeStopped(
+                f"the node of {self.folder} did not answer within {START_S_MAX:g} s. Its process "
+                f"or container may be paused, or its disk may hang; see {self.folder / files.LOG}"
+            ) from None
+        except (OSError, ValueError, KeyError, TypeError) as error:
             if not os.path.lexists(self.folder) and isinstance(error, FileNotFoundError):
                 text = f"the folder {self.folder} was moved or deleted; restart the program"
                 raise NodeStopped(f"{text}, or put a folder there") from None
             raise NodeStopped(f"cannot use the folder {self.folder}: {error}") from None
+        if link is not None:
+            return link
+        log = self.folder / files.LOG
         text = f"the node of {self.folder} ends at each start; see {log}"
         with suppress(OSError, IndexError):
-            text += f", which ends with: {log.read_text(errors='replace').splitlines()[-1]}"
+            last_line = files.read_end(log).splitlines()[-1].decode(errors="replace")
+            text += f", which ends with: {last_line}"
         raise NodeStopped(text)
 
-    def _greet(self, link: socket.socket, start: files.Start) -> bool:
-        """Returns False if the node has ended without an answer for this user."""
-        link.settimeout(START_S_MAX)
-        files.send(link, "attach", start=start)
-        reader = files.Reader(link)
-        while not (messages := reader.read_or_none()):
-            if messages is None:
-                return False
-        if (answer := messages[-1])["kind"] == "failed":
-            if answer.get("own_settings", start.own_settings) != start.own_settings:
-                return False  # it has failed with the settings of another user
-            self.is_refused = answer.get("is_refused", False)
-            raise self._error_of(answer)
+    def _link_or_none(self, start: files.Start) -> socket.socket | None:
+        """Returns an attached link, or None if each node has ended without an answer."""
+        for _ in range(ATTEMPTS_MAX):
+            if self._is_closed:  # while the thread waited for a node that has ended again
+                raise NodeStopped(f"the client of {self.folder} is closed")
+            if (link := _connect_or_none(self._launcher, start)) is None:
+                continue
+            with ExitStack() as undo:
+                answer = _ask_or_none(undo.enter_context(link), start)
+                if answer is None:
+                    continue
+                if answer["kind"] == "ready":
+                    self._on_ready(link, answer)
+                    undo.pop_all()
+                    return link
+                if answer["kind"] == "outdated":
+                    start = self._replace_node(start, answer["has_other_settings"])
+                # The node may have failed only with the settings of another user.
+                elif answer.get("own_settings", start.own_settings) == start.own_settings:
+                    raise self._failed(answer)
+        return None
+
+    def _replace_node(self, start: files.Start, has_other_settings: bool) -> files.Start:
+        """Starts a successor of the running node. Returns the start for the next attempt."""
+        try:
+            if (failure := self._launcher.run(start, replaces=True)) is not None:
+                raise self._failed(failure)
+        except MetastoreError as error:
+            if has_other_settings:
+                raise
+            LOG.warning("the older node continues, because this process cannot run one: %s", error)
+            return start._replace(version="")
+        return start
+
+    def _on_ready(self, link: socket.socket, answer: files.Message) -> None:
         link.settimeout(None)
-        if not peer_process_id(link):
-            _check_reachable(self.folder, answer["address"])
         with self._lock:
             self.address = answer["address"]
             self.secret_file = files.secret_in(self.folder, answer["secret_file"])
@@ -150,11 +180,11 @@ class Attachment(ForkAware):
             self._link, self._problem, self.is_refused = link, "", False
             self._has_tried.set()
             self._send_leases()
-        return True
 
-    def _error_of(self, failure: files.Message) -> MetastoreError:
-        error = _ERRORS.get(failure["error"], NodeStopped)
-        return error(f"the node of {self.folder} cannot run: {failure['text']}")
+    def _failed(self, failure: files.Message) -> MetastoreError:
+        """Records a failure of the node, and returns its error."""
+        self.is_refused = failure.get("is_refused", False)
+        return _error_of(self.folder, failure)
 
     def _keep_attached(self, link: socket.socket | None) -> None:
         thread = threading.Thread(target=self._run, args=(link, os.getpid()), daemon=True)
@@ -195,12 +225,11 @@ class Attachment(ForkAware):
         """Returns the cause, as far as the node has reported one."""
         problem = f"the node of {self.folder} has ended, and is started again"
         reader = files.Reader(link)
-        with suppress(OSError, ValueError):
+        with suppress(OSError, ValueError, KeyError, TypeError):
             while (messages := reader.read_or_none()) is not None:
                 for message in messages:
-                    problem = str(self._error_of(message))
+                    problem = str(self._failed(message))
                     LOG.error("%s", problem)
-                    self.is_refused = message.get("is_refused", False)
         if self.is_refused:  # the store of this folder protects nothing any more
             with self._lock:
                 for lease in self._leases:
@@ -208,14 +237,31 @@ class Attachment(ForkAware):
         return problem
 
 
-def _connect_or_none(folder: Path, start: files.Start) -> socket.socket | None:
-    """Returns a link to the node, and starts the node if necessary. Raises OSError."""
-    deadline = time.monotonic() + TURN_S_MAX
+def _error_of(folder: Path, failure: files.Message) -> MetastoreError:
+    error = _ERRORS.get(failure["error"], NodeStopped)
+    return error(f"the node of {folder} cannot run: {failure['text']}")
+
+
+def _ask_or_none(link: socket.socket, start: files.Start) -> files.Message | None:
+    """Returns the answer to `attach`, or None if the node has ended without one."""
+    link.settimeout(START_S_MAX)
+    files.send(link, "attach", start=start._asdict())
+    reader = files.Reader(link)
+    while (messages := reader.read_or_none()) == []:
+        pass
+    return None if messages is None else messages[-1]
+
+
+def _connect_or_none(launcher: "Launcher", start: files.Start) -> socket.socket | None:
+    """Returns a link to the node, and starts the node if necessary. Raises OSError, or the error
+    of the start."""
+    folder, deadline = launcher.folder, time.monotonic() + TURN_S_MAX
     while (link := files.connect_or_none(folder)) is None:
         with _turn(folder) as has_turn:
             if has_turn or time.monotonic() > deadline:
-                if (link := files.connect_or_none(folder)) is None:
-                    _start_host(folder, start)
+                link = files.connect_or_none(folder)
+                if link is None and (failure := launcher.run(start)) is not None:
+                    raise _error_of(folder, failure)
                 return link or files.connect_or_none(folder)
         time.sleep(POLL_INTERVAL_S)
     return link
@@ -223,57 +269,86 @@ def _connect_or_none(folder: Path, start: files.Start) -> socket.socket | None:
 
 @contextmanager
 def _turn(folder: Path) -> Iterator[bool]:
-    """Yields False while another process starts the node. This only saves work: of several nodes,
-    the lock of the folder would let one run."""
-    descriptor = os.open(folder / files.LOCK, os.O_RDONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600)
-    try:
-        # A file of root would lock the owner out. A link could lead to a file of the system.
-        if os.geteuid() == 0 and os.fstat(descriptor).st_nlink == 1:
-            status = folder.stat()
-            os.fchown(descriptor, status.st_uid, status.st_gid)
-        try:
+    """Yields False while another process starts the node. This only saves work when many users
+    lose their node at once: of several nodes, the lock of the folder would let one run."""
+    with ExitStack() as stack:
+        has_turn = True
+        with suppress(OSError):  # the folder is new, or its file system has no locks
+            descriptor = os.open(folder / files.LOG, os.O_RDONLY | permissions.NO_SURPRISES)
+            stack.callback(os.close, descriptor)
             has_turn = file_locks.try_lock(descriptor)
-        except OSError:  # the file system has no locks
-            has_turn = True
+            stack.callback(file_locks.unlock, descriptor)
         yield has_turn
-    finally:
-        with suppress(OSError):
-            file_locks.unlock(descriptor)
-        os.close(descriptor)
 
 
-def _start_host(folder: Path, start: files.Start) -> None:
-    """Returns when a node listens. The child of this process has then ended, and has left the node
-    to a child of its own. So a server that waits for any child, as gunicorn does, never sees it."""
-    if not start.python:
-        raise NodeStopped(
-            "a frozen program (PyInstaller, cx_Freeze) has no Python to start the node of "
-            f"{folder}; run `metastore serve` beside it, and set METASTORE_URL"
+class Launcher:
+    """Starts nodes with the interpreter and the `sys.path` of this process; see launcher.py."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self._python = _python()
+        self._import_path = [os.path.abspath(one) for one in sys.path if isinstance(one, str)]
+
+    def run(self, start: files.Start, *, replaces: bool = False) -> files.Message | None:
+        """Returns None when a node listens, or else the failure. Raises NodeStopped or OSError."""
+        self._check_python()
+        user = permissions.node_user(self.folder)
+        launch = {"start": start._asdict(), "replaces": replaces, "wait_s": START_S_MAX}
+        process = subprocess.Popen(
+            [self._python, "-P", "-c", _LAUNCH, files.LAUNCHER, str(self.folder)],
+            env=self._variables(launch, is_for_other_user=bool(user)),
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.PIPE,
+            start_new_session=True,  # Ctrl-C is for the program, which may still need the node
+            **user,
         )
-    if not os.path.exists(start.python):
-        raise NodeStopped(
-            f"cannot start the node, because {start.python} is gone; restart the program"
-        )
-    status = folder.stat()
-    # Files of root would lock the owner out after a command with sudo.
-    is_for_owner = os.geteuid() == 0 and status.st_uid != 0
-    ended = subprocess.run(
-        start.command(folder),
-        env={**os.environ, **start.variables()},
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.DEVNULL,
-        stderr=subprocess.PIPE,
-        start_new_session=True,  # Ctrl-C is for the program, which may still need the node
-        user=status.st_uid if is_for_owner else None,
-        group=status.st_gid if is_for_owner else None,
-        extra_groups=[] if is_for_owner else None,
-        check=False,
-    )
-    # The exit code is lost in a program that ignores or handles SIGCHLD.
-    lines = ended.stderr.decode(errors="replace").strip().splitlines()
-    if ended.returncode or (lines and not (folder / files.CONTROL).exists()):
-        reason = lines[-1] if lines else f"{start.python} ended with {ended.returncode}"
-        raise NodeStopped(f"the node of {folder} cannot start: {reason}")
+        try:
+            lines = process.communicate()[1].strip().splitlines()
+        except BaseException:
+            # The start continues, so that the next `open` finds a node. A thread reaps the process.
+            with suppress(RuntimeError):
+                threading.Thread(target=_reap, args=(process,), daemon=True).start()
+            raise
+        with suppress(ValueError, IndexError):
+            return files.decode(lines[-1])
+        # The exit code is lost in a program that ignores or handles SIGCHLD.
+        if process.returncode or (lines and not (self.folder / files.SOCKET).exists()):
+            ending = f"{self._python} ended with {process.returncode}"
+            reason = lines[-1].decode(errors="replace") if lines else ending
+            raise NodeStopped(f"the node of {self.folder} cannot start: {reason}")
+        return None
+
+    def _check_python(self) -> None:
+        if not self._python:
+            raise NodeStopped(
+                "a frozen program (PyInstaller, cx_Freeze) has no Python to start the node of "
+                f"{self.folder}; run `metastore serve` beside it, and set METASTORE_URL"
+            )
+        if not os.path.exists(self._python):
+            raise NodeStopped(
+                f"cannot start the node, because {self._python} is gone; restart the program"
+            )
+
+    def _variables(self, launch: files.Message, *, is_for_other_user: bool) -> dict[str, str]:
+        """Returns the environment of the node. Its search paths are absolute, because the node
+        works inside the folder, and must not load code from there."""
+        variables = {
+            name: value
+            for name, value in os.environ.items()
+            if not is_for_other_user or name.startswith(_HARMLESS_VARIABLES)
+        }
+        # For the etcd gateway, which the node starts.
+        variables["PYTHONPATH"] = ":".join(one for one in self._import_path if ":" not in one)
+        if libraries := variables.get("LD_LIBRARY_PATH"):
+            variables["LD_LIBRARY_PATH"] = ":".join(filter(os.path.isabs, libraries.split(":")))
+        variables[files.LAUNCH_VARIABLE] = json.dumps(launch | {"import_path": self._import_path})
+        return variables
+
+
+def _reap(process: "subprocess.Popen[bytes]") -> None:
+    with process:
+        process.wait()
 
 
 def _is_writable(link: socket.socket) -> bool:
@@ -285,19 +360,6 @@ def _is_writable(link: socket.socket) -> bool:
     return bool(poll.poll(0))
 
 
-def _check_reachable(folder: Path, address: str) -> None:
-    """Containers can share a volume without sharing their loopback interface."""
-    client = parse_connect_address(parse_node_address(address).client)
-    try:
-        socket.create_connection((client.host, client.port), 1.0).close()
-    except OSError:
-        raise NodeStopped(
-            f"the node of {folder} runs in another container, and {address} does not lead to it "
-            "from here; give it an `address` in the network of the containers, and give this "
-            "container METASTORE_URL"
-        ) from None
-
-
 def _python() -> str:
     """Returns the interpreter. In a server that embeds Python, `sys.executable` is the server."""
     if getattr(sys, "frozen", False):
@@ -305,7 +367,3 @@ def _python() -> str:
     if Path(sys.executable or "").name.lower().startswith(("python", "pypy")):
         return sys.executable
     return os.path.join(sys.exec_prefix, "bin", "python3")
-
-
-def _import_path() -> list[str]:
-    return [os.path.abspath(entry) for entry in sys.path if isinstance(entry, str)]

@@ -1,54 +1,66 @@
-"""Serves the control socket of a folder, in a thread of the node's process.
+"""Accepts the connections to the socket of a folder, in a thread of the node's process.
 
-The thread greets the users, revokes the leases of those that have died, stops a node that is no
-longer needed, and rotates the log. files.py describes the messages.
+The thread passes the connections for requests to the loop of the node. On the others, it greets the
+users and revokes the leases of those that have died. It also stops a node that is no longer needed,
+keeps the permissions of the files right, and rotates the log. files.py describes the messages.
 
 A closed link proves nothing: its process can still work under a lock. So leases are revoked only
 when the kernel reports the end of the process, and only the kernel says which process that is.
 
-Nothing here is imported late, because a deployment can delete the environment of a running node.
+No user can block this thread, and a malformed message ends only its own link. Nothing here is
+imported late, because a deployment can delete the environment of a running node.
 """
 
 import logging
 import os
 import re
 import selectors
-import shutil
 import signal
 import socket
 import threading
 import time
-from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+import zmq
+
 from metastore import __version__
-from metastore.base.system import peer_process_id, watch_process_end
+from metastore.base.private_files import share_new_files
+from metastore.base.system import peer_process_id, watch_peer_end
 from metastore.client.client import Client
+from metastore.client.connections.client_keys import read_security
 from metastore.client.errors import MetastoreError, RequestRefused
+from metastore.client.target import Target
 from metastore.embedded import files
+from metastore.embedded.permissions import Access
+from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.storage.identity import IDENTITY_FILE
+from metastore.transport.addresses import folder_endpoint, folder_status
+from metastore.transport.connection_guard import NO_DESCRIPTORS, is_reserved
+from metastore.transport.local_socket import REQUESTS, LocalClients
+from metastore.transport.status_socket import StatusServer
 
 LOG = logging.getLogger("metastore.folder")
 LINGER_S = 5.0  # a sole node outlives its last user by this time, so a reload does not restart it
 LOG_BYTES_MAX = 5 << 20
 POLL_INTERVAL_S = 1.0  # between two looks at the files of the folder
-SEND_S_MAX = 1.0
-CLOSED_LEASES_MAX = 16  # of the closed clients of one process; older ones must expire
+CLOSED_USERS_MAX = 256  # whose processes are still watched; the leases of older ones must expire
 
 
 @dataclass(eq=False, slots=True)
 class FolderUser:
-    """One link. `process_id` is 0 for a process in another container."""
+    """One link. `process_id` is 0 for a process in another PID namespace, and is only for messages.
+    `end` becomes readable when the process has ended, and is None if the kernel cannot tell."""
 
     link: socket.socket
     reader: files.Reader
     process_id: int
+    end: int | None
     is_attached: bool = False
-    leases: list[int] = field(default_factory=list)
+    leases: Sequence[int] = ()
 
 
 class Control:
@@ -57,80 +69,114 @@ class Control:
     def __init__(
         self,
         folder: Path,
+        folder_lock: int,
         listener: socket.socket,
         version: str,
-        differs: Callable[[files.Start], bool | files.Message],
+        differs: Callable[[files.Start], bool],
     ) -> None:
         self._folder = folder
+        self._folder_lock = folder_lock
         self._listener = listener
         # A process that was started before a downgrade must not replace the node again and again.
         self._version = max(version_key(version), version_key(__version__))
         self._differs = differs
+        self._access = Access.of(Path())
         self._selector = selectors.DefaultSelector()
         self._lock = threading.Lock()  # between the thread and `end`
         self._users: set[FolderUser] = set()
-        # For each process whose end is watched, the leases of its closed links.
-        self._watched: dict[int, deque[int]] = {}
+        self._closed: dict[FolderUser, None] = {}  # with leases and a living process, oldest first
+        self._status: StatusServer | None = None
         self._unused_since = 0.0
         self._is_stopping = False
-        self._successor: files.Start | None = None
-        self.is_started = False
+        self.is_started = self.has_successor = False
 
-    def serve(self, started: files.LastStart, is_alone: Callable[[], bool]) -> None:
-        """Begins to answer. Called again if the node is opened a second time."""
-        self._started, self._is_alone = started, is_alone
+    def serve(self, started: files.LastStart, board: StatusBoard, local: LocalClients) -> None:
+        """Begins to answer. Called again if the node is opened a second time. Raises OSError."""
+        self._started, self._board, self._local = started, board, local
         if not self.is_started:
-            self.is_started, self._unused_since = True, time.monotonic()
-            self._revoker = Revoker(started)
+            files.correct_modes(Path())
+            self._revoker = Revoker(started.secret_file)
+            self._listen_for_status()
             self._register_listener()
+            self.is_started, self._unused_since = True, time.monotonic()
             threading.Thread(target=self._run, name="control", daemon=True).start()
 
-    def end(self, failure: files.Message | None) -> files.Start | None:
-        """Sends the failure to all who use the node or wait for it. Returns the start that replaces
-        this node, or None."""
+    def end(self, failure: files.Message | None) -> None:
+        """Sends the failure to all who use the node or wait for it."""
         self._lock.acquire()  # permanently, so that the thread does nothing more
-        if failure is None:
-            return self._successor
-        links = [user.link for user in self._users]
-        with suppress(OSError):
-            self._listener.setblocking(False)
-            while True:
-                links.append(self._listener.accept()[0])
-        for link in links:
-            files.send(link, "failed", **failure)
-        return None
+        if failure is not None and not self.has_successor:
+            for user in self._users:
+                files.send(user.link, "failed", **failure)
+            files.refuse_waiting(self._listener, failure)
 
     def _run(self) -> None:
+        next_look_at = 0.0
         try:
             while True:
                 with self._lock:
-                    pause_s = min(self._stop_if_unused(), POLL_INTERVAL_S)
-                    self._check_folder()
-                    _rotate_log()
-                for key, _ in self._selector.select(pause_s):
+                    if time.monotonic() >= next_look_at:
+                        self._look_after_folder()
+                        next_look_at = time.monotonic() + POLL_INTERVAL_S
+                for key, _ in self._selector.select(next_look_at - time.monotonic()):
                     with self._lock:
                         if self._selector.get_map().get(key.fd) is key:
                             key.data()
-        except Exception:
-            LOG.exception("the control socket has failed, so the node stops")
-            os.kill(os.getpid(), signal.SIGTERM)
+        except Exception as error:
+            _on_failed_thread(error)
 
-    def _check_folder(self) -> None:
+    # The folder
+
+    def _look_after_folder(self) -> None:
         if self._is_stopping:
             return
-        with suppress(OSError):
+        is_alone = not self._started.others and self._board.members_count <= 1
+        if is_alone and not self._users and time.monotonic() >= self._unused_since + LINGER_S:
+            self._stop("no process uses the folder")
+        elif self._is_displaced():
             # Otherwise, old users would keep this store, while new ones get the other.
-            if (self._folder / files.DATA / IDENTITY_FILE).exists() and not self._folder.samefile(
-                "."
-            ):
-                self._stop(f"another store has taken the place of {self._folder}")
-                return
-        if not os.path.exists(files.CONTROL) and os.path.exists(f"{files.DATA}/{IDENTITY_FILE}"):
-            with suppress(OSError), files.listen() as new:
+            self._stop(f"another store has taken the place of {self._folder}")
+        elif os.path.exists(f"{files.DATA}/{IDENTITY_FILE}"):  # not while it is being deleted
+            with suppress(OSError):
+                self._repair_files()
+            with suppress(OSError):
+                _rotate_log(self._access)
+
+    def _is_displaced(self) -> bool:
+        with suppress(OSError):
+            has_store = (self._folder / files.DATA / IDENTITY_FILE).exists()
+            return has_store and not self._folder.samefile(".")
+        return False
+
+    def _repair_files(self) -> None:
+        """Follows a change of the folder's permissions, and replaces deleted sockets."""
+        access = Access.of(Path())
+        has_changed, self._access = access != self._access, access
+        if has_changed:
+            LOG.info("the permissions of the folder have changed")
+            share_new_files(access.mode)
+        if has_changed or access.is_shared:  # RocksDB lets only the owner write its new files
+            files.correct_modes(Path())
+        if has_changed or not os.path.lexists(files.SOCKET):
+            with files.listen(files.SOCKET, access) as new:
                 self._selector.unregister(self._listener)
                 os.dup2(new.fileno(), self._listener.fileno(), inheritable=False)
                 self._register_listener()
-                LOG.warning("the control socket was deleted, and has been created again")
+        if has_changed or not os.path.lexists(files.STATUS):
+            self._listen_for_status()
+
+    def _listen_for_status(self) -> None:
+        listener = files.listen(files.STATUS, self._access)
+        if self._status is not None:
+            self._status.close()
+        self._status = StatusServer(
+            folder_status(Path()),
+            lambda method: self._board.fresh_answer(method),  # noqa: PLW0108 - the board changes
+            zmq.Context.instance(),
+            _on_failed_thread,
+            listener=listener.detach(),
+        )
+
+    # Connections
 
     def _register_listener(self) -> None:
         self._listener.setblocking(False)
@@ -142,25 +188,32 @@ class Control:
         except OSError:  # the user has gone, or no descriptor is free
             time.sleep(0.01)
             return
-        link.settimeout(SEND_S_MAX)
-        user = FolderUser(link, files.Reader(link), peer_process_id(link))
+        link.setblocking(False)
+        if is_reserved(link.fileno()):
+            with link:
+                files.send(link, "failed", error="NodeStopped", text=NO_DESCRIPTORS)
+        else:
+            self._selector.register(link, selectors.EVENT_READ, partial(self._classify, link))
+
+    def _classify(self, link: socket.socket) -> None:
+        """Looks at the first byte of a connection."""
+        self._selector.unregister(link)
         try:
-            self._watch(user.process_id)
-        except ProcessLookupError:
+            if link.recv(1, socket.MSG_PEEK) == REQUESTS:
+                link.recv(1)
+                self._local.adopt(link)
+                return
+            user = FolderUser(link, files.Reader(link), peer_process_id(link), watch_peer_end(link))
+        except OSError:  # the process has ended already
             link.close()
             return
         self._users.add(user)
         self._selector.register(link, selectors.EVENT_READ, partial(self._receive, user))
-
-    def _watch(self, process_id: int) -> None:
-        is_new = process_id and process_id not in self._watched
-        if is_new and (end := watch_process_end(process_id)) is not None:
-            self._watched[process_id] = deque(maxlen=CLOSED_LEASES_MAX)
-            on_death = partial(self._on_death, process_id, end)
-            self._selector.register(end, selectors.EVENT_READ, on_death)
+        if user.end is not None:
+            self._selector.register(user.end, selectors.EVENT_READ, partial(self._on_death, user))
 
     def _receive(self, user: FolderUser) -> bool:
-        """Returns False if the link has ended, or has nothing to read."""
+        """Returns False, and closes the link, if it has ended or has nothing valid to read."""
         with suppress(OSError, ValueError, KeyError, TypeError):
             if (messages := user.reader.read_or_none()) is not None:
                 for message in messages:
@@ -170,84 +223,91 @@ class Control:
         self._selector.unregister(user.link)
         user.link.close()
         self._unused_since = time.monotonic()
-        if user.process_id in self._watched:
-            self._watched[user.process_id] += user.leases
+        if user.leases and user.end is not None:
+            self._closed[user] = None
+        else:
+            self._stop_watching(user)
+        if len(self._closed) > CLOSED_USERS_MAX:
+            self._stop_watching(next(iter(self._closed)))
         return False
 
+    def _stop_watching(self, user: FolderUser) -> None:
+        self._closed.pop(user, None)
+        if user.end is not None:
+            self._selector.unregister(user.end)
+            os.close(user.end)
+            user.end = None
+
+    def _on_death(self, user: FolderUser) -> None:
+        # A lease can be named just before the end. A child can keep the link open.
+        while user in self._users and self._receive(user):
+            pass
+        self._stop_watching(user)
+        if user.leases:
+            self._revoker.revoke(user.leases, user.process_id)
+
+    # Messages
+
     def _on_message(self, user: FolderUser, message: files.Message) -> None:
-        if message["kind"] == "leases":
-            user.leases = [int(one) for one in message["ids"]]
-        elif message["kind"] == "stop":
+        kind = message["kind"]
+        if kind == "leases":
+            user.leases = [one for one in message["ids"] if type(one) is int]
+        elif kind == "stop":
             users = {one.process_id for one in self._users if one.is_attached}
             files.send(user.link, "stopping", users=sorted(users))
             self._stop("`metastore stop` was called")
-        elif not self._is_stopping:
-            self._on_attach(user, files.Start(*message["start"]))
+        elif kind in ("attach", "replace") and not self._is_stopping:
+            self._on_start(user, files.Start.of(message), is_successor=kind == "replace")
 
-    def _on_attach(self, user: FolderUser, start: files.Start) -> None:
-        can_start = os.access(start.python, os.X_OK)
-        if version_key(start.version) > self._version and can_start:
-            self._stop(f"version {start.version} takes over", start)
-        elif isinstance(differs := self._differs(start), dict):
-            files.send(user.link, "failed", **differs)
-        elif differs and not can_start:
-            text = "a frozen program, or one whose Python was deleted, cannot change the settings"
-            files.send(user.link, "failed", error="SettingsInvalid", text=text)
-        elif differs:
-            self._stop(f"process {user.process_id} has other settings", start)
-        else:
-            user.is_attached = True
+    def _on_start(self, user: FolderUser, start: files.Start, *, is_successor: bool) -> None:
+        differs = self._differs(start)
+        if not differs and version_key(start.version) <= self._version:
+            user.is_attached = not is_successor
             settings, address, secret_file, *_ = self._started
             files.send(
                 user.link, "ready", address=address, secret_file=secret_file, settings=settings
             )
+        elif not is_successor:
+            files.send(user.link, "outdated", has_other_settings=differs)
+        else:
+            descriptors = [self._folder_lock, self._listener.fileno()]
+            socket.send_fds(user.link, [files.encode("handover")], descriptors)
+            self.has_successor = True
+            self._stop("a user has other settings" if differs else "a newer version takes over")
 
-    def _on_death(self, process_id: int, end: int) -> None:
-        self._selector.unregister(end)
-        os.close(end)
-        leases = set(self._watched.pop(process_id))
-        for user in [one for one in self._users if one.process_id == process_id]:
-            # A lease can be named just before the end. A child can keep the link open.
-            user.link.setblocking(False)
-            while self._receive(user):
-                pass
-            leases.update(user.leases)
-        for lease in leases:
-            self._revoker.revoke(lease, process_id)
-
-    def _stop_if_unused(self) -> float:
-        """Returns the seconds until the next look."""
-        if self._users or self._is_stopping or not self._is_alone():
-            return POLL_INTERVAL_S
-        if (left_s := self._unused_since + LINGER_S - time.monotonic()) > 0:
-            return left_s
-        self._stop("no process uses the folder")
-        return POLL_INTERVAL_S
-
-    def _stop(self, reason: str, successor: files.Start | None = None) -> None:
+    def _stop(self, reason: str) -> None:
         """Users that connect from now on wait for the next node."""
         if not self._is_stopping:
-            self._is_stopping, self._successor = True, successor
+            self._is_stopping = True
             self._selector.unregister(self._listener)
             LOG.info("the node stops, because %s", reason)
             os.kill(os.getpid(), signal.SIGTERM)
 
 
+def _on_failed_thread(error: BaseException) -> None:
+    LOG.error("a socket of the folder has failed, so the node stops", exc_info=error)
+    os.kill(os.getpid(), signal.SIGTERM)
+
+
 class Revoker:
     """Revokes leases through the leader, in threads, because there may be no quorum."""
 
-    def __init__(self, started: files.LastStart) -> None:
-        self._client = Client(started.address, secret_file=started.secret_file)
+    def __init__(self, secret_file: str) -> None:
+        self._client = Client(Target([folder_endpoint(Path())], read_security(secret_file)))
 
-    def revoke(self, lease: int, process_id: int) -> None:
+    def revoke(self, leases: Sequence[int], process_id: int) -> None:
+        process = f"process {process_id}" if process_id else "a process in another container"
+
         def run() -> None:
-            try:
-                self._client.admin.revoke(lease)
-                LOG.info("process %d has ended, so its lease %x was revoked", process_id, lease)
-            except RequestRefused:
-                pass  # the process has revoked the lease itself
-            except MetastoreError as error:
-                LOG.warning("the lease %x of process %d must expire: %s", lease, process_id, error)
+            for lease in leases:
+                try:
+                    self._client.admin.revoke(lease)
+                    LOG.info("%s has ended, so its lease %x was revoked", process, lease)
+                except RequestRefused:
+                    pass  # the process has revoked the lease itself
+                except MetastoreError as error:
+                    LOG.warning("the leases of %s must expire: %s", process, error)
+                    return
 
         threading.Thread(target=run, daemon=True).start()
 
@@ -262,11 +322,12 @@ def version_key(version: str) -> tuple[int, ...]:
     )
 
 
-def _rotate_log() -> None:
-    """Copies the log instead of renaming it, because the etcd gateway writes to the same file."""
-    with suppress(OSError):
-        if os.stat(files.LOG).st_size > LOG_BYTES_MAX:
-            try:
-                shutil.copyfile(files.LOG, files.OLD_LOG)
-            finally:
-                os.truncate(files.LOG, 0)
+def _rotate_log(access: Access) -> None:
+    """Copies the log instead of renaming it, because the etcd gateway writes to the same file. Uses
+    the standard error, because the name of the log can lead to another file by now."""
+    if (size_bytes := os.fstat(2).st_size) > LOG_BYTES_MAX:
+        try:
+            start = max(0, size_bytes - 2 * LOG_BYTES_MAX)
+            access.write(Path(files.OLD_LOG), os.pread(2, 3 * LOG_BYTES_MAX, start))
+        finally:
+            os.ftruncate(2, 0)

@@ -1,79 +1,97 @@
-"""The files of a folder, and the messages on its control socket.
+"""The files of a folder, and the control messages on its socket.
 
-A message is one line with a JSON object. Its key "kind" says what the other keys are:
+A connection carries either requests (transport/local_socket.py) or control messages. A control
+message is one line with a JSON object. Its key "kind" says what the other keys are:
 
     attach    from a user: `start` (see Start)
+    ready     from the node: its `address`, its `secret_file` and its `settings`
+    outdated  from the node, in place of `ready`: the user must start a successor, because it has a
+              newer version or `has_other_settings`
+    replace   from that successor: `start`
+    handover  from the node, with the descriptors of the lock and the socket; it then stops
     leases    from a user: the `ids` of the leases that must end with its process
     stop      from `metastore stop`
-    ready     from the node: its `address`, its `secret_file` and its `settings`
     stopping  from the node, after `stop`: the process ids of the `users`
     failed    from the node: the name of an `error` of errors.py, and its `text`; `is_refused` if
               it must not be started again; `own_settings` of the user that has started it
 
-A release must understand `attach` and Start of all other releases, so that it can take over.
+No message and no file names a program. A release must understand `attach` and `replace` of all
+other releases, so unknown keys are ignored.
 """
 
 import json
+import os
 import socket
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from metastore.base.atomic_files import atomic_write
-from metastore.base.system import NO_SIGPIPE, short_path
+from metastore.base.system import NO_SIGPIPE, connect_to_file
+from metastore.embedded.permissions import NO_SURPRISES, Access, check_entries, take_over_files
+from metastore.transport.addresses import FOLDER_SOCKET, FOLDER_STATUS
 
-CONTROL = "control"  # the Unix socket
-LOCK = "lock"  # held by the user who starts the node; the node locks the folder itself
+SOCKET, STATUS = FOLDER_SOCKET, FOLDER_STATUS
 DATA = "node"  # the data directory
 REFUSAL = "node/refused.json"  # in the data directory, so that it ends with the refused data
-SECRET = "secret"  # unless the settings name another file
+SECRET = "secret"  # only with a network address, and unless the settings name another file
 LAST_START = "last-start.json"
 LOG, OLD_LOG = "node.log", "node.log.1"
-START_VARIABLE = "_METASTORE_START"  # gives a Start to the process of the node
-HOST_MODULE = "metastore.embedded.host"
+IGNORE = ".gitignore"
+STORED = (DATA, LAST_START, LOG, OLD_LOG, IGNORE)  # all except the secret and the sockets
+LAUNCH_VARIABLE = "_METASTORE_LAUNCH"  # from a user to the process that it starts
+LAUNCHER = "metastore.embedded.launcher"
+MESSAGE_BYTES_MAX = 1 << 20
 
 Message = dict[str, Any]
 
 
 class Start(NamedTuple):
-    """Describes how a user would start the node.
+    """Describes which node a user wants.
 
     settings: values by their names in docs/operations/settings.md, written as in variables. They
         replace those of the last start. An empty text restores the default.
-    python, import_path: the interpreter and `sys.path`, which lead to this version. `python` is ""
-        in a frozen program.
+    version: the version of the user, or "" if the user accepts an older node.
     known: the settings of the node that this user has had so far, for a folder that has lost them.
     """
 
     settings: dict[str, str]
     version: str
-    python: str
-    import_path: list[str]
     known: dict[str, str]
+
+    @classmethod
+    def of(cls, message: Message) -> "Start":
+        """Returns the `start` of a message. Raises ValueError, KeyError or TypeError."""
+        start = cls(*(message["start"][name] for name in cls._fields))
+        if not (isinstance(start.version, str) and all(map(_are_settings, start.own_settings))):
+            raise ValueError("a malformed start")
+        return start
 
     @property
     def own_settings(self) -> list[dict[str, str]]:
         """All that determines the settings of a node which this user starts."""
         return [self.settings, self.known]
 
-    def command(self, folder: Path) -> list[str]:
-        return [self.python, "-P", "-m", HOST_MODULE, str(folder)]
 
-    def variables(self) -> dict[str, str]:
-        return {"PYTHONPATH": ":".join(self.import_path), START_VARIABLE: json.dumps(self)}
+def _are_settings(value: object) -> bool:
+    return isinstance(value, dict) and all(isinstance(text, str) for text in value.values())
 
 
 class LastStart(NamedTuple):
-    """The last start that has succeeded. `others` has the addresses of the other nodes that the
-    settings name. `secret_file` is "" if the node has none. It is stored relative to the folder,
-    which can be renamed. `former` has the settings and the address from before the last change of
-    `members` or `join`, and `forgotten` those that were refused. `folder` is the path."""
+    """The last start that has succeeded.
+
+    address, secret_file: "" if the node has none. A secret in the folder is stored by its name,
+        because the folder can be renamed, or mounted at several paths.
+    others: the addresses of the other nodes that the settings name.
+    former: the settings from before the last change of `members` or `join`.
+    forgotten: the settings that the cluster has refused.
+    folder: the path of the folder, as the node has seen it.
+    """
 
     settings: dict[str, str]
     address: str
     secret_file: str
     others: list[str]
-    former: tuple[dict[str, str], str] | None = None
+    former: dict[str, str] | None = None
     forgotten: dict[str, str] | None = None
     folder: str = ""
 
@@ -82,14 +100,25 @@ def secret_in(folder: Path, secret_file: str) -> str:
     return secret_file and str(folder / secret_file)
 
 
+def read_end(path: Path) -> bytes:
+    """Returns at most the last MESSAGE_BYTES_MAX bytes of a file of a folder. Raises OSError."""
+    descriptor = os.open(path, os.O_RDONLY | NO_SURPRISES)
+    try:
+        start = max(0, os.fstat(descriptor).st_size - MESSAGE_BYTES_MAX)
+        return os.pread(descriptor, MESSAGE_BYTES_MAX, start)
+    finally:
+        os.close(descriptor)
+
+
 def read_last_start(folder: Path) -> LastStart:
     """Returns empty values before the first start. Raises OSError or ValueError."""
     with suppress(FileNotFoundError):
-        text = (folder / LAST_START).read_text()
+        data = read_end(folder / LAST_START)
         try:
-            last = LastStart(**json.loads(text))
+            stored = json.loads(data)
+            last = LastStart(**{name: stored[name] for name in LastStart._fields if name in stored})
             return last._replace(secret_file=secret_in(folder, last.secret_file))
-        except (ValueError, TypeError) as error:
+        except (ValueError, TypeError, RecursionError) as error:
             advice = "delete it, and give all settings again"
             raise ValueError(f"{LAST_START} is damaged ({error}); {advice}") from None
     return LastStart({}, "", "", [])
@@ -99,38 +128,74 @@ def write_last_start(folder: Path, last: LastStart) -> None:
     """Raises OSError."""
     if last.secret_file == secret_in(folder, SECRET):
         last = last._replace(secret_file=SECRET)
-    with atomic_write(folder / LAST_START) as file:
-        file.write(json.dumps(last._asdict(), indent=2).encode())
+    Access.of(folder).write(folder / LAST_START, json.dumps(last._asdict(), indent=2).encode())
 
 
-def listen() -> socket.socket:
-    """Returns a new control socket in the working directory. Raises OSError."""
-    Path(CONTROL).unlink(missing_ok=True)
-    listener = socket.socket(socket.AF_UNIX)
-    listener.bind(CONTROL)
-    listener.listen(socket.SOMAXCONN)
+def prepare_files(folder: Path) -> None:
+    """Makes the files safe to use for the process that has the lock of the folder. Raises
+    UnsafeFolder or another OSError."""
+    check_entries(folder, (*STORED, SECRET))
+    take_over_files(folder, DATA)
+    correct_modes(folder)
+
+
+def correct_modes(folder: Path) -> None:
+    """Gives the files the permissions that follow from the folder's own. Raises OSError."""
+    access = Access.of(folder)
+    access.apply_to_all(folder, STORED)
+    access.without_others().apply_to_all(folder, [SECRET])
+
+
+def listen(name: str, access: Access) -> socket.socket:
+    """Returns a new socket in the working directory. Its mode follows from the umask, because chmod
+    would follow a symbolic link. Raises OSError."""
+    Path(name).unlink(missing_ok=True)
+    with ExitStack() as undo:
+        listener = undo.enter_context(socket.socket(socket.AF_UNIX))
+        listener.bind(name)
+        if access.group not in (-1, os.lstat(name).st_gid):
+            os.chown(name, -1, access.group, follow_symlinks=False)
+        listener.listen(socket.SOMAXCONN)  # only now, so that no other group can connect
+        listener.setblocking(False)
+        undo.pop_all()
     return listener
 
 
 def connect_or_none(folder: Path) -> socket.socket | None:
-    """Returns a link to the control socket, or None if no node listens there. Raises OSError."""
+    """Returns a link to the socket of the folder, or None if no node accepts it now. The socket of
+    a killed node can have outdated permissions, and that of a paused one a full backlog. Raises
+    OSError."""
     link = socket.socket(socket.AF_UNIX)
     try:
-        link.settimeout(None)  # the program may have set a default
-        with short_path(folder / CONTROL) as path:
-            link.connect(path)
+        link.setblocking(False)
+        connect_to_file(link, folder / SOCKET)
     except BaseException as error:
         link.close()
-        if not isinstance(error, FileNotFoundError | ConnectionRefusedError):
+        absent = FileNotFoundError | ConnectionRefusedError | PermissionError | BlockingIOError
+        if not isinstance(error, absent):
             raise
         return None
+    link.setblocking(True)
     return link
+
+
+def encode(kind: str, **fields: object) -> bytes:
+    return json.dumps({"kind": kind, **fields}).encode() + b"\n"
 
 
 def send(link: socket.socket, kind: str, **fields: object) -> None:
     """Ignores a broken link, because the reader of the link detects that."""
     with suppress(OSError):
-        link.sendall(json.dumps({"kind": kind, **fields}).encode() + b"\n", NO_SIGPIPE)
+        link.sendall(encode(kind, **fields), NO_SIGPIPE)
+
+
+def refuse_waiting(listener: socket.socket, failure: Message) -> None:
+    """Sends a failure to all users that have connected, but were not accepted yet."""
+    with suppress(OSError):
+        listener.setblocking(False)
+        while True:
+            with listener.accept()[0] as link:
+                send(link, "failed", **failure)
 
 
 class Reader:
@@ -142,10 +207,20 @@ class Reader:
 
     def read_or_none(self) -> list[Message] | None:
         """Receives once, and returns the messages that are complete. Returns None at the end of the
-        link. Raises TimeoutError, and ValueError for a line that is not JSON."""
+        link. Raises TimeoutError, and ValueError for a line that is not a message."""
         try:
             data = self._link.recv(1 << 16)
         except ConnectionError:
             return None
         *lines, self._rest = (self._rest + data).split(b"\n")
-        return [json.loads(line) for line in lines] if data else None
+        if len(self._rest) > MESSAGE_BYTES_MAX:
+            raise ValueError("a control message is too long")
+        return [decode(line) for line in lines] if data else None
+
+
+def decode(line: bytes) -> Message:
+    """Raises ValueError."""
+    with suppress(RecursionError):
+        if isinstance(message := json.loads(line), dict) and "kind" in message:
+            return message
+    raise ValueError("a control message is a JSON object with a kind")

@@ -18,24 +18,23 @@ from metastore.base.atomic_files import final_name
 from metastore.base.private_files import DIRECTORY_MODE
 from metastore.client.arguments import check_default_timeout
 from metastore.client.client import TIMEOUT_S, Client
-from metastore.client.connections.client_keys import ClientSecurity, read_security
-from metastore.client.connections.environment import CannotConnect
-from metastore.client.connections.sockets import SocketChannel
+from metastore.client.connections.client_keys import ClientSecurity
+from metastore.client.connections.environment import CannotConnect, Channel
 from metastore.client.errors import SettingsInvalid
 from metastore.client.leases.lease_state import LeaseState
 from metastore.client.system_environment import SocketEnvironment
 from metastore.client.target import URL_VARIABLE, Target, find_target
-from metastore.embedded import files
+from metastore.embedded import files, permissions
 from metastore.embedded.attachment import Attachment
-from metastore.transport.addresses import parse_node_address
+from metastore.transport.addresses import folder_endpoint
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.encryption.secret import SecretFile
+from metastore.transport.errors import SecretFileInvalid
 
 PREFIX = "METASTORE_"
 _ADDRESS = re.compile(r".*://.*|[^/]+:\d+")  # "./a:1" is a folder
 # A new folder may contain these names, and hidden ones.
-_EXPECTED_NAMES = {files.SECRET, files.DATA, files.LAST_START, "lost+found"}
-_EXPECTED_NAMES |= {files.LOCK, files.CONTROL, files.LOG, files.OLD_LOG}
+_EXPECTED_NAMES = {*files.STORED, files.SECRET, files.SOCKET, files.STATUS, "lost+found"}
 
 
 def open(
@@ -50,9 +49,12 @@ def open(
 ) -> Client:
     """Returns a client of the store in `folder`, which is created if necessary.
 
-    Any number of processes can open the same folder. The first one starts a node in a process of
-    its own, and the others use this node. It is started again if it ends. When a process dies, the
-    node releases its locks and jobs at once. docs/python/open.md has the details.
+    Any number of processes on one machine can open the same folder, also from several containers.
+    The first one starts a node in a process of its own, and the others use this node. It is
+    restarted if it ends. When a process dies, the node releases its locks and jobs at once.
+
+    Whoever can write the folder can use the store. A new folder is private (mode 0700), and the
+    mode of an existing one is not changed. docs/python/open.md has the details.
 
     The variables METASTORE_MEMBERS and so on replace missing arguments, and give all other settings
     of a node. The folder remembers them. A node that runs with other settings is started again. If
@@ -63,7 +65,8 @@ def open(
         members: The addresses (HOST or HOST:PORT) of all machines that keep the data. A machine
             that is not among them starts no node, and is only a client.
         secret_file: The secret, which all members need. Default: the file `secret` in the folder.
-        address: The address of this node, if it does not follow from `members`.
+        address: The address of this node, if it does not follow from `members`. Without
+            `members`, `address` and `join`, the node opens no port.
         join: Addresses of a running cluster, of which this node becomes a further member.
         engine: The engine of a new store. Default: "memory", which also writes to the disk.
         timeout_s: The time limit of a call in seconds, unless the call has its own. Default: 5.
@@ -72,7 +75,7 @@ def open(
         The client, as soon as the node listens, even if its cluster has no quorum.
 
     Raises:
-        SettingsInvalid: A setting or the folder cannot be used.
+        SettingsInvalid: A setting cannot be used, or this user may not use the folder.
         BindFailed: The address is in use.
         NodeStopped: The node cannot run for another reason.
     """
@@ -159,17 +162,12 @@ def _addresses_of_other_machines(folder: Path, settings: dict[str, str]) -> list
 
 
 def prepare_folder(folder: Path) -> None:
-    """Creates or checks the folder. Its node makes it private. Raises SettingsInvalid."""
+    """Creates or checks the folder. Raises SettingsInvalid."""
     try:
         folder.parent.mkdir(parents=True, exist_ok=True)
         with suppress(FileExistsError):
             folder.mkdir(DIRECTORY_MODE)
-        status = folder.stat()
-        if os.geteuid() not in (0, status.st_uid):
-            raise SettingsInvalid(
-                f"the folder {folder} belongs to another user; run as this user, or use a folder "
-                "of your own"
-            )
+        permissions.check_user(folder)
         # The node may be writing one of its files right now, or may have been killed meanwhile.
         names = (name for name in os.listdir(folder) if not name.startswith("."))
         foreign = sorted(name for name in names if final_name(name) not in _EXPECTED_NAMES)
@@ -178,33 +176,39 @@ def prepare_folder(folder: Path) -> None:
                 f"the folder {folder} contains other files, such as {foreign[0]!r}; the store "
                 f"needs a folder of its own, such as {folder / 'metastore'}"
             )
+    except permissions.UnsafeFolder as error:
+        raise SettingsInvalid(f"the folder {folder} {error}") from None
     except OSError as error:
         raise SettingsInvalid(f"cannot use the folder {folder}: {error.strerror}") from None
 
 
 class FolderEnvironment(SocketEnvironment):
-    """Leads the connections of a client to the present address of the folder's node, and owns the
+    """Connects a client to the node of its folder and to the other members, and owns the
     attachment."""
 
     def __init__(self, attachment: Attachment) -> None:
         self._attachment = attachment
-        self._close = weakref.finalize(self, attachment.close)  # also for a dropped client
+        self._early: list[Channel] = []
+        self._close = weakref.finalize(self, _release, attachment, self._early)  # also if dropped
         self._close.atexit = False  # the client still releases its locks then
         super().__init__()
-        endpoint = parse_node_address(attachment.address).client
-        self._own_endpoints = {endpoint}  # a copy of the folder can take a former one
-        security = read_security(attachment.secret_file)
-        self.target = Target([endpoint], security and _FolderSecurity(attachment))
+        self._endpoint = folder_endpoint(attachment.folder)
+        self.target = Target([self._endpoint], _FolderSecurity(attachment))
+        # Before its first call, the program may drop privileges, or the folder may be renamed.
+        with suppress(CannotConnect):
+            self._early.append(super().connect(self._endpoint, None))
 
-    def connect(self, endpoint: str, curve: CurveClient | None) -> SocketChannel:
-        problem = self._attachment.problem()
-        present = parse_node_address(self._attachment.address).client
-        self._own_endpoints.add(present)
-        if endpoint not in self._own_endpoints and not self._attachment.is_refused:
-            return super().connect(endpoint, curve)
-        if problem:
+    def connect(self, endpoint: str, curve: CurveClient | None) -> Channel:
+        attachment, is_own = self._attachment, endpoint == self._endpoint
+        problem = attachment.problem()
+        if problem and (is_own or attachment.is_refused):
             raise CannotConnect(problem)
-        return super().connect(present, curve)
+        if is_own and self._early and os.getpid() == self._process_id:
+            return self._early.pop()
+        if not is_own and attachment.secret_file and curve is None:
+            # The client then lets its own node forward the requests.
+            raise CannotConnect(f"this process cannot read the secret {attachment.secret_file}")
+        return super().connect(endpoint, curve)
 
     def end_with_process(self, lease: LeaseState) -> None:
         self._attachment.end_with_process(lease)
@@ -213,14 +217,23 @@ class FolderEnvironment(SocketEnvironment):
         self._close()
 
 
+def _release(attachment: Attachment, unused: list[Channel]) -> None:
+    attachment.close()
+    while unused:
+        unused.pop().close(0)
+
+
 class _FolderSecurity(ClientSecurity):
-    """The keys of the secret file that the node uses now. A deployment can name another one."""
+    """The keys of the secret file that the node uses now. There are none while the node has no
+    secret, or if this process cannot read it."""
 
     def __init__(self, attachment: Attachment) -> None:
         self._attachment = attachment
-        self._file = SecretFile(attachment.secret_file)
-        super().__init__(self._file)
+        self._path = ""  # of the file that was read
 
     def curves(self) -> list[CurveClient]:
-        self._file.path = Path(self._attachment.secret_file)
-        return super().curves()
+        path = self._attachment.secret_file
+        if path and path != self._path:
+            with suppress(SecretFileInvalid):
+                self._source, self._path = SecretFile(path), path
+        return super().curves() if path and path == self._path else []

@@ -10,7 +10,7 @@ import click
 import zmq
 
 from metastore.base.atomic_files import Target
-from metastore.cli.addresses import find_endpoints, find_security, open_client
+from metastore.cli.addresses import client_sockets, find_endpoints, find_security, open_client
 from metastore.cli.exit_codes import ExitCode, fail
 from metastore.cli.options import global_options
 from metastore.cli.terminal.outputs import (
@@ -23,7 +23,6 @@ from metastore.cli.terminal.printing import TABLE, output_option, progress_bar, 
 from metastore.client import ops
 from metastore.client.cluster.backups import BackupFacts, NotCurrent, fetch_backup
 from metastore.client.errors import Unavailable
-from metastore.client.target import parse_endpoints
 from metastore.node.offline.directory import BAD, is_damage
 from metastore.node.offline.restore import check_backup
 
@@ -90,7 +89,7 @@ def _fetch_from_any_node(
     timeout_s = global_options(ctx).timeout_s
     # A node that is cut off never catches up. So each node gets all of `wait_s` for that only after
     # the others were tried.
-    pairs = zip(addresses, parse_endpoints(addresses), strict=True)
+    pairs = zip(addresses, client_sockets(ctx, addresses), strict=True)
     attempts = deque((address, endpoint, timeout_s) for address, endpoint in pairs)
     while attempts:
         address, endpoint, catch_up_s = attempts.popleft()

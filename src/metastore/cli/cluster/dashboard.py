@@ -18,6 +18,7 @@ from metastore.cli.addresses import find_security, given_timeout, open_client
 from metastore.cli.options import global_options
 from metastore.client.cluster.status_client import ANSWER_S, ask_statuses
 from metastore.client.errors import Unavailable
+from metastore.transport.addresses import folder_or_none
 
 
 @click.command()
@@ -51,6 +52,7 @@ def _find_node(ctx: click.Context) -> tuple[str, str]:
     limit_s = given_timeout(ctx) or ANSWER_S
     with open_client(ctx) as client:
         nodes = [node for node in client.admin.known_nodes() if node.client]
+    nodes.sort(key=lambda node: folder_or_none(node.client) is None)  # a folder's own node first
     addresses = [node.status for node in nodes]
     answers = ask_statuses(zmq.Context.instance(), addresses, limit_s, find_security(ctx))
     for node in nodes:

@@ -38,7 +38,7 @@ from metastore.client.cluster.status_client import ANSWER_S, REFUSED_S, ask_stat
 from metastore.client.errors import Unavailable
 from metastore.health.findings import ERROR, Finding
 from metastore.health.verdict import Health, Verdict, judge
-from metastore.transport.addresses import NodeAddress, address_for_client
+from metastore.transport.addresses import FOLDER_STATUS, IPC, NodeAddress, address_for_client
 
 if TYPE_CHECKING:
     from rich.table import Table
@@ -251,7 +251,8 @@ def _table(view: ClusterView) -> "Table":
         member = members.get(node_id, {})
         # A restored member has no address until it registers. Its status socket may be known.
         address = NodeAddress(*(str(member.get(name)) for name in NodeAddress._fields))
-        rows.append((*cells, member.get("role", "-"), str(address) or socket))
+        shown = str(address) or socket.removeprefix(IPC).removesuffix(f"/{FOLDER_STATUS}")
+        rows.append((*cells, member.get("role", "-"), shown))
     return make_table(COLUMNS, rows, numbers=("node", "term", "leader", "applied", "commit"))
 
 

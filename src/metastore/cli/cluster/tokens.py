@@ -9,7 +9,8 @@ from collections.abc import Collection, Sequence
 import click
 import zmq
 
-from metastore.cli.addresses import find_endpoints, find_security, open_client
+from metastore.cli.addresses import find_endpoints, find_security, open_client, reach_folder
+from metastore.cli.options import global_options
 from metastore.cli.terminal.printing import (
     TABLE,
     make_table,
@@ -21,13 +22,17 @@ from metastore.client.client import Client
 from metastore.client.cluster.status_client import ANSWER_S, ask_statuses
 from metastore.client.connections.client_keys import ClientSecurity
 from metastore.client.errors import MetastoreError
-from metastore.transport.addresses import address_for_client
+from metastore.transport.addresses import address_for_client, folder_or_none
 from metastore.transport.encryption.curve_keys import new_keys
 from metastore.transport.encryption.secret import fingerprint_of
 from metastore.transport.encryption.tokens import Token, format_url
 from metastore.transport.protocol.auth_ops import ROOT, UserAdd, UserGrant
 
 NO_SECRET = "tokens need a cluster with a secret; give its file: metastore --secret-file FILE token"
+NO_ADDRESS = (
+    "a token is for programs that connect over the network, but this store has no address; open "
+    "its folder with the setting `address` (METASTORE_ADDRESS=HOST:PORT) first"
+)
 OUTDATED = (
     "the nodes are rotating the secret, and a URL from this older secret would soon stop working; "
     "use a copy of their secret file"
@@ -72,6 +77,9 @@ def create(
     \b
     metastore token create web --read config/ --write jobs/
     """
+    own_address = ""
+    if global_options(ctx).folder is not None and not (own_address := reach_folder(ctx).address):
+        raise click.UsageError(NO_ADDRESS, ctx)
     security = find_security(ctx)
     if security is None:
         raise click.UsageError(NO_SECRET, ctx)
@@ -81,7 +89,11 @@ def create(
     cluster_keys = tuple(curve.server_key for curve in reversed(security.curves()))
     with open_client(ctx) as client:
         nodes = client.admin.known_nodes()
-        addresses = [address_for_client(node.client) for node in nodes if node.client]
+        addresses = [
+            own_address if folder_or_none(node.client) else address_for_client(node.client)
+            for node in nodes
+            if node.client
+        ]
         fingerprints = [*map(fingerprint_of, cluster_keys)]
         if _state_of(fingerprints, _secrets_of_nodes(client, security)) in (_ENDING, _ENDED):
             raise MetastoreError(OUTDATED)

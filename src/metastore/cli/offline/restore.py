@@ -9,7 +9,7 @@ import click
 
 from metastore.cli.etcd.etcd_mapping import initial_members_of
 from metastore.cli.exit_codes import ExitCode, fail, warn
-from metastore.cli.folder import keep_stopped, refuse_folder, remember
+from metastore.cli.folder import check_access, keep_stopped, refuse_folder, remember
 from metastore.cli.options import global_options
 from metastore.cli.terminal.outputs import InputPath
 from metastore.cli.terminal.printing import progress_bar
@@ -142,6 +142,8 @@ def restore(
     FILE can also be an etcd snapshot
     (`etcdctl snapshot save`). Then revision and history are kept.
     """
+    if (folder := global_options(ctx).folder) is not None and folder.exists():
+        check_access(folder, writes=True)
     target = _target(ctx, {name: value for name, value in flags.items() if value})
     try:
         cluster_id = parse_cluster_id(target.cluster_id)

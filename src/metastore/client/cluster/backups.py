@@ -5,11 +5,12 @@ node, and never repeats a request on another node.
 """
 
 import hashlib
+import itertools
 import math
 import time
 from collections import deque
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -21,9 +22,11 @@ from metastore.client.connections.client_keys import (
     why_failed,
 )
 from metastore.client.connections.connection import refusal_error
-from metastore.client.connections.sockets import NO_ROOM, has_room
+from metastore.client.connections.environment import CannotConnect
+from metastore.client.connections.local_channel import LocalChannel
+from metastore.client.connections.sockets import NO_ROOM, CooperativePoller, has_room
 from metastore.client.errors import InvalidRequest, Unavailable
-from metastore.transport.addresses import address_for_client
+from metastore.transport.addresses import FOLDER_SOCKET, address_for_client, folder_or_none
 from metastore.transport.dialing import connect_socket
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.errors import Malformed
@@ -98,7 +101,7 @@ def fetch_backup(
     The file gets its name after it was checked and synced. Raises Unavailable, PermissionDenied,
     InvalidRequest or OSError. In these cases, an existing file `target` is unchanged.
     """
-    with _connect(context, endpoint, security, silence_s, private_id) as client:
+    with closing(_connect(context, endpoint, security, silence_s, private_id)) as client:
         connection = _BackupRequests(client, endpoint, silence_s)
         started_s, look = time.monotonic(), lambda: progress(0, 0)
         if is_current:
@@ -163,9 +166,11 @@ def _connect(
     security: ClientSecurity | None,
     timeout_s: float,
     private_id: bytes,
-) -> RequestClient:
+) -> "RequestClient | _FolderRequests":
     """Connects to the endpoint, with the first server key that it accepts. Raises Unavailable if
     there is none."""
+    if (folder := folder_or_none(endpoint)) is not None:
+        return _FolderRequests(folder)
     if security is None:
         return _open(context, endpoint, None, timeout_s, private_id)
     reason = "it does not answer; is the port of the node right?"
@@ -207,10 +212,41 @@ def _open(
     return client
 
 
+class _FolderRequests:
+    """Replaces RequestClient on the Unix socket of a folder. The constructor raises Unavailable."""
+
+    def __init__(self, folder: Path) -> None:
+        try:
+            self._channel = LocalChannel(folder / FOLDER_SOCKET)
+        except CannotConnect as error:
+            raise Unavailable(f"{folder}: {error}") from None
+        self._request_ids = itertools.count(1)
+        self._replies: dict[int, Reply] = {}
+
+    def send(self, make_frame: Callable[[int], envelope.ClientFrame]) -> int:
+        request_id = next(self._request_ids)
+        self._channel.send([make_frame(request_id).encode()])  # a failure shows as a missing reply
+        return request_id
+
+    def receive(self, request_id: int, timeout_s: float) -> Reply | None:
+        deadline = time.monotonic() + timeout_s
+        poller = CooperativePoller([self._channel.descriptor])
+        while request_id not in self._replies:
+            if self._channel.check_broken() or not poller.wait(deadline - time.monotonic()):
+                return None
+            frames = self._channel.receive_or_none() or ()
+            for reply in map(envelope.decode_node_or_backup_frame, frames):
+                self._replies[reply.request_id] = reply
+        return self._replies.pop(request_id)
+
+    def close(self) -> None:
+        self._channel.close(0)
+
+
 class _BackupRequests:
     """The requests of one download. Failures become the exceptions of the client library."""
 
-    def __init__(self, client: RequestClient, endpoint: str, silence_s: float) -> None:
+    def __init__(self, client: RequestClient | _FolderRequests, endpoint: str, silence_s: float) -> None:
         self.address = address_for_client(endpoint)
         self._client = client
         self._silence_s = silence_s

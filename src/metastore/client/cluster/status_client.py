@@ -10,12 +10,14 @@ import math
 import time
 from collections.abc import Iterable
 from contextlib import ExitStack, suppress
+from pathlib import Path
 from typing import Any
 
 import msgpack
 import zmq
 from zmq.utils.monitor import recv_monitor_message
 
+from metastore.base.system import short_path
 from metastore.client.connections.client_keys import (
     TOO_SLOW,
     ClientSecurity,
@@ -23,6 +25,7 @@ from metastore.client.connections.client_keys import (
 )
 from metastore.client.connections.sockets import NO_ROOM, NO_SOCKET, CooperativePoller, has_room
 from metastore.health.rules import ADD_ADDRESS
+from metastore.transport.addresses import IPC
 from metastore.transport.dialing import Dialing
 from metastore.transport.poller import PolledSocket
 from metastore.transport.sockets import HANDSHAKE_FAILURES, close_monitor, open_monitor
@@ -99,7 +102,9 @@ class _Question:
         # The sockets to wait for: the REQ socket and its monitor.
         self.sockets: tuple[Any, ...] = ()
         self._context = context
-        curves = [] if security is None else security.curves()
+        self._short_paths = ExitStack()
+        # File permissions protect the status socket of a folder, so it has no keys.
+        curves = [] if security is None or address.startswith(IPC) else security.curves()
         self._curve, self._other_curves = next(iter(curves), None), curves[1:]
         self._dialing: Dialing | None = None
         self._has_tried_next = False  # whether a second IP address of the host name was tried
@@ -140,6 +145,7 @@ class _Question:
             self._on_failed(failure["event"])
 
     def close(self) -> None:
+        self._short_paths.close()
         if self.sockets:
             request, monitor = self.sockets
             self.sockets = ()
@@ -165,8 +171,12 @@ class _Question:
             self.answer = _error("no_sockets", NO_SOCKET.format(error))
             return
         try:
-            self._dialing = Dialing(request, self.address, self._curve)
-        except zmq.ZMQError as error:
+            address = self.address
+            if address.startswith(IPC):
+                path = Path(address.removeprefix(IPC))
+                address = IPC + self._short_paths.enter_context(short_path(path))
+            self._dialing = Dialing(request, address, self._curve)
+        except (zmq.ZMQError, OSError) as error:
             self.answer = _error("bad_address", str(error))
             return
         self._send()

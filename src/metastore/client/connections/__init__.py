@@ -8,4 +8,5 @@ discovery      the members, the leader and the history, as the nodes have report
 connection     one connection, and the requests that wait on it
 environment    the interfaces to clocks and sockets, which the simulator replaces
 sockets        the real sockets; client_keys.py has their keys
+local_channel  the connection to the Unix socket of a folder
 """

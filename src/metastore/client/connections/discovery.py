@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 
 from metastore.client.errors import MetastoreError, WrongCluster
 from metastore.client.log import LOG
-from metastore.transport.addresses import address_for_client
+from metastore.transport.addresses import address_for_client, folder_or_none, folder_status
 from metastore.transport.limits import RequestLimits
 from metastore.transport.protocol.envelope import HistoryId, MemberAddresses
 
@@ -58,6 +58,7 @@ class Discovery:
         self.known_revision = 0  # the highest revision in any reply so far
         self.members: dict[int, MemberAddresses] = {}
         self.limits: dict[str, RequestLimits] = {}  # endpoint -> what its node accepts
+        self._of_folder: MemberAddresses | None = None  # the node that answers in a given folder
         self._members_source_id = 0  # the node that reported `members`
         self.reason = "no node has been reached yet"  # why there is no leader to send requests to
         # The error of a node that refused this client permanently.
@@ -114,6 +115,11 @@ class Discovery:
         self._node_of[endpoint] = node_id
         self._answered.add(endpoint)
         self._silent_leaders.discard(endpoint)
+        if (folder := folder_or_none(endpoint)) is not None:
+            self._of_folder = MemberAddresses(node_id, endpoint, folder_status(folder))
+        if (own := self._of_folder) is not None:
+            # That node may have no address, or one that leads elsewhere from this container.
+            members = [own if member.node_id == own.node_id else member for member in members]
         # A node that is behind can still report removed members and old addresses.
         if leader_id == node_id or not self.leader_id or self._members_source_id != self.leader_id:
             self.members = {member.node_id: member for member in members}

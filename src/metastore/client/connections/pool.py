@@ -213,9 +213,10 @@ class ConnectionPool:
         return connection
 
     def _next_curve_or_none(self, endpoint: str) -> CurveClient | None:
-        if self._security is None:
+        curves = [] if self._security is None else self._security.curves()
+        if not curves:
             return None
-        curve = self._security.curves()[-1 if endpoint in self._with_old_key else 0]
+        curve = curves[-1 if endpoint in self._with_old_key else 0]
         self._with_old_key.discard(endpoint)
         return curve
 

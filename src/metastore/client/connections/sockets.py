@@ -11,7 +11,6 @@ import sys
 import threading
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import cast
 
 import zmq
 from zmq.utils.monitor import recv_monitor_message
@@ -22,6 +21,7 @@ from metastore.client.connections.client_keys import (
     why_failed,
 )
 from metastore.client.connections.environment import CannotConnect, Channel
+from metastore.client.connections.local_channel import LocalChannel
 from metastore.transport.dialing import Dialing
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.poller import PolledSocket, Poller, Source
@@ -56,7 +56,8 @@ class CooperativePoller(Poller):
     def _readable(self, timeout_s: float) -> Iterable[int]:
         if not _is_patched():
             return super()._readable(timeout_s)
-        return select.select(list(self._by_descriptor), (), (), timeout_s)[0]
+        readable, writable, _ = select.select([*self._by_descriptor], self.writers, (), timeout_s)
+        return {*readable, *writable}
 
 
 def _is_patched() -> bool:
@@ -161,30 +162,35 @@ class SocketPoll:
         self._wake_reader, self._wake_writer = open_wake_channel()
         self._poller = CooperativePoller([self._wake_reader])
         self._channels: Sequence[SocketChannel] = ()
-        self._by_socket: dict[Source, SocketChannel] = {}
+        self._local: Sequence[LocalChannel] = ()
+        self._by_socket: dict[Source, Channel] = {}
         self._is_resolving = False  # whether a host name is being resolved
 
     def watch(self, channels: Sequence[Channel]) -> None:
-        # SocketEnvironment creates the channels and the poll, so all are SocketChannels.
-        self._channels = cast("Sequence[SocketChannel]", channels)
+        self._channels = [one for one in channels if isinstance(one, SocketChannel)]
+        self._local = [one for one in channels if isinstance(one, LocalChannel)]
         self._by_socket = {
             socket: channel
             for channel in self._channels
             for socket in (channel.messages, channel.events)
         }
+        self._by_socket.update({channel.descriptor: channel for channel in self._local})
         self._poller = CooperativePoller([self._wake_reader, *self._by_socket])
 
     def prepare(self) -> None:
+        writers = [channel.descriptor for channel in self._local if channel.has_unsent]
+        if writers or self._poller.writers:
+            self._poller = CooperativePoller([self._wake_reader, *self._by_socket], writers)
         self._is_resolving = False
         for channel in self._channels:
             if not channel.dialing.is_under_way:
                 channel.dialing.proceed()
                 self._is_resolving |= not channel.dialing.is_under_way
 
-    def wait(self, timeout_s: float) -> Sequence[SocketChannel]:
+    def wait(self, timeout_s: float) -> Sequence[Channel]:
         if self._is_resolving:
             timeout_s = min(timeout_s, LOOKUP_POLL_S)
-        ready: dict[SocketChannel, None] = {}
+        ready: dict[Channel, None] = {}
         for source in self._poller.wait(timeout_s):
             if source == self._wake_reader:
                 with contextlib.suppress(BlockingIOError):

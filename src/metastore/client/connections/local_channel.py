@@ -1,0 +1,88 @@
+"""The connection of a client to the node of a folder, through the Unix socket in that folder.
+
+Implements Channel of environment.py. transport/local_socket.py has the format and the node's side.
+"""
+
+import _socket  # gevent and eventlet replace the class in `socket` by one that is tied to a thread
+import os
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from metastore.base.system import NO_SIGPIPE, connect_to_file
+from metastore.client.connections.environment import CannotConnect
+from metastore.transport.local_socket import REQUESTS, FrameStream
+
+
+class LocalChannel:
+    """One connection. The constructor raises CannotConnect."""
+
+    is_reached = True
+    refusal = name_failure = ""
+
+    def __init__(self, path: Path) -> None:
+        self._process_id = os.getpid()
+        self._is_drained = False  # whether the last call of `receive_or_none` returned frames
+        # True during each use of the stream. If Ctrl-C interrupts one, it is unknown which bytes
+        # were transferred, and to continue could send a frame with the wrong contents.
+        self._is_torn = False
+        link = None
+        try:
+            link = _socket.socket(_socket.AF_UNIX)
+            link.setblocking(False)
+            connect_to_file(link, path)
+            link.send(REQUESTS, NO_SIGPIPE)
+        except OSError as error:
+            if link is not None:
+                link.close()
+            is_down = isinstance(error, FileNotFoundError | ConnectionRefusedError)
+            raise CannotConnect("its node is not running" if is_down else str(error)) from None
+        self._stream = FrameStream(link)
+        self.descriptor = link.fileno()
+
+    @property
+    def has_unsent(self) -> bool:
+        """Whether the poll must also wait until the socket accepts more data."""
+        return bool(self._stream.unsent)
+
+    def send(self, frames: Sequence[bytes]) -> bool:
+        if self.check_broken() or self._stream.unsent:
+            return False
+        is_sent, self._is_torn = False, True
+        with suppress(OSError):  # the next `receive_or_none` reaches the end of the connection
+            self._stream.send(frames)
+            is_sent = True
+        self._is_torn = False
+        return is_sent
+
+    def receive_or_none(self) -> Sequence[bytes] | None:
+        # Saves a read that would usually find nothing. Otherwise the next poll returns at once.
+        if self._is_drained or self._has_ended:
+            self._is_drained = False
+            return None
+        self._is_torn = True
+        frames = self._stream.receive()
+        self._is_torn, self._is_drained = False, bool(frames)
+        return frames or None
+
+    @property
+    def _has_ended(self) -> bool:
+        # Under gevent, a fork copies the driving greenlet, which must not use the parent's socket.
+        return self._stream.has_ended or self._is_torn or os.getpid() != self._process_id
+
+    def check_broken(self) -> bool:
+        """Continues to send, and returns whether the connection has ended."""
+        if self._stream.unsent and not self._has_ended:
+            self._is_torn = True
+            with suppress(OSError):
+                self._stream.flush()
+            self._is_torn = False
+        return self._has_ended
+
+    def close(self, linger_ms: int) -> None:
+        """The kernel still delivers the data that it has accepted, so nothing has to linger."""
+        if os.getpid() == self._process_id:
+            with suppress(OSError):  # also ends the copies that forked processes have
+                self._stream.link.shutdown(_socket.SHUT_RDWR)
+        self._stream.has_ended = True
+        self._stream.link.close()

@@ -1,0 +1,203 @@
+"""File permissions are the access control of a folder: whoever can write it can use the store.
+
+The socket and the files get read and write permission for exactly those classes of users (owner,
+group, others) that can write the folder. Other users may have put anything into the folder, so
+this module changes files only through descriptors, and follows no symbolic link.
+"""
+
+import os
+import pwd
+import shutil
+import stat
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from metastore.base import system
+from metastore.base.atomic_files import UNFINISHED, atomic_write
+from metastore.base.private_files import DIRECTORY_MODE, FILE_MODE
+
+# For a file that another user can replace. Opening a named pipe would block without O_NONBLOCK.
+NO_SURPRISES = os.O_NOFOLLOW | os.O_NONBLOCK
+_UNCHANGED = -1  # for chown
+
+
+class UnsafeFolder(OSError):
+    """This process must not use the folder. The text continues "the folder X ..."."""
+
+
+def check_user(folder: Path) -> None:
+    """Raises UnsafeFolder unless this process may use the folder, or another OSError."""
+    status = folder.stat()
+    if not os.access(folder, os.W_OK | os.X_OK, effective_ids=True):
+        raise UnsafeFolder(
+            f"is not writable for user {os.geteuid()}; run as its owner (user {status.st_uid}), or "
+            "let a group of both users write it"
+        )
+    is_shared = _is_member(status.st_gid) and _may_write(system.effective_mode(folder) >> 3)
+    # Anybody could have prepared a folder that everybody can write, for example in /tmp.
+    if status.st_uid not in (0, os.geteuid()) and not is_shared and os.geteuid() != 0:
+        raise UnsafeFolder(
+            f"belongs to user {status.st_uid}, who does not share it with a group of user "
+            f"{os.geteuid()}; run as its owner, or let a group of both users write it"
+        )
+
+
+def node_user(folder: Path) -> dict[str, Any]:
+    """Returns the arguments of subprocess.Popen that choose the user of the node. Raises OSError.
+
+    Root starts the node as the owner of the folder. Otherwise the owner could make root write to
+    any file, and could no longer start the node after a command with sudo."""
+    status = folder.stat()
+    if os.geteuid() != 0 or status.st_uid == 0:
+        return {}
+    try:
+        group = pwd.getpwuid(status.st_uid).pw_gid
+    except KeyError:  # usual in a container
+        group = status.st_gid
+    shared = [status.st_gid] if _may_write(system.effective_mode(folder) >> 3) else []
+    return {"user": status.st_uid, "group": group, "extra_groups": shared}
+
+
+def _is_member(group: int) -> bool:
+    return group in (os.getegid(), *os.getgroups())
+
+
+def _may_write(bits: int) -> bool:
+    return bits & 0o3 == 0o3  # write and search
+
+
+class Access(NamedTuple):
+    """The permissions for the contents of a folder. `mode` is the mode of a directory, and files
+    get it without the search bits. An id of -1 leaves the owner or the group as it is."""
+
+    mode: int
+    owner: int
+    group: int
+
+    @classmethod
+    def of(cls, folder: Path) -> "Access":
+        """Raises OSError."""
+        status, bits = folder.stat(), system.effective_mode(folder)
+        is_root = os.geteuid() == 0
+        owner = status.st_uid if is_root and status.st_uid else _UNCHANGED
+        mode = DIRECTORY_MODE
+        mode |= stat.S_IRWXG if _may_write(bits >> 3) else 0
+        mode |= stat.S_IRWXO if _may_write(bits) else 0
+        if mode != DIRECTORY_MODE and (is_root or _is_member(status.st_gid)):
+            return cls(mode, owner, status.st_gid)
+        # The files have another group than the folder, which must not gain access through them.
+        return cls(mode if mode == 0o777 else DIRECTORY_MODE, owner, _UNCHANGED)
+
+    @property
+    def is_shared(self) -> bool:
+        return self.mode != DIRECTORY_MODE
+
+    def without_others(self) -> "Access":
+        """Returns the permissions for the secret, which a node refuses if everybody can read it."""
+        kept = DIRECTORY_MODE if self.group == _UNCHANGED else ~stat.S_IRWXO
+        return self._replace(mode=self.mode & kept)
+
+    def apply(self, descriptor: int) -> None:
+        """Gives these permissions to an open file or directory, as far as this process may."""
+        status = os.fstat(descriptor)
+        mode = self._mode_for(status)
+        with suppress(OSError):  # the file of another user, or a file system without modes
+            if stat.S_ISREG(status.st_mode) and status.st_nlink > 1:
+                mode &= status.st_mode  # its other name can be anywhere, so nobody gains access
+            elif not self._has_ids(status):
+                os.fchown(descriptor, self.owner, self.group)
+            os.fchmod(descriptor, mode)
+
+    def _mode_for(self, status: os.stat_result) -> int:
+        if not stat.S_ISDIR(status.st_mode):
+            return self.mode & 0o666
+        # With this bit, new files get the group of the directory.
+        return self.mode | (stat.S_ISGID if self.group != _UNCHANGED else 0)
+
+    def _has_ids(self, status: os.stat_result) -> bool:
+        has_owner = self.owner in (_UNCHANGED, status.st_uid)
+        return has_owner and self.group in (_UNCHANGED, status.st_gid)
+
+    def write(self, path: Path, data: bytes) -> None:
+        """Atomically replaces a file. Raises OSError."""
+        with atomic_write(path, follows_link=False) as file:
+            self.apply(file.fileno())
+            file.write(data)
+
+    def apply_to_all(self, folder: Path, names: Iterable[str]) -> None:
+        """Applies these permissions to some entries of the folder, and to all that they contain."""
+        for parent, name, status in _walk(folder, names):
+            is_plain = stat.S_ISREG(status.st_mode) or stat.S_ISDIR(status.st_mode)
+            fits = self._has_ids(status) and stat.S_IMODE(status.st_mode) == self._mode_for(status)
+            if is_plain and not fits and os.geteuid() in (0, status.st_uid):
+                with suppress(OSError), _opened(parent, name) as descriptor:
+                    self.apply(descriptor)
+
+
+def check_entries(folder: Path, names: Iterable[str]) -> None:
+    """Raises UnsafeFolder if another user has left a symbolic link or a special file in these
+    entries. The node would write through a link with the permissions of this process."""
+    for _, name, status in _walk(folder, names):
+        is_plain = stat.S_ISREG(status.st_mode) or stat.S_ISDIR(status.st_mode)
+        if not is_plain and status.st_uid not in (0, os.geteuid()):
+            raise UnsafeFolder(
+                f"contains {name!r}, a symbolic link or special file of user {status.st_uid}; "
+                "remove it"
+            )
+
+
+def take_over_files(folder: Path, name: str) -> None:
+    """Replaces the files in a directory that this process can only read by copies. RocksDB creates
+    such files, and the node of another user may have died before it had corrected their modes.
+
+    No node may be running. Raises OSError."""
+    for parent, child, status in _walk(folder, [name]):
+        is_foreign = stat.S_ISREG(status.st_mode) and status.st_uid != os.geteuid()
+        if is_foreign and not os.access(child, os.W_OK, dir_fd=parent, effective_ids=True):
+            _replace_by_copy(parent, child)
+
+
+def _replace_by_copy(parent: int, name: str) -> None:
+    aside = name + UNFINISHED
+    with _opened(parent, name) as source:
+        with suppress(FileNotFoundError):
+            os.unlink(aside, dir_fd=parent)
+        created = os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, FILE_MODE, dir_fd=parent)
+        with open(created, "wb") as copy, open(source, "rb", closefd=False) as original:
+            shutil.copyfileobj(original, copy)
+            copy.flush()
+            os.fchmod(created, stat.S_IMODE(os.fstat(parent).st_mode) & 0o666)
+            system.sync_file(created)
+    os.rename(aside, name, src_dir_fd=parent, dst_dir_fd=parent)
+    system.sync_file(parent)
+
+
+@contextmanager
+def _opened(parent: int, name: str, flags: int = 0) -> Iterator[int]:
+    descriptor = os.open(name, os.O_RDONLY | NO_SURPRISES | flags, dir_fd=parent)
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)
+
+
+def _walk(folder: Path, names: Iterable[str]) -> Iterator[tuple[int, str, os.stat_result]]:
+    """Yields the descriptor of the parent, the name and the status of each entry, a directory
+    before its contents. Skips the entries that vanish or cannot be read."""
+    top = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        yield from _walk_below(top, names)
+    finally:
+        os.close(top)
+
+
+def _walk_below(parent: int, names: Iterable[str]) -> Iterator[tuple[int, str, os.stat_result]]:
+    for name in names:
+        with suppress(OSError), ExitStack() as stack:
+            status = os.stat(name, dir_fd=parent, follow_symlinks=False)
+            yield parent, name, status
+            if stat.S_ISDIR(status.st_mode):
+                directory = stack.enter_context(_opened(parent, name, os.O_DIRECTORY))
+                yield from _walk_below(directory, os.listdir(directory))
