@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from xprocess import XProcess
 
+from integration.support import shared_volumes
 from integration.support.gateways import GatewayCluster
 from integration.support.node_processes import NodeProcesses
 from integration.support.opened_folders import Programs
@@ -41,6 +42,15 @@ def make_cluster(tmp_path: Path, engine: str) -> Iterator[Callable[..., NodeProc
 def programs(tmp_path: Path) -> Iterator[Programs]:
     """Calls `metastore.open` in this process and in others. Their nodes end with the test."""
     with closing(Programs(tmp_path)) as made:
+        yield made
+
+
+@pytest.fixture
+def volume(tmp_path: Path) -> Iterator[shared_volumes.Volume]:
+    """A directory that containers share. They end with the test."""
+    if reason := shared_volumes.why_not():
+        pytest.skip(reason)
+    with closing(shared_volumes.Volume(tmp_path)) as made:
         yield made
 
 

@@ -8,14 +8,13 @@ import pytest
 from click.testing import CliRunner
 
 from integration.support.node_processes import NodeProcesses
-from integration.support.opened_folders import Programs
+from integration.support.opened_folders import Programs, free_address
 from integration.support.replicas import details, findings_of
 from metastore import Client
 from metastore.cli.folder import stop_node
 from metastore.cli.main import cli
 from metastore.embedded.files import read_last_start
 from metastore.node.storage.identity import IDENTITY_FILE, read_identity
-from metastore.testing.ports import free_ports
 from metastore.testing.waiting import eventually
 
 MakeCluster = Callable[..., NodeProcesses]
@@ -41,14 +40,14 @@ def test_a_new_cluster_waits_for_its_last_member_and_says_so(make_cluster: MakeC
 def join(programs: Programs, name: str) -> Client:
     """Starts a node at a new address, which joins the node of the default folder."""
     first = read_last_start(programs.folder)
-    address = "127.0.0.1:" + "+".join(map(str, free_ports(4)))
+    address = free_address()
     return programs.open(name, address=address, join=first.address, secret_file=first.secret_file)
 
 
 def test_the_cluster_numbers_new_nodes_and_no_healthy_join_logs_a_failure(
     programs: Programs,
 ) -> None:
-    client = programs.open()
+    client = programs.open(address=free_address())
     for node_id in range(2, 5):
         join(programs, str(node_id))
         eventually("the new node votes", lambda n=node_id: n in voters(client))
@@ -61,7 +60,7 @@ def test_the_cluster_numbers_new_nodes_and_no_healthy_join_logs_a_failure(
 def test_a_node_with_an_empty_disk_and_another_address_comes_back_by_its_id(
     programs: Programs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    client = programs.open()
+    client = programs.open(address=free_address())
     join(programs, "2")
     eventually("two vote", lambda: len(voters(client)) == 2)
     monkeypatch.setenv("METASTORE_NODE_ID", "3")

@@ -1,5 +1,6 @@
 """`metastore --dir FOLDER` makes every command work on a folder of `metastore.open`."""
 
+import json
 import os
 import urllib.error
 import urllib.request
@@ -8,7 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 import metastore
-from integration.support.opened_folders import Programs, next_line, nodes_below
+from integration.support.opened_folders import Programs, free_address, next_line, nodes_below
 from metastore.cli.main import cli
 
 
@@ -28,6 +29,8 @@ def test_commands_reach_the_node_and_start_it_if_necessary(
     assert "this command started it" in status.stderr
     assert programs.command("get", "key").stdout == "value\n"
     assert "is ready" in programs.command("ready").stdout
+    assert "no problems found" in programs.command("doctor").stdout
+    assert "all 1 nodes agree" in programs.command("check", "--rev", "2").stdout
 
 
 def test_stop_names_the_processes_that_start_the_node_again(programs: Programs) -> None:
@@ -64,6 +67,8 @@ def test_a_backup_is_restored_into_another_folder(programs: Programs) -> None:
 @pytest.mark.smoke
 def test_a_token_gives_a_program_its_part_of_the_store(programs: Programs) -> None:
     programs.open()
+    assert "METASTORE_ADDRESS" in programs.command("token", "create", "shop").stderr
+    programs.open(address=free_address())
     url = programs.command("token", "create", "shop", "--write", "shop/").stdout.strip()
     with metastore.Client(url, timeout_s=30) as client:
         client.put("shop/key", "value")
@@ -81,3 +86,9 @@ def test_the_dashboard_opens_on_the_jobs_and_needs_the_credential_in_its_url(
         assert page.status == 200
     with pytest.raises(urllib.error.HTTPError):
         urllib.request.urlopen("/".join(url.split("/")[:3]) + "/dashboard/api/overview")
+    secret = url.partition("#")[2].removesuffix("/jobs")
+    overview = "/".join(url.split("/")[:3]) + "/dashboard/api/overview"
+    with urllib.request.urlopen(
+        urllib.request.Request(overview, b"{}", {"Authorization": secret})
+    ) as reply:
+        assert json.load(reply)["nodes"]["1"]["state"] == "leader"

@@ -10,7 +10,7 @@ import pytest
 import metastore
 from integration.support.opened_folders import Programs, next_line, node_of
 from metastore.cli.folder import stop_node
-from metastore.embedded import files
+from metastore.embedded import attachment, files
 from metastore.testing.waiting import eventually
 
 
@@ -67,11 +67,21 @@ def test_users_follow_a_store_that_has_taken_the_place_of_theirs(programs: Progr
 def test_the_socket_and_the_lock_files_can_be_deleted(programs: Programs) -> None:
     programs.open().put("key", "value")
     node = node_of(programs.folder)
-    for name in (files.CONTROL, files.LOCK, f"{files.DATA}/lock"):
+    for name in (files.SOCKET, files.STATUS, f"{files.DATA}/lock"):
         (programs.folder / name).unlink()
     assert programs.open().get("key").text == "value"
     eventually("the data are locked again", (programs.folder / files.DATA / "lock").exists)
+    eventually("the status answers", lambda: programs.open().admin.status()[1].state == "leader")
     assert node_of(programs.folder) == node
+
+
+def test_a_newer_program_that_cannot_start_a_node_uses_the_older_one(
+    programs: Programs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    programs.open().put("key", "value")
+    monkeypatch.setattr(sys, "frozen", True, raising=False)
+    monkeypatch.setattr(attachment, "__version__", "99.0")
+    assert programs.open().get("key").text == "value"
 
 
 def test_a_frozen_program_gets_a_clear_error(

@@ -7,10 +7,9 @@ from pathlib import Path
 import pytest
 
 import metastore
-from integration.support.opened_folders import Programs, node_of, nodes_below
+from integration.support.opened_folders import Programs, free_address, node_of, nodes_below
 from metastore.cli.folder import stop_node
 from metastore.embedded import files
-from metastore.testing.ports import free_ports
 from metastore.testing.waiting import eventually
 from metastore.transport.addresses import parse_node_address
 from metastore.transport.encryption.secret import create_secret_file
@@ -18,7 +17,7 @@ from metastore.transport.encryption.secret import create_secret_file
 
 @pytest.fixture
 def members() -> list[str]:
-    return ["127.0.0.1:" + "+".join(map(str, free_ports(4))) for _ in range(3)]
+    return [free_address() for _ in range(3)]
 
 
 @pytest.fixture
@@ -47,9 +46,9 @@ def test_open_returns_without_a_quorum_and_members_stay_until_they_are_stopped(
     first.close()
 
     # The settings of this node name nobody else, but another one has joined it.
-    with programs.open("grown") as grown:
+    with programs.open("grown", address=free_address()) as grown:
         last = files.read_last_start(programs.root / "grown")
-        address = "127.0.0.1:" + "+".join(map(str, free_ports(4)))
+        address = free_address()
         options = {"address": address, "join": last.address, "secret_file": last.secret_file}
         programs.open("joined", **options).close()
         eventually("two voters", lambda: voters_count(grown) == 2)
@@ -65,12 +64,13 @@ def test_open_returns_without_a_quorum_and_members_stay_until_they_are_stopped(
     assert programs.open("m0").get("key").text == "value"  # with the remembered settings
 
 
-@pytest.mark.filterwarnings("ignore:the secret")
 def test_a_store_grows_from_one_machine_to_three_while_an_old_worker_runs(
     programs: Programs, members: list[str], secret_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     old = programs.open("m1")
     old.put("key", "value")
+    lock = old.lock("job", ttl_s=120)
+    lock.acquire()
     monkeypatch.setenv("METASTORE_MEMBERS", ",".join(members))
     monkeypatch.setenv("METASTORE_SECRET_FILE", str(secret_file))
     stores = []
@@ -78,10 +78,51 @@ def test_a_store_grows_from_one_machine_to_three_while_an_old_worker_runs(
         monkeypatch.setenv("METASTORE_ADDRESS", members[number])
         stores.append(programs.open(f"m{number}"))
     eventually("three voters", lambda: voters_count(old) == 3)
+    assert not stores[0].lock("job").acquire(timeout_s=0)
+    lock.check()
+    lock.release()
     old.close()
     stores.pop().close()
     stop_node(programs.root / "m1")
     assert [store.get("key").text for store in stores] == ["value", "value"]
+
+
+def test_a_process_that_cannot_read_the_secret_works_through_its_own_node(
+    programs: Programs, members: list[str], secret_file: Path
+) -> None:
+    options = {"members": members[:2], "secret_file": secret_file}
+    leader = programs.open("leader", address=members[0], **options)
+    programs.open(address=members[1], **options)
+    eventually("two voters", lambda: voters_count(leader) == 2)
+    leader.admin.transfer_leadership(1)
+    secret_file.unlink()  # the nodes keep what they have read
+    store = programs.open()
+    store.put("key", "value")
+    assert store.get("key").text == "value"
+    assert leader.admin.status()[1].state == "leader"
+    assert programs.command("put", "other", "value").returncode == 0
+
+
+def test_a_store_without_an_address_has_no_other_members(
+    programs: Programs, members: list[str], secret_file: Path
+) -> None:
+    store = programs.open()
+    assert "no network address" in programs.command("member", "add", 2, members[1]).stderr
+    programs.open(address=members[0], secret_file=secret_file)
+    programs.open("other", address=members[1], join=members[0], secret_file=secret_file)
+    eventually("two voters", lambda: voters_count(store) == 2)
+    with pytest.raises(metastore.SettingsInvalid, match="has other members"):
+        programs.open(address="")
+    store.put("key", "value")
+
+
+def test_a_command_says_that_a_member_is_stopped(
+    programs: Programs, members: list[str], secret_file: Path
+) -> None:
+    programs.open(members=members, address=members[0], secret_file=secret_file).close()
+    stop_node(programs.folder)
+    done = programs.command("--timeout", "0.2", "get", "key")
+    assert "is stopped, and commands do not start a member" in done.stderr
 
 
 def test_a_member_is_started_again_although_its_user_makes_no_call(
@@ -100,7 +141,6 @@ def test_a_machine_that_is_no_member_starts_nothing(programs: Programs, secret_f
     assert not programs.folder.exists()
 
 
-@pytest.mark.filterwarnings("ignore:the secret")
 def test_a_machine_with_data_does_not_become_a_client_unnoticed(
     programs: Programs, secret_file: Path
 ) -> None:
@@ -110,7 +150,7 @@ def test_a_machine_with_data_does_not_become_a_client_unnoticed(
 
 
 def test_open_warns_if_it_replaces_the_secret(programs: Programs, secret_file: Path) -> None:
-    programs.open()
+    programs.open(address=free_address())
     with pytest.warns(UserWarning, match="tokens stop working.*data/secret"):
         programs.open(secret_file=secret_file)
 

@@ -8,24 +8,26 @@ import signal
 import socket
 import stat
 import subprocess
-import sys
-import tempfile
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
-from pathlib import Path
 from typing import Any
 
 import psutil
 import pytest
 
 import metastore
-from integration.support.opened_folders import Programs, next_line, node_of, nodes_below
+from integration.support.opened_folders import (
+    Programs,
+    free_address,
+    next_line,
+    node_of,
+    nodes_below,
+    other_release,
+)
+from metastore.base import file_locks
 from metastore.cli.folder import stop_node
 from metastore.embedded import attachment, control, files
-from metastore.testing.ports import free_ports
 from metastore.testing.waiting import eventually
-from metastore.transport.addresses import parse_node_address
 
 AT_ONCE = """
     import os, pathlib, traceback, metastore
@@ -68,27 +70,11 @@ def test_32_processes_at_once_get_one_node(programs: Programs, rounds: int) -> N
 
 
 @pytest.mark.rocksdb
-def test_the_data_and_the_ports_outlive_the_node(programs: Programs) -> None:
+def test_the_data_outlive_the_node(programs: Programs) -> None:
     with programs.open(engine="rocksdb") as store:
         store.put("key", "value")
-    address = files.read_last_start(programs.folder).address
     stop_node(programs.folder)
     assert programs.open().get("key").text == "value"
-    assert files.read_last_start(programs.folder).address == address
-
-
-def test_a_node_whose_ports_are_taken_chooses_others_and_its_clients_follow(
-    programs: Programs,
-) -> None:
-    store = programs.open()
-    store.put("key", "value")
-    last = files.read_last_start(programs.folder)
-    with socket.create_server(("127.0.0.1", free_ports(1)[0])) as taken:
-        address = f"127.0.0.1:{taken.getsockname()[1]}"
-        files.write_last_start(programs.folder, last._replace(address=address))
-        node_of(programs.folder).kill()
-        assert store.get("key").text == "value"
-    assert files.read_last_start(programs.folder).address not in (address, last.address)
 
 
 @pytest.mark.smoke
@@ -146,14 +132,85 @@ def test_a_node_that_hangs_does_not_block_new_leases(programs: Programs) -> None
             node.resume()
 
 
-def test_only_the_owner_reaches_the_store(programs: Programs) -> None:
-    programs.folder.mkdir(mode=0o755)
-    programs.open().put("key", "value")
-    assert stat.S_IMODE(programs.folder.stat().st_mode) == 0o700
-    address = files.read_last_start(programs.folder).address
-    assert parse_node_address(address).host == "127.0.0.1"
+@pytest.mark.smoke
+def test_a_new_folder_is_private_and_its_node_has_no_port_and_no_secret(programs: Programs) -> None:
+    store = programs.open()
+    store.put("key", "value")
+    assert repr(store) == f"<Client of {programs.folder}>"
+    assert not node_of(programs.folder).net_connections("inet")
+    assert not (programs.folder / files.SECRET).exists()
+    for path in (programs.folder, *programs.folder.rglob("*")):
+        assert not path.stat().st_mode & 0o077, path
+
+
+def test_the_port_of_a_folder_serves_nobody_without_the_secret(programs: Programs) -> None:
+    programs.open(address=(address := free_address())).put("key", "value")
     with metastore.Client(address, timeout_s=0.5) as stranger, pytest.raises(metastore.Unavailable):
         stranger.get("key")
+    assert programs.open(address="").get("key").text == "value"
+    assert not node_of(programs.folder).net_connections("inet")
+
+
+@pytest.mark.parametrize("patch", ["pass", "from gevent import monkey; monkey.patch_all()"])
+def test_messages_can_be_larger_than_the_buffer_of_the_socket(
+    programs: Programs, patch: str
+) -> None:
+    program = programs.start(f"""
+        {patch}
+        import metastore
+        from concurrent.futures import ThreadPoolExecutor
+        store = metastore.open("data", timeout_s=30)
+        def exchange(number):
+            store.put(f"key/{{number}}", value := bytes([number]) * 1_400_000)
+            return store.get(f"key/{{number}}").value == value
+        print(all(ThreadPoolExecutor(8).map(exchange, range(8))))
+    """)
+    assert next_line(program) == "True"
+
+
+def test_an_interrupted_open_leaves_the_starting_node_running(
+    programs: Programs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def interrupt(*_: object, **__: object) -> None:
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(subprocess.Popen, "communicate", interrupt)
+    with pytest.raises(KeyboardInterrupt):
+        programs.open()
+    eventually("the node has started", (programs.folder / files.LAST_START).exists)
+
+
+def test_a_lock_without_a_node_is_not_broken(
+    programs: Programs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(attachment, "START_S_MAX", 0.2)
+    programs.folder.mkdir()
+    lock = os.open(programs.folder, os.O_RDONLY)
+    try:
+        file_locks.lock(lock)
+        with pytest.raises(metastore.NodeStopped, match=r"has locked.*network file system"):
+            programs.open()
+    finally:
+        os.close(lock)
+    assert not os.listdir(programs.folder)
+
+
+@pytest.mark.parametrize(
+    ("event", "cause"),
+    [("fcntl.flock", "does not support locks"), ("socket.bind", "cannot hold a Unix socket")],
+)
+def test_a_file_system_without_locks_or_sockets_is_named(
+    programs: Programs, monkeypatch: pytest.MonkeyPatch, event: str, cause: str
+) -> None:
+    (programs.root / "sitecustomize.py").write_text(
+        "import errno, sys\n"
+        "def refuse(event, _):\n"
+        f"    if event == {event!r}: raise OSError(errno.ENOTSUP, 'not supported')\n"
+        "sys.addaudithook(refuse)"
+    )
+    monkeypatch.syspath_prepend(programs.root)
+    with pytest.raises(metastore.NodeStopped, match=f"file system {cause}.*local disk"):
+        programs.open()
 
 
 @pytest.mark.smoke
@@ -184,7 +241,9 @@ def test_something_that_is_no_folder_is_refused(folder: str) -> None:
 
 
 def test_the_path_may_be_longer_than_that_of_a_socket(programs: Programs) -> None:
-    assert programs.open("a" * 90 + "/" + "b" * 90).put("key", "value")
+    store = programs.open("a" * 90 + "/" + "b" * 90)
+    assert store.put("key", "value")
+    assert store.admin.status()[1].state == "leader"
 
 
 def test_calls_raise_the_cause_while_the_node_cannot_run_and_work_again_afterwards(
@@ -234,10 +293,8 @@ def test_a_start_that_fails_for_one_user_does_not_fail_a_user_with_other_setting
     config = programs.root / "settings.toml"
     os.mkfifo(config)  # the node waits for this file
     programs.folder.mkdir()
-    other = files.Start(
-        {"config": str(config)}, metastore.__version__, sys.executable, sys.path, {}
-    )
-    attachment._start_host(programs.folder, other)
+    other = files.Start({"config": str(config)}, metastore.__version__, {})
+    attachment.Launcher(programs.folder).run(other)
     send = files.send
 
     def send_and_let_the_start_fail(*arguments: Any, **fields: Any) -> None:
@@ -264,21 +321,14 @@ def test_new_settings_take_over_and_are_remembered(
 
 def test_a_newer_version_takes_over_and_old_users_continue(programs: Programs) -> None:
     old = programs.open()
-    package = programs.root / "new" / "metastore"
-    package.mkdir(parents=True)
-    for entry in Path(metastore.__file__).parent.iterdir():
-        if entry.name == "__init__.py":
-            text = entry.read_text().replace(f'"{metastore.__version__}"', '"99.0"')
-            (package / entry.name).write_text(text)
-        elif entry.name != "__pycache__":
-            (package / entry.name).symlink_to(entry)
+    other_release(programs.root / "new:1", "99.0")  # PYTHONPATH could not carry this name
 
     def version() -> str:
         (status,) = old.admin.status().values()
         return status.version
 
     with old.lock("job") as lock:
-        code = "import sys; sys.path.insert(0, 'new'); import metastore; metastore.open('data')"
+        code = "import sys; sys.path.insert(0, 'new:1'); import metastore; metastore.open('data')"
         assert programs.start(code).wait() == 0
         eventually("the new version runs", lambda: version() == "99.0")
         lock.check()
@@ -302,11 +352,10 @@ def test_a_dropped_client_no_longer_uses_the_folder(programs: Programs) -> None:
 
 def test_the_log_is_rotated(programs: Programs) -> None:
     programs.folder.mkdir()
-    (programs.folder / files.LOCK).touch()
     (programs.folder / files.LOG).write_text("old\n" * control.LOG_BYTES_MAX)
     programs.open()
     eventually("the log is short", lambda: (programs.folder / files.LOG).stat().st_size < 10_000)
-    assert (programs.folder / files.OLD_LOG).read_text().startswith("old\n")
+    assert (programs.folder / files.OLD_LOG).read_text().count("old\n") > 1000
 
 
 def test_with_a_url_nothing_is_started(programs: Programs, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -350,28 +399,6 @@ def test_a_forked_child_starts_the_node_after_its_parent_has_gone(
     assert next_line(program) == ""
 
 
-def python_for_others() -> str:
-    """The Python of root can be in its home directory."""
-    variables = {"PYTHONPATH": os.pathsep.join(sys.path)}
-    for python in (sys.executable, "/usr/bin/python3"):
-        with suppress(OSError, subprocess.CalledProcessError):
-            command = [python, "-c", "import metastore.node.process"]
-            subprocess.run(command, env=variables, user=65534, check=True)
-            return python
-    pytest.skip("other users cannot run the node")
-
-
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
-def test_root_starts_the_node_as_the_owner_of_the_folder(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sys, "executable", python_for_others())
-    with tempfile.TemporaryDirectory(dir="/tmp") as name, closing(Programs(Path(name))) as own:
-        own.root.chmod(0o755)
-        own.folder.mkdir()
-        os.chown(own.folder, 65534, 65534)
-        own.open().put("key", "value")
-        assert {path.stat().st_uid for path in own.folder.rglob("*")} == {65534}
-
-
 def test_ctrl_c_ends_the_wait_for_a_job_at_the_exit(programs: Programs) -> None:
     program = programs.start("""
         import signal, sys, threading, metastore
@@ -393,8 +420,8 @@ def test_a_client_that_is_closed_during_a_restart_starts_no_further_node(
     earlier_threads = set(threading.enumerate())
     store = programs.open()
     monkeypatch.chdir(programs.folder)
-    os.unlink(files.CONTROL)
-    with socket.create_server(files.CONTROL, family=socket.AF_UNIX) as starting_node:
+    os.unlink(files.SOCKET)
+    with socket.create_server(files.SOCKET, family=socket.AF_UNIX) as starting_node:
         node_of(programs.folder).kill()
         link, _ = starting_node.accept()
     store.close()

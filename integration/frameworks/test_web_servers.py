@@ -353,6 +353,11 @@ def test_the_tests_of_the_django_example_pass(shop: Shop, options: str) -> None:
     assert "Traceback" not in output
 
 
+def test_a_check_of_the_django_example_creates_no_store(shop: Shop) -> None:
+    shop.write("django")
+    assert "no issues" in shop.run_tests("manage.py check")
+
+
 # The driver loses its connection in each run, and Django keeps using the broken one.
 BROKEN_CONNECTIONS = """
 import threading, django, metastore

@@ -29,7 +29,7 @@ from integration.support.tenants import add_token
 from metastore import Client
 from metastore.cli.local import layout, processes
 from metastore.dashboard.page_server import PageServer
-from metastore.embedded.files import CONTROL, read_last_start
+from metastore.embedded.files import SOCKET, STATUS, read_last_start
 from metastore.etcd.metrics import Metrics
 from metastore.etcd.web.browsers import BrowserRules
 from metastore.etcd.web.health import HealthPages
@@ -299,7 +299,9 @@ def test_the_node_listens_only_at_the_ports_that_these_tests_try(node: Started) 
         if connection.laddr and not connection.raddr
     }
     if read_last_start(node.data_dir / "data").address:
-        found.remove(("SOCK_STREAM", CONTROL))  # a file in a folder that only its owner can enter
+        # Files in a folder that only its owner can enter. The server's ends of connections, which
+        # have the same name, look alike.
+        found -= {("SOCK_STREAM", name) for name in (SOCKET, STATUS)}
     urls = (node.gateway, *node.metrics)
     ports = (*node.sockets.ports, *(int(url.rpartition(":")[2]) for url in urls))
     assert found == {("SOCK_STREAM", (LOOPBACK, port)) for port in ports}

@@ -85,7 +85,7 @@ def _copy_context(target: Path) -> None:
         if source.is_dir():
             shutil.copytree(source, target / name, ignore=shutil.ignore_patterns(*left_out))
         elif not any(fnmatch(name, pattern) for pattern in left_out):
-            (target / name).parent.mkdir(exist_ok=True)
+            (target / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(source, target / name)
 
 

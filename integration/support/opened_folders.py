@@ -12,6 +12,7 @@ import psutil
 
 import metastore
 from metastore.embedded.files import LAUNCHER
+from metastore.testing.ports import free_ports
 from metastore.testing.waiting import eventually
 
 
@@ -49,6 +50,22 @@ def kill_nodes_below(path: Path) -> None:
         return not found
 
     eventually("the nodes have ended", none_is_left)
+
+
+def other_release(path: Path, version: str) -> None:
+    """Creates a directory for PYTHONPATH, in which this package has another version."""
+    (package := path / "metastore").mkdir(parents=True)
+    for entry in Path(metastore.__file__).parent.iterdir():
+        if entry.name == "__init__.py":
+            text = entry.read_text().replace(f'"{metastore.__version__}"', f'"{version}"')
+            (package / entry.name).write_text(text)
+        elif entry.name != "__pycache__":
+            (package / entry.name).symlink_to(entry)
+
+
+def free_address() -> str:
+    """Returns an address for the node of a folder."""
+    return "127.0.0.1:" + "+".join(map(str, free_ports(4)))
 
 
 class Programs:

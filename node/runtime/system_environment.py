@@ -260,7 +260,15 @@ class SystemEnvironment:
         user_of_token: UserOfToken,
     ) -> Sockets:
         sockets = bind_sockets(
-            settings, identity, self._context, inbox, board, prepare, security, user_of_token, self._local
+            settings,
+            identity,
+            self._context,
+            inbox,
+            board,
+            prepare,
+            security,
+            user_of_token,
+            self._local,
         )
         if security is not None:
             security.sockets = sockets

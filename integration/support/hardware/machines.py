@@ -11,7 +11,7 @@ import shutil
 import stat
 import subprocess
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 from integration import ROOT
@@ -51,7 +51,7 @@ class Machine:
             (folder / "etc" / file).write_text("\n".join(lines) + "\n")
         if Path("/etc/ld.so.cache").exists():
             shutil.copy("/etc/ld.so.cache", folder / "etc")
-        script = "\n".join((f"hostname {name}", *_mounts(), "echo ready", "exec cat"))
+        script = "\n".join((f"hostname {name}", *mounts(_OWN_FOLDERS), "echo ready", "exec cat"))
         # This process keeps the namespaces, until its input ends.
         self._holder = subprocess.Popen(
             [*net.command(hosts[name]), "unshare", "--mount", "--uts", "sh", "-ec", script],
@@ -75,17 +75,17 @@ class Machine:
         self._holder.communicate()
 
 
-def _mounts() -> Iterator[str]:
+def mounts(own_folders: Sequence[str]) -> Iterator[str]:
     """Yields the commands that give a machine its files. Python and this project are often below a
     home folder, which other users cannot enter. An open folder then replaces it on the machine."""
     places = (ROOT, sys.base_prefix, sys.prefix, *filter(os.path.isabs, sys.path))
     needed = sorted({Path(place).resolve() for place in places if os.path.isdir(place)})
     closed = {up for path in needed for up in path.parents if not up.stat().st_mode & stat.S_IXOTH}
-    covered = [*sorted(closed), *(Path("/", path) for path in _OWN_FOLDERS)]
+    covered = [*sorted(closed), *(Path("/", path) for path in own_folders)]
     kept = [shlex.quote(str(path)) for path in needed if any(map(path.is_relative_to, covered))]
     for number, path in enumerate(kept):
         yield f"mkdir -p kept/{number}; mount --bind {path} kept/{number}"
-    for path in _OWN_FOLDERS:
+    for path in own_folders:
         yield f"mount --bind {path} /{path}"
     for folder in sorted(closed, reverse=True):
         yield f"mount -t tmpfs -o mode=755 none {shlex.quote(str(folder))}"

@@ -20,7 +20,12 @@ from metastore.cli.options import ReachedFolder, global_options
 from metastore.client.client import Client
 from metastore.client.connections.client_keys import ClientSecurity, read_security
 from metastore.client.errors import InvalidRequest
-from metastore.client.target import URL_VARIABLE, Target, parse_endpoints, url_of_environment_or_none
+from metastore.client.target import (
+    URL_VARIABLE,
+    Target,
+    parse_endpoints,
+    url_of_environment_or_none,
+)
 from metastore.embedded import files
 from metastore.embedded.attachment import Attachment
 from metastore.transport.addresses import DEFAULT_ADDRESS, folder_endpoint

@@ -26,7 +26,7 @@ def use_folder(ctx: click.Context, folder: Path) -> None:
     if (name := ctx.invoked_subcommand) in _RUN_NODES:
         ctx.fail(f"`{name}` does not work on a folder of metastore.open; leave --dir out")
     data = {"data_dir": folder / files.DATA}
-    secret = {"file": last_start(folder).secret_file or folder / files.SECRET}
+    secret = {"file": last_start(folder).secret_file or files.secret_in(folder, files.SECRET)}
     ctx.default_map = {
         "recover": data,
         "inspect": {"path": folder / files.DATA},
@@ -66,7 +66,11 @@ def last_start(folder: Path) -> files.LastStart:
     try:
         return files.read_last_start(folder)
     except (OSError, ValueError) as error:
-        advice = "; run the command as a user who can write it" if isinstance(error, PermissionError) else ""
+        advice = (
+            "; run the command as a user who can write it"
+            if isinstance(error, PermissionError)
+            else ""
+        )
         raise NodeStopped(f"cannot use the folder {folder}: {error}{advice}") from None
 
 

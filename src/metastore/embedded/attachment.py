@@ -43,7 +43,7 @@ _LAUNCH = (
     f"from {files.LAUNCHER} import main; main()"
 )
 # The variables that root passes to the node of another user, who can read them.
-_HARMLESS_VARIABLES = ("PATH", "LANG", "LC_", "TZ", "PYTHON", "LD_LIBRARY_PATH")
+_PASSED_VARIABLES = ("PATH", "LANG", "LC_", "TZ", "PYTHON", "LD_LIBRARY_PATH")
 
 
 class Attachment(ForkAware):
@@ -139,6 +139,7 @@ class Attachment(ForkAware):
 
     def _link_or_none(self, start: files.Start) -> socket.socket | None:
         """Returns an attached link, or None if each node has ended without an answer."""
+        may_wait = True
         for _ in range(ATTEMPTS_MAX):
             if self._is_closed:  # while the thread waited for a node that has ended again
                 raise NodeStopped(f"the client of {self.folder} is closed")
@@ -153,7 +154,10 @@ class Attachment(ForkAware):
                     undo.pop_all()
                     return link
                 if answer["kind"] == "outdated":
-                    start = self._replace_node(start, answer["has_other_settings"])
+                    # After a deployment, many workers ask at once, and one successor is enough.
+                    if not (may_wait and _has_waited_for_turn(self.folder)):
+                        start = self._replace_node(start, answer["has_other_settings"])
+                    may_wait = False
                 # The node may have failed only with the settings of another user.
                 elif answer.get("own_settings", start.own_settings) == start.own_settings:
                     raise self._failed(answer)
@@ -162,8 +166,9 @@ class Attachment(ForkAware):
     def _replace_node(self, start: files.Start, has_other_settings: bool) -> files.Start:
         """Starts a successor of the running node. Returns the start for the next attempt."""
         try:
-            if (failure := self._launcher.run(start, replaces=True)) is not None:
-                raise self._failed(failure)
+            with _turn(self.folder):
+                if (failure := self._launcher.run(start, replaces=True)) is not None:
+                    raise self._failed(failure)
         except MetastoreError as error:
             if has_other_settings:
                 raise
@@ -267,6 +272,18 @@ def _connect_or_none(launcher: "Launcher", start: files.Start) -> socket.socket 
     return link
 
 
+def _has_waited_for_turn(folder: Path) -> bool:
+    """Waits while another process starts a node. Returns False if none was doing so."""
+    deadline, has_waited = time.monotonic() + TURN_S_MAX, False
+    while time.monotonic() < deadline:
+        with _turn(folder) as has_turn:
+            if has_turn:
+                break
+        has_waited = True
+        time.sleep(POLL_INTERVAL_S)
+    return has_waited
+
+
 @contextmanager
 def _turn(folder: Path) -> Iterator[bool]:
     """Yields False while another process starts the node. This only saves work when many users
@@ -274,7 +291,7 @@ def _turn(folder: Path) -> Iterator[bool]:
     with ExitStack() as stack:
         has_turn = True
         with suppress(OSError):  # the folder is new, or its file system has no locks
-            descriptor = os.open(folder / files.LOG, os.O_RDONLY | permissions.NO_SURPRISES)
+            descriptor = os.open(folder / files.LOG, os.O_RDONLY | permissions.UNTRUSTED_FLAGS)
             stack.callback(os.close, descriptor)
             has_turn = file_locks.try_lock(descriptor)
             stack.callback(file_locks.unlock, descriptor)
@@ -336,7 +353,7 @@ class Launcher:
         variables = {
             name: value
             for name, value in os.environ.items()
-            if not is_for_other_user or name.startswith(_HARMLESS_VARIABLES)
+            if not is_for_other_user or name.startswith(_PASSED_VARIABLES)
         }
         # For the etcd gateway, which the node starts.
         variables["PYTHONPATH"] = ":".join(one for one in self._import_path if ":" not in one)

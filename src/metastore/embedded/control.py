@@ -170,7 +170,7 @@ class Control:
             self._status.close()
         self._status = StatusServer(
             folder_status(Path()),
-            lambda method: self._board.fresh_answer(method),  # noqa: PLW0108 - the board changes
+            lambda method: self._board.fresh_answer(method),
             zmq.Context.instance(),
             _on_failed_thread,
             listener=listener.detach(),

@@ -27,7 +27,13 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from metastore.base.system import NO_SIGPIPE, connect_to_file
-from metastore.embedded.permissions import NO_SURPRISES, Access, check_entries, take_over_files
+from metastore.embedded.permissions import (
+    UNTRUSTED_FLAGS,
+    Access,
+    can_node_read,
+    check_entries,
+    take_over_files,
+)
 from metastore.transport.addresses import FOLDER_SOCKET, FOLDER_STATUS
 
 SOCKET, STATUS = FOLDER_SOCKET, FOLDER_STATUS
@@ -97,12 +103,17 @@ class LastStart(NamedTuple):
 
 
 def secret_in(folder: Path, secret_file: str) -> str:
-    return secret_file and str(folder / secret_file)
+    """Returns the path of the secret file that a node has named, or "". The owner of a folder must
+    not make root use the secret of another cluster."""
+    with suppress(OSError):
+        if not (secret_file and can_node_read(folder, folder / secret_file)):
+            return ""
+    return str(folder / secret_file)
 
 
 def read_end(path: Path) -> bytes:
     """Returns at most the last MESSAGE_BYTES_MAX bytes of a file of a folder. Raises OSError."""
-    descriptor = os.open(path, os.O_RDONLY | NO_SURPRISES)
+    descriptor = os.open(path, os.O_RDONLY | UNTRUSTED_FLAGS)
     try:
         start = max(0, os.fstat(descriptor).st_size - MESSAGE_BYTES_MAX)
         return os.pread(descriptor, MESSAGE_BYTES_MAX, start)
@@ -126,7 +137,7 @@ def read_last_start(folder: Path) -> LastStart:
 
 def write_last_start(folder: Path, last: LastStart) -> None:
     """Raises OSError."""
-    if last.secret_file == secret_in(folder, SECRET):
+    if last.secret_file == str(folder / SECRET):
         last = last._replace(secret_file=SECRET)
     Access.of(folder).write(folder / LAST_START, json.dumps(last._asdict(), indent=2).encode())
 

@@ -141,7 +141,7 @@ def _detach(access: Access) -> None:
         is_own_file = stat.S_ISREG(found.st_mode) and found.st_nlink == 1
         if not (is_own_file and os.access(files.LOG, os.R_OK | os.W_OK)):
             os.unlink(files.LOG)
-    flags = os.O_RDWR | os.O_CREAT | os.O_APPEND | permissions.NO_SURPRISES
+    flags = os.O_RDWR | os.O_CREAT | os.O_APPEND | permissions.UNTRUSTED_FLAGS
     log = os.open(files.LOG, flags, FILE_MODE)
     access.apply(log)
     if os.fork():

@@ -19,7 +19,7 @@ from metastore.base.atomic_files import UNFINISHED, atomic_write
 from metastore.base.private_files import DIRECTORY_MODE, FILE_MODE
 
 # For a file that another user can replace. Opening a named pipe would block without O_NONBLOCK.
-NO_SURPRISES = os.O_NOFOLLOW | os.O_NONBLOCK
+UNTRUSTED_FLAGS = os.O_NOFOLLOW | os.O_NONBLOCK
 _UNCHANGED = -1  # for chown
 
 
@@ -58,6 +58,17 @@ def node_user(folder: Path) -> dict[str, Any]:
         group = status.st_gid
     shared = [status.st_gid] if _may_write(system.effective_mode(folder) >> 3) else []
     return {"user": status.st_uid, "group": group, "extra_groups": shared}
+
+
+def can_node_read(folder: Path, file: Path) -> bool:
+    """Returns False if this process is root, and the owner of the folder cannot read the file.
+    Raises OSError."""
+    if not (user := node_user(folder)):
+        return True
+    status = file.stat()
+    is_in_group = status.st_gid in (user["group"], *user["extra_groups"])
+    bits = stat.S_IROTH | (stat.S_IRGRP if is_in_group else 0)
+    return status.st_uid == user["user"] or bool(status.st_mode & bits)
 
 
 def _is_member(group: int) -> bool:
@@ -176,7 +187,7 @@ def _replace_by_copy(parent: int, name: str) -> None:
 
 @contextmanager
 def _opened(parent: int, name: str, flags: int = 0) -> Iterator[int]:
-    descriptor = os.open(name, os.O_RDONLY | NO_SURPRISES | flags, dir_fd=parent)
+    descriptor = os.open(name, os.O_RDONLY | UNTRUSTED_FLAGS | flags, dir_fd=parent)
     try:
         yield descriptor
     finally:

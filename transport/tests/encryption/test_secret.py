@@ -2,6 +2,7 @@
 
 import os
 import stat
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -96,6 +97,26 @@ def test_a_group_may_read_only_a_file_of_root(path: Path) -> None:
     assert read_secret_file(path)
     os.chown(path, NOBODY, NOBODY)
     with pytest.raises(SecretFileInvalid, match="chmod 600"):
+        read_secret_file(path)
+
+
+@as_root
+def test_the_own_group_may_read_a_read_only_file(path: Path) -> None:
+    os.chown(path, NOBODY, os.getegid())
+    path.chmod(0o440)
+    assert read_secret_file(path)
+    path.chmod(0o640)
+    with pytest.raises(SecretFileInvalid, match="chmod 600"):
+        read_secret_file(path)
+
+
+@pytest.mark.parametrize(("mode", "is_accepted"), [(0o770, True), (0o750, False), (0o1777, False)])
+def test_a_group_that_could_replace_the_file_may_use_it(
+    path: Path, mode: int, is_accepted: bool
+) -> None:
+    path.chmod(0o660)
+    path.parent.chmod(mode)
+    with nullcontext() if is_accepted else pytest.raises(SecretFileInvalid):
         read_secret_file(path)
 
 

@@ -246,7 +246,9 @@ class _FolderRequests:
 class _BackupRequests:
     """The requests of one download. Failures become the exceptions of the client library."""
 
-    def __init__(self, client: RequestClient | _FolderRequests, endpoint: str, silence_s: float) -> None:
+    def __init__(
+        self, client: RequestClient | _FolderRequests, endpoint: str, silence_s: float
+    ) -> None:
         self.address = address_for_client(endpoint)
         self._client = client
         self._silence_s = silence_s

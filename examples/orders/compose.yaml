@@ -1,0 +1,23 @@
+# A web service and a Celery worker that share one volume. There is no service for MetaStore.
+name: orders
+
+x-application: &application
+  build:
+    context: ../..
+    dockerfile: examples/orders/Containerfile
+  restart: unless-stopped
+  volumes:
+    - store:/app/data
+
+services:
+  web:
+    <<: *application
+    command: [gunicorn, "orders:web", --workers, "2", --bind, "0.0.0.0:8000"]
+    ports:
+      - 127.0.0.1:8000:8000
+  worker:
+    <<: *application
+    command: [celery, -A, orders, worker, --beat, --concurrency, "2", --loglevel, info]
+
+volumes:
+  store:

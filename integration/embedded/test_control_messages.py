@@ -1,0 +1,78 @@
+"""What a user sends to the socket of a folder can neither run a program nor harm other users."""
+
+import json
+import socket
+import sys
+from contextlib import suppress
+
+from integration.support.opened_folders import Programs, node_of
+from metastore.embedded import files
+
+
+def connect(programs: Programs) -> socket.socket:
+    link = files.connect_or_none(programs.folder)
+    assert link is not None
+    link.settimeout(30)
+    return link
+
+
+def test_an_attach_message_cannot_name_a_program(programs: Programs) -> None:
+    store, proof = programs.open(), programs.root / "has-run"
+    node = node_of(programs.folder)
+    program = programs.root / "python"
+    program.write_text(f"#!/bin/sh\ntouch {proof}")
+    program.chmod(0o755)
+    names = {"python": str(program), "import_path": [str(programs.root)]}
+    with connect(programs) as link:
+        start = {"settings": names, "version": "999", "known": {}} | names
+        files.send(link, "attach", start=start)
+        assert files.Reader(link).read_or_none() == [
+            {"kind": "outdated", "has_other_settings": False}
+        ]
+    store.put("key", "value")
+    assert node_of(programs.folder) == node
+    assert not proof.exists()
+
+
+def test_malformed_messages_end_only_their_own_link(programs: Programs) -> None:
+    store = programs.open()
+    node = node_of(programs.folder)
+    starts = [None, [], {"settings": {"name": 1}, "version": "", "known": {}}]
+    starts += [{"settings": {}, "version": version, "known": {}} for version in (1, "9" * 9999)]
+    lines = [json.dumps({"kind": kind, "start": start}) for kind in ("attach", "replace")
+             for start in starts]  # fmt: skip
+    lines += ["[" * 100_000, "17", "{}", '{"kind": "leases", "ids": 1}', "x" * (2 << 20)]
+    for line in lines:
+        with connect(programs) as link, suppress(ConnectionError):
+            link.sendall(line.encode() + b"\n")
+            assert link.recv(1) == b"", line[:100]
+    assert programs.open().put("key", "value")
+    assert store.get("key").text == "value"
+    assert node_of(programs.folder) == node
+
+
+def test_a_user_that_does_not_read_blocks_nobody(programs: Programs) -> None:
+    programs.open()
+    attach = files.encode("attach", start=files.Start({}, "", {})._asdict())
+    with connect(programs) as deaf, connect(programs):
+        deaf.sendall(attach * 20_000)
+        assert programs.open().put("key", "value")
+
+
+def test_the_lock_is_never_free_between_a_node_and_its_successor(programs: Programs) -> None:
+    programs.open().close()
+    node = node_of(programs.folder)
+    with connect(programs) as link:
+        files.send(link, "replace", start=files.Start({}, "999", {})._asdict())
+        descriptors = socket.recv_fds(link, 4096, 2)[1]
+        assert link.recv(1) == b""
+    try:
+        assert not node.is_running() or node.wait(30) is None
+        try_lock = (
+            "import fcntl, os; fcntl.flock(os.open('data', 0), fcntl.LOCK_EX | fcntl.LOCK_NB)"
+        )
+        assert programs.start_command([sys.executable, "-c", try_lock]).wait() == 1
+    finally:
+        for descriptor in descriptors:
+            socket.close(descriptor)
+    assert programs.open().put("key", "value")  # the successor has died

@@ -1,0 +1,42 @@
+"""The client's side of the Unix socket of a folder."""
+
+import socket
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from metastore.client.connections.environment import CannotConnect
+from metastore.client.connections.local_channel import LocalChannel
+from metastore.transport.local_socket import FrameStream
+
+
+@pytest.fixture
+def listener(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[socket.socket]:
+    monkeypatch.chdir(tmp_path)
+    with socket.create_server("socket", family=socket.AF_UNIX) as made:
+        yield made
+
+
+def test_a_symbolic_link_to_a_socket_is_not_followed(listener: socket.socket) -> None:
+    Path("link").symlink_to("socket")
+    with pytest.raises(CannotConnect):
+        LocalChannel(Path("link"))
+
+
+def test_nothing_more_is_sent_after_ctrl_c_has_interrupted_a_message(
+    listener: socket.socket, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def send_a_part(stream: FrameStream) -> None:
+        stream.link.send(stream.unsent[0][:6])
+        raise KeyboardInterrupt
+
+    channel, flush = LocalChannel(Path("socket")), FrameStream.flush
+    monkeypatch.setattr(FrameStream, "flush", send_a_part)
+    with pytest.raises(KeyboardInterrupt):
+        channel.send([b"value"])
+    monkeypatch.setattr(FrameStream, "flush", flush)
+    assert channel.check_broken()
+    channel.close(0)
+    with listener.accept()[0] as link:
+        assert link.recv(100) == b"\0" + b"\0\0\0\5va"
