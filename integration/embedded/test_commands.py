@@ -30,7 +30,7 @@ def test_commands_reach_the_node_and_start_it_if_necessary(
     assert programs.command("get", "key").stdout == "value\n"
     assert "is ready" in programs.command("ready").stdout
     assert "no problems found" in programs.command("doctor").stdout
-    assert "all 1 nodes agree" in programs.command("check", "--rev", "2").stdout
+    assert "all 1 nodes agree" in programs.command("check", "--hash").stdout
 
 
 def test_stop_names_the_processes_that_start_the_node_again(programs: Programs) -> None:

@@ -74,6 +74,7 @@ def test_open_names_the_cause_and_leaves_the_lock_while_the_node_is_paused(volum
     assert other.run("attachment.START_S_MAX = 60", "metastore.open(folder).get('key')") is None
 
 
+@pytest.mark.long
 def test_the_services_of_the_compose_example_ship_an_order(volume: Volume) -> None:
     example = ROOT / "examples" / "orders"
     services = yaml.safe_load((example / "compose.yaml").read_text())["services"]

@@ -24,7 +24,7 @@ def test_an_attach_message_cannot_name_a_program(programs: Programs) -> None:
     program.chmod(0o755)
     names = {"python": str(program), "import_path": [str(programs.root)]}
     with connect(programs) as link:
-        start = {"settings": names, "version": "999", "known": {}} | names
+        start = {"settings": {"python": str(program)}, "version": "999", "known": {}} | names
         files.send(link, "attach", start=start)
         assert files.Reader(link).read_or_none() == [
             {"kind": "outdated", "has_other_settings": False}
@@ -61,13 +61,13 @@ def test_a_user_that_does_not_read_blocks_nobody(programs: Programs) -> None:
 
 def test_the_lock_is_never_free_between_a_node_and_its_successor(programs: Programs) -> None:
     programs.open().close()
-    node = node_of(programs.folder)
     with connect(programs) as link:
         files.send(link, "replace", start=files.Start({}, "999", {})._asdict())
         descriptors = socket.recv_fds(link, 4096, 2)[1]
+        link.shutdown(socket.SHUT_WR)  # the node also sees an end when the successor detaches
         assert link.recv(1) == b""
     try:
-        assert not node.is_running() or node.wait(30) is None
+        assert "node stopped" in (programs.folder / files.LOG).read_text()
         try_lock = (
             "import fcntl, os; fcntl.flock(os.open('data', 0), fcntl.LOCK_EX | fcntl.LOCK_NB)"
         )

@@ -94,7 +94,7 @@ def test_a_process_that_cannot_read_the_secret_works_through_its_own_node(
     leader = programs.open("leader", address=members[0], **options)
     programs.open(address=members[1], **options)
     eventually("two voters", lambda: voters_count(leader) == 2)
-    leader.admin.transfer_leadership(1)
+    assert programs.command("transfer", 1, name="leader").returncode == 0
     secret_file.unlink()  # the nodes keep what they have read
     store = programs.open()
     store.put("key", "value")

@@ -219,7 +219,7 @@ def test_a_temporary_file_of_the_first_start_is_not_foreign(programs: Programs, 
     programs.folder.mkdir()
     left_over = programs.folder / f"{name}.0123abcd.unfinished"
     left_over.touch()
-    programs.open().put("key", "value")
+    programs.open(address=free_address()).put("key", "value")
     assert not left_over.exists()
 
 

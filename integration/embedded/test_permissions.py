@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from integration.support.opened_folders import Programs
 from integration.support.shared_volumes import Container, Volume
 from metastore.embedded import files
 from metastore.testing.waiting import eventually
@@ -124,14 +125,14 @@ def test_root_starts_the_node_as_the_owner_and_without_its_variables(volume: Vol
     assert "PASSWORD" not in node.environ()
 
 
-def test_the_files_of_a_recovery_by_root_belong_to_the_owner(volume: Volume) -> None:
+def test_the_owner_can_open_a_store_that_root_has_restored(
+    volume: Volume, programs: Programs
+) -> None:
+    programs.open().put("key", "value")
     volume.set_access(ANN, TEAM, 0o700)
-    ann = member(volume, ANN).open()
-    assert ann.run(OPEN) == "accepted"
-    command = "['metastore', '--dir', folder, 'recover', '--node-id', '1', '--yes']"
-    run = f"subprocess.run([sys.executable, '-m', 'metastore.cli.main', *{command}[1:]], stdout=2)"
-    assert volume.start().run("import subprocess", f"{run}.returncode") == 0
-    assert ann.run("store.get('key').text") == "value"
+    assert programs.command("backup", "file").returncode == 0
+    assert programs.command("restore", "file", name=volume.path.name).returncode == 0
+    assert member(volume, ANN).open().run("store.get('key').text") == "value"
 
 
 def test_root_uses_no_secret_that_the_owner_of_the_folder_cannot_read(volume: Volume) -> None:

@@ -270,6 +270,9 @@ class Control:
         elif not is_successor:
             files.send(user.link, "outdated", has_other_settings=differs)
         else:
+            # The successor waits for the end of the link, which must not precede that of this
+            # process. The duplicate is never closed.
+            os.dup(user.link.fileno())
             descriptors = [self._folder_lock, self._listener.fileno()]
             socket.send_fds(user.link, [files.encode("handover")], descriptors)
             self.has_successor = True
