@@ -87,7 +87,7 @@ class Sockets:
     def with_ports(self, addresses: Sequence[str]) -> Sequence[str]:
         return addresses
 
-    def drain(self, budget: int) -> list[tuple[int, bytes]]:
+    def drain(self, budget: int, ready: object = None) -> list[tuple[int, bytes]]:
         payloads, self.payloads = self.payloads, []
         return payloads
 
