@@ -227,6 +227,16 @@ def test_a_hello_without_a_cluster_id_or_with_the_right_one_is_accepted(
         assert [m.node_id for m in welcome.members] == [m.node_id for m in settings.members]
 
 
+def test_a_sole_member_shows_its_present_address_and_not_the_listed_one(
+    alone: Runtime, settings: Settings
+) -> None:
+    alone.requests.hello(CLIENT, Hello(1))
+    [welcome] = alone.answers()
+    assert isinstance(welcome, envelope.Welcome)
+    assert alone.membership.members[0].client != settings.own_member.client  # as in a copy
+    assert [member.client for member in welcome.members] == [settings.own_member.client]
+
+
 def test_a_hello_with_the_id_of_another_cluster_is_refused(
     alone: Runtime, settings: Settings
 ) -> None:
