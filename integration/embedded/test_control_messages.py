@@ -5,6 +5,8 @@ import socket
 import sys
 from contextlib import suppress
 
+import pytest
+
 from integration.support.opened_folders import Programs, node_of
 from metastore.embedded import files
 
@@ -76,3 +78,22 @@ def test_the_lock_is_never_free_between_a_node_and_its_successor(programs: Progr
         for descriptor in descriptors:
             socket.close(descriptor)
     assert programs.open().put("key", "value")  # the successor has died
+
+
+def test_a_user_that_tries_again_at_once_does_not_get_the_former_failure(
+    programs: Programs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    programs.folder.mkdir()
+    monkeypatch.chdir(programs.folder)
+    with socket.create_server(files.SOCKET, family=socket.AF_UNIX) as listener:
+        links = [connect(programs)]
+
+        def try_again(*_: object, **__: object) -> None:
+            assert len(links) == 1
+            links.append(connect(programs))
+
+        monkeypatch.setattr(files, "send", try_again)
+        files.refuse_waiting(listener, {})
+    for link in links:
+        link.close()
+    assert len(links) == 2

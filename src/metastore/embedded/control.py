@@ -105,9 +105,9 @@ class Control:
         """Sends the failure to all who use the node or wait for it."""
         self._lock.acquire()  # permanently, so that the thread does nothing more
         if failure is not None and not self.has_successor:
+            files.refuse_waiting(self._listener, failure)
             for user in self._users:
                 files.send(user.link, "failed", **failure)
-            files.refuse_waiting(self._listener, failure)
 
     def _run(self) -> None:
         next_look_at = 0.0

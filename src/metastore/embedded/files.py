@@ -202,11 +202,15 @@ def send(link: socket.socket, kind: str, **fields: object) -> None:
 
 def refuse_waiting(listener: socket.socket, failure: Message) -> None:
     """Sends a failure to all users that have connected, but were not accepted yet."""
+    # Accepts all of them first, or a user that tries again at once would get the old failure.
+    links = []
     with suppress(OSError):
         listener.setblocking(False)
         while True:
-            with listener.accept()[0] as link:
-                send(link, "failed", **failure)
+            links.append(listener.accept()[0])
+    for link in links:
+        with link:
+            send(link, "failed", **failure)
 
 
 class Reader:
