@@ -126,7 +126,7 @@ def test_a_forged_counter_is_not_written_and_deleted_in_one_revision() -> None:
     machine.now_ms += 1_200
     machine.run(Hit(b"l/", b"a", 1, 1_000, 5, 10))
     assert machine.state.keys.repeated_changes == 0
-    assert b"l/a" in machine.keys()
+    assert b"l/a" in set(machine.keys())
 
 
 @pytest.mark.parametrize("is_hit_again", [True, False])
