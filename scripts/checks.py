@@ -38,10 +38,12 @@ def static() -> Sequence[Step]:
     )
 
 
-def seeds(first_to_last: str, workers: int = 1) -> Step:
+def seeds(first_to_last: str, workers: int = 1, *, in_background: bool = True) -> Step:
     """Runs the simulator with a range of seeds, such as "1-10"."""
     options = ("--seeds", first_to_last, "--workers", str(workers))
-    return Step("simulator", (sys.executable, "scripts/simulate", *options), in_background=True)
+    return Step(
+        "simulator", (sys.executable, "scripts/simulate", *options), in_background=in_background
+    )
 
 
 def default_tests() -> Step:

@@ -40,7 +40,8 @@ def main() -> int:
     elif arguments:
         steps = (checks.tests("", *arguments),)
     else:
-        steps = (checks.seeds("1-10"), *checks.static(), checks.default_tests())
+        seeds = checks.seeds("1-10", workers=2, in_background=False)
+        steps = (*checks.static(), seeds, checks.default_tests())
     try:
         return checks.run(steps)
     finally:

@@ -112,7 +112,7 @@ def test_a_burst_of_slow_requests_is_served_in_order_over_several_turns(
 ) -> None:
     burst = [ClientMessage(CLIENT, request(range_(b"k0"), request_id=n), "") for n in range(5)]
     arrivals, replies = iter([burst[:3], burst[3:]]), bench.environment.replies
-    monkeypatch.setattr(bench.node.sockets.clients, "drain", lambda _: next(arrivals, []))
+    monkeypatch.setattr(bench.node.sockets.clients, "drain", lambda *_: next(arrivals, []))
     clock = itertools.count(0, 2 * CLIENTS_S_PER_TURN).__next__
     monkeypatch.setattr(bench.node.serving.times, "clock", clock)
     replies.clear()
