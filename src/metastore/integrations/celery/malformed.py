@@ -8,7 +8,7 @@ the traceback of an error whether Celery's worker has failed to handle the messa
 import pickle
 import sys
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from types import FrameType
@@ -37,11 +37,13 @@ def check_task(message: Any, callback: object) -> None:
     consumer: Any = getattr(callback, "__self__", None)
     if getattr(getattr(consumer, "on_message", None), "__module__", "") != _WORKER:
         return
-    message.accept, parts = consumer.accept, [message.headers]
+    message.accept, parts, payload = consumer.accept, [message.headers], None
     with suppress(exceptions.DecodeError, exceptions.ContentDisallowed):  # Celery reports these
-        if isinstance(message.payload, dict):  # protocol 1 has all fields in the body
-            parts.append(message.payload)
+        if isinstance(payload := message.payload, dict):  # protocol 1 has all fields in the body
+            parts.append(payload)
     try:
+        if isinstance(payload, list | tuple):
+            _check_call(message.headers, payload)
         for fields in parts:
             _check_fields(fields)
         nested: object = (parts, message.properties)
@@ -51,6 +53,17 @@ def check_task(message: Any, callback: object) -> None:
             pickle.dumps(nested)
     except (ValueError, OverflowError, RecursionError) as error:
         raise as_malformed(error, "the pool cannot run the task") from error
+
+
+def _check_call(headers: dict[str, Any], body: Sequence[object]) -> None:
+    """Checks a task of protocol 2. Celery would acknowledge an invalid one without a result."""
+    if "task" not in headers:
+        return  # Celery rejects it as an unknown message
+    if not headers.get("id"):
+        raise ValueError("the task has no id")
+    kinds = (list | tuple, dict, dict | None)
+    if len(body) != len(kinds) or not all(map(isinstance, body, kinds)):
+        raise ValueError("the body must contain the arguments, the keywords and a dict or null")
 
 
 def _check_fields(fields: dict[str, Any]) -> None:
