@@ -5,7 +5,8 @@ no random numbers and no hash order. The space quota is not checked here; state.
 while the alarm NOSPACE is set.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain
 from operator import itemgetter
 
 from metastore.engines import transactions
@@ -17,20 +18,21 @@ from metastore.engines.reading.ranges import (
     LIMIT_MAX,
     PAGE_BYTES,
     SLICE_KEYS,
-    count,
+    old_records,
     pages,
     read_range,
-    select,
 )
 from metastore.engines.reading.response_budget import (
-    COUNTED_AT_ONCE,
+    Kept,
     ReadUnfinished,
     ResponseBudget,
 )
 from metastore.engines.reading.write_costs import (
     BYTES_PER_WORK_UNIT,
+    SEARCH_WORK,
     PlainOperation,
     WriteBudget,
+    first_records,
     records_read,
 )
 from metastore.engines.records import (
@@ -84,9 +86,10 @@ FIRST_REVISION = 1  # the revision of an empty store; the first write has revisi
 COMPACT_AT_ONCE_CHANGES = 1_000
 DELETED_AT_ONCE = 500  # keys in one slice; takes about 2 ms in memory, and 10 ms with RocksDB
 BYTES_PER_KEY = 4096  # deleting values of this size counts as one more key of the slice
-# The work of a range at an old revision, and of counting its keys, for which the later changes
-# must be read; see write_costs.py.
-OLD_RANGE_WORK, OLD_COUNT_WORK_PER_KEY = 500, 16
+# The work of ranges in a write; see write_costs.py. A counted key weighs as much as these bytes. An
+# old revision costs more, because its count must read the later changes.
+OLD_RANGE_WORK = 500
+COUNTED_KEY_BYTES, OLD_COUNTED_KEY_BYTES = 2 << 10, 64 << 10
 EVENTS_MAX = 1_000  # a delete adds no events beyond this number; see `unreported`
 # Small operations can replace or delete large values, which the events and the unwritten changes of
 # an engine then hold in memory. After so many bytes, both are released.
@@ -153,52 +156,49 @@ class KeySpace:
         if budget is None or not any(operation.has_read_cost for operation in operations):
             return
         budget.check_work()
-        for record in records_read(budget, self.records, operations):
-            if record is not None:
-                budget.take_one(record)
-            self.left_in_slice -= SLICE_COST_OF_READ if record else SLICE_COST_OF_SEARCH
+        for item in records_read(budget, self.records, operations):
+            if not isinstance(item, int):
+                budget.take_one(item)
+            self.left_in_slice -= SLICE_COST_OF_READ * (item if isinstance(item, int) else 1)
             if self.left_in_slice <= 0:
                 yield from self.end_slice()
+        puts_before = 0
         for operation in operations:
             if isinstance(operation, Range):
-                yield from self._charge_count(operation)
-                if self.left_in_slice <= 0:
-                    yield from self.end_slice()
+                yield from self._charge_unreturned(budget, operation, puts_before)
+            puts_before += isinstance(operation, Put)
 
-    def _charge_count(self, operation: Range) -> Sliced[None]:
-        """Counts the work of a range beyond the records that it returns. The count of its keys runs
-        here in slices, and the range itself then finds the result in a cache."""
+    def _charge_unreturned(
+        self, budget: WriteBudget, operation: Range, puts_before: int
+    ) -> Sliced[None]:
+        """Counts the work of a range beyond the records that it returns: its count, and the record
+        after its limit. RocksDB loads the values of these records, so they must be visited here."""
         key, end, flags = operation.key, operation.range_end, operation.flags
-        revision = operation.revision if 0 < operation.revision < self.revision else 0
+        is_old = bool(end) and operation.revision > 0
         is_limited = 0 < operation.limit < LIMIT_MAX and not operation.reads_whole_range
-        self.check_work()
-        if revision and end:
-            self.add_work(OLD_RANGE_WORK)
-        if not flags & Flag.COUNT_ONLY:
-            if not (end and is_limited):
-                return
-            # The range reads one more record, to learn whether there are more.
-            found = select(self.records, key, end, revision, operation.limit + 1)
-            self.left_in_slice -= SLICE_COST_OF_SEARCH
-            self.examined(found[operation.limit :])
-            if flags & Flag.NO_COUNT or len(found) <= operation.limit:
-                return
-        # RocksDB loads the values of the keys that it counts, so a count is not a measure of work.
-        self.left_in_slice -= SLICE_COST_OF_SEARCH
-        for page in pages(self.records, key, end, revision):
-            self.examined(page)
-            self.add_work(len(page) * OLD_COUNT_WORK_PER_KEY if revision else len(page) // 2)
+        reads_more = bool(flags & Flag.COUNT_ONLY or (end and is_limited))
+        if is_old or reads_more:
+            budget.check_work()
+            self.add_work(OLD_RANGE_WORK if is_old else SEARCH_WORK + puts_before)
+        if not reads_more:
+            return
+        items: Iterable[KeyValue | int]
+        limit = operation.limit + 1 if flags & Flag.NO_COUNT and not flags & Flag.COUNT_ONLY else 0
+        if operation.revision > 0:
+            items = old_records(self.records, key, end, operation.revision)
+        else:
+            items = chain.from_iterable(pages(self.records, key, end, limit or SLICE_KEYS))
+        # Counted by record, because the pages of an old revision differ between replicas.
+        key_bytes, size = OLD_COUNTED_KEY_BYTES if is_old else COUNTED_KEY_BYTES, 0
+        for item in first_records(items, limit or LIMIT_MAX):
+            if not isinstance(item, int):
+                units, size = divmod(size + key_bytes + record_bytes(item), BYTES_PER_WORK_UNIT)
+                self.add_work(units)
+            self.left_in_slice -= SLICE_COST_OF_READ * (item if isinstance(item, int) else 1)
             if self.left_in_slice <= 0:
                 yield from self.end_slice()
-            if self.write_budget is not None and self.write_budget.work_left < 0:
-                break  # this range still gets its count, but no later one does
-        known = self._old_counts
-        while end:
-            try:
-                count(self.records, key, end, revision, self.revision, known, COUNTED_AT_ONCE)
-                break
-            except ReadUnfinished:
-                yield from self.end_slice()
+            if budget.work_left < 0:
+                return  # this range still gets its count, but no later one does
 
     def examine(self, key: bytes) -> KeyValue | None:
         """Returns the live record of a key that the operation neither returns nor replaces, and
@@ -331,8 +331,12 @@ class KeySpace:
         self.left_in_slice -= SLICE_COST_OF_SEARCH if operation.range_end else 0
         deleted_count = 0
         previous: list[KeyValue] = []
-        for deleted in pages(self.records, operation.key, operation.range_end, 0, self._slice_keys):
-            yield from self.delete_at(deleted, revision)
+        for deleted in pages(self.records, operation.key, operation.range_end, self._slice_keys):
+            if total_bytes(deleted) <= PAGE_BYTES:
+                yield from self.delete_at(deleted, revision)
+            else:  # a slice must be able to end between large records
+                for record in deleted:
+                    yield from self.delete_at([record], revision)
             deleted_count += len(deleted)
             if operation.flags & Flag.PREV_KV:
                 previous += deleted
@@ -381,11 +385,14 @@ class KeySpace:
         if self.replaceable_bytes < 0 or self.left_in_slice <= 0:
             yield from self.end_slice()
 
-    def range(self, operation: Range, *, may_encode: bool = False) -> RangeOk | Failure:
+    def range(
+        self, operation: Range, *, may_encode: bool = False, kept: Kept | None = None
+    ) -> RangeOk | Failure:
         """Carries out a range. The result contains the records, not copies.
         With `may_encode`, the result can contain EncodedRecords.
 
-        Raises BudgetExceeded if the operation reads more than `budget` allows."""
+        Raises BudgetExceeded if the operation reads more than `budget` allows. With `kept`, which
+        is for `range_in_slices`, raises ReadUnfinished instead."""
         self.range_count += 1
         key, revision = operation.key, operation.revision
         if (
@@ -405,9 +412,15 @@ class KeySpace:
             return IN_THE_FUTURE
         if 0 < revision < self.compacted_revision:
             return COMPACTED_AWAY
-        known, budget = self._old_counts, self.budget
+        budget = self.budget if kept is None else ResponseBudget(LIMIT_MAX, LIMIT_MAX, kept)
         result = read_range(
-            self.records, operation, self.revision, known, budget, may_encode=may_encode
+            self.records,
+            operation,
+            self.revision,
+            self._old_counts,
+            budget,
+            may_encode=may_encode,
+            is_writing=kept is not None,
         )
         self.left_in_slice -= SLICE_COST_OF_SEARCH + len(result.rows) * SLICE_COST_OF_READ
         return result
@@ -417,7 +430,20 @@ class KeySpace:
         key, revision = operation.key, operation.revision
         if key and (revision <= 0 or self.compacted_revision <= revision <= self.revision):
             yield from self.charge((operation,))
-        return self.range(operation)
+        return (yield from self.range_in_slices(operation))
+
+    def range_in_slices(self, operation: Range) -> Sliced[RangeOk | Failure]:
+        """Carries out a range. In a write, which `charge` has accepted, pauses while the range
+        counts or skips many keys."""
+        kept: Kept | None = None if self.write_budget is None else {}
+        while True:
+            try:
+                return self.range(operation, kept=kept)
+            except ReadUnfinished:
+                if kept is None:
+                    raise
+                self.range_count -= 1
+                yield from self.end_slice()
 
     def txn(self, operation: Txn) -> Sliced[Result]:
         self.txn_count += 1

@@ -47,6 +47,14 @@ class Cursor(NamedTuple):
     skipped: int
     freed: tuple[bytes, ...]  # ascending
 
+    @property
+    def changes_max(self) -> int:
+        """Reading more changes than this to update the cursor would cost more than it saves."""
+        return min(self.skipped, CURSOR_CHANGES_MAX)
+
+    def is_stale(self, revision: int) -> bool:
+        return 2 * (revision - self.revision) > self.changes_max
+
 
 class Cursors:
     """The cursors by the names of their meta rows."""
@@ -60,7 +68,12 @@ class Cursors:
 
     def put(self, name: bytes, cursor: Cursor) -> None:
         if len(self._cursors) >= CURSORS_MAX and name not in self._cursors:
-            self.remove(min(self._cursors, key=lambda old: (self._cursors[old].revision, old)))
+            # Many cheap cursors of one tenant must not displace the one that another depends on.
+            worth = (
+                (not old.is_stale(cursor.revision), old.skipped, old_name)
+                for old_name, old in self._cursors.items()
+            )
+            self.remove(min(worth)[-1])
         self._cursors[name] = cursor
         if self.changed_rows is not None:
             self.changed_rows[name] = msgpack.packb(cursor)
@@ -192,14 +205,12 @@ class Search:
         """Continues at the cursor, after updating it with the changes since its revision. Starts
         at the first place instead if that is cheaper than reading these changes."""
         keys, queue = self._keys, self._queue
-        changes_max = min(cursor.skipped, CURSOR_CHANGES_MAX)
-        is_old = 2 * (keys.revision - cursor.revision) > changes_max
-        if is_old or cursor.revision < keys.compacted_revision:
+        if cursor.is_stale(keys.revision) or cursor.revision < keys.compacted_revision:
             return
         position, skipped, freed = cursor.position, cursor.skipped, set(cursor.freed)
         places, claims = queue + self._kind, queue + TAKEN + self._kind
         for number, change in enumerate(keys.records.changes(cursor.revision + 1, keys.revision)):
-            if number >= changes_max or self._is_out_of_work():
+            if number >= cursor.changes_max or self._is_out_of_work():
                 return
             keys.examined((change,))
             keys.add_work(1)

@@ -531,13 +531,14 @@ def _read(state: State, operations: Sequence[Operation], budget: ResponseBudget)
 def _read_range(keys: KeySpace, operation: Range, budget: ResponseBudget) -> None:
     key, range_end, flags = operation.key, operation.range_end, operation.flags
     limit, revision = operation.limit, operation.revision
-    if revision and not keys.compacted_revision <= revision < keys.revision:
-        revision = 0  # refused when the operation is applied, or the newest one
+    # Earlier writes can make the newest or a future revision an old one, and delete any key of it.
+    is_future = revision > keys.revision
+    revision = min(revision, keys.revision) if revision >= keys.compacted_revision else 0
     counts_all = (
         bool(revision) and not flags & Flag.NO_COUNT and bool(flags & Flag.COUNT_ONLY or limit > 0)
     )
-    if not key or (flags & Flag.COUNT_ONLY and not counts_all):
+    if not key or (flags & Flag.COUNT_ONLY and not revision):
         return
     # The count of an old revision can need a look at every key of the range.
-    wanted = 0 if operation.reads_whole_range or counts_all or limit <= 0 else limit
+    wanted = 0 if operation.reads_whole_range or counts_all or is_future or limit <= 0 else limit
     select_within(budget, keys.records, key, range_end, revision, wanted, counts_all)

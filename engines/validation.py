@@ -4,8 +4,8 @@ These are the checks of fields, and of keys that are written twice. The size of 
 limited by a setting, so the node checks it before the log (requests/request_handler.py).
 """
 
-from collections import Counter
-from collections.abc import Iterator, Sequence
+from bisect import bisect_left
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from metastore.engines.reading.ranges import NO_END
@@ -38,9 +38,6 @@ TTL_TOO_LARGE = Failure(Code.OUT_OF_RANGE, LEASE_TTL_TOO_LARGE)
 TOO_MANY_LEASES = Failure(Code.RESOURCE_EXHAUSTED, "metastore: too many leases")
 
 IGNORES = Flag.IGNORE_VALUE | Flag.IGNORE_LEASE
-
-
-_END, _START, _PUT_HERE = range(3)  # the sort order at equal keys: a range does not contain its end
 
 
 def invalid(message: str) -> Failure:
@@ -156,35 +153,22 @@ def _step_or_none(operation: Operation) -> _Writes | None:
 
 
 def _collide(steps: Sequence[_Writes]) -> bool:
-    """Returns whether two steps can write the same key. Visits all keys once in ascending order,
-    and tracks which steps have a delete range that contains the current key."""
-    if not any(step.deletes for step in steps):
-        keys = [key for step in steps for key in step.puts]
-        return len(keys) != len(set(keys))
-    is_open: Counter[int] = Counter()
-    last_put: tuple[bytes, int] | None = None
-    for key, kind, step in sorted(_marks(steps)):
-        if kind == _START:
-            is_open[step] += 1
-        elif kind == _END:
-            is_open[step] -= 1
-            if not is_open[step]:
-                del is_open[step]
-        else:
-            if last_put is not None and last_put[0] == key:
+    """Returns whether two steps can write the same key. A delete collides if its range contains
+    more puts of the whole branch than of its own step."""
+    if len(steps) < 2:
+        return False
+    keys = sorted(key for step in steps for key in step.puts)
+    if len(keys) != len(set(keys)):
+        return True
+    for step in steps:
+        if step.deletes and len(step.puts) < len(keys):
+            own = sorted(step.puts)
+            if any(_count(keys, *span) > _count(own, *span) for span in step.deletes):
                 return True
-            if len(is_open) > (step in is_open):
-                return True
-            last_put = (key, step)
     return False
 
 
-def _marks(steps: Sequence[_Writes]) -> Iterator[tuple[bytes, int, int]]:
-    for place, step in enumerate(steps):
-        for key in step.puts:
-            yield key, _PUT_HERE, place
-        for start, end in step.deletes:
-            if end is None or start < end:
-                yield start, _START, place
-                if end is not None:
-                    yield end, _END, place
+def _count(keys: Sequence[bytes], start: bytes, end: bytes | None) -> int:
+    """Returns how many of the sorted keys are in [start, end)."""
+    first = bisect_left(keys, start)
+    return (len(keys) if end is None else bisect_left(keys, end, first)) - first

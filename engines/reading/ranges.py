@@ -110,18 +110,34 @@ def select(
 
 
 def pages(
-    records: Records, key: bytes, range_end: bytes, revision: int = 0, keys_max: int = SLICE_KEYS
+    records: Records, key: bytes, range_end: bytes, keys_max: int = SLICE_KEYS
 ) -> Iterator[list[KeyValue]]:
-    """Yields the records of `select` in pages of at most `keys_max`, so that a large range is never
+    """Yields the newest records in pages of at most `keys_max`, so that a large range is never
     in memory as a whole. The caller may delete the keys of a page."""
     limit = min(keys_max, FIRST_PAGE_KEYS)
-    while page := select(records, key, range_end, revision, limit):
+    while page := select(records, key, range_end, 0, limit):
         yield page
         if len(page) < limit or not range_end:
             return
         key = page[-1][KEY] + b"\0"  # the smallest key after the last one
         is_small = total_bytes(page) < PAGE_BYTES
         limit = min(keys_max, SLICE_KEYS if is_small else FIRST_PAGE_KEYS)
+
+
+def old_records(
+    records: Records, key: bytes, range_end: bytes, revision: int
+) -> Iterator[KeyValue | int]:
+    """Yields the records of `select` at an old revision. In between, yields the number of keys that
+    were just visited, so that the caller can pause. These numbers differ between replicas."""
+    if not range_end:
+        yield from select(records, key, range_end, revision)
+        return
+    rest: bytes | None = key
+    end = None if range_end == NO_END else range_end
+    while rest is not None:
+        found, rest, visited = records.select_at(rest, end, revision, FIRST_PAGE_KEYS, SLICE_VISITS)
+        yield from found
+        yield visited
 
 
 def count(
@@ -204,10 +220,11 @@ def read_range(
     budget: ResponseBudget | None = None,
     *,
     may_encode: bool = False,
+    is_writing: bool = False,
 ) -> RangeOk:
     """Returns the result of a range. `newest` is the revision of the state.
     `known` contains counts of the same records. With `may_encode`, the result can contain
-    EncodedRecords.
+    EncodedRecords. `is_writing` means that a running transaction can still add to `newest`.
 
     Raises BudgetExceeded if the operation reads more than `budget` allows. If the range is filtered
     or sorted, all examined records count, not only the returned ones. With a `budget`, also raises
@@ -238,9 +255,8 @@ def read_range(
     total = len(found)
     if total == wanted > 0 and not flags & Flag.NO_COUNT:
         total = counting() if budget is None else budget.count_in_slices(counting, total)
-        if budget is not None and not revision:
-            # The client usually reads the next pages at this revision. Without a budget, the newest
-            # revision can still change, because a transaction may be running.
+        if budget is not None and not (revision or is_writing):
+            # The client usually reads the next pages at this revision.
             known.add(newest, key, None if range_end == NO_END else range_end, total)
     if isinstance(operation, FilteredRange):
         found = _arrange(found, operation)

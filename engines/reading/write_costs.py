@@ -7,13 +7,13 @@ the engine nor on the progress of the compaction, and a change needs a new clust
 """
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterator, Sequence
-from itertools import chain, islice
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain
 from typing import TypeAlias
 
 from sortedcontainers import SortedList
 
-from metastore.engines.reading.ranges import LIMIT_MAX, NO_END, SLICE_KEYS, pages
+from metastore.engines.reading.ranges import LIMIT_MAX, NO_END, SLICE_KEYS, old_records, pages
 from metastore.engines.reading.response_budget import BudgetExceeded, ResponseBudget
 from metastore.engines.records import VALUE, KeyValue, Records
 from metastore.transport.protocol.operations import (
@@ -29,6 +29,8 @@ READ_KEYS_MAX = 100_000  # as many as in the reply of a read
 # one key or reads BYTES_PER_WORK_UNIT, so the limit is about a third of a second.
 WORK_MAX = 65_536
 BYTES_PER_WORK_UNIT = 4_096
+SEARCH_WORK = 3  # the start of a range
+SEARCH_VISITS = 16  # a search takes as long as visiting this many keys
 # A cost of 1 is the limit of one request. A leader fills an entry up to an estimated cost of 1.
 ENTRY_COST_MAX = 2.0
 READS_TOO_MUCH = (
@@ -70,11 +72,11 @@ class WriteBudget(ResponseBudget):
 
 
 def records_read(
-    budget: ResponseBudget, records: Records, operations: Sequence[PlainOperation]
-) -> Iterator[KeyValue | None]:
+    budget: WriteBudget, records: Records, operations: Sequence[PlainOperation]
+) -> Iterator[KeyValue | int]:
     """Yields at least the records that these valid puts, deletes and ranges will read if they are
-    carried out as one transaction. Yields None before each operation that reads, so that the caller
-    can pause. Raises BudgetExceeded if `budget` is already exceeded."""
+    carried out as one transaction. In between, yields numbers of visited keys, so that the caller
+    can pause. Counts its searches as work, and raises BudgetExceeded."""
     # Both lists are sorted. A search through all of them for each operation would take seconds for
     # a transaction of 4,000 operations.
     written = SortedList()
@@ -82,7 +84,7 @@ def records_read(
     for operation in operations:
         if is_reading := operation.has_read_cost:
             budget.check()
-            yield None
+            yield 1
         if isinstance(operation, Put):
             key, value = operation.key, operation.value
             if is_reading and (previous := records.get(key)) is not None:
@@ -92,18 +94,19 @@ def records_read(
         elif isinstance(operation, DeleteRange):
             key, range_end = operation.key, operation.range_end
             if is_reading:
-                yield from _remaining(records, key, range_end, deleted)
+                yield from _remaining(budget, records, key, range_end, deleted)
             _add_gap(deleted, key, range_end or key + b"\0")
         else:
-            yield from _read_by(operation, records, written, deleted)
+            yield from _read_by(budget, operation, records, written, deleted)
 
 
 def _read_by(
+    budget: WriteBudget,
     operation: Range,
     records: Records,
     written: SortedList,
     deleted: Sequence[tuple[bytes, bytes]],
-) -> Iterator[KeyValue]:
+) -> Iterator[KeyValue | int]:
     """Yields all records that a range can read after the earlier writes of its transaction."""
     key, range_end = operation.key, operation.range_end
     limit, revision = operation.limit, operation.revision
@@ -112,13 +115,19 @@ def _read_by(
     if not 0 < limit < LIMIT_MAX or operation.reads_whole_range:
         limit = LIMIT_MAX
     if revision > 0:
-        yield from islice(
-            chain.from_iterable(pages(records, key, range_end, revision, limit)), limit
-        )
+        yield from first_records(old_records(records, key, range_end, revision), limit)
         return
-    yield from islice(_remaining(records, key, range_end, deleted, limit), limit)
+    yield from first_records(_remaining(budget, records, key, range_end, deleted, limit), limit)
     end = range_end or key + b"\0"
     yield from written.irange((key,), None if end == NO_END else (end,))
+
+
+def first_records(items: Iterable[KeyValue | int], limit: int) -> Iterator[KeyValue | int]:
+    """Yields the items up to and including the record number `limit`."""
+    for item in items:
+        yield item
+        if not isinstance(item, int) and not (limit := limit - 1):
+            return
 
 
 def _add_gap(gaps: list[tuple[bytes, bytes]], start: bytes, end: bytes) -> None:
@@ -137,13 +146,21 @@ def _add_gap(gaps: list[tuple[bytes, bytes]], start: bytes, end: bytes) -> None:
 
 
 def _remaining(
+    budget: WriteBudget,
     records: Records,
     key: bytes,
     range_end: bytes,
     deleted: Sequence[tuple[bytes, bytes]],
     page_keys: int = SLICE_KEYS,
-) -> Iterator[KeyValue]:
+) -> Iterator[KeyValue | int]:
     """Yields the records of the range in key order, without those in the `deleted` ranges."""
+
+    def search(start: bytes, stop: bytes) -> Iterator[KeyValue | int]:
+        budget.check_work()
+        budget.work_left -= SEARCH_WORK
+        yield SEARCH_VISITS
+        yield from chain.from_iterable(pages(records, start, stop, page_keys))
+
     end = range_end or key + b"\0"
     for place in range(max(0, bisect_left(deleted, (key,)) - 1), len(deleted)):
         gap_start, gap_end = deleted[place]
@@ -151,11 +168,11 @@ def _remaining(
             break
         if _is_before(key, gap_end):
             if key < gap_start:
-                yield from chain.from_iterable(pages(records, key, gap_start, 0, page_keys))
+                yield from search(key, gap_start)
             if gap_end == NO_END or not _is_before(gap_end, end):
                 return
             key = gap_end
-    yield from chain.from_iterable(pages(records, key, range_end, 0, page_keys))
+    yield from search(key, range_end)
 
 
 def _is_before(key: bytes, end: bytes) -> bool:

@@ -45,6 +45,7 @@ from metastore.engines.rocksdb.overlay import MANY, OverlaidFamily
 
 CHANGES_PER_ROW = 128  # a reader of one change decodes its whole row
 COUNTED_ROWS, COUNTING_CPU_S = 256, 0.1  # the time is checked after so many rows
+COMPACTED_KEY_BYTES_MAX = 1 << 20  # in one slice, because RocksDB is slow with very long keys
 _NEWEST = 1 << 64
 _LAST_REVISION = (0xFF << 56) - 1  # the largest that past_key allows; never reached
 # A put needs the previous record of its key. Keys that are written once are often written again
@@ -305,7 +306,14 @@ class RocksRecords:
         """Processes the oldest changes first. When a change is processed, its key has at most one
         older version left, because earlier changes have already removed all others."""
         self._aim_compaction(revision)
-        oldest = list(islice(self._changes.between(self._compact_from, revision), changes_max + 1))
+        oldest: list[Change] = []
+        key_bytes = 0
+        for change in self._changes.between(self._compact_from, revision):
+            oldest.append(change)
+            if len(oldest) > changes_max:
+                break
+            if (key_bytes := key_bytes + len(change[2])) > COMPACTED_KEY_BYTES_MAX:
+                changes_max = len(oldest)
         if len(oldest) > MANY:
             (first, _, key, *_), (last, *_) = oldest[0], oldest[-1]
             if first == last:  # the changes of a large delete

@@ -346,8 +346,8 @@ def _visible_records(
 
 def _order_parts(order: Iterable[Order]) -> Iterator[tuple[Any, ...]]:
     for revision, keys in order:
-        for start in range(0, len(keys), BLOCK_ITEMS_MAX):
-            yield (revision, *keys[start : start + BLOCK_ITEMS_MAX])
+        for part in _in_blocks(keys, len):
+            yield (revision, *part)
 
 
 def _order_bytes(part: tuple[Any, ...]) -> int:

@@ -207,3 +207,13 @@ def test_a_cursor_never_hides_a_free_message(
         assert store.apply([LogRecord(1, index, 0, data)])[0].replies == replies
         if chosen is claim:
             places += [row[0] for row in unpack(replies[0])[0][4]]
+
+
+def test_small_cursors_do_not_displace_a_large_one(
+    machine: Timed, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(queue_search, "CURSORS_MAX", 2)
+    others = [b"other%d/" % number for number in range(3)]
+    machine.run(*[add()] * 100, *[Enqueue(name, b"", 0, 0, False) for name in others] * 10)
+    machine.run(Claim(QUEUE, 100, LEASE), *(Claim(name, 10, LEASE) for name in others))
+    assert sorted(one.skipped for one in machine.state.cursors._cursors.values()) == [10, 100]

@@ -11,10 +11,12 @@ import re
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
+from unittest.mock import patch
 
 from integration.fuzzing.dependent_requests import EntryFinding
 from metastore.engines.contract import LogRecord
 from metastore.engines.memory.store import MemoryStore
+from metastore.engines.reading import write_costs
 from metastore.engines.records import at_once
 from metastore.engines.rocksdb.store import RocksStore
 from metastore.engines.store import Store
@@ -111,7 +113,7 @@ class Forger:
 
     def _use(self, store: Store, items: list[tuple[bytes, bytes]]) -> Iterator[Operation]:
         rng = self.rng
-        kind, queue, lease = rng.randrange(20), rng.choice(QUEUES), rng.choice((0, LEASE))
+        kind, queue, lease = rng.randrange(22), rng.choice(QUEUES), rng.choice((0, LEASE))
         duration_ms = rng.choice((1, 1_000, 1_000, 1_000, 10_000, TIME_MS_MAX))
         places = [place for key, _ in items if (place := _PLACE.fullmatch(key))]
         if kind < 9:
@@ -134,6 +136,12 @@ class Forger:
             key = rng.choice(items)[0]
             sequential = ExtendedPut(key[:-20] or key, b"", 0, Flag.SEQUENTIAL, 0)
             yield rng.choice((Add(key, rng.choice((1, -(1 << 63))), 0), sequential))
+        elif kind >= 20:
+            revision = rng.choice((0, store.revision, max(1, store.revision - rng.randrange(20))))
+            flags = {"count_only": rng.random() < 0.5, "no_count": rng.random() < 0.3}
+            read = schema.range_(b"l", b"r", limit=rng.randrange(3), revision=revision, **flags)
+            write = rng.choice((schema.put(b"m", b""), schema.delete_range(b"l/", b"l/~")))
+            yield schema.txn([], [write, read, read])
         elif rng.random() < 0.5:
             yield Compact(max(1, store.revision - rng.randrange(20)), rng.random() < 0.5)
         else:
@@ -144,7 +152,11 @@ def play_round(seed: str, folder: Path) -> None:
     """Applies a random log to new stores in the folder. Raises EntryFinding."""
     try:
         with ExitStack() as stack:
-            _play(Forger(seed), folder, stack)
+            # With a low limit, the results also show whether all replicas count the same work.
+            forger = Forger(seed)
+            work_max = forger.rng.choice((write_costs.WORK_MAX, 40, 600))
+            stack.enter_context(patch.object(write_costs, "WORK_MAX", work_max))
+            _play(forger, folder, stack)
     except EntryFinding:
         raise
     except Exception as error:

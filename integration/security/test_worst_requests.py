@@ -55,6 +55,13 @@ def place(number: int) -> bytes:
     return ready_place(b"%020d" % number, 0)
 
 
+def nested(operations: Sequence[Operation]) -> Operation:
+    """Returns one transaction that keeps the limit of 128 operations, counted as etcd does."""
+    while len(operations) > 24:
+        operations = [txn([], operations[at : at + 24]) for at in range(0, len(operations), 24)]
+    return txn([], operations)
+
+
 def preparations() -> Iterator[Request]:
     """Yields cheap requests that fill the store for the expensive ones."""
     yield "a lease", [LeaseGrant(LEASE, 3_600)]
@@ -106,6 +113,20 @@ def expensive_writes(revision: int) -> Iterator[Request]:
         "puts before the keys of a lease",
         [put(b"g/a/%d" % n, b"", lease=LEASE) for n in range(MANY)],
     )
+    gaps = [delete_range(b"g/m/%04d" % n) for n in range(MANY)]
+    yield "ranges over many deletes", [nested([*gaps, *[range_(b"g/m/", b"g/n")] * MANY])]
+    own = [put(b"g/o/%04d" % n, b"") for n in range(MANY)]
+    counts = [range_(b"g/o/", b"g/p%d" % n, count_only=True) for n in range(MANY)]
+    yield "counts of own puts", [nested([*own, *counts])]
+    limited = [range_(b"g/n/", b"g/o", limit=1 << 40)] * MANY
+    yield "ranges after a delete", [nested([delete_range(b"g/n/", b"g/o"), *limited])]
+    deep = nested(gaps)
+    for level in range(12):
+        deep = txn([], [put(b"g/d/%d" % level, b""), deep])
+    yield "a deep transaction", [deep]
+    for number in range(30):
+        yield "a long key", [put(b"g/long/%d" % number + LARGE, b"")]
+    yield "a delete of long keys", [delete_range(b"g/long/", b"g/long0")]
     yield "empty deletes", [delete_range(b"g/e/%d" % n, b"g/f") for n in range(MANY)]
     yield "additions to a large value", [Add(b"g/v/00", 1, 0)] * MANY
     yield "puts if absent", [ExtendedPut(b"g/v/00", b"", 0, Flag.IF_ABSENT, 0)] * MANY

@@ -66,10 +66,10 @@ def test_overlapping_deletes_of_a_transaction_are_charged_once_for_each_key() ->
             for name in names
             if start <= name and (end == b"\0" or name < (end or start + b"\0"))
         }
-        budget = ResponseBudget(1 << 20, 100)
+        budget = write_costs.WriteBudget()
         deletes = [delete_range(*span, prev_kv=True) for span in spans]
-        records = filter(None, write_costs.records_read(budget, keys.records, deletes))
-        assert sorted(record[0] for record in records) == sorted(deleted), spans
+        read = write_costs.records_read(budget, keys.records, deletes)
+        assert sorted(one[0] for one in read if not isinstance(one, int)) == sorted(deleted), spans
 
 
 def test_a_transaction_costs_what_its_more_expensive_branch_does(

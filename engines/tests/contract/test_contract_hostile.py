@@ -9,7 +9,7 @@ from metastore.engines import leases, mvcc
 from metastore.engines.contract import LogRecord
 from metastore.engines.files import Files
 from metastore.engines.memory.store import load_state
-from metastore.engines.reading import write_costs
+from metastore.engines.reading import ranges, response_budget, write_costs
 from metastore.engines.records import Sliced
 from metastore.engines.tests.engines_under_test import ALL, TERM, export, read, run, save
 from metastore.transport.protocol import schema
@@ -118,3 +118,55 @@ def test_a_lease_with_many_keys_behaves_like_a_small_one(
     assert read(store, LeaseTimeToLive(7, True))[-1] == (b"a", b"f", b"g", b"h", b"z")
     run(store, LeaseRevoke(7))
     assert read(store, range_(*ALL, count_only=True))[-1] == 0
+
+
+SPANS = [range_(b"k/", b"l%d" % number) for number in range(30)]
+KEYS = [b"k/%02d" % number for number in range(30)]
+
+
+@pytest.mark.parametrize(
+    ("existing", "steps"),
+    [
+        pytest.param([], [*map(delete_range, KEYS), *SPANS], id="ranges over gaps"),
+        pytest.param(
+            [],
+            [*(put(key, b"") for key in KEYS), *[range_(b"k/", b"l", count_only=True)] * 30],
+            id="counts of own puts",
+        ),
+        pytest.param(
+            KEYS,
+            [delete_range(b"k/", b"l"), *[range_(b"k/", b"l", limit=1 << 40)] * 30],
+            id="limited ranges over deleted keys",
+        ),
+    ],
+)
+def test_the_reads_of_a_transaction_are_charged_with_its_own_writes(
+    store: Any, existing: list[bytes], steps: list[Operation], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(write_costs, "WORK_MAX", 400)
+    run(store, *(put(key, b"") for key in [b"other", *existing]))
+    revision = store.revision
+    assert write_costs.READS_TOO_MUCH in run(store, txn([], steps))[0][1]
+    assert store.revision == revision
+    assert run(store, txn([], SPANS))[0][0] == Code.OK
+
+
+def test_a_range_in_a_write_skips_the_deleted_keys_of_an_old_revision_in_slices(
+    store: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run(store, *(put(key, b"") for key in KEYS), delete_range(b"k/", b"l"), put(b"k/z", b""))
+    monkeypatch.setattr(ranges, "SLICE_VISITS", 3)
+    monkeypatch.setattr(response_budget, "VISITED_AT_ONCE", 3)
+    operations = [put(b"x", b""), range_(b"k/", b"l", revision=store.revision)]
+    monkeypatch.setattr(write_costs, "READ_KEYS_MAX", 20)
+    assert store.cost_of(operations) > 1, "the put makes the revision an old one"
+    entry = LogRecord(TERM, 2, 0, schema.encode_batch([schema.encode_request(operations)]))
+    assert len(list(store.apply_in_slices([entry], 500))) >= 10
+
+
+def test_a_slice_can_end_after_each_long_key_of_a_delete(store: Any) -> None:
+    run(store, *(put(b"%d" % number + bytes(300_000), b"") for number in range(5)))
+    entry = LogRecord(
+        TERM, 2, 0, schema.encode_batch([schema.encode_request([delete_range(*ALL)])])
+    )
+    assert len(list(store.apply_in_slices([entry], 50))) == 5
