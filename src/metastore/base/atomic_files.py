@@ -55,7 +55,8 @@ def atomic_write(
     the file cannot be written.
 
     If `target` is a symbolic link, the file that it names is replaced. Without `follows_link`, the
-    link itself is replaced, which is safe in a directory that other users can write.
+    link itself is replaced and the new file is private, which is safe in a directory that other
+    users can write.
 
     A NamelessFile is emptied and written in place, because nobody else can see it.
     """
@@ -68,12 +69,12 @@ def atomic_write(
         check(Path(f"/dev/fd/{target.file.fileno()}"))
         return
     if follows_link:
-        target = Path(os.path.realpath(target))
+        target = behind_link(target)
     _remove_left_over(target)
     path, file = _new_file(target)
     try:
         with file:
-            if not target.is_symlink():
+            if follows_link:
                 keep_mode(file.fileno(), target)
             yield file
             file.flush()
@@ -83,6 +84,12 @@ def atomic_write(
     finally:
         path.unlink(missing_ok=True)
     system.sync_path(target.parent)
+
+
+def behind_link(path: Path) -> Path:
+    """Returns the file that a symbolic link names. Any other path stays as it is, because a process
+    may be unable to reach its working directory by the absolute path."""
+    return Path(os.path.realpath(path)) if path.is_symlink() else path
 
 
 def final_name(name: str) -> str:

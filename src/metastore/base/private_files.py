@@ -11,7 +11,10 @@ must not change the umask. Such code passes `opener` and `DIRECTORY_MODE` instea
 import os
 import stat
 import tempfile
+from contextlib import suppress
 from pathlib import Path
+
+from metastore.base import system
 
 DIRECTORY_MODE = 0o700
 FILE_MODE = 0o600
@@ -66,13 +69,21 @@ def opener(path: str, flags: int) -> int:
 
 
 def keep_mode(descriptor: int, replaced: Path) -> None:
-    """Gives an open file the mode of the file that it will replace. Does nothing if `replaced` does
-    not exist. The operator may have allowed other users to read the old file."""
+    """Gives an open file the group and the permissions of the file that it will replace. Does
+    nothing if `replaced` does not exist. The operator may have allowed other users to read the old
+    file. If this process cannot keep the group, the new group gets only what all users get."""
     try:
-        mode = replaced.stat().st_mode
+        status = replaced.stat()
     except FileNotFoundError:
         return
-    os.fchmod(descriptor, stat.S_IMODE(mode))
+    mode = stat.S_IMODE(status.st_mode)
+    with suppress(OSError):  # before the mode, or another group could open the file meanwhile
+        os.fchown(descriptor, -1, status.st_gid)
+    if os.fstat(descriptor).st_gid == status.st_gid:
+        system.copy_acl(replaced, descriptor)
+    else:
+        mode = mode & ~stat.S_IRWXG | (mode & stat.S_IRWXO) << 3
+    os.fchmod(descriptor, mode)
 
 
 def temporary_folder(fallback: Path) -> Path:

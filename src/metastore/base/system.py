@@ -20,7 +20,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -41,6 +41,7 @@ _SYS_PIDFD_OPEN = 434  # Linux has the same number on x86, Arm, PowerPC, RISC-V 
 _SO_PEERPIDFD = 77  # since Linux 6.5, on the same processors
 # An entry of an access control list of Linux: tag, permissions and id (<linux/posix_acl_xattr.h>).
 _ACL_ENTRY, _ACL_HEADER_BYTES, _ACL_GROUP_OBJ = struct.Struct("<HHI"), 4, 0x04
+_ACL, _DEFAULT_ACL = "system.posix_acl_access", "system.posix_acl_default"
 # Numbers of macOS that Python does not name.
 _F_FULLFSYNC = 51  # <fcntl.h>
 _OPEN_MAX = 10_240  # <sys/syslimits.h>
@@ -82,6 +83,13 @@ def _flush_disk_cache(descriptor: int) -> None:
                 raise
 
 
+def link_target(path: Path) -> Path:
+    """Returns an absolute name of a file, for a symbolic link that only this process follows. On
+    Linux, the name also works if the process cannot search the parents of its working directory."""
+    resolved = path.resolve()
+    return resolved if os.path.exists(resolved) else Path("/proc/self/cwd", path)
+
+
 def effective_mode(path: Path) -> int:
     """Returns the permission bits of the owner, the group and others. Raises OSError.
 
@@ -89,11 +97,26 @@ def effective_mode(path: Path) -> int:
     The group itself can have fewer permissions."""
     mode = stat.S_IMODE(path.stat().st_mode)
     try:
-        entries = os.getxattr(path, "system.posix_acl_access")[_ACL_HEADER_BYTES:]
+        entries = os.getxattr(path, _ACL)[_ACL_HEADER_BYTES:]
     except (OSError, AttributeError):  # no list, or macOS
         return mode
     allowed = sum(bits for tag, bits, _ in _ACL_ENTRY.iter_unpack(entries) if tag == _ACL_GROUP_OBJ)
     return mode & (~stat.S_IRWXG | allowed << 3)
+
+
+def remove_acl(file: int | str) -> None:
+    """Removes the access control lists that a file, given by its descriptor or its path, has
+    inherited from its directory. Follows no symbolic link, and does nothing on macOS."""
+    for name in (_ACL, _DEFAULT_ACL):
+        with suppress(OSError, AttributeError):
+            os.removexattr(file, name, follow_symlinks=isinstance(file, int))
+
+
+def copy_acl(source: Path, descriptor: int) -> None:
+    """Gives an open file the access control list of `source`, or none if `source` has none."""
+    remove_acl(descriptor)
+    with suppress(OSError, AttributeError):
+        os.setxattr(descriptor, _ACL, os.getxattr(source, _ACL))
 
 
 # Descriptors
@@ -254,14 +277,45 @@ def short_path(path: Path) -> Iterator[str]:
         yield f"{folder}/to/{path.name}"
 
 
-def connect_to_file(link: socket.SocketType, path: Path) -> None:
-    """Connects to the Unix socket at this path. Raises OSError.
+def connect_to_file(link: socket.SocketType, path: Path, first_byte: bytes) -> None:
+    """Connects to the Unix socket at this path, and sends a byte for `receive_first_byte`. Raises
+    OSError.
 
     Follows no symbolic link, with which the owner of a folder could redirect another user."""
     if not stat.S_ISSOCK(path.lstat().st_mode):
         raise ConnectionRefusedError(errno.ECONNREFUSED, "not a socket")
-    with short_path(path) as name:
-        link.connect(name)
+    with ExitStack() as stack:
+        proof = []
+        if hasattr(os, "O_PATH"):  # such a descriptor gives its receiver no access to the file
+            descriptor = os.open(path, os.O_PATH | os.O_NOFOLLOW)
+            stack.callback(os.close, descriptor)
+            if _is_mounted_read_only(descriptor):
+                raise OSError(errno.EROFS, os.strerror(errno.EROFS), str(path))
+            proof.append((socket.SOL_SOCKET, socket.SCM_RIGHTS, struct.pack("i", descriptor)))
+        link.connect(stack.enter_context(short_path(path)))
+        with suppress(ConnectionError):  # the other end can have left a reason to read
+            link.sendmsg([first_byte], proof, NO_SIGPIPE)
+
+
+def receive_first_byte(link: socket.socket, path: Path) -> bytes:
+    """Returns the byte of `connect_to_file`, or b"" unless the peer has shown that it reaches the
+    socket at `path` through a writable mount. Raises OSError.
+
+    Linux lets a process connect through a read-only mount, but a descriptor reveals its mount."""
+    first_byte, descriptors, _, _ = socket.recv_fds(link, 1, 1)
+    try:
+        is_proven = not hasattr(os, "O_PATH") or any(
+            os.path.samestat(os.fstat(one), path.lstat()) and not _is_mounted_read_only(one)
+            for one in descriptors
+        )
+    finally:
+        for descriptor in descriptors:
+            os.close(descriptor)
+    return first_byte if is_proven else b""
+
+
+def _is_mounted_read_only(descriptor: int) -> bool:
+    return bool(os.fstatvfs(descriptor).f_flag & os.ST_RDONLY)
 
 
 def boot_name() -> bytes:

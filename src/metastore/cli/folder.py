@@ -2,14 +2,18 @@
 
 import os
 import shlex
+import shutil
 import socket
 import time
 from contextlib import suppress
+from importlib import import_module
 from pathlib import Path
 
 import click
 
 from metastore.base import file_locks
+from metastore.base.atomic_files import UNFINISHED
+from metastore.base.private_files import DIRECTORY_MODE, opener
 from metastore.cli.exit_codes import fail, warn
 from metastore.cli.options import global_options
 from metastore.client.errors import NodeStopped
@@ -19,6 +23,14 @@ from metastore.embedded import files, permissions
 STOP_S_MAX = 60.0
 POLL_INTERVAL_S = 0.02
 _RUN_NODES = ("local", "serve", "gateway", "etcd")
+# What the commands import late. The owner of a folder may be unable to read root's installation.
+_LATE_IMPORTS = (
+    "encodings.idna",
+    "click._termui_impl",
+    "metastore.node.offline.etcd.adoption",
+    "metastore.engines.rocksdb.rocksdict_binding",
+    "metastore.engines.rocksdb.rocksdb_module_binding",
+)
 
 
 def use_folder(ctx: click.Context, folder: Path) -> None:
@@ -26,13 +38,64 @@ def use_folder(ctx: click.Context, folder: Path) -> None:
     if (name := ctx.invoked_subcommand) in _RUN_NODES:
         ctx.fail(f"`{name}` does not work on a folder of metastore.open; leave --dir out")
     data = {"data_dir": folder / files.DATA}
-    secret = {"file": last_start(folder).secret_file or files.secret_in(folder, files.SECRET)}
+    secret = {"file": folder / files.SECRET}  # unless the node has another one; see secret.py
     ctx.default_map = {
         "recover": data,
         "inspect": {"path": folder / files.DATA},
         "restore": data | {"node_id": 1},
         "secret": {"rotate": secret, "finish": secret},
     }
+
+
+def enter_folder(ctx: click.Context, path: Path) -> Path:
+    """Makes root work inside the folder of --dir, and as its owner, until the command ends. Returns
+    the name that `path` has from now on. Does nothing for other users, or without --dir.
+
+    The owner can replace any file of the folder by a link at any time, so no check could protect
+    root. Relative paths keep working if the owner cannot reach the folder, or replaces it."""
+    folder = global_options(ctx).folder
+    if folder is None or os.geteuid() != 0:
+        return path
+    path, former = path.absolute(), os.open(".", os.O_RDONLY)
+    ctx.call_on_close(lambda: os.close(former))
+    ctx.call_on_close(lambda: os.fchdir(former))
+    if folder.stat().st_uid != 0:
+        for name in _LATE_IMPORTS:
+            with suppress(ImportError):  # an extra is not installed
+                import_module(name)
+    os.chdir(folder)
+    if user := permissions.node_user(Path()):
+        groups, group = os.getgroups(), os.getegid()
+        ctx.call_on_close(lambda: os.setgroups(groups))
+        ctx.call_on_close(lambda: os.setegid(group))
+        ctx.call_on_close(lambda: os.seteuid(0))
+        os.setgroups(user["extra_groups"])
+        os.setegid(user["group"])
+        os.seteuid(user["user"])
+    return moved(path, folder, Path())
+
+
+def moved(path: Path, folder: Path, inside: Path) -> Path:
+    """Returns the name of an absolute path after `folder` has got the name `inside`."""
+    return inside / path.relative_to(folder) if path.is_relative_to(folder) else path
+
+
+def enter_with_backup(ctx: click.Context, folder: Path, backup: Path) -> tuple[Path, Path]:
+    """Creates the folder if necessary, and calls `enter_folder`. Returns the names of the folder
+    and of the backup, which is a temporary copy if only root can read the original."""
+    folder.mkdir(DIRECTORY_MODE, parents=True, exist_ok=True)
+    backup = backup.absolute()
+    with backup.open("rb") as original:
+        folder = enter_folder(ctx, folder)
+        check_access(folder, writes=True)
+        if os.access(backup, os.R_OK, effective_ids=True):
+            return folder, backup
+        # The name begins with a dot, so that `open` accepts the folder if this process is killed.
+        copy = folder / f".{backup.name}{UNFINISHED}"
+        ctx.call_on_close(lambda: copy.unlink(missing_ok=True))
+        with open(copy, "wb", opener=opener) as file:
+            shutil.copyfileobj(original, file)
+    return folder, copy
 
 
 def refuse_folder(ctx: click.Context, path: Path) -> None:
@@ -107,7 +170,7 @@ def stop(ctx: click.Context) -> None:
     folder = existing_folder(ctx)
     users = stop_node(folder)
     if users is None:
-        _remove_sockets(folder)
+        _remove_sockets(ctx, folder)
         click.echo(f"the node of {folder} does not run")
     elif users:
         listed = ", ".join(str(one or "one in another container") for one in users)
@@ -117,7 +180,7 @@ def stop(ctx: click.Context) -> None:
         click.echo(f"the node of {folder} has stopped")
 
 
-def _remove_sockets(folder: Path) -> None:
+def _remove_sockets(ctx: click.Context, folder: Path) -> None:
     """Removes the sockets of a killed node, which many tools cannot copy. Raises NodeStopped if a
     node runs, but does not accept this user."""
     check_access(folder)
@@ -125,8 +188,9 @@ def _remove_sockets(folder: Path) -> None:
     try:
         if not file_locks.try_lock(lock):
             raise NodeStopped(f"another process has locked {folder}, but no node answers there")
+        inside = enter_folder(ctx, folder)
         for name in (files.SOCKET, files.STATUS):
-            (folder / name).unlink(missing_ok=True)
+            (inside / name).unlink(missing_ok=True)
     finally:
         os.close(lock)
 
@@ -142,9 +206,10 @@ def check_access(folder: Path, *, writes: bool = False) -> None:
         raise NodeStopped(f"the folder {folder} {error}") from None
 
 
-def keep_stopped(ctx: click.Context, folder: Path) -> None:
+def keep_stopped(ctx: click.Context, folder: Path) -> Path:
     """Stops the node. Until the command ends, the programs that use the folder cannot start it.
-    The files that the command creates then get the permissions of the folder."""
+    The files that the command creates then get the permissions of the folder. Returns the name of
+    the folder after `enter_folder`."""
     check_access(folder, writes=True)
     lock = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     ctx.call_on_close(lambda: os.close(lock))
@@ -153,8 +218,10 @@ def keep_stopped(ctx: click.Context, folder: Path) -> None:
             time.sleep(POLL_INTERVAL_S)
         else:
             warn("the node was stopped; the programs that use the folder start it again later")
-    files.prepare_files(folder)
-    ctx.call_on_close(lambda: files.correct_modes(folder))
+    inside = enter_folder(ctx, folder)
+    files.prepare_files(inside)
+    ctx.call_on_close(lambda: files.correct_modes(inside))
+    return inside
 
 
 def stop_node(folder: Path) -> list[int] | None:

@@ -114,6 +114,8 @@ class Attachment(ForkAware):
 
     def _attach(self, settings: dict[str, str]) -> socket.socket:
         try:
+            # The settings that one store has reported must not reach the store of another user.
+            self._launcher.owner = permissions.check_same(self.folder, self._launcher.owner)
             permissions.check_user(self.folder)
             link = self._link_or_none(self._start._replace(settings=settings))
         except permissions.UnsafeFolder as error:
@@ -303,6 +305,7 @@ class Launcher:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
+        self.owner: int | None = None  # of the folder, when it was last checked
         self._python = _python()
         self._import_path = [os.path.abspath(one) for one in sys.path if isinstance(one, str)]
 
@@ -311,6 +314,7 @@ class Launcher:
         self._check_python()
         user = permissions.node_user(self.folder)
         launch = {"start": start._asdict(), "replaces": replaces, "wait_s": START_S_MAX}
+        launch["owner"] = self.owner
         process = subprocess.Popen(
             [self._python, "-P", "-c", _LAUNCH, files.LAUNCHER, str(self.folder)],
             env=self._variables(launch, is_for_other_user=bool(user)),
@@ -357,6 +361,7 @@ class Launcher:
         }
         # For the etcd gateway, which the node starts.
         variables["PYTHONPATH"] = ":".join(one for one in self._import_path if ":" not in one)
+        variables["PYTHONSAFEPATH"] = "1"
         if libraries := variables.get("LD_LIBRARY_PATH"):
             variables["LD_LIBRARY_PATH"] = ":".join(filter(os.path.isabs, libraries.split(":")))
         variables[files.LAUNCH_VARIABLE] = json.dumps(launch | {"import_path": self._import_path})

@@ -29,7 +29,7 @@ import zmq
 
 from metastore import __version__
 from metastore.base.private_files import share_new_files
-from metastore.base.system import peer_process_id, watch_peer_end
+from metastore.base.system import peer_process_id, receive_first_byte, watch_peer_end
 from metastore.client.client import Client
 from metastore.client.connections.client_keys import read_security
 from metastore.client.errors import MetastoreError, RequestRefused
@@ -38,6 +38,7 @@ from metastore.embedded import files
 from metastore.embedded.permissions import Access
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.storage.identity import IDENTITY_FILE
+from metastore.transport import limits
 from metastore.transport.addresses import folder_endpoint, folder_status
 from metastore.transport.connection_guard import NO_DESCRIPTORS, is_reserved
 from metastore.transport.local_socket import REQUESTS, LocalClients
@@ -81,6 +82,10 @@ class Control:
         self._version = max(version_key(version), version_key(__version__))
         self._differs = differs
         self._access = Access.of(Path())
+        share_new_files(self._access.mode)
+        # The folder can have changed since the launcher or a former node created the socket.
+        self._is_outdated = not self._access.fits_socket(files.SOCKET)
+        self._silent: dict[socket.socket, float] = {}  # new links and their deadlines, oldest first
         self._selector = selectors.DefaultSelector()
         self._lock = threading.Lock()  # between the thread and `end`
         self._users: set[FolderUser] = set()
@@ -116,6 +121,7 @@ class Control:
                 with self._lock:
                     if time.monotonic() >= next_look_at:
                         self._look_after_folder()
+                        self._limit_silent()
                         next_look_at = time.monotonic() + POLL_INTERVAL_S
                 for key, _ in self._selector.select(next_look_at - time.monotonic()):
                     with self._lock:
@@ -150,19 +156,20 @@ class Control:
     def _repair_files(self) -> None:
         """Follows a change of the folder's permissions, and replaces deleted sockets."""
         access = Access.of(Path())
-        has_changed, self._access = access != self._access, access
-        if has_changed:
+        if access != self._access:
             LOG.info("the permissions of the folder have changed")
+            self._access, self._is_outdated = access, True
             share_new_files(access.mode)
-        if has_changed or access.is_shared:  # RocksDB lets only the owner write its new files
+        if self._is_outdated or access.is_shared:  # RocksDB lets only the owner write its new files
             files.correct_modes(Path())
-        if has_changed or not os.path.lexists(files.SOCKET):
+        if self._is_outdated or not os.path.lexists(files.SOCKET):
             with files.listen(files.SOCKET, access) as new:
                 self._selector.unregister(self._listener)
                 os.dup2(new.fileno(), self._listener.fileno(), inheritable=False)
                 self._register_listener()
-        if has_changed or not os.path.lexists(files.STATUS):
+        if self._is_outdated or not os.path.lexists(files.STATUS):
             self._listen_for_status()
+        self._is_outdated = False
 
     def _listen_for_status(self) -> None:
         listener = files.listen(files.STATUS, self._access)
@@ -194,17 +201,31 @@ class Control:
                 files.send(link, "failed", error="NodeStopped", text=NO_DESCRIPTORS)
         else:
             self._selector.register(link, selectors.EVENT_READ, partial(self._classify, link))
+            self._silent[link] = time.monotonic() + limits.HANDSHAKE_TIMEOUT_MS / 1000
+            self._limit_silent()
+
+    def _limit_silent(self) -> None:
+        """Applies the limits for the handshakes of ZeroMQ to the links without a first byte."""
+        while self._silent:
+            link, deadline = next(iter(self._silent.items()))
+            if len(self._silent) <= limits.HANDSHAKES_MAX and time.monotonic() < deadline:
+                return
+            self._classify(link)
 
     def _classify(self, link: socket.socket) -> None:
-        """Looks at the first byte of a connection."""
+        """Reads the first byte of a connection, and closes the connection if there is none."""
         self._selector.unregister(link)
+        del self._silent[link]
         try:
-            if link.recv(1, socket.MSG_PEEK) == REQUESTS:
-                link.recv(1)
+            first_byte = receive_first_byte(link, Path(files.SOCKET))
+            if first_byte == REQUESTS:
                 self._local.adopt(link)
                 return
+            if first_byte != files.CONTROL:
+                link.close()
+                return
             user = FolderUser(link, files.Reader(link), peer_process_id(link), watch_peer_end(link))
-        except OSError:  # the process has ended already
+        except OSError:  # the process is silent, or has ended already
             link.close()
             return
         self._users.add(user)

@@ -1,6 +1,7 @@
 """The files of a folder, and the control messages on its socket.
 
-A connection carries either requests (transport/local_socket.py) or control messages. A control
+A connection carries either requests (transport/local_socket.py) or control messages. Its first
+byte says which, and comes with a proof of write access (`system.connect_to_file`). A control
 message is one line with a JSON object. Its key "kind" says what the other keys are:
 
     attach    from a user: `start` (see Start)
@@ -26,7 +27,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from metastore.base.system import NO_SIGPIPE, connect_to_file
+from metastore.base.system import NO_SIGPIPE, connect_to_file, remove_acl
 from metastore.embedded.permissions import (
     UNTRUSTED_FLAGS,
     Access,
@@ -47,6 +48,7 @@ STORED = (DATA, LAST_START, LOG, OLD_LOG, IGNORE)  # all except the secret and t
 LAUNCH_VARIABLE = "_METASTORE_LAUNCH"  # from a user to the process that it starts
 LAUNCHER = "metastore.embedded.launcher"
 MESSAGE_BYTES_MAX = 1 << 20
+CONTROL = b" "  # the first byte of a connection for control messages
 
 Message = dict[str, Any]
 
@@ -106,9 +108,9 @@ def secret_in(folder: Path, secret_file: str) -> str:
     """Returns the path of the secret file that a node has named, or "". The owner of a folder must
     not make root use the secret of another cluster."""
     with suppress(OSError):
-        if not (secret_file and can_node_read(folder, folder / secret_file)):
-            return ""
-    return str(folder / secret_file)
+        if secret_file and can_node_read(folder, folder / secret_file):
+            return str(folder / secret_file)
+    return ""
 
 
 def read_end(path: Path) -> bytes:
@@ -152,9 +154,8 @@ def prepare_files(folder: Path) -> None:
 
 def correct_modes(folder: Path) -> None:
     """Gives the files the permissions that follow from the folder's own. Raises OSError."""
-    access = Access.of(folder)
-    access.apply_to_all(folder, STORED)
-    access.without_others().apply_to_all(folder, [SECRET])
+    Access.of(folder).apply_to_all(folder, STORED)
+    Access.of_secret(folder).apply_to_all(folder, [SECRET])
 
 
 def listen(name: str, access: Access) -> socket.socket:
@@ -166,6 +167,7 @@ def listen(name: str, access: Access) -> socket.socket:
         listener.bind(name)
         if access.group not in (-1, os.lstat(name).st_gid):
             os.chown(name, -1, access.group, follow_symlinks=False)
+        remove_acl(name)
         listener.listen(socket.SOMAXCONN)  # only now, so that no other group can connect
         listener.setblocking(False)
         undo.pop_all()
@@ -179,7 +181,7 @@ def connect_or_none(folder: Path) -> socket.socket | None:
     link = socket.socket(socket.AF_UNIX)
     try:
         link.setblocking(False)
-        connect_to_file(link, folder / SOCKET)
+        connect_to_file(link, folder / SOCKET, CONTROL)
     except BaseException as error:
         link.close()
         absent = FileNotFoundError | ConnectionRefusedError | PermissionError | BlockingIOError

@@ -232,6 +232,11 @@ def _check(settings: Settings) -> None:
             expected = "the same file on all machines (`metastore secret create FILE` makes one)"
             raise NodeSettingsInvalid("setting", "secret_file", None, expected)
         settings = replace(settings, secret_file=None)
+    elif settings.secret_file == Path(files.SECRET) and not os.access(files.SECRET, os.R_OK):
+        raise UnsafeFolder(
+            f"has a secret that user {os.geteuid()} cannot read; remove a sticky bit from the "
+            "folder (`chmod -t`), and let the owner of the secret open the folder once"
+        )
     check_start(settings)
 
 
@@ -240,7 +245,7 @@ def _create_files(settings: Settings) -> None:
     if not os.path.lexists(files.IGNORE):
         access.write(Path(files.IGNORE), b"*\n")  # the data and the secret must not be committed
     if _lacks_secret(settings):
-        access.without_others().write(Path(files.SECRET), file_content([new_secret()]))
+        Access.of_secret(Path()).write(Path(files.SECRET), file_content([new_secret()]))
     if not os.path.lexists(files.DATA):
         os.mkdir(files.DATA, DIRECTORY_MODE)  # private until it has the group of the folder
         access.apply_to_all(Path(), [files.DATA])

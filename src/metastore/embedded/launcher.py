@@ -40,7 +40,7 @@ def main() -> NoReturn:
     signal.pthread_sigmask(signal.SIG_SETMASK, [])
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     try:
-        access = _enter(folder)
+        access = _enter(folder, launch["owner"])
         if launch["replaces"]:
             predecessor, lock, listener = _take_over(start, launch["wait_s"])
         else:
@@ -62,11 +62,11 @@ def _fail(error: str, text: str, **more: object) -> NoReturn:
     sys.exit(files.encode("failed", error=error, text=text, **more).decode().strip())
 
 
-def _enter(folder: Path) -> Access:
+def _enter(folder: Path, owner: int) -> Access:
     """Makes the folder the working directory. Its path may have changed since the user checked."""
     os.chdir(folder)
     permissions.check_user(Path())
-    if permissions.node_user(Path()):
+    if os.stat(".").st_uid != owner or permissions.node_user(Path()):
         raise UnsafeFolder("has just got another owner; open it again")
     access = Access.of(Path())
     share_new_files(access.mode)
@@ -102,7 +102,7 @@ def _listen(access: Access) -> socket.socket:
     try:
         listener = files.listen(files.SOCKET, access)
         with socket.socket(socket.AF_UNIX) as probe:  # some file systems only pretend
-            connect_to_file(probe, Path(files.SOCKET))
+            connect_to_file(probe, Path(files.SOCKET), files.CONTROL)
     except OSError as error:
         reason = error.strerror or error
         if os.stat(".").st_mode & stat.S_ISVTX and os.path.lexists(files.SOCKET):

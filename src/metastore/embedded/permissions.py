@@ -5,11 +5,12 @@ group, others) that can write the folder. Other users may have put anything into
 this module changes files only through descriptors, and follows no symbolic link.
 """
 
+import grp
 import os
 import pwd
 import shutil
 import stat
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -21,6 +22,7 @@ from metastore.base.private_files import DIRECTORY_MODE, FILE_MODE
 # For a file that another user can replace. Opening a named pipe would block without O_NONBLOCK.
 UNTRUSTED_FLAGS = os.O_NOFOLLOW | os.O_NONBLOCK
 _UNCHANGED = -1  # for chown
+_NO_GROUP = 65534  # `nogroup` or `nobody`
 
 
 class UnsafeFolder(OSError):
@@ -44,6 +46,19 @@ def check_user(folder: Path) -> None:
         )
 
 
+def check_same(folder: Path, owner: int | None) -> int:
+    """Returns the owner of a folder whose path was resolved earlier. `owner` is the former result.
+    Raises UnsafeFolder if the path can lead to another user's store now, or another OSError.
+
+    Only root needs the same owner. Among other users, whoever restores a shared folder owns it."""
+    status = folder.lstat()
+    if stat.S_ISLNK(status.st_mode) or folder.resolve() != folder:
+        raise UnsafeFolder("was replaced by a symbolic link; put it back, or restart the program")
+    if os.geteuid() == 0 and owner not in (None, status.st_uid):
+        raise UnsafeFolder(f"no longer belongs to user {owner}; restart the program")
+    return status.st_uid
+
+
 def node_user(folder: Path) -> dict[str, Any]:
     """Returns the arguments of subprocess.Popen that choose the user of the node. Raises OSError.
 
@@ -52,12 +67,23 @@ def node_user(folder: Path) -> dict[str, Any]:
     status = folder.stat()
     if os.geteuid() != 0 or status.st_uid == 0:
         return {}
+    # The folder's group proves no membership: after `mkdir` and `chown USER`, it is root's group.
+    # A group without a name, such as an fsGroup, has no list of members that could be checked.
+    groups = [] if _has_name(status.st_gid) else [status.st_gid]
+    with suppress(KeyError):  # usual in a container
+        entry = pwd.getpwuid(status.st_uid)
+        groups = [entry.pw_gid, *os.getgrouplist(entry.pw_name, entry.pw_gid), *groups]
+    is_shared = status.st_gid in groups and _may_write(system.effective_mode(folder) >> 3)
+    shared = [status.st_gid] if is_shared else []
+    return {"user": status.st_uid, "group": (*groups, _NO_GROUP)[0], "extra_groups": shared}
+
+
+def _has_name(group: int) -> bool:
     try:
-        group = pwd.getpwuid(status.st_uid).pw_gid
-    except KeyError:  # usual in a container
-        group = status.st_gid
-    shared = [status.st_gid] if _may_write(system.effective_mode(folder) >> 3) else []
-    return {"user": status.st_uid, "group": group, "extra_groups": shared}
+        grp.getgrgid(group)
+    except KeyError:
+        return group == 0  # also in an image without /etc/group
+    return True
 
 
 def can_node_read(folder: Path, file: Path) -> bool:
@@ -105,10 +131,19 @@ class Access(NamedTuple):
     def is_shared(self) -> bool:
         return self.mode != DIRECTORY_MODE
 
-    def without_others(self) -> "Access":
-        """Returns the permissions for the secret, which a node refuses if everybody can read it."""
-        kept = DIRECTORY_MODE if self.group == _UNCHANGED else ~stat.S_IRWXO
-        return self._replace(mode=self.mode & kept)
+    @classmethod
+    def of_secret(cls, folder: Path) -> "Access":
+        """Returns the permissions for the secret. A node refuses a secret that users can read but
+        not replace, as in a folder with the sticky bit. Raises OSError."""
+        access = cls.of(folder)
+        is_sticky = folder.stat().st_mode & stat.S_ISVTX
+        return access._replace(mode=DIRECTORY_MODE) if is_sticky else access
+
+    def fits_socket(self, name: str) -> bool:
+        with suppress(OSError):
+            status = os.lstat(name)
+            return stat.S_IMODE(status.st_mode) == self.mode and self._has_ids(status)
+        return False
 
     def apply(self, descriptor: int) -> None:
         """Gives these permissions to an open file or directory, as far as this process may."""
@@ -117,9 +152,12 @@ class Access(NamedTuple):
         with suppress(OSError):  # the file of another user, or a file system without modes
             if stat.S_ISREG(status.st_mode) and status.st_nlink > 1:
                 mode &= status.st_mode  # its other name can be anywhere, so nobody gains access
-            elif not self._has_ids(status):
-                os.fchown(descriptor, self.owner, self.group)
-            os.fchmod(descriptor, mode)
+            else:
+                if not self._has_ids(status):
+                    os.fchown(descriptor, self.owner, self.group)
+                system.remove_acl(descriptor)  # its entries would get the bits of the group
+            if mode != stat.S_IMODE(status.st_mode):
+                os.fchmod(descriptor, mode)
 
     def _mode_for(self, status: os.stat_result) -> int:
         if not stat.S_ISDIR(status.st_mode):
@@ -137,12 +175,13 @@ class Access(NamedTuple):
             self.apply(file.fileno())
             file.write(data)
 
-    def apply_to_all(self, folder: Path, names: Iterable[str]) -> None:
+    def apply_to_all(self, folder: Path, names: Sequence[str]) -> None:
         """Applies these permissions to some entries of the folder, and to all that they contain."""
         for parent, name, status in _walk(folder, names):
             is_plain = stat.S_ISREG(status.st_mode) or stat.S_ISDIR(status.st_mode)
             fits = self._has_ids(status) and stat.S_IMODE(status.st_mode) == self._mode_for(status)
-            if is_plain and not fits and os.geteuid() in (0, status.st_uid):
+            # The status does not show an access control list. These entries guard all others.
+            if is_plain and (name in names or not fits) and os.geteuid() in (0, status.st_uid):
                 with suppress(OSError), _opened(parent, name) as descriptor:
                     self.apply(descriptor)
 

@@ -4,13 +4,15 @@ The secret never appears on the screen or on a connection.
 """
 
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import click
+from click.core import ParameterSource
 
 from metastore.cli.exit_codes import fail
+from metastore.cli.folder import enter_folder, last_start
 from metastore.cli.terminal.outputs import output_argument, stream_or_none
 from metastore.transport.encryption.secret import (
     begin_rotation,
@@ -60,7 +62,8 @@ def create(file: Path) -> None:
 
 @secret.command()
 @_file_argument
-def rotate(file: Path) -> None:
+@click.pass_context
+def rotate(ctx: click.Context, file: Path) -> None:
     """Begin a rotation: add the next secret to FILE. The old secret and all URLs still work.
 
     Run this on one machine only, and copy FILE to the others. Running nodes read it again.
@@ -68,19 +71,19 @@ def rotate(file: Path) -> None:
     \b
     metastore secret rotate /etc/metastore/secret
     """
-    with _reporting_errors():
-        begin_rotation(file)
+    file, command = _change(ctx, file, begin_rotation)
     click.echo(
         f"Added the next secret to {file}. Now:\n"
         "  1. Copy the file to each node, and check them with: metastore status\n"
         "  2. Give each program a new URL: metastore token create NAME\n"
-        f"  3. Run: metastore secret finish {file}"
+        f"  3. Run: {command}"
     )
 
 
 @secret.command()
 @_file_argument
-def finish(file: Path) -> None:
+@click.pass_context
+def finish(ctx: click.Context, file: Path) -> None:
     """End a rotation: remove the old secret from FILE.
 
     As soon as one node has read this file, the old secret and older URLs no longer work.
@@ -88,9 +91,26 @@ def finish(file: Path) -> None:
     \b
     metastore secret finish /etc/metastore/secret
     """
-    with _reporting_errors():
-        finish_rotation(file)
+    file, _ = _change(ctx, file, finish_rotation)
     click.echo(f"Removed the old secret from {file}. Copy the file to each node.")
+
+
+def _change(ctx: click.Context, file: Path, change: Callable[[Path], None]) -> tuple[Path, str]:
+    """Changes FILE, or the secret of --dir. Returns its path, and the command that finishes."""
+    user = os.geteuid()
+    if ctx.get_parameter_source("file") is not ParameterSource.DEFAULT_MAP:
+        with _reporting_errors():
+            change(file)
+        return file, f"metastore secret finish {file}"
+    folder = file.parent
+    inside = enter_folder(ctx, folder)
+    file = Path(last_start(inside).secret_file or inside / file.name)
+    try:
+        change(file)
+    except SecretFileInvalid as error:
+        hint = " (root works as the owner of the folder, unless the command names a FILE)"
+        fail(f"{error}{hint if os.geteuid() != user else ''}")
+    return folder / file, f"metastore --dir {folder} secret finish"
 
 
 @contextmanager

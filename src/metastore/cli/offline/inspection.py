@@ -7,7 +7,8 @@ from typing import Any
 import click
 
 from metastore.cli.exit_codes import ExitCode, fail
-from metastore.cli.folder import refuse_folder
+from metastore.cli.folder import enter_folder, refuse_folder
+from metastore.cli.options import global_options
 from metastore.cli.terminal.outputs import InputPath
 from metastore.cli.terminal.printing import (
     TABLE,
@@ -60,6 +61,8 @@ def inspect(
     nothing. A backup FILE is always verified.
     """
     refuse_folder(ctx, path)
+    if (folder := global_options(ctx).folder) is not None and path.is_relative_to(folder):
+        path = enter_folder(ctx, path)
     if verify or path.is_file():
         if first or last or keys:
             ctx.fail("--from, --to and --keys work only on a data directory, and without --verify")

@@ -9,7 +9,7 @@ import click
 
 from metastore.cli.etcd.etcd_mapping import initial_members_of
 from metastore.cli.exit_codes import ExitCode, fail, warn
-from metastore.cli.folder import check_access, keep_stopped, refuse_folder, remember
+from metastore.cli.folder import enter_with_backup, keep_stopped, moved, refuse_folder, remember
 from metastore.cli.options import global_options
 from metastore.cli.terminal.outputs import InputPath
 from metastore.cli.terminal.printing import progress_bar
@@ -142,8 +142,6 @@ def restore(
     FILE can also be an etcd snapshot
     (`etcdctl snapshot save`). Then revision and history are kept.
     """
-    if (folder := global_options(ctx).folder) is not None and folder.exists():
-        check_access(folder, writes=True)
     target = _target(ctx, {name: value for name, value in flags.items() if value})
     try:
         cluster_id = parse_cluster_id(target.cluster_id)
@@ -157,24 +155,27 @@ def restore(
     if flags["wal_dir"]:
         warn("--wal-dir has no effect, because the log is in --data-dir")
     options: Any = {"bump_revision": bump_revision or 0, "skip_hash_check": skip_hash_check}
+    backup, data_dir, inside = file.absolute(), target.data_dir, None
+    if (folder := global_options(ctx).folder) is not None:
+        data_dir = data_dir.absolute()
+        inside, file = enter_with_backup(ctx, folder, file)
+        data_dir = moved(data_dir, folder, inside)
     try:
         with progress_bar() as show:
-            result = restore_backup(
-                file, target.data_dir, identity, initial_members, show, **options
-            )
+            result = restore_backup(file, data_dir, identity, initial_members, show, **options)
     except (*NOT_READ, *BAD, RestoreRefused) as error:
         warn(f"nothing was restored: {text_of(error)}")
-        if global_options(ctx).folder is not None and (target.data_dir / "identity").exists():
+        if folder is not None and (data_dir / "identity").exists():
             warn("restore into a new folder, and then give it the name of the old one with `mv`")
         is_refused = isinstance(error, RestoreRefused) or is_damage(error)
         ctx.exit(ExitCode.FAILED if is_refused else ExitCode.UNAVAILABLE)
-    _note(target.data_dir, "restore", backup=str(file.absolute()))
+    _note(data_dir, "restore", backup=str(backup))
     member = f"node {target.node_id} of cluster '{target.cluster_id}'"
     contents = f"{result.key_count} keys, revision {result.revision}"
-    click.echo(f"{target.data_dir}: {member}, {contents}; {_prepare_start(ctx, target)}")
+    click.echo(f"{target.data_dir}: {member}, {contents}; {_prepare_start(inside, target)}")
     click.echo(_members_line([member.node_id for member in initial_members]))
     # A folder creates its own secret, and a store with tokens does not start without one.
-    needs_secret = global_options(ctx).folder or (result.has_tokens and not target.is_insecure)
+    needs_secret = folder or (result.has_tokens and not target.is_insecure)
     if not (target.has_secret or needs_secret):
         warn(_NO_SECRET)
     if count := result.keys_without_lease:
@@ -234,9 +235,9 @@ def _target_for_etcd(
     return _Target(data_dir or Path(f"{name}.etcd"), engine, cluster_id, node_id, members, name)
 
 
-def _prepare_start(ctx: click.Context, target: _Target) -> str:
+def _prepare_start(folder: Path | None, target: _Target) -> str:
     """Returns how the restored node is started."""
-    if (folder := global_options(ctx).folder) is not None:
+    if folder is not None:
         remember(folder, cluster_id=target.cluster_id, engine=target.engine)
         return "the next program that opens the folder starts it"
     if target.etcd_name is None:
@@ -301,8 +302,9 @@ def recover(ctx: click.Context, data_dir: Path, node_id: int, force: bool, yes: 
     Afterwards, start the node and add new members.
     """
     refuse_folder(ctx, data_dir)
+    shown = data_dir
     if (folder := global_options(ctx).folder) is not None:
-        keep_stopped(ctx, folder)
+        data_dir = moved(data_dir.absolute(), folder, keep_stopped(ctx, folder))
     try:
         with (
             progress_bar() as show,
@@ -327,8 +329,8 @@ def recover(ctx: click.Context, data_dir: Path, node_id: int, force: bool, yes: 
         fail(f"nothing was changed: {error}")
     _note(Path(data_dir), "recover")
     click.echo(
-        f"{data_dir}: node {node_id} is the only member, {done.key_count} keys, revision "
-        f"{done.revision}; the directory as it was: {done.kept}"
+        f"{shown}: node {node_id} is the only member, {done.key_count} keys, revision "
+        f"{done.revision}; the directory as it was: {Path(folder or '', done.kept)}"
     )
 
 

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from metastore.base.system import NO_SIGPIPE, connect_to_file
+from metastore.base.system import connect_to_file
 from metastore.client.connections.environment import CannotConnect
 from metastore.transport.local_socket import REQUESTS, FrameStream
 
@@ -30,8 +30,7 @@ class LocalChannel:
         try:
             link = _socket.socket(_socket.AF_UNIX)
             link.setblocking(False)
-            connect_to_file(link, path)
-            link.send(REQUESTS, NO_SIGPIPE)
+            connect_to_file(link, path, REQUESTS)
         except OSError as error:
             if link is not None:
                 link.close()

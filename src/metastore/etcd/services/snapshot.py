@@ -24,7 +24,7 @@ from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import rpc
 from metastore.transport.protocol.schema import range_
 
-COMMAND = ("-m", "metastore.cli.main", "convert")
+COMMAND = ("-P", "-m", "metastore.cli.main", "convert")
 OUTPUT_BYTES_MAX = 4096  # of the command's error output
 
 VERSION = "3.5.0"  # of the storage format of the file
