@@ -61,6 +61,15 @@ def test_a_user_that_does_not_read_blocks_nobody(programs: Programs) -> None:
         assert programs.open().put("key", "value")
 
 
+def test_a_silent_connection_is_closed(programs: Programs, monkeypatch: pytest.MonkeyPatch) -> None:
+    programs.open()
+    monkeypatch.chdir(programs.folder)
+    with socket.socket(socket.AF_UNIX) as link:
+        link.settimeout(30)
+        link.connect(files.SOCKET)
+        assert link.recv(1) == b""
+
+
 def test_the_lock_is_never_free_between_a_node_and_its_successor(programs: Programs) -> None:
     programs.open().close()
     with connect(programs) as link:

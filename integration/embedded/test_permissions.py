@@ -3,14 +3,17 @@
 import os
 import stat
 import struct
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
 from integration.support.opened_folders import Programs
 from integration.support.shared_volumes import Container, Volume
-from metastore.embedded import files
+from metastore.embedded import files, permissions
 from metastore.testing.waiting import eventually
+from metastore.transport.local_socket import REQUESTS
 
 pytestmark = pytest.mark.linux
 
@@ -76,7 +79,8 @@ def test_a_store_works_after_fsgroup_has_changed_its_modes(volume: Volume) -> No
 
 def test_all_users_share_an_empty_dir_of_kubernetes(volume: Volume) -> None:
     volume.set_access(0, 0, 0o777)
-    first, second = volume.start(user=ANN).open(), volume.start(user=BOB).open()
+    first = volume.start(user=ANN, variables={"METASTORE_ADDRESS": "127.0.0.1:7001"}).open()
+    second = volume.start(user=BOB).open()  # it will need the secret of the first one
     assert first.run(OPEN) == "accepted"
     first.kill()
     assert second.run("store.get('key').text") == "value"
@@ -100,12 +104,29 @@ def test_the_primary_group_of_an_owner_outside_the_group_gains_no_access(volume:
     assert reachable(volume, outsider(volume)) == []
 
 
+def set_acl(path: Path, kind: str, entries: list[tuple[int, int, int]]) -> None:
+    value = struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in entries)
+    os.setxattr(path, f"system.posix_acl_{kind}", value)
+
+
+def test_a_reader_of_the_folder_inherits_no_access_to_the_files(
+    volume: Volume, programs: Programs
+) -> None:
+    volume.set_access(ANN, TEAM, 0o2770)
+    for kind in ("access", "default"):
+        entries = [(1, 7, -1), (2, 5, EVE), (4, 7, -1), (0x10, 7, -1), (0x20, 0, -1)]
+        set_acl(volume.path, kind, entries)
+    host = member(volume, ANN, METASTORE_ADDRESS="127.0.0.1:7001").open()
+    host.pause()  # so that it cannot correct the new secret
+    assert programs.command("secret", "rotate", name=volume.path.name).returncode == 0
+    assert reachable(volume, outsider(volume)) == []
+
+
 def test_the_mask_of_an_access_control_list_gives_the_group_no_access(volume: Volume) -> None:
     volume.set_access(ANN, TEAM, 0o750)
     # As after `setfacl -m u:EVE:rwx`: the owner, this user, the group, the mask and others.
     entries = [(1, 7, -1), (2, 7, EVE), (4, 5, -1), (0x10, 7, -1), (0x20, 0, -1)]
-    value = struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in entries)
-    os.setxattr(volume.path, "system.posix_acl_access", value)
+    set_acl(volume.path, "access", entries)
     assert stat.S_IMODE(volume.path.stat().st_mode) == 0o770
     member(volume, ANN).open()
     assert reachable(volume, member(volume, BOB)) == []
@@ -125,13 +146,21 @@ def test_root_starts_the_node_as_the_owner_and_without_its_variables(volume: Vol
     assert "PASSWORD" not in node.environ()
 
 
-def test_the_owner_can_open_a_store_that_root_has_restored(
-    volume: Volume, programs: Programs
+@pytest.mark.parametrize("engine", ["memory", pytest.param("rocksdb", marks=pytest.mark.rocksdb)])
+def test_the_owner_can_open_a_store_that_root_has_restored_and_recovered(
+    volume: Volume, programs: Programs, engine: str
 ) -> None:
     programs.open().put("key", "value")
     volume.set_access(ANN, TEAM, 0o700)
     assert programs.command("backup", "file").returncode == 0
-    assert programs.command("restore", "file", name=volume.path.name).returncode == 0
+    for command in (
+        ["restore", "file", "--engine", engine, "--members", "1,2"],
+        ["recover", "--node-id", "1", "--yes", "--force"],
+        ["inspect", "--verify"],
+    ):
+        done = programs.command(*command, name=volume.path.name)
+        assert done.returncode == 0, done.stderr
+    assert not [*volume.path.glob(".*")]
     assert member(volume, ANN).open().run("store.get('key').text") == "value"
 
 
@@ -142,6 +171,105 @@ def test_root_uses_no_secret_that_the_owner_of_the_folder_cannot_read(volume: Vo
     assert files.read_last_start(volume.path).secret_file == ""
     os.chown(secret, ANN, TEAM)
     assert files.read_last_start(volume.path).secret_file == str(secret)
+    secret.unlink()  # the owner could put a link there later
+    assert files.read_last_start(volume.path).secret_file == ""
+
+
+def test_a_command_of_root_follows_no_link_that_the_owner_creates_meanwhile(
+    volume: Volume, programs: Programs
+) -> None:
+    programs.open()
+    volume.set_access(EVE, EVE, 0o700)
+    programs.command("backup", "file")
+    programs.command("restore", "file", "--members", "1,2", name=volume.path.name)
+    victim = volume.path / ".of-root"
+    line = programs.command_line("recover", "--node-id", "1", "--force", name=volume.path.name)
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen(line, cwd=programs.root, text=True, **pipes) as command:
+        assert "node 1" in command.stdout.readline()  # it has checked the folder
+        victim.write_text("precious")
+        (volume.path / files.DATA / "identity.new").symlink_to(f"../{victim.name}")
+        command.communicate("y\n")
+    assert victim.read_text() == "precious"
+
+
+@pytest.mark.parametrize(("change", "error"), [("link", "symbolic link"), ("owner", "no longer")])
+def test_a_client_does_not_carry_its_settings_to_another_store(
+    volume: Volume, change: str, error: str
+) -> None:
+    (folder := volume.path / "data").mkdir()
+    os.chown(folder, EVE, EVE)
+    (other := volume.path / "other").mkdir()
+    root = volume.start()
+    root.run("folder += '/data'", "0")
+    (node,) = (one for one in root.open().processes() if files.LAUNCHER in one.cmdline())
+    folder.rename(volume.path / "old")
+    if change == "link":
+        os.chown(other, EVE, EVE)
+        folder.symlink_to(other.name)
+    else:
+        other.rename(folder)
+    node.kill()
+    eventually("it is refused", lambda: error in str(root.run("store.get('key', timeout_s=0.5)")))
+    assert not os.listdir(folder)
+
+
+@pytest.mark.parametrize(("group", "is_given"), [(0, False), (TEAM, True)])
+def test_root_gives_the_node_no_named_group_of_which_the_owner_is_no_member(
+    volume: Volume, group: int, is_given: bool
+) -> None:
+    volume.set_access(EVE, group, 0o770)
+    user = permissions.node_user(volume.path)
+    assert (group in (user["group"], *user["extra_groups"])) == is_given
+
+
+def test_the_secret_keeps_its_group_when_another_user_rotates_it(volume: Volume) -> None:
+    volume.set_access(ANN, TEAM, 0o775)
+    member(volume, ANN, METASTORE_ADDRESS="127.0.0.1:7001").open()
+    rotate = "from metastore.transport.encryption.secret import begin_rotation"
+    assert member(volume, BOB).run(rotate, "begin_rotation(folder + '/secret')") is None
+    assert (volume.path / files.SECRET).stat().st_gid == TEAM
+
+
+def test_the_socket_follows_a_change_of_the_permissions_during_the_start(volume: Volume) -> None:
+    volume.set_access(ANN, TEAM, 0o775)
+    (hooks := volume.root / "hooks").mkdir()
+    (hooks / "sitecustomize.py").write_text(  # the launcher forks when it has created the socket
+        "import os\nos.register_at_fork(before=lambda: os.chmod('/mnt/data', 0o755))"
+    )
+    volume.start(
+        [*volume.interpreter, "/mnt/data"],
+        user=ANN,
+        groups=[TEAM],
+        mounted={"data": volume.path, "hooks": hooks},
+        variables={"PYTHONPATH": "/mnt/hooks"},
+    ).open()
+    assert stat.S_IMODE(volume.path.stat().st_mode) == 0o755
+    assert reachable(volume, member(volume, BOB)) == []
+
+
+def test_a_read_only_mount_gives_no_access(volume: Volume) -> None:
+    volume.start().open()
+    reader = volume.start()
+    assert reader.run("os.system(f'mount -o remount,bind,ro {folder}')") == 0
+    assert "is not writable" in reader.run(OPEN)
+    for first_byte in (REQUESTS, files.CONTROL):
+        for proof in ("", "os.open(folder + '/socket', os.O_PATH)", "os.open('.', os.O_PATH)"):
+            answer = reader.run(
+                "import socket; link = socket.socket(socket.AF_UNIX); link.settimeout(10)",
+                "link.connect(folder + '/socket')",
+                f"socket.send_fds(link, [{first_byte!r}], [{proof}])",
+                "link.recv(1)",
+            )
+            assert answer == b""
+
+
+def test_the_children_of_a_node_import_nothing_from_the_folder(volume: Volume) -> None:
+    (node,) = (one for one in volume.start().open().processes() if files.LAUNCHER in one.cmdline())
+    (volume.path / "planted.py").touch()
+    child = [sys.executable, "-m", "planted"]
+    done = subprocess.run(child, cwd=volume.path, env=node.environ(), capture_output=True)
+    assert b"No module named planted" in done.stderr
 
 
 def plant(volume: Volume, name: str, target: Path) -> None:
