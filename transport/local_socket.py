@@ -123,7 +123,8 @@ class LocalClients:
         self._adopted: deque[socket.socket] = deque()
         self._numbers = itertools.count()
         self._streams: dict[bytes, FrameStream] = {}
-        self._refused: set[bytes] = set()  # above the limit; closed after their first request
+        # Above the limit, oldest first. They are closed after the error for their first request.
+        self._refused: dict[bytes, None] = {}
         self._ready: deque[bytes] = deque()  # served before the next poll, so that none starves
         self._unsent_bytes = 0
         self._dropped: Counter[str] = Counter()
@@ -164,9 +165,11 @@ class LocalClients:
         while self._adopted:
             link, identity = self._adopted.popleft(), _LOCAL_IDS + next(self._numbers).to_bytes(8)
             if len(self._streams) - len(self._refused) >= self._connections_max:
-                self._refused.add(identity)
+                self._refused[identity] = None
             self._streams[identity] = FrameStream(link, self._frame_bytes_max)
             self._selector.register(link, selectors.EVENT_READ, identity)
+            if len(self._refused) > limits.HANDSHAKES_MAX:
+                self._close(next(iter(self._refused)))
 
     def _decode(self, identity: bytes, frames: list[bytes], arrived: list[ClientMessage]) -> None:
         errors = []
@@ -226,7 +229,7 @@ class LocalClients:
 
     def _close(self, identity: bytes) -> None:
         stream = self._streams.pop(identity)
-        self._refused.discard(identity)
+        self._refused.pop(identity, None)
         self._unsent_bytes -= stream.unsent_bytes
         self._selector.unregister(stream.link)
         stream.link.close()

@@ -14,6 +14,7 @@ from tempfile import TemporaryDirectory
 from typing import TypeAlias
 
 from metastore.base.private_files import temporary_folder
+from metastore.base.system import link_target
 from metastore.engines.contract import RecoveredLog, SnapshotMeta, StorageDamaged, StorageFailed
 from metastore.engines.files import UNFINISHED
 from metastore.engines.rocksdb.binding import Binding, OnGap, Row, Write
@@ -182,6 +183,6 @@ def _link(database: Path, folder: Path) -> None:
     Leaves out the info log and the lock file."""
     for file in sorted(database.iterdir()):
         if file.suffix in _LINKED_SUFFIXES or file.name.startswith("MANIFEST-"):
-            (folder / file.name).symlink_to(file.resolve())
+            (folder / file.name).symlink_to(link_target(file))
         elif file.name in _COPIED or file.name.startswith("OPTIONS-"):
             shutil.copyfile(file, folder / file.name)

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import TypeAlias
 
 from metastore.base import system
-from metastore.base.atomic_files import atomic_write
+from metastore.base.atomic_files import atomic_write, behind_link
 from metastore.base.private_files import opener
 from metastore.transport.encryption.curve_keys import (
     KEY_BYTES,
@@ -170,11 +170,14 @@ def file_content(content: Sequence[Secret]) -> bytes:
 
 def _replace(path: Path, content: Sequence[Secret]) -> None:
     try:
-        status = path.stat()
-        with atomic_write(path) as file:
+        status, target = path.stat(), behind_link(path)
+        # The kernel can resolve a link through /proc/PID/root in another mount namespace.
+        if not os.path.samestat(status, target.lstat()):
+            raise SecretFileInvalid(path, "it links into another container; run the command there")
+        with atomic_write(target) as file:
             # Root often changes the file of the user that runs the node.
             with suppress(PermissionError):
-                os.fchown(file.fileno(), status.st_uid, status.st_gid)
+                os.fchown(file.fileno(), status.st_uid, -1)
             file.write(file_content(content))
     except OSError as error:
         raise SecretFileInvalid(path, error.strerror or str(error)) from None
@@ -204,6 +207,8 @@ def _check_access(path: Path, status: os.stat_result) -> None:
         forbidden &= ~stat.S_IRGRP
     if mode & forbidden and _can_group_replace(path, status):
         forbidden &= ~(stat.S_IRGRP | stat.S_IWGRP)
+    if mode & stat.S_IWOTH and _can_replace(path, stat.S_IWOTH):  # as in a shared emptyDir
+        forbidden &= ~0o066
     if mode & forbidden and _is_in_kubernetes_volume(path):
         forbidden &= ~(stat.S_IRGRP | stat.S_IROTH)
     if mode & forbidden:
@@ -220,9 +225,12 @@ def _is_read_only_for_own_group(path: Path, status: os.stat_result) -> bool:
 def _can_group_replace(path: Path, status: os.stat_result) -> bool:
     """Returns whether the group of the file controls its directory anyway, as in a shared folder of
     `metastore.open`. Kubernetes lets the fsGroup write every file of a volume."""
-    directory = Path(os.path.realpath(path)).parent
-    bits = system.effective_mode(directory) & (stat.S_IWGRP | stat.S_ISVTX)
-    return bits == stat.S_IWGRP and directory.stat().st_gid == status.st_gid
+    has_same_group = behind_link(path).parent.stat().st_gid == status.st_gid
+    return has_same_group and _can_replace(path, stat.S_IWGRP)
+
+
+def _can_replace(path: Path, write_bit: int) -> bool:
+    return system.effective_mode(behind_link(path).parent) & (write_bit | stat.S_ISVTX) == write_bit
 
 
 def _is_in_kubernetes_volume(path: Path) -> bool:

@@ -84,6 +84,15 @@ def test_connections_above_the_limit_are_refused_until_one_is_closed(node: Node)
     node.greeted()
 
 
+def test_refused_connections_that_stay_silent_do_not_accumulate(node: Node) -> None:
+    node.greeted(), node.greeted()
+    oldest, *others = (node.connect() for _ in range(limits.HANDSHAKES_MAX + 1))
+    node.drain()
+    for stream in (oldest, *others):
+        stream.receive()
+        assert stream.has_ended == (stream is oldest)
+
+
 def test_a_client_that_does_not_read_loses_replies_and_delays_nobody(node: Node) -> None:
     (deaf, identity), (other, other_identity) = node.greeted(), node.greeted()
     reply, count = bytes(100_000), 0

@@ -120,6 +120,19 @@ def test_a_group_that_could_replace_the_file_may_use_it(
         read_secret_file(path)
 
 
+@pytest.mark.parametrize(
+    ("directory", "mode", "is_accepted"),
+    [(0o777, 0o666, True), (0o777, 0o644, False), (0o775, 0o666, False), (0o1777, 0o666, False)],
+)
+def test_all_users_may_share_a_file_that_all_could_replace(
+    path: Path, directory: int, mode: int, is_accepted: bool
+) -> None:
+    path.chmod(mode)
+    path.parent.chmod(directory)
+    with nullcontext() if is_accepted else pytest.raises(SecretFileInvalid):
+        read_secret_file(path)
+
+
 def test_a_kubernetes_volume_is_usable_with_its_default_mode(tmp_path: Path) -> None:
     (tmp_path / "..2026_01_01").mkdir()
     secret = create_secret_file(tmp_path / "..2026_01_01/secret")
