@@ -114,8 +114,7 @@ class Attachment(ForkAware):
 
     def _attach(self, settings: dict[str, str]) -> socket.socket:
         try:
-            # The settings that one store has reported must not reach the store of another user.
-            self._launcher.owner = permissions.check_same(self.folder, self._launcher.owner)
+            self._launcher.check_folder()
             permissions.check_user(self.folder)
             link = self._link_or_none(self._start._replace(settings=settings))
         except permissions.UnsafeFolder as error:
@@ -305,16 +304,22 @@ class Launcher:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        self.owner: int | None = None  # of the folder, when it was last checked
+        self._owner: int | None = None  # of the folder, when it was last checked
         self._python = _python()
         self._import_path = [os.path.abspath(one) for one in sys.path if isinstance(one, str)]
+
+    def check_folder(self) -> None:
+        """Raises UnsafeFolder or another OSError if the path now leads to another user's store,
+        which must not get the settings that the former store has reported."""
+        self._owner = permissions.check_same(self.folder, self._owner)
 
     def run(self, start: files.Start, *, replaces: bool = False) -> files.Message | None:
         """Returns None when a node listens, or else the failure. Raises NodeStopped or OSError."""
         self._check_python()
+        self.check_folder()
         user = permissions.node_user(self.folder)
         launch = {"start": start._asdict(), "replaces": replaces, "wait_s": START_S_MAX}
-        launch["owner"] = self.owner
+        launch["owner"] = self._owner
         process = subprocess.Popen(
             [self._python, "-P", "-c", _LAUNCH, files.LAUNCHER, str(self.folder)],
             env=self._variables(launch, is_for_other_user=bool(user)),
