@@ -38,5 +38,5 @@ def test_nothing_more_is_sent_after_ctrl_c_has_interrupted_a_message(
     monkeypatch.setattr(FrameStream, "flush", flush)
     assert channel.check_broken()
     channel.close(0)
-    with listener.accept()[0] as link:
-        assert link.recv(100) == b"\0" + b"\0\0\0\5va"
+    with listener.accept()[0] as link, link.makefile("rb") as received:
+        assert received.read() == b"\0" + b"\0\0\0\5va"
