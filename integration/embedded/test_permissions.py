@@ -12,6 +12,7 @@ import pytest
 from integration.support.opened_folders import Programs
 from integration.support.shared_volumes import Container, Volume
 from metastore.embedded import files, permissions
+from metastore.node.access.audit import NOTE_FILE
 from metastore.testing.waiting import eventually
 from metastore.transport.local_socket import REQUESTS
 
@@ -188,7 +189,8 @@ def test_a_command_of_root_follows_no_link_that_the_owner_creates_meanwhile(
     with subprocess.Popen(line, cwd=programs.root, text=True, **pipes) as command:
         assert "node 1" in command.stdout.readline()  # it has checked the folder
         victim.write_text("precious")
-        (volume.path / files.DATA / "identity.new").symlink_to(f"../{victim.name}")
+        (note := volume.path / files.DATA / NOTE_FILE).unlink()
+        note.symlink_to(f"../{victim.name}")
         command.communicate("y\n")
     assert victim.read_text() == "precious"
 
@@ -242,7 +244,7 @@ def test_the_socket_follows_a_change_of_the_permissions_during_the_start(volume:
         user=ANN,
         groups=[TEAM],
         mounted={"data": volume.path, "hooks": hooks},
-        variables={"PYTHONPATH": "/mnt/hooks"},
+        variables={"PYTHONPATH": ":".join(["/mnt/hooks", *filter(os.path.isabs, sys.path)])},
     ).open()
     assert stat.S_IMODE(volume.path.stat().st_mode) == 0o755
     assert reachable(volume, member(volume, BOB)) == []
