@@ -190,7 +190,12 @@ class Attachment(ForkAware):
     def _failed(self, failure: files.Message) -> MetastoreError:
         """Records a failure of the node, and returns its error."""
         self.is_refused = failure.get("is_refused", False)
-        return _error_of(self.folder, failure)
+        error = _error_of(self.folder, failure)
+        if self.is_refused:  # the store of this folder protects nothing any more
+            with self._lock:
+                for lease in self._leases:
+                    lease.lose(str(error))
+        return error
 
     def _keep_attached(self, link: socket.socket | None) -> None:
         thread = threading.Thread(target=self._run, args=(link, os.getpid()), daemon=True)
@@ -236,10 +241,6 @@ class Attachment(ForkAware):
                 for message in messages:
                     problem = str(self._failed(message))
                     LOG.error("%s", problem)
-        if self.is_refused:  # the store of this folder protects nothing any more
-            with self._lock:
-                for lease in self._leases:
-                    lease.lose(problem)
         return problem
 
 
