@@ -83,7 +83,7 @@ def environment_of(settings: Settings, private_id: bytes = b"") -> Mapping[str, 
     shutil.rmtree(own_folder, ignore_errors=True)
     folder = temporary_folder(own_folder)
     if folder == own_folder:
-        own_folder.mkdir()
+        own_folder.mkdir(exist_ok=True)  # it can still contain private files of another user
     return os.environ | {
         "TMPDIR": str(folder),
         "METASTORE_GATEWAY_PRIVATE_ID": private_id.decode(),

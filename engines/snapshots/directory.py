@@ -46,7 +46,10 @@ class SnapshotDirectory:
         self._files.make_directory(self._directory)
         for name in self._files.entries(self._directory):
             if name.endswith(UNFINISHED) and _NAME.match(name):
-                self._remove(self._directory / name)
+                # RocksDB creates directories that only their owner can empty. A later start by that
+                # user removes them.
+                with suppress(PermissionError):
+                    self._remove(self._directory / name)
         return find_snapshots(self._directory, self._files)
 
     def file_of(self, meta: SnapshotMeta) -> Path:

@@ -302,3 +302,25 @@ def test_the_node_writes_through_no_link_of_another_user(volume: Volume) -> None
     (volume.path / files.OLD_LOG).hardlink_to(victim)
     assert open_as_root() == "accepted"
     assert (victim.read_text(), stat.S_IMODE(victim.stat().st_mode)) == ("{}", 0o600)
+
+
+@pytest.mark.rocksdb
+def test_the_leftovers_of_a_killed_node_do_not_stop_another_user(volume: Volume) -> None:
+    def leave(name: str, mode: int) -> None:
+        path = volume.path / files.DATA / name
+        path.mkdir() if mode & stat.S_IXUSR else path.touch()
+        os.chown(path, ANN, TEAM)
+        path.chmod(mode)
+
+    volume.set_access(0, TEAM, 0o2770)
+    leave("", 0o700)
+    first = member(volume, BOB, METASTORE_ENGINE="rocksdb")
+    assert first.run(OPEN) == "accepted"
+    first.kill()
+    leave("identity.new", 0o660)
+    leave("identity.unfinished", 0o600)
+    snapshot = f"snapshots/snapshot-{9:016x}-{1:016x}.unfinished"
+    leave(snapshot, 0o2770)
+    leave(f"{snapshot}/database.tmp", 0o2750)
+    leave(f"{snapshot}/database.tmp/CURRENT", 0o640)
+    assert member(volume, BOB).run(OPEN) == "accepted"

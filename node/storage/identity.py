@@ -452,7 +452,8 @@ def _write(path: Path, identity: Identity) -> None:
     After a crash, the directory contains either the old or the new identity file."""
     temporary = path / (IDENTITY_FILE + ".new")
     text = json.dumps({"format": FORMAT_VERSION, **asdict(identity)}, indent=2) + "\n"
-    with temporary.open("wb") as file:
+    temporary.unlink(missing_ok=True)  # only its owner could change the mode of a leftover file
+    with temporary.open("xb") as file:
         keep_mode(file.fileno(), path / IDENTITY_FILE)
         file.write(text.encode())
         file.flush()

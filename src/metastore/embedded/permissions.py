@@ -202,11 +202,20 @@ def take_over_files(folder: Path, name: str) -> None:
     """Replaces the files in a directory that this process can only read by copies. RocksDB creates
     such files, and the node of another user may have died before it had corrected their modes.
 
+    Removes the empty directories that this process cannot write. Skips what it can neither replace
+    nor remove, which is usually a temporary file; the node reports a file that it needs.
+
     No node may be running. Raises OSError."""
     for parent, child, status in _walk(folder, [name]):
-        is_foreign = stat.S_ISREG(status.st_mode) and status.st_uid != os.geteuid()
-        if is_foreign and not os.access(child, os.W_OK, dir_fd=parent, effective_ids=True):
-            _replace_by_copy(parent, child)
+        is_foreign = status.st_uid != os.geteuid()
+        if not is_foreign or os.access(child, os.W_OK, dir_fd=parent, effective_ids=True):
+            continue
+        if stat.S_ISREG(status.st_mode):
+            with suppress(PermissionError):
+                _replace_by_copy(parent, child)
+        elif stat.S_ISDIR(status.st_mode):
+            with suppress(OSError):
+                os.rmdir(child, dir_fd=parent)
 
 
 def _replace_by_copy(parent: int, name: str) -> None:
