@@ -16,6 +16,8 @@ app.conf.update(
     task_acks_late=True,
     task_reject_on_worker_lost=True,
     result_expires=3600,
+    # Celery's default scheduler would need a writable working directory.
+    beat_scheduler="metastore.integrations.celery:LeaderScheduler",
     beat_schedule={"stock": {"task": "orders.check_stock", "schedule": 5}},
 )
 

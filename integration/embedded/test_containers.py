@@ -2,6 +2,7 @@
 
 import itertools
 import logging
+import os
 import random
 import subprocess
 import sys
@@ -82,7 +83,8 @@ def test_the_services_of_the_compose_example_ship_an_order(volume: Volume) -> No
     volume.set_access(10001, 10001, 0o700)
 
     def start(name: str) -> Container:
-        command = [sys.executable, "-m", *services[name]["command"]]
+        command = ["sh", "-c", 'exec "$@" 2>&1', "sh", sys.executable, "-m"]
+        command += services[name]["command"]
         mounted, variables = {"data": volume.path, "code": example}, {"PYTHONPATH": "/mnt/code"}
         return volume.start(command, user=10001, mounted=mounted, variables=variables)
 
@@ -99,8 +101,12 @@ def test_the_services_of_the_compose_example_ship_an_order(volume: Volume) -> No
 
     web = start("web")
     task = order(17)
-    start("worker")
+    worker = start("worker")
     eventually("it is shipped", lambda: "parcel-17" in request(f"/tasks/{task}"), 90)
+    assert worker.process.stdout is not None
+    os.set_blocking(worker.process.stdout.fileno(), False)
+    log = worker.process.stdout
+    eventually("the periodic task runs", lambda: any("checking the stock" in x for x in log), 60)
     web.kill()  # together with the node
     web = start("web")
     task = order(18)
