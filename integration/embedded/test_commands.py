@@ -65,6 +65,18 @@ def test_a_backup_is_restored_into_another_folder(programs: Programs) -> None:
 
 
 @pytest.mark.smoke
+def test_a_backup_is_restored_in_place_as_the_error_advises(programs: Programs) -> None:
+    with programs.open() as store:
+        store.put("key", "old")
+        assert programs.command("backup", "file").returncode == 0
+        store.put("key", "new")
+    programs.command("stop")
+    assert "data/node away" in programs.command("restore", "file").stderr
+    (programs.folder / "node").rename(programs.folder / "node.old")
+    assert programs.command("restore", "file").returncode == 0
+    assert programs.open().get("key").text == "old"
+
+
 def test_a_token_gives_a_program_its_part_of_the_store(programs: Programs) -> None:
     programs.open()
     assert "METASTORE_ADDRESS" in programs.command("token", "create", "shop").stderr

@@ -166,7 +166,10 @@ def restore(
     except (*NOT_READ, *BAD, RestoreRefused) as error:
         warn(f"nothing was restored: {text_of(error)}")
         if folder is not None and (data_dir / "identity").exists():
-            warn("restore into a new folder, and then give it the name of the old one with `mv`")
+            warn(
+                f"stop the programs that use the folder and its node, move {target.data_dir} "
+                "away, and repeat this command; or restore into a new folder"
+            )
         is_refused = isinstance(error, RestoreRefused) or is_damage(error)
         ctx.exit(ExitCode.FAILED if is_refused else ExitCode.UNAVAILABLE)
     _note(data_dir, "restore", backup=str(backup))
