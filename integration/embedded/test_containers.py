@@ -38,6 +38,19 @@ def test_another_container_takes_over_and_keeps_its_locks(volume: Volume) -> Non
     assert second.run("lock.check()") is None
 
 
+def test_a_container_takes_over_without_the_settings_file_of_another_one(volume: Volume) -> None:
+    (own := volume.root / "own").mkdir()
+    (own / "settings.toml").write_text('cluster_id = "shop"')  # the data needs this setting
+    command, variables = [*volume.interpreter, "data"], {"METASTORE_CONFIG": "own/settings.toml"}
+    first = volume.start(command, mounted={"data": volume.path, "own": own}, variables=variables)
+    assert first.open().run("store.counter('n').add()") == 1
+    second = volume.start().open()
+    first.kill()
+    assert second.run("store.counter('n').add()") == 2
+    second.kill()
+    assert "a readable file" in volume.start(variables=variables).run("metastore.open(folder)")
+
+
 @pytest.mark.skipif(not sees_across_pid_namespaces(), reason="needs Linux 6.5")
 def test_a_dead_container_loses_its_locks_at_once_and_a_paused_one_does_not(volume: Volume) -> None:
     host, dead, paused = volume.start().open(), volume.start().open(), volume.start().open()

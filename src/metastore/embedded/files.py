@@ -93,6 +93,7 @@ class LastStart(NamedTuple):
     former: the settings from before the last change of `members` or `join`.
     forgotten: the settings that the cluster has refused.
     folder: the path of the folder, as the node has seen it.
+    config: the values in the file of the setting `config`, which other containers may lack.
     """
 
     settings: dict[str, str]
@@ -102,6 +103,7 @@ class LastStart(NamedTuple):
     former: dict[str, str] | None = None
     forgotten: dict[str, str] | None = None
     folder: str = ""
+    config: dict[str, Any] | None = None
 
 
 def secret_in(folder: Path, secret_file: str) -> str:

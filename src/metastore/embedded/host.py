@@ -11,11 +11,12 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 from metastore.base.private_files import DIRECTORY_MODE
 from metastore.base.system import sync_path
 from metastore.embedded import files
-from metastore.embedded.control import Control
+from metastore.embedded.control import LOG, Control
 from metastore.embedded.permissions import Access, UnsafeFolder
 from metastore.node.exit_codes import NodeExitCode, describe
 from metastore.node.opening import check_start
@@ -59,9 +60,10 @@ def failure_or_none(start: files.Start) -> files.Message | None:
     """Returns why this process could not run the node, as far as that is known while another node
     runs. Changes nothing."""
     try:
-        given = _merged(files.read_last_start(Path()), start)
+        last = files.read_last_start(Path())
+        given = _merged(last, start)
         _check_not_refused(given)
-        _check(_load(given))
+        _check(_load(given, _config_or_none(last, start)))
     except Exception as error:
         return _failure_of(error, logs=False)
     return None
@@ -120,7 +122,8 @@ class Host:
         return news
 
     def _run_node(self) -> None:
-        settings = _load(self._given)
+        self._config = _config_or_none(self._last, self._start)
+        settings = _load(self._given, self._config)
         _check(settings)
         _create_files(settings)
         self._local = LocalClients(settings.connections_max, settings.request_limits.frame_bytes)
@@ -145,6 +148,7 @@ class Host:
             former,
             forgotten,
             str(self._folder),
+            self._config,
         )
         if started != self._last:
             files.write_last_start(Path(), started)
@@ -199,12 +203,23 @@ def _check_not_refused(settings: dict[str, str]) -> None:
             raise StillRefused(refusal["text"])
 
 
-def _load(given: dict[str, str]) -> Settings:
+def _config_or_none(last: files.LastStart, start: files.Start) -> dict[str, Any] | None:
+    """Returns the values in the settings file. If this user has not named the file and cannot read
+    it, they are those of the last start. Raises NodeSettingsInvalid."""
+    if not (path := _merged(last, start).get("config")):
+        return None
+    is_remembered = last.config is not None and path == last.settings.get("config")
+    if is_remembered and "config" not in start.settings and not os.access(path, os.R_OK):
+        LOG.warning("cannot read %s, so its values from the last start apply", path)
+        return last.config
+    return read_file(Path(path))
+
+
+def _load(given: dict[str, str], config: dict[str, Any] | None) -> Settings:
     """Returns the settings of the node. Unless they ask for the network, it has no address and no
     secret. Otherwise it has the secret of the folder, unless they name another one."""
-    config = given.get("config")
     own = {name: value for name, value in given.items() if value and name != "config"}
-    sources = [(f"file {config}", read_file(Path(config)))] if config else []
+    sources = [(f"file {given['config']}", config)] if config else []
     sources.append(("setting", own))
     named = {name for _, values in sources for name, value in values.items() if value}
     has_address = not named.isdisjoint(_ADDRESSING)
