@@ -9,7 +9,14 @@ import pytest
 from click.testing import CliRunner
 
 import metastore
-from integration.support.opened_folders import Programs, free_address, next_line, nodes_below
+from integration.support.opened_folders import (
+    Programs,
+    free_address,
+    next_line,
+    node_of,
+    nodes_below,
+    other_release,
+)
 from metastore.cli.main import cli
 
 
@@ -31,6 +38,25 @@ def test_commands_reach_the_node_and_start_it_if_necessary(
     assert "is ready" in programs.command("ready").stdout
     assert "no problems found" in programs.command("doctor").stdout
     assert "all 1 nodes agree" in programs.command("check", "--hash").stdout
+
+
+def test_a_newer_command_leaves_the_node_running(
+    programs: Programs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    programs.open()
+    node = node_of(programs.folder)
+    other_release(programs.root / "new", "99.0")
+    monkeypatch.setenv("PYTHONPATH", str(programs.root / "new"))
+    assert programs.command("put", "key", "value").returncode == 0
+    assert node_of(programs.folder) == node
+
+
+def test_the_timeout_limits_the_wait_for_a_paused_node(programs: Programs) -> None:
+    programs.open()
+    (node := node_of(programs.folder)).suspend()
+    done = programs.command("--timeout", "0.5", "status")
+    node.resume()
+    assert "did not answer within 0.5 s" in done.stderr
 
 
 def test_stop_names_the_processes_that_start_the_node_again(programs: Programs) -> None:

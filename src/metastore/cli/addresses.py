@@ -199,7 +199,8 @@ def reach_folder(ctx: click.Context) -> ReachedFolder:
         addresses = [last.address, *last.others]
         options.reached = ReachedFolder(False, addresses, last.address, last.secret_file)
         return options.reached
-    attachment = Attachment(folder, {})
+    # A command often runs in a container of its own, whose end would also end a new node.
+    attachment = Attachment(folder, {}, may_replace=False, wait_s=given_timeout(ctx))
     ctx.find_root().call_on_close(attachment.close)
     # The node names its members. The listed addresses can belong to another store.
     options.reached = ReachedFolder(True, [str(folder)], attachment.address, attachment.secret_file)

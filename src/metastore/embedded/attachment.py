@@ -50,18 +50,28 @@ class Attachment(ForkAware):
     """Makes this process a user of the folder, until `close`. Returns when the node listens.
 
     Any thread can use the object. A forked process attaches at its first use. Raises
-    SettingsInvalid, BindFailed or NodeStopped."""
+    SettingsInvalid, BindFailed or NodeStopped.
+
+    Without `may_replace`, a running node with the right settings always stays. `wait_s` limits the
+    wait for an answer of the node, and is START_S_MAX by default."""
 
     address: str  # "" if the node has none; it can have another one after a restart
     secret_file: str  # "" if the node has none
 
-    def __init__(self, folder: Path, settings: dict[str, str]) -> None:
+    def __init__(
+        self,
+        folder: Path,
+        settings: dict[str, str],
+        *,
+        may_replace: bool = True,
+        wait_s: float | None = None,
+    ) -> None:
         super().__init__()
         self.folder = folder.resolve()  # the path can lead through a release that will be deleted
         self._is_closed = False
         # Resolved now, because the working directory can change or be deleted before a restart.
-        self._launcher = Launcher(self.folder)
-        self._start = files.Start({}, __version__, {})
+        self._launcher = Launcher(self.folder, wait_s or START_S_MAX)
+        self._start = files.Start({}, __version__ if may_replace else "", {})
         self._reset()
         self._keep_attached(self._attach(settings))
 
@@ -121,8 +131,9 @@ class Attachment(ForkAware):
             raise SettingsInvalid(f"the folder {self.folder} {error}") from None
         except TimeoutError:
             raise NodeStopped(
-                f"the node of {self.folder} did not answer within {START_S_MAX:g} s. Its process "
-                f"or container may be paused, or its disk may hang; see {self.folder / files.LOG}"
+                f"the node of {self.folder} did not answer within {self._launcher.wait_s:g} s. Its "
+                "process or container may be paused, its disk may hang, or it may still be "
+                f"starting; see {self.folder / files.LOG}"
             ) from None
         except (OSError, ValueError, KeyError, TypeError) as error:
             if not os.path.lexists(self.folder) and isinstance(error, FileNotFoundError):
@@ -147,7 +158,7 @@ class Attachment(ForkAware):
             if (link := _connect_or_none(self._launcher, start)) is None:
                 continue
             with ExitStack() as undo:
-                answer = _ask_or_none(undo.enter_context(link), start)
+                answer = _ask_or_none(undo.enter_context(link), start, self._launcher.wait_s)
                 if answer is None:
                     continue
                 if answer["kind"] == "ready":
@@ -249,9 +260,9 @@ def _error_of(folder: Path, failure: files.Message) -> MetastoreError:
     return error(f"the node of {folder} cannot run: {failure['text']}")
 
 
-def _ask_or_none(link: socket.socket, start: files.Start) -> files.Message | None:
+def _ask_or_none(link: socket.socket, start: files.Start, wait_s: float) -> files.Message | None:
     """Returns the answer to `attach`, or None if the node has ended without one."""
-    link.settimeout(START_S_MAX)
+    link.settimeout(wait_s)
     files.send(link, "attach", start=start._asdict())
     reader = files.Reader(link)
     while (messages := reader.read_or_none()) == []:
@@ -303,8 +314,9 @@ def _turn(folder: Path) -> Iterator[bool]:
 class Launcher:
     """Starts nodes with the interpreter and the `sys.path` of this process; see launcher.py."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, wait_s: float) -> None:
         self.folder = folder
+        self.wait_s = wait_s  # for an answer of a node
         self._owner: int | None = None  # of the folder, when it was last checked
         self._python = _python()
         self._import_path = [os.path.abspath(one) for one in sys.path if isinstance(one, str)]
@@ -319,7 +331,7 @@ class Launcher:
         self._check_python()
         self.check_folder()
         user = permissions.node_user(self.folder)
-        launch = {"start": start._asdict(), "replaces": replaces, "wait_s": START_S_MAX}
+        launch = {"start": start._asdict(), "replaces": replaces, "wait_s": self.wait_s}
         launch["owner"] = self._owner
         process = subprocess.Popen(
             [self._python, "-P", "-c", _LAUNCH, files.LAUNCHER, str(self.folder)],
