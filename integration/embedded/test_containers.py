@@ -78,6 +78,17 @@ def test_a_container_with_a_newer_installation_takes_over(volume: Volume) -> Non
     assert not has_node(old)
 
 
+def test_the_node_moves_to_the_container_that_has_its_address(volume: Volume) -> None:
+    variables = {"METASTORE_ADDRESS": "192.0.2.1", "METASTORE_LISTEN": "0.0.0.0"}
+    worker, other, web = volume.start(variables=variables).open(), volume.start(), volume.start()
+    other.open()
+    assert has_node(worker)  # as behind NAT
+    assert web.run("os.system('ip address add 192.0.2.1/32 dev lo')") == 0
+    web.open()
+    assert worker.run("store.counter('n').add()") == 1
+    assert has_node(web)
+
+
 def test_open_names_the_cause_and_leaves_the_lock_while_the_node_is_paused(volume: Volume) -> None:
     host, other = volume.start().open(), volume.start()
     host.pause()

@@ -24,6 +24,10 @@ def has_address(host: str) -> bool:
     return any(map(_can_listen, resolve(host)))
 
 
+def is_this_machine(host: str) -> bool:
+    return has_name(host) or has_address(host)
+
+
 def resolve(host: str) -> list[str]:
     """Returns the IP addresses of `host`, or none if the name does not resolve."""
     try:

@@ -161,11 +161,13 @@ class Attachment(ForkAware):
                 answer = _ask_or_none(undo.enter_context(link), start, self._launcher.wait_s)
                 if answer is None:
                     continue
-                if answer["kind"] == "ready":
+                if start.version and not start.host and (host := _own_host(answer)):
+                    start = start._replace(host=host)  # the next answer is `outdated`
+                elif answer["kind"] == "ready":
                     self._on_ready(link, answer)
                     undo.pop_all()
                     return link
-                if answer["kind"] == "outdated":
+                elif answer["kind"] == "outdated":
                     # After a deployment, many workers ask at once, and one successor is enough.
                     if not (may_wait and _has_waited_for_turn(self.folder)):
                         start = self._replace_node(start, answer["has_other_settings"])
@@ -184,8 +186,8 @@ class Attachment(ForkAware):
         except MetastoreError as error:
             if has_other_settings:
                 raise
-            LOG.warning("the older node continues, because this process cannot run one: %s", error)
-            return start._replace(version="")
+            LOG.warning("the node continues, because this process cannot run one: %s", error)
+            return start._replace(version="", host="")
         return start
 
     def _on_ready(self, link: socket.socket, answer: files.Message) -> None:
@@ -258,6 +260,16 @@ class Attachment(ForkAware):
 def _error_of(folder: Path, failure: files.Message) -> MetastoreError:
     error = _ERRORS.get(failure["error"], NodeStopped)
     return error(f"the node of {folder} cannot run: {failure['text']}")
+
+
+def _own_host(answer: files.Message) -> str:
+    """Returns the host of the node's address if it leads to this container, but not to the node's.
+    Otherwise returns "". A node with a wildcard in `listen` starts in any container."""
+    if not (host := str(answer.get("missing_host", ""))):
+        return ""
+    from metastore.node.settings.this_machine import is_this_machine  # rarely needed
+
+    return host if is_this_machine(host) else ""
 
 
 def _ask_or_none(link: socket.socket, start: files.Start, wait_s: float) -> files.Message | None:

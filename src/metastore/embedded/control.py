@@ -94,6 +94,7 @@ class Control:
         self._unused_since = 0.0
         self._is_stopping = False
         self.is_started = self.has_successor = False
+        self.missing_host = ""  # see files.py
 
     def serve(self, started: files.LastStart, board: StatusBoard, local: LocalClients) -> None:
         """Begins to answer. Called again if the node is opened a second time. Raises OSError."""
@@ -282,11 +283,17 @@ class Control:
 
     def _on_start(self, user: FolderUser, start: files.Start, *, is_successor: bool) -> None:
         differs = self._differs(start)
-        if not differs and version_key(start.version) <= self._version:
+        has_host = bool(start.host) and start.host == self.missing_host
+        if not differs and not has_host and version_key(start.version) <= self._version:
             user.is_attached = not is_successor
             settings, address, secret_file, *_ = self._started
             files.send(
-                user.link, "ready", address=address, secret_file=secret_file, settings=settings
+                user.link,
+                "ready",
+                address=address,
+                secret_file=secret_file,
+                settings=settings,
+                missing_host=self.missing_host,
             )
         elif not is_successor:
             files.send(user.link, "outdated", has_other_settings=differs)
@@ -297,7 +304,8 @@ class Control:
             descriptors = [self._folder_lock, self._listener.fileno()]
             socket.send_fds(user.link, [files.encode("handover")], descriptors)
             self.has_successor = True
-            self._stop("a user has other settings" if differs else "a newer version takes over")
+            successor = "the container with its address" if has_host else "a newer version"
+            self._stop("a user has other settings" if differs else f"{successor} takes over")
 
     def _stop(self, reason: str) -> None:
         """Users that connect from now on wait for the next node."""

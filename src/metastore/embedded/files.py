@@ -5,9 +5,10 @@ byte says which, and comes with a proof of write access (`system.connect_to_file
 message is one line with a JSON object. Its key "kind" says what the other keys are:
 
     attach    from a user: `start` (see Start)
-    ready     from the node: its `address`, its `secret_file` and its `settings`
+    ready     from the node: its `address`, its `secret_file` and its `settings`; `missing_host`
+              is the host of its advertised address if its own network lacks that host
     outdated  from the node, in place of `ready`: the user must start a successor, because it has a
-              newer version or `has_other_settings`
+              newer version, the missing host, or `has_other_settings`
     replace   from that successor: `start`
     handover  from the node, with the descriptors of the lock and the socket; it then stops
     leases    from a user: the `ids` of the leases that must end with its process
@@ -60,16 +61,19 @@ class Start(NamedTuple):
         replace those of the last start. An empty text restores the default.
     version: the version of the user, or "" if the user accepts an older node.
     known: the settings of the node that this user has had so far, for a folder that has lost them.
+    host: the `missing_host` of the node if the network of this user has that host, and else "".
     """
 
     settings: dict[str, str]
     version: str
     known: dict[str, str]
+    host: str = ""
 
     @classmethod
     def of(cls, message: Message) -> "Start":
         """Returns the `start` of a message. Raises ValueError, KeyError or TypeError."""
-        start = cls(*(message["start"][name] for name in cls._fields))
+        fields = message["start"]
+        start = cls(**{name: fields[name] for name in cls._fields if name in fields})
         if not (isinstance(start.version, str) and all(map(_are_settings, start.own_settings))):
             raise ValueError("a malformed start")
         return start

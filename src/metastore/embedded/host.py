@@ -25,6 +25,7 @@ from metastore.node.runtime.loop import NodeLoop
 from metastore.node.settings.checks import without_network
 from metastore.node.settings.schema import NodeSettingsInvalid, Settings, schema
 from metastore.node.settings.sources import combine, read_file
+from metastore.node.settings.this_machine import is_this_machine
 from metastore.node.storage.identity import (
     FINAL_REFUSALS,
     IDENTITY_FILE,
@@ -126,6 +127,8 @@ class Host:
         settings = _load(self._given, self._config)
         _check(settings)
         _create_files(settings)
+        if settings.has_network and not is_this_machine(host := settings.own_member.addresses.host):
+            self._control.missing_host = host
         self._local = LocalClients(settings.connections_max, settings.request_limits.frame_bytes)
         run_node(settings, {}, self._on_open, self._local)
 
