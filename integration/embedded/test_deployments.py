@@ -27,6 +27,15 @@ def test_the_client_of_a_copy_never_reaches_the_original(programs: Programs) -> 
     assert original.range("", prefix=True).count == 1
 
 
+def test_a_copy_with_hard_links_does_not_reach_the_running_original(programs: Programs) -> None:
+    programs.open().put("key", "value")
+    shutil.copytree(programs.folder, programs.root / "copy", copy_function=os.link)
+    assert files.connect_or_none(programs.root / "copy") is None
+    assert programs.open().get("key").text == "value"
+    with pytest.raises(metastore.MetastoreError, match="is in use by process"):
+        programs.open("copy")
+
+
 def test_the_node_outlives_the_release_that_has_started_it(programs: Programs) -> None:
     release = programs.root / "release"
     release.mkdir()

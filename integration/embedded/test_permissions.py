@@ -324,3 +324,20 @@ def test_the_leftovers_of_a_killed_node_do_not_stop_another_user(volume: Volume)
     leave(f"{snapshot}/database.tmp", 0o2750)
     leave(f"{snapshot}/database.tmp/CURRENT", 0o640)
     assert member(volume, BOB).run(OPEN) == "accepted"
+
+
+def test_the_new_owner_reaches_the_node_of_root_after_chown(volume: Volume) -> None:
+    volume.set_access(0, 0, 0o700)
+    volume.start().open()
+    socket = volume.path / files.SOCKET
+    os.chown(volume.path, ANN, EVERYBODY)
+    eventually("the socket follows", lambda: socket.exists() and socket.stat().st_uid == ANN)
+    assert member(volume, ANN).run(OPEN) == "accepted"
+
+
+def test_root_that_cannot_change_its_user_is_an_ordinary_user(volume: Volume) -> None:
+    root = volume.start(["setpriv", "--bounding-set=-all", "--inh-caps=-all", *volume.interpreter])
+    volume.set_access(ANN, TEAM, 0o777)
+    assert "does not share it" in root.run(OPEN)
+    volume.set_access(ANN, 0, 0o2770)
+    assert root.run(OPEN) == "accepted"

@@ -42,6 +42,7 @@ _SO_PEERPIDFD = 77  # since Linux 6.5, on the same processors
 # An entry of an access control list of Linux: tag, permissions and id (<linux/posix_acl_xattr.h>).
 _ACL_ENTRY, _ACL_HEADER_BYTES, _ACL_GROUP_OBJ = struct.Struct("<HHI"), 4, 0x04
 _ACL, _DEFAULT_ACL = "system.posix_acl_access", "system.posix_acl_default"
+_SET_IDS = 1 << 6 | 1 << 7  # CAP_SETGID and CAP_SETUID in <linux/capability.h>
 # Numbers of macOS that Python does not name.
 _F_FULLFSYNC = 51  # <fcntl.h>
 _OPEN_MAX = 10_240  # <sys/syslimits.h>
@@ -316,6 +317,22 @@ def receive_first_byte(link: socket.socket, path: Path) -> bytes:
 
 def _is_mounted_read_only(descriptor: int) -> bool:
     return bool(os.fstatvfs(descriptor).f_flag & os.ST_RDONLY)
+
+
+def can_become(user_id: int) -> bool:
+    """Returns whether this process is root and can change to this user. In a container, root can
+    lack the capabilities for that, and its user namespace can lack the user."""
+    if os.geteuid() != 0:
+        return False
+    try:
+        status = Path("/proc/self/status").read_bytes()
+        capabilities = int(status.partition(b"\nCapEff:")[2].split()[0], 16)
+        lines = Path("/proc/self/uid_map").read_text().splitlines()
+    except OSError:  # macOS, or a kernel without user namespaces
+        return True
+    ranges = (map(int, line.split()) for line in lines)
+    is_mapped = any(first <= user_id < first + count for first, _, count in ranges)
+    return is_mapped and capabilities & _SET_IDS == _SET_IDS
 
 
 def boot_name() -> bytes:

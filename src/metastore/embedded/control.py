@@ -155,7 +155,7 @@ class Control:
         return False
 
     def _repair_files(self) -> None:
-        """Follows a change of the folder's permissions, and replaces deleted sockets."""
+        """Follows a change of the folder's permissions, and replaces deleted or linked sockets."""
         access = Access.of(Path())
         if access != self._access:
             LOG.info("the permissions of the folder have changed")
@@ -163,12 +163,12 @@ class Control:
             share_new_files(access.mode)
         if self._is_outdated or access.is_shared:  # RocksDB lets only the owner write its new files
             files.correct_modes(Path())
-        if self._is_outdated or not os.path.lexists(files.SOCKET):
+        if self._is_outdated or not files.has_one_name(Path(files.SOCKET)):
             with files.listen(files.SOCKET, access) as new:
                 self._selector.unregister(self._listener)
                 os.dup2(new.fileno(), self._listener.fileno(), inheritable=False)
                 self._register_listener()
-        if self._is_outdated or not os.path.lexists(files.STATUS):
+        if self._is_outdated or not files.has_one_name(Path(files.STATUS)):
             self._listen_for_status()
         self._is_outdated = False
 

@@ -171,8 +171,8 @@ def listen(name: str, access: Access) -> socket.socket:
     with ExitStack() as undo:
         listener = undo.enter_context(socket.socket(socket.AF_UNIX))
         listener.bind(name)
-        if access.group not in (-1, os.lstat(name).st_gid):
-            os.chown(name, -1, access.group, follow_symlinks=False)
+        if not access.has_ids(os.lstat(name)):
+            os.chown(name, access.owner, access.group, follow_symlinks=False)
         remove_acl(name)
         listener.listen(socket.SOMAXCONN)  # only now, so that no other group can connect
         listener.setblocking(False)
@@ -180,10 +180,20 @@ def listen(name: str, access: Access) -> socket.socket:
     return listener
 
 
+def has_one_name(path: Path) -> bool:
+    """Returns False if a socket is missing or has a hard link. After `cp -al`, the socket of a copy
+    leads to the node of the original, until that node has replaced its socket."""
+    with suppress(FileNotFoundError, PermissionError):
+        return path.lstat().st_nlink <= 1
+    return False
+
+
 def connect_or_none(folder: Path) -> socket.socket | None:
     """Returns a link to the socket of the folder, or None if no node accepts it now. The socket of
     a killed node can have outdated permissions, and that of a paused one a full backlog. Raises
     OSError."""
+    if not has_one_name(folder / SOCKET):
+        return None
     link = socket.socket(socket.AF_UNIX)
     try:
         link.setblocking(False)

@@ -32,6 +32,8 @@ class UnsafeFolder(OSError):
 def check_user(folder: Path) -> None:
     """Raises UnsafeFolder unless this process may use the folder, or another OSError."""
     status = folder.stat()
+    if os.statvfs(folder).f_flag & os.ST_RDONLY:
+        raise UnsafeFolder("is on a read-only mount; mount it writable, even if you only read")
     if not os.access(folder, os.W_OK | os.X_OK, effective_ids=True):
         raise UnsafeFolder(
             f"is not writable for user {os.geteuid()}; run as its owner (user {status.st_uid}), or "
@@ -39,7 +41,7 @@ def check_user(folder: Path) -> None:
         )
     is_shared = _is_member(status.st_gid) and _may_write(system.effective_mode(folder) >> 3)
     # Anybody could have prepared a folder that everybody can write, for example in /tmp.
-    if status.st_uid not in (0, os.geteuid()) and not is_shared and os.geteuid() != 0:
+    if status.st_uid not in (0, os.geteuid()) and not is_shared and not _is_root(status):
         raise UnsafeFolder(
             f"belongs to user {status.st_uid}, who does not share it with a group of user "
             f"{os.geteuid()}; run as its owner, or let a group of both users write it"
@@ -65,7 +67,7 @@ def node_user(folder: Path) -> dict[str, Any]:
     Root starts the node as the owner of the folder. Otherwise the owner could make root write to
     any file, and could no longer start the node after a command with sudo."""
     status = folder.stat()
-    if os.geteuid() != 0 or status.st_uid == 0:
+    if status.st_uid == 0 or not _is_root(status):
         return {}
     # The folder's group proves no membership: after `mkdir` and `chown USER`, it is root's group.
     # A group without a name, such as an fsGroup, has no list of members that could be checked.
@@ -97,6 +99,11 @@ def can_node_read(folder: Path, file: Path) -> bool:
     return status.st_uid == user["user"] or bool(status.st_mode & bits)
 
 
+def _is_root(folder: os.stat_result) -> bool:
+    """Root counts as an ordinary user if it cannot act as the owner of the folder."""
+    return system.can_become(folder.st_uid)
+
+
 def _is_member(group: int) -> bool:
     return group in (os.getegid(), *os.getgroups())
 
@@ -117,7 +124,7 @@ class Access(NamedTuple):
     def of(cls, folder: Path) -> "Access":
         """Raises OSError."""
         status, bits = folder.stat(), system.effective_mode(folder)
-        is_root = os.geteuid() == 0
+        is_root = _is_root(status)
         owner = status.st_uid if is_root and status.st_uid else _UNCHANGED
         mode = DIRECTORY_MODE
         mode |= stat.S_IRWXG if _may_write(bits >> 3) else 0
@@ -142,7 +149,7 @@ class Access(NamedTuple):
     def fits_socket(self, name: str) -> bool:
         with suppress(OSError):
             status = os.lstat(name)
-            return stat.S_IMODE(status.st_mode) == self.mode and self._has_ids(status)
+            return stat.S_IMODE(status.st_mode) == self.mode and self.has_ids(status)
         return False
 
     def apply(self, descriptor: int) -> None:
@@ -153,7 +160,7 @@ class Access(NamedTuple):
             if stat.S_ISREG(status.st_mode) and status.st_nlink > 1:
                 mode &= status.st_mode  # its other name can be anywhere, so nobody gains access
             else:
-                if not self._has_ids(status):
+                if not self.has_ids(status):
                     os.fchown(descriptor, self.owner, self.group)
                 system.remove_acl(descriptor)  # its entries would get the bits of the group
             if mode != stat.S_IMODE(status.st_mode):
@@ -165,7 +172,7 @@ class Access(NamedTuple):
         # With this bit, new files get the group of the directory.
         return self.mode | (stat.S_ISGID if self.group != _UNCHANGED else 0)
 
-    def _has_ids(self, status: os.stat_result) -> bool:
+    def has_ids(self, status: os.stat_result) -> bool:
         has_owner = self.owner in (_UNCHANGED, status.st_uid)
         return has_owner and self.group in (_UNCHANGED, status.st_gid)
 
@@ -179,7 +186,7 @@ class Access(NamedTuple):
         """Applies these permissions to some entries of the folder, and to all that they contain."""
         for parent, name, status in _walk(folder, names):
             is_plain = stat.S_ISREG(status.st_mode) or stat.S_ISDIR(status.st_mode)
-            fits = self._has_ids(status) and stat.S_IMODE(status.st_mode) == self._mode_for(status)
+            fits = self.has_ids(status) and stat.S_IMODE(status.st_mode) == self._mode_for(status)
             # The status does not show an access control list. These entries guard all others.
             if is_plain and (name in names or not fits) and os.geteuid() in (0, status.st_uid):
                 with suppress(OSError), _opened(parent, name) as descriptor:
