@@ -254,7 +254,7 @@ def test_a_read_only_mount_gives_no_access(volume: Volume) -> None:
     volume.start().open()
     reader = volume.start()
     assert reader.run("os.system(f'mount -o remount,bind,ro {folder}')") == 0
-    assert "is not writable" in reader.run(OPEN)
+    assert "is on a read-only mount" in reader.run(OPEN)
     for first_byte in (REQUESTS, files.CONTROL):
         for proof in ("", "os.open(folder + '/socket', os.O_PATH)", "os.open('.', os.O_PATH)"):
             answer = reader.run(
