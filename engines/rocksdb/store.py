@@ -89,7 +89,8 @@ class RocksStore(Store):
         self._has_slices = False  # whether the database has UNFINISHED_ROW
         try:
             if binding is None:
-                self._files.make_directory(self._directory)
+                # RocksDB would create a directory that only its owner can write.
+                self._files.make_directory(self._directory / _DATABASE)
                 binding = open_database(
                     self._directory / _DATABASE,
                     name=binding_name,

@@ -319,7 +319,8 @@ def test_the_leftovers_of_a_killed_node_do_not_stop_another_user(volume: Volume)
     first.kill()
     leave("identity.new", 0o660)
     leave("identity.unfinished", 0o600)
-    snapshot = f"snapshots/snapshot-{9:016x}-{1:016x}.unfinished"
+    (snapshots,) = (volume.path / files.DATA).rglob("snapshots")
+    snapshot = f"{snapshots}/snapshot-{9:016x}-{1:016x}.unfinished"
     leave(snapshot, 0o2770)
     leave(f"{snapshot}/database.tmp", 0o2750)
     leave(f"{snapshot}/database.tmp/CURRENT", 0o640)
