@@ -29,7 +29,6 @@ from metastore.engines.reading.response_budget import (
 )
 from metastore.engines.reading.write_costs import (
     BYTES_PER_WORK_UNIT,
-    SEARCH_WORK,
     PlainOperation,
     WriteBudget,
     first_records,
@@ -88,7 +87,7 @@ DELETED_AT_ONCE = 500  # keys in one slice; takes about 2 ms in memory, and 10 m
 BYTES_PER_KEY = 4096  # deleting values of this size counts as one more key of the slice
 # The work of ranges in a write; see write_costs.py. A counted key weighs as much as these bytes. An
 # old revision costs more, because its count must read the later changes.
-OLD_RANGE_WORK = 500
+COUNT_WORK, OLD_RANGE_WORK = 3, 500
 COUNTED_KEY_BYTES, OLD_COUNTED_KEY_BYTES = 2 << 10, 64 << 10
 EVENTS_MAX = 1_000  # a delete adds no events beyond this number; see `unreported`
 # Small operations can replace or delete large values, which the events and the unwritten changes of
@@ -179,7 +178,7 @@ class KeySpace:
         reads_more = bool(flags & Flag.COUNT_ONLY or (end and is_limited))
         if is_old or reads_more:
             budget.check_work()
-            self.add_work(OLD_RANGE_WORK if is_old else SEARCH_WORK + puts_before)
+            self.add_work(OLD_RANGE_WORK if is_old else COUNT_WORK + puts_before)
         if not reads_more:
             return
         items: Iterable[KeyValue | int]

@@ -29,7 +29,7 @@ READ_KEYS_MAX = 100_000  # as many as in the reply of a read
 # one key or reads BYTES_PER_WORK_UNIT, so the limit is about a third of a second.
 WORK_MAX = 65_536
 BYTES_PER_WORK_UNIT = 4_096
-SEARCH_WORK = 3  # the start of a range
+SEARCH_WORK = 12  # the start of a range; RocksDB loads the next value even if the range is empty
 SEARCH_VISITS = 16  # a search takes as long as visiting this many keys
 # A cost of 1 is the limit of one request. A leader fills an entry up to an estimated cost of 1.
 ENTRY_COST_MAX = 2.0
@@ -157,7 +157,7 @@ def _remaining(
 
     def search(start: bytes, stop: bytes) -> Iterator[KeyValue | int]:
         budget.check_work()
-        budget.work_left -= SEARCH_WORK
+        budget.work_left -= SEARCH_WORK if stop else 1
         yield SEARCH_VISITS
         yield from chain.from_iterable(pages(records, start, stop, page_keys))
 
