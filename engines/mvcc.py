@@ -85,6 +85,7 @@ FIRST_REVISION = 1  # the revision of an empty store; the first write has revisi
 COMPACT_AT_ONCE_CHANGES = 1_000
 DELETED_AT_ONCE = 500  # keys in one slice; takes about 2 ms in memory, and 10 ms with RocksDB
 BYTES_PER_KEY = 4096  # deleting values of this size counts as one more key of the slice
+KEY_COPIES = 6  # how often RocksDB writes a key to delete it, which matters for very long keys
 # The work of ranges in a write; see write_costs.py. A counted key weighs as much as these bytes. An
 # old revision costs more, because its count must read the later changes.
 COUNT_WORK, OLD_RANGE_WORK = 3, 500
@@ -371,7 +372,8 @@ class KeySpace:
                 leased.setdefault(record[LEASE], []).append(record[KEY])
         for lease, keys in leased.items():
             self._leases.detach_all(lease, keys)
-        self.size_bytes += total_bytes(tombstones)
+        key_bytes = total_bytes(tombstones)
+        self.size_bytes += key_bytes
         deleted_bytes = total_bytes(deleted)
         self.live_bytes -= deleted_bytes
         self.revision = revision
@@ -380,6 +382,8 @@ class KeySpace:
         elif self.events is not None:
             self._leave_unreported(deleted[0][KEY], deleted[-1][KEY])
         self.left_in_slice -= len(deleted) + deleted_bytes // BYTES_PER_KEY
+        if key_bytes > len(deleted) * BYTES_PER_KEY:
+            self.left_in_slice -= KEY_COPIES * key_bytes // BYTES_PER_KEY
         self.replaceable_bytes -= deleted_bytes
         if self.replaceable_bytes < 0 or self.left_in_slice <= 0:
             yield from self.end_slice()

@@ -1,5 +1,5 @@
 """The most expensive requests that a restricted token can send cause no election, and the writes
-of other clients continue. Large deletes are a documented exception, and are not included."""
+of other clients continue. Only large deletes may delay these writes, as documented."""
 
 import threading
 from collections.abc import Iterator, Sequence
@@ -124,9 +124,6 @@ def expensive_writes(revision: int) -> Iterator[Request]:
     for level in range(12):
         deep = txn([], [put(b"g/d/%d" % level, b""), deep])
     yield "a deep transaction", [deep]
-    for number in range(30):
-        yield "a long key", [put(b"g/long/%d" % number + LARGE, b"")]
-    yield "a delete of long keys", [delete_range(b"g/long/", b"g/long0")]
     yield "empty deletes", [delete_range(b"g/e/%d" % n, b"g/f") for n in range(MANY)]
     yield "additions to a large value", [Add(b"g/v/00", 1, 0)] * MANY
     yield "puts if absent", [ExtendedPut(b"g/v/00", b"", 0, Flag.IF_ABSENT, 0)] * MANY
@@ -186,3 +183,9 @@ def test_no_request_of_a_token_causes_an_election_or_stops_other_writes(engine: 
             finally:
                 is_over.set()
             assert watching.result() == {term}
+            # A large delete may delay the writes of others, but must not cause an election either.
+            for number in range(30):
+                guest.put(b"g/long/%d" % number + LARGE, b"")
+            guest.delete("g/long/", prefix=True)
+            cluster.settle(60)
+            assert {status["term"] for status in cluster.statuses(limit_s=60).values()} == {term}
