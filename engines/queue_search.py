@@ -181,7 +181,7 @@ class Search:
         start, end = self._queue + self._position, prefix_end(self._queue + self._kind)
         page = self._keys.records.select(start, end, self._page_keys)
         self._keys.examined(page)
-        self._keys.left_in_slice -= SLICE_COST_OF_SEARCH
+        self._keys.left_in_slice -= SLICE_COST_OF_SEARCH / 2
         if total_bytes(page) < PAGE_BYTES:
             self._page_keys = min(max(2 * self._page_keys, self._wanted), PAGE_KEYS_MAX)
         else:

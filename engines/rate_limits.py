@@ -16,7 +16,7 @@ import re
 from typing import NamedTuple
 
 from metastore.engines.mvcc import KeySpace
-from metastore.engines.records import KEY, VALUE, KeyValue, Sliced
+from metastore.engines.records import KEY, SLICE_COST_OF_SEARCH, VALUE, KeyValue, Sliced
 from metastore.engines.validation import invalid
 from metastore.transport.protocol.operations import (
     HIT_INDEX,
@@ -154,6 +154,7 @@ class Index:
                 self._entries, self._first_ms = 0, NEVER_MS
                 return
             keys.examined(page)
+            keys.left_in_slice -= SLICE_COST_OF_SEARCH / 2
             start = page[0][KEY]
             if entry := _ENTRY.fullmatch(start, len(self._key)):
                 self._first_ms = int(entry[1])

@@ -18,7 +18,7 @@ which does not depend on the size of the slices."""
 # The share of a slice that other work than a delete takes, where 1 is a deleted key.
 SLICE_COST_OF_OPERATION = 0.1  # so that the largest batch of plain puts needs no pause
 SLICE_COST_OF_READ = 0.125
-SLICE_COST_OF_SEARCH = 2  # the start of a range, even an empty one
+SLICE_COST_OF_SEARCH = 6  # the start of a range; RocksDB loads the next value even for an empty one
 
 ChangePosition: TypeAlias = tuple[int, int]
 """A place in the list of changes: (revision, number of earlier changes of this revision)."""

@@ -6,6 +6,7 @@ Store answers calls from the current state. Each engine adds the code that makes
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from copy import copy
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple, TypeVar
@@ -510,7 +511,7 @@ def _read(state: State, operations: Sequence[Operation], budget: ResponseBudget)
                 for compare in operation.compares:
                     if compare.range_end:
                         select_within(budget, records, compare.key, compare.range_end, 0, 0, True)
-                other = budget.copy()
+                other = copy(budget)
                 _read(state, operation.success, budget)
                 _read(state, operation.failure, other)
                 budget.reduce_to(other)

@@ -74,9 +74,6 @@ class ResponseBudget:
         self._visits_left = VISITED_AT_ONCE
         self.kept = kept
 
-    def copy(self) -> "ResponseBudget":
-        return ResponseBudget(self.bytes_left, self.keys_left, None, self._is_overdue)
-
     def reduce_to(self, other: "ResponseBudget") -> None:
         """Keeps the smaller limits of the two."""
         self.bytes_left = min(self.bytes_left, other.bytes_left)

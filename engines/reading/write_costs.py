@@ -29,8 +29,8 @@ READ_KEYS_MAX = 100_000  # as many as in the reply of a read
 # one key or reads BYTES_PER_WORK_UNIT, so the limit is about a third of a second.
 WORK_MAX = 65_536
 BYTES_PER_WORK_UNIT = 4_096
-SEARCH_WORK = 12  # the start of a range; RocksDB loads the next value even if the range is empty
-SEARCH_VISITS = 16  # a search takes as long as visiting this many keys
+SEARCH_WORK = 12  # the start of a range
+SEARCH_VISITS = 48  # a search takes as long as visiting this many keys
 # A cost of 1 is the limit of one request. A leader fills an entry up to an estimated cost of 1.
 ENTRY_COST_MAX = 2.0
 READS_TOO_MUCH = (
@@ -52,6 +52,11 @@ class WriteBudget(ResponseBudget):
         """Only the leader's estimate may have `is_overdue`."""
         super().__init__(READ_BYTES_MAX, READ_KEYS_MAX, None, is_overdue)
         self.work_left = WORK_MAX
+
+    def take(self, records: Sequence[KeyValue]) -> None:
+        """Also raises ReadTooSlow, because the leader's estimate runs in one step."""
+        super().take(records)
+        self.check_time()
 
     def check_work(self) -> None:
         """Raises BudgetExceeded if the request has used up its work."""

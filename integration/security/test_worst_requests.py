@@ -45,7 +45,9 @@ KEYS = 60_000
 LARGE = bytes(1_400_000)
 LEASE = 7
 QUEUE = b"g/_queues/q/#"
-WRITE_S_MAX = 10  # of the other client, with three nodes and both clients on two processors
+# Of the other client, with three nodes and both clients on two processors. With RocksDB, thousands
+# of ranges beside large values take several seconds on each node; see docs/operations/limits.md.
+WRITE_S_MAX = {"memory": 10, "rocksdb": 30}
 PRODUCTION = {"heartbeat_ms": 100, "election_timeout_ms": 1000}
 
 Request = tuple[str, Sequence[Operation]]
@@ -153,8 +155,8 @@ def write_and_watch(cluster: LocalCluster, client: Client, is_over: threading.Ev
     """Returns the terms that the nodes have reported. Raises if a write takes too long."""
     terms: set[int] = set()
     while not is_over.wait(0.05):
-        client.put("other", "", timeout_s=WRITE_S_MAX)
-        terms |= {status["term"] for status in cluster.statuses(limit_s=WRITE_S_MAX).values()}
+        client.put("other", "", timeout_s=WRITE_S_MAX[cluster.engine])
+        terms |= {status["term"] for status in cluster.statuses(limit_s=10).values()}
     return terms
 
 

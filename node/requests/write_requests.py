@@ -32,7 +32,7 @@ from metastore.transport.protocol.queue_keys import SHORT_NOTE_BYTES
 # While this many appends are not durable, new writes wait. The waiting writes are then proposed
 # together.
 APPENDS_IN_FLIGHT_MAX = 2
-ESTIMATE_CPU_S_MAX = 0.2  # for the cost of one write
+ESTIMATE_CPU_S_MAX = 0.25  # for the cost of one write
 WAITING_BYTES_MAX = 64 << 20
 ENTRY_BYTES_MAX = 1 << 20  # an append with one entry stays well below the limit of a peer message
 # Smaller writes continue while the history is too large, so that locks and leases are not affected.
