@@ -11,6 +11,7 @@ from metastore.engines.alarms import Alarms
 from metastore.engines.leases import Leases
 from metastore.engines.mvcc import KeySpace
 from metastore.engines.queue_search import Cursors, FreePlace, Search
+from metastore.engines.reading.write_costs import WORK_MAX
 from metastore.engines.records import CREATE, KEY, LEASE, VALUE, KeyValue, Sliced
 from metastore.engines.validation import NO_KEY, NO_SUCH_LEASE, invalid
 from metastore.transport.protocol.operations import Alarm, Claim, Ending, Put, Settle
@@ -122,7 +123,10 @@ class QueueOperations:
     ) -> Sliced[None]:
         """Deletes the message, or gives it its next place."""
         keys, queue, ending = self._keys, operation.queue, operation.ending
-        if ending in (Ending.DONE, Ending.DEAD):  # otherwise the next claim checks the body
+        # Large bodies must not use up the work of a request that only returns messages. The next
+        # claim then checks the body instead.
+        is_cheap = keys.write_budget is None or keys.write_budget.work_left > WORK_MAX // 2
+        if is_cheap or ending in (Ending.DONE, Ending.DEAD):
             read = keys.records.get if ending == Ending.DONE else keys.examine
             body = read(queue + BODIES + message_id)
             if ending == Ending.DONE or body is None:

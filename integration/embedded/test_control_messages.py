@@ -1,4 +1,4 @@
-"""What a user sends to the socket of a folder can neither run a program nor harm other users."""
+"""Messages on the socket of a folder can neither run a program nor harm other users."""
 
 import json
 import socket

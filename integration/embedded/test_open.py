@@ -294,7 +294,7 @@ def test_a_start_that_fails_for_one_user_does_not_fail_a_user_with_other_setting
     os.mkfifo(config)  # the node waits for this file
     programs.folder.mkdir()
     other = files.Start({"config": str(config)}, metastore.__version__, {})
-    attachment.Launcher(programs.folder).run(other)
+    attachment.Launcher(programs.folder, attachment.START_S_MAX).run(other)
     send = files.send
 
     def send_and_let_the_start_fail(*arguments: Any, **fields: Any) -> None:

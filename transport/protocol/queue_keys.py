@@ -12,7 +12,7 @@ Ids grow with the revision. Times are milliseconds since 1970, by the clock of t
 a fixed width, so the places are in the order in which workers get them.
 
 The value of a place is the number of its claims without a result, followed by the note that the
-last result has left. A place without a body is deleted at its next claim.
+last result has left. A place without a body is deleted at its next claim or result.
 Only clients read notes; see activity/queues.py.
 """
 
