@@ -14,11 +14,13 @@ from integration.simulator.cluster import SimulatedNodes
 from integration.simulator.machine.node import SimulatedNode
 from integration.simulator.simulation import Simulation
 from metastore.engines.contract import StorageDamaged
+from metastore.engines.mvcc import DELETED_AT_ONCE
 from metastore.node.raft.model import LogLost, RaftRole
 from metastore.node.storage.identity import LostData, RemovedFromCluster
 
 PROGRESS_S_MAX = 60.0
 RETURN_S_MAX = 120.0
+BACKLOG_MAX = 20  # committed entries that a slow store has not applied
 POLL_INTERVAL_S = 0.5  # seconds between two checks for nodes that need help
 
 
@@ -114,6 +116,9 @@ class Recovery:
 
     def _help(self, node: SimulatedNode) -> None:
         if node.is_running:
+            # A store that pauses after every key or read can be slower than the load for good.
+            if node.real.core.commit_index > node.real.store.last_applied + BACKLOG_MAX:
+                node.real.replication.effects.slice_keys = DELETED_AT_ONCE
             return
         if isinstance(node.ended_by, RemovedFromCluster):
             self._cluster.forget(node)
