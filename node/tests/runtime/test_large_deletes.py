@@ -60,15 +60,17 @@ def deleting(leader: Runtime) -> Runtime:
 def test_a_leader_sends_heartbeats_during_a_delete_and_replies_at_its_end(
     deleting: Runtime,
 ) -> None:
-    node = deleting
+    node, heartbeats = deleting, 0
     assert node.store.is_busy
     while node.store.is_busy:
+        heartbeats += 1
         assert node.answers() == []
         node.core.tick()
         node.effects.carry_out_some()
         assert Heartbeat in map(type, node.sent())
         node.core.step(HeartbeatReply(sender=2, to=1, term=node.core.term))
     assert (results(node), node.store.key_count, node.core.role) == ([1], 0, RaftRole.LEADER)
+    assert heartbeats >= KEYS, "one pause after the whole delete is not enough"
 
 
 def test_a_follower_replies_to_heartbeats_during_a_delete(
