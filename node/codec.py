@@ -333,7 +333,6 @@ def _integers(*names: str) -> tuple[_Field, ...]:
 _ENTRIES: _Field = ("entries", _pack_entries, _unpack_entries)
 _REJECTED: _Field = ("rejected", None, _flag)
 _FORCED: _Field = ("forced", None, _flag)
-_PROMISE: _Field = ("asks_for_promise", None, _flag)
 _SUCCESSORS: _Field = ("successors", None, _node_ids)
 _CONTEXT: _Field = ("context", None, _context)
 # The `sender` of TransferLeadership is the intended new leader. Another node may forward the
@@ -345,8 +344,8 @@ _PREV_LOG = _integers("prev_log_index", "prev_log_term", "commit_index")
 _SHAPES: dict[type[m.Message], _Shape] = {
     m.AppendEntries: _Shape(1, (*_PREV_LOG, _ENTRIES), _check_append),
     m.AppendEntriesReply: _Shape(2, (*_integers("index", "hint_index", "hint_term"), _REJECTED)),
-    m.Heartbeat: _Shape(3, (*_integers("commit_index", "read_sequence"), _PROMISE, _SUCCESSORS)),
-    m.HeartbeatReply: _Shape(4, _integers("read_sequence", "promise_ms")),
+    m.Heartbeat: _Shape(3, (*_integers("commit_index", "read_sequence"), _SUCCESSORS)),
+    m.HeartbeatReply: _Shape(4, _integers("read_sequence")),
     m.RequestVote: _Shape(5, (*_LAST_LOG, _FORCED)),
     m.RequestVoteReply: _Shape(6, (_REJECTED,)),
     m.RequestPreVote: _Shape(7, (*_LAST_LOG, _FORCED)),

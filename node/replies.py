@@ -95,15 +95,24 @@ class Replies:
         self._by_client.setdefault(identity, []).append(frame)
 
     def answer(
-        self, waiters: Sequence[Waiter], results: Sequence[bytes], applied: int | None = None
+        self,
+        waiters: Sequence[Waiter],
+        results: Sequence[bytes],
+        applied: int | None = None,
+        quorums: tuple[envelope.Quorum, ...] = (),
     ) -> None:
         """Adds the encoded results of each request. A read must give the index that its node has
-        `applied`, because a gateway checks whether this node is behind."""
+        `applied`, because a gateway checks whether this node is behind. With `quorums`, the results
+        are provisional."""
         term = self._core.term
         index = self._core.commit_index if applied is None else applied
         for (identity, request_id), result in zip(waiters, results, strict=True):
-            frame = envelope.Results(request_id, term, index, result).encode()
-            self.add(identity, frame)
+            frame = (
+                envelope.ProvisionalResults(request_id, term, index, result, quorums)
+                if quorums
+                else envelope.Results(request_id, term, index, result)
+            )
+            self.add(identity, frame.encode())
         self._by_client.pop(ANSWERED[0], None)  # cheaper than a check of each waiter
         if self._observers:
             for waiter, result in zip(waiters, results, strict=True):

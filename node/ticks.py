@@ -1,8 +1,7 @@
 """Measures the time of a node in ticks, which are the core's only unit of time.
 
-The loop passes each tick to the core. Time also passes during a turn, and while the process or the
-machine is suspended. Code that relies on a promise with a time limit must therefore check
-`is_current`, too.
+The loop passes each tick to the core. After a pause of the process, it skips most of the ticks that
+were due.
 """
 
 from collections.abc import Callable
@@ -24,25 +23,14 @@ class Ticks:
         # Further ticks that may wait for one turn. Only for an idle node without other members.
         self.deferred = 0
 
-    def is_current(self) -> bool:
-        """Returns whether no tick is due."""
-        return self._clock() < self.next_s
-
     def restart(self) -> None:
         """Starts the current tick again. The core then counts less time."""
         self.next_s = self._clock() + self.tick_s
 
-    def restart_if_due(self) -> None:
-        """Starts the current tick again if its time is over."""
-        if not self.is_current():
-            self.restart()
-
-    def take(self, now: float) -> tuple[int, bool]:
-        """Returns the number of ticks that are due at `now`, and whether some ticks were left out.
-
-        If ticks were left out, less time has passed for the core than for the other nodes."""
+    def take(self, now: float) -> int:
+        """Returns the number of ticks that are due at `now`, without those that are skipped."""
         due_count = 1 + int((now - self.next_s) / self.tick_s)
         ticks = min(AT_ONCE_MAX + self.deferred, due_count)
         self.next_s = max(self.next_s + ticks * self.tick_s, now)
         self.count += ticks
-        return ticks, due_count > ticks
+        return ticks

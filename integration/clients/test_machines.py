@@ -262,7 +262,7 @@ def test_misuse_is_refused(simulated: SimulatedCluster) -> None:
     with pytest.raises(InvalidRequest, match="a command cannot be stored"):
         journal.apply(object())
     with pytest.raises(InvalidRequest, match="level must be"):
-        journal.read(len, level="lease")  # type: ignore[arg-type]
+        journal.read(len, level="fresh")  # type: ignore[arg-type]
     with pytest.raises(ClientMisused, match="must not use their"):
         journal.read(lambda machine: journal.apply("inside"))
     assert journal.apply("outside") == 1

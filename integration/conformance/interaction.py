@@ -26,7 +26,7 @@ from integration.conformance.environment import (
     second_number,
 )
 from integration.conformance.text import ROLE_NAMES, describe_entry, describe_message, parse_change
-from metastore.node.raft.config import RaftConfig, ReadOnly
+from metastore.node.raft.config import RaftConfig
 from metastore.node.raft.messages import ForgetLeader, InstallSnapshot
 from metastore.node.raft.model import NO_LIMIT, ConfigurationState, RaftError, RaftRole, Snapshot
 from metastore.node.raft.storage import LogCompacted
@@ -34,7 +34,7 @@ from metastore.node.raft.storage import LogCompacted
 ELECTION_TIMEOUT_TICKS = 3
 HEARTBEAT_TICKS = 1
 INFLIGHT_COUNT_MAX = (1 << 31) - 1
-_READ_ONLY = {None: ReadOnly.SAFE, "safe": ReadOnly.SAFE, "lease-based": ReadOnly.LEASE}
+_READ_ONLY = (None, "safe", "lease-based")
 
 
 def on_add_nodes(env: Environment, directive: Directive) -> None:
@@ -83,7 +83,7 @@ def _config(
         max_inflight_count=directive.number("inflight", INFLIGHT_COUNT_MAX),
         pre_vote=directive.flag("prevote"),
         check_quorum=directive.flag("checkquorum"),
-        read_only=_READ_ONLY[read_only],
+        ignores_forget_leader=read_only == "lease-based",
         disable_proposal_forwarding=False,
         disable_change_validation=directive.flag("disable-conf-change-validation"),
         step_down_on_removal=directive.flag("step-down-on-removal"),

@@ -156,12 +156,12 @@ class Worker(threading.Thread):
         self._count += 1
         return f"{self.name}-{self._count}"
 
-    def perform(self, kind: str, request: Any, level: Any = "linearizable") -> Operation:
+    def perform(self, kind: str, request: Any) -> Operation:
         """Performs a request of metastore.ops, and returns its record."""
         begun = Operation(client=self.name, call=call_of(request), invoked=time.monotonic())
         outcome, result = Outcome.FAILED, None
         try:
-            (reply,) = self.client.batch([request], level=level, timeout_s=TIMEOUT_S)
+            (reply,) = self.client.batch([request], timeout_s=TIMEOUT_S)
             outcome, result = Outcome.OK, result_of(reply)
         except OutcomeUnknown:
             outcome = Outcome.UNKNOWN
@@ -189,15 +189,14 @@ class Registers(Worker):
         key, pair = own + self.rng.choice(REGISTERS), [own + name for name in PAIR]
         requests = [  # (weight, kind, request)
             (3, "put", ops.put(key, self.unique())),
-            (3, "read", ops.get(key)),
-            (1, "lease read", ops.get(key)),
+            (4, "read", ops.get(key)),
             (3, "swap", self._swap([key], self._known.get(key))),
             (1, "create", self._swap([key], None)),
             (2, "read pair", ops.txn((), [ops.get(one) for one in pair])),
             (2, "write pair", self._swap(pair, self._known.get(pair[0]))),
         ]
         _, kind, request = self.rng.choices(requests, [one[0] for one in requests])[0]
-        done = self.perform(kind, request, "lease" if kind == "lease read" else "linearizable")
+        done = self.perform(kind, request)
         if done.result is not None:
             steps = done_steps(done.call, done.result)
             for step, answer in zip(steps, done.result.answers, strict=True):

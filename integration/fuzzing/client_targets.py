@@ -171,6 +171,7 @@ CLIENT_FRAMES = (
     envelope.Credit(5, 3).encode(),
     envelope.ProgressRequest(5).encode(),
     envelope.Cancel(5).encode(),
+    envelope.Confirm(8).encode(),
     envelope.BackupRequest(6).encode(),
     envelope.Fetch(7, 6, 0, 1000).encode(),
 )
@@ -179,6 +180,8 @@ NODE_FRAMES = (
     envelope.Welcome(1, 9, 1, 2, (_MEMBER, (3, "", ""))).encode(),
     envelope.Results(3, 0, 0, schema.encode_results(_RESULTS[:1])).encode(),
     envelope.Error(3, "not_leader", "node 2 leads", 2).encode(),
+    envelope.Confirmation(8, b"f").encode(),
+    envelope.ProvisionalResults(3, 0, 0, b"", (envelope.Quorum(1, (b"f", b"g")),)).encode(),
     envelope.Watched(5, 8).encode(),
     envelope.Events(5, 8, _EVENTS, True).encode(),
     envelope.Canceled(5, 4, "compacted").encode(),

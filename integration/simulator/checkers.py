@@ -15,7 +15,6 @@ from metastore.engines.contract import StorageDamaged, StorageFailed
 from metastore.node.raft.invariants import check_invariants
 from metastore.node.raft.messages import StorageAppend
 from metastore.node.raft.model import Entry, LogLost, RaftFailed, RaftRole
-from metastore.node.raft.reads import lease_end_tick
 from metastore.node.storage.disk import Append
 from metastore.node.storage.identity import LostData, RemovedFromCluster
 
@@ -96,10 +95,6 @@ class StandingCheckers:
             progress.role is not RaftRole.LEADER or progress.term != core.term
         ):
             self._check_new_leader(node)
-            if self.trusts_clocks:
-                self._check_leases(node)
-        if self.trusts_clocks and core.lease_index_or_none() and real.ticks.is_current():
-            self._check_promises(node)
         if core.commit_index > progress.commit_index:
             self._check_committed(node, progress.commit_index)
         if real.store.last_applied > progress.last_applied:
@@ -141,29 +136,6 @@ class StandingCheckers:
                 f"node {node.node_id} leads in term {core.term} without entry {last} of term "
                 f"{term}, which was committed (its log ends at {log.last_index})"
             )
-
-    def _check_leases(self, leader: SimulatedNode) -> None:
-        """Checks that no former leader would still serve a read by its lease."""
-        term = leader.real.core.term
-        for node in self._nodes.values():
-            if node.loop is None or node.real.core.term >= term or node.real.core.is_sole_voter:
-                continue
-            if node.real.core.lease_index_or_none() is not None and node.real.ticks.is_current():
-                text = f"while node {node.node_id} holds the lease of term {node.real.core.term}"
-                raise Violation(f"node {leader.node_id} leads in term {term} {text}")
-
-    def _check_promises(self, leader: SimulatedNode) -> None:
-        """Checks that no majority may vote before the lease of this leader ends."""
-        raft = leader.real.core.raft
-        lease_ms = (lease_end_tick(raft) - raft.ticks - 1) * leader.settings.tick_ms  # at least
-        voters, free = raft.configuration.voters, []
-        for node_id in sorted(voters - self.emptied - {leader.node_id}):
-            if (node := self._nodes.get(node_id)) and node.loop is not None:
-                other = node.real.core.raft
-                if (other.promised_until - other.ticks) * node.settings.tick_ms <= lease_ms:
-                    free.append(node_id)
-        if 2 * len(free) > len(voters):
-            raise Violation(f"the lease of node {leader.node_id} outlasts the promises of {free}")
 
     def _check_deadlines(self, node: SimulatedNode) -> None:
         """Checks that the node would end no lease of a client early if it became the leader."""

@@ -148,6 +148,9 @@ class SimulatedPeers:
     def pollable(self) -> None:
         """There is no socket: the owner must call drain() at every turn."""
 
+    def link_identity(self, node_id: int) -> bytes:
+        return self._verifier.link_identity(self._header, node_id)
+
     def take_restarted(self) -> set[int]:
         if not self._verifier.restarted:  # the usual case
             return set()

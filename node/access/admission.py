@@ -29,6 +29,7 @@ from metastore.transport.protocol.auth_ops import UNKNOWN_TOKEN, Need, Permissio
 from metastore.transport.protocol.envelope import (
     Cancel,
     ClientFrame,
+    Confirm,
     Credit,
     Error,
     ErrorCode,
@@ -315,8 +316,9 @@ def operations_to_allow(frame: ClientFrame, operations: Sequence[Operation]) -> 
         return operations
     if isinstance(frame, WatchRequest):
         return _reading(frame.key, frame.range_end)
-    # A greeting and the frames about an existing watch need only a known token.
-    return () if isinstance(frame, Hello | Credit | Cancel | ProgressRequest) else _AS_ROOT
+    # Questions about the leader and the frames about an existing watch need only a known token.
+    is_free = isinstance(frame, Hello | Confirm | Credit | Cancel | ProgressRequest)
+    return () if is_free else _AS_ROOT
 
 
 def _with_header(

@@ -3,7 +3,6 @@
 This module contains only values. No file, flag or environment variable is read here.
 """
 
-from enum import Enum
 from typing import Protocol
 
 from msgspec import Struct
@@ -11,13 +10,6 @@ from msgspec import Struct
 from metastore.node.raft.events import Tracer
 from metastore.node.raft.model import APPEND_THREAD, APPLY_THREAD, NO_LIMIT, NO_NODE
 from metastore.node.raft.storage import LogReader
-
-
-class ReadOnly(Enum):
-    """The method by which a leader proves its leadership before it answers a linearizable read."""
-
-    SAFE = "safe"  # a quorum must answer a round of heartbeats (§6.4 of the dissertation)
-    LEASE = "lease-based"  # relies on the leader lease; needs check_quorum and bounded clock drift
 
 
 class RandomSource(Protocol):
@@ -36,8 +28,6 @@ class RaftConfig(Struct, frozen=True, kw_only=True):
     heartbeat_ticks: int
     storage: LogReader
     random: RandomSource
-    tick_ms: int = 1  # only to compare promises, because nodes can have ticks of different lengths
-    promised_ticks: int = 0  # for which a promise from before a restart may still be valid
     applied: int = 0  # last index that the state machine has already applied
     max_append_bytes: int = NO_LIMIT  # limit for one AppendEntries; one entry is always allowed
     max_committed_bytes_per_ready: int = 0  # 0: same as max_append_bytes
@@ -53,16 +43,10 @@ class RaftConfig(Struct, frozen=True, kw_only=True):
     async_storage_writes: bool = True
     pre_vote: bool = True
     check_quorum: bool = True
-    read_only: ReadOnly = ReadOnly.SAFE  # the lease reads of a node use RaftCore.want_lease
+    ignores_forget_leader: bool = False  # as etcd does with lease-based reads, which we lack
     disable_proposal_forwarding: bool = True
     disable_change_validation: bool = False
     step_down_on_removal: bool = True
-
-    @property
-    def lease_ticks(self) -> int:
-        """The part of an election timeout on which a lease may rely. One tick is left for rounding,
-        because the current tick can be about to end. One is for clocks of different speeds."""
-        return self.election_timeout_ticks - 2
 
     @property
     def turn_ticks(self) -> int:
@@ -97,12 +81,6 @@ class RaftConfig(Struct, frozen=True, kw_only=True):
             (
                 0 < self.max_inflight_bytes < self.max_append_bytes,
                 "max_inflight_bytes must hold at least one message of max_append_bytes",
-            ),
-            (
-                # Without CheckQuorum, the leader does not renew its lease and followers do not
-                # respect it.
-                self.read_only is ReadOnly.LEASE and not self.check_quorum,
-                "lease-based reads need check_quorum",
             ),
         ):
             if wrong:

@@ -31,7 +31,7 @@ def on_campaign(raft: RaftState, message: Campaign) -> None:
 def on_timeout_now(raft: RaftState, message: TimeoutNow) -> None:
     """Starts an election at once, because the leader transfers its leadership to this node.
 
-    The election needs no pre-vote, and voters ignore the leader's lease (§3.10)."""
+    It needs no pre-vote, and voters take part although the leader is active (§3.10)."""
     raft.emit(EventKind.TIMEOUT_NOW_RECEIVED, term=raft.term, sender=message.sender)
     maybe_campaign(raft, pre_vote=False, forced=True, cause=message)
 
@@ -94,9 +94,6 @@ def on_vote_request(raft: RaftState, request: AnyVoteRequest) -> None:
 
     A node votes for only one candidate per term: the first whose log is at least as up-to-date as
     the node's own log."""
-    if raft.is_promised and not request.forced:
-        # This node may no longer know the leader, for example after it has seen a higher term.
-        return raft.drop(request, "a leader may still hold a lease")
     is_pre_vote = type(request) is RequestPreVote
     can_vote = (
         raft.voted_for == request.sender

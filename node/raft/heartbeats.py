@@ -12,7 +12,7 @@ def on_send_heartbeats(raft: RaftState, _message: SendHeartbeats) -> None:
     """Sends heartbeats when the heartbeat timer has expired."""
     if not raft.config.check_quorum:
         return broadcast_heartbeats(raft)
-    raft.reads.begin_round(raft.ticks, renews_lease=raft.ticks < raft.lease_wanted_until)
+    raft.reads.sequence += 1
     _broadcast(raft, raft.reads.sequence)  # with a number, the driver can measure the round trip
 
 
@@ -24,7 +24,7 @@ def broadcast_heartbeats(raft: RaftState) -> None:
 
 
 def _broadcast(raft: RaftState, sequence: int) -> None:
-    commit_index, asks_for_promise = raft.log.commit_index, raft.reads.asks_for_promise
+    commit_index = raft.log.commit_index
     for node in raft.tracker.ids:
         if node == raft.id:
             continue
@@ -39,7 +39,6 @@ def _broadcast(raft: RaftState, sequence: int) -> None:
                 term=raft.term,
                 commit_index=commit,
                 read_sequence=sequence,
-                asks_for_promise=asks_for_promise,
                 successors=raft.successors,
             )
         )
@@ -50,11 +49,6 @@ def on_heartbeat(raft: RaftState, heartbeat: Heartbeat) -> None:
     """Updates the follower's commit index and replies to the leader.
 
     The caller has already recorded the sender as the leader."""
-    promise_ms = 0
-    if heartbeat.asks_for_promise:
-        until = raft.ticks + raft.config.election_timeout_ticks
-        raft.promised_until = max(raft.promised_until, until)
-        promise_ms = max(1, raft.config.lease_ticks * raft.config.tick_ms)
     raft.successors = heartbeat.successors
     commit_index = heartbeat.commit_index
     if not raft.config.is_synced:
@@ -67,6 +61,5 @@ def on_heartbeat(raft: RaftState, heartbeat: Heartbeat) -> None:
             to=heartbeat.sender,
             term=raft.term,
             read_sequence=heartbeat.read_sequence,
-            promise_ms=promise_ms,
         )
     )

@@ -2,7 +2,6 @@
 
 from msgspec.structs import replace
 
-from metastore.node.raft.config import ReadOnly
 from metastore.node.raft.events import EventKind
 from metastore.node.raft.messages import CheckQuorum, ForgetLeader, TransferLeadership
 from metastore.node.raft.model import NO_NODE
@@ -55,8 +54,7 @@ def on_forget_leader(raft: RaftState, _message: ForgetLeader) -> None:
     """Clears the recorded leader, so that this follower can vote although the leader is active.
 
     The term and the election timer do not change."""
-    if raft.config.read_only is ReadOnly.LEASE:
-        # The leader's lease is safe only if followers ignore vote requests until the lease expires.
+    if raft.config.ignores_forget_leader:
         return raft.emit(EventKind.FORGET_LEADER_REFUSED)
     if raft.leader_id != NO_NODE:
         raft.emit(EventKind.LEADER_FORGOTTEN, leader=raft.leader_id, term=raft.term)

@@ -72,7 +72,7 @@ class RequestVote(Message, frozen=True, kw_only=True):
     name: ClassVar[str] = "MsgVote"
     last_log_index: int = 0
     last_log_term: int = 0
-    forced: bool = False  # true in a leadership transfer; voters then ignore the leader lease
+    forced: bool = False  # true in a leadership transfer; voters then ignore the active leader
 
 
 class RequestPreVote(Message, frozen=True, kw_only=True):
@@ -99,26 +99,18 @@ class InstallSnapshot(Message, frozen=True, kw_only=True):
 
 class Heartbeat(Message, frozen=True, kw_only=True):
     """A heartbeat of the leader. `read_sequence` is the newest number in the leader's ReadQueue, or
-    0 if no read or lease needs a confirmation. The follower returns this number in its reply, which
-    also confirms all earlier numbers.
-
-    With `asks_for_promise`, the reply renews the leader's lease, and the follower elects no other
-    leader for its own election timeout. `successors` is the order of succession.py."""
+    0 if no read needs a confirmation. The follower returns this number in its reply, which also
+    confirms all earlier numbers. `successors` is the order of succession.py."""
 
     name: ClassVar[str] = "MsgHeartbeat"
     commit_index: int = 0
     read_sequence: int = 0
-    asks_for_promise: bool = False
     successors: tuple[int, ...] = ()
 
 
 class HeartbeatReply(Message, frozen=True, kw_only=True):
-    """`promise_ms` is the time in which the follower certainly elects no other leader. It is 0 if
-    the heartbeat did not ask for a promise."""
-
     name: ClassVar[str] = "MsgHeartbeatResp"
     read_sequence: int = 0
-    promise_ms: int = 0
 
 
 class ReportUnreachable(Message, frozen=True, kw_only=True):

@@ -129,17 +129,12 @@ class RaftCore:
         """Reports that the leader is probably down. This follower forgets the leader, and campaigns
         when its turn has come.
 
-        Returns False, and changes nothing, if this node has promised the leader a lease or knows no
-        order of successors."""
+        Returns False, and changes nothing, if this node knows no order of successors."""
         return succession.lose_leader(self.raft)
 
     def set_successors(self, node_ids: tuple[int, ...]) -> None:
         """Sets the order in which the followers of this leader campaign if they lose it."""
         self.raft.successors = node_ids
-
-    def want_lease(self) -> None:
-        """Reports a read that could use a lease. Without such reads, a leader gets no lease."""
-        reads.want_lease(self.raft)
 
     def report_unreachable(self, node_id: int) -> None:
         """Reports that the last message to `node_id` was not delivered."""
@@ -187,13 +182,12 @@ class RaftCore:
 
     # Status
 
-    def lease_index_or_none(self) -> int | None:
-        """Returns the index at which this leader may serve a read without sending a message.
+    def provisional_read_index_or_none(self) -> int | None:
+        """Returns this leader's read index without proof that it still leads. A result read at this
+        index is linearizable only if the reader gets that proof from a quorum.
 
-        Returns None if this node is not the leader, has committed no entry of its term, or has no
-        valid lease. The lease is measured in ticks, so the driver must deliver all due ticks first.
-        """
-        return reads.lease_index_or_none(self.raft)
+        Returns None if this node is not the leader, or has committed no entry of its term."""
+        return reads.provisional_read_index_or_none(self.raft)
 
     @property
     def may_propose_change(self) -> bool:
@@ -234,14 +228,6 @@ class RaftCore:
         A leader sends all other nodes the new commit index together with the next entries or the
         next heartbeat. Without a call of this method, all nodes get the commit index at once."""
         self.raft.commit_listeners = node_ids
-
-    def end_lease(self) -> None:
-        """Ends the leader's lease until a quorum replies to new heartbeats.
-
-        The driver must call this method if it skipped ticks, for example after a pause of the
-        process. The lease is measured in ticks, and other nodes can have elected a new leader
-        during the pause."""
-        self.raft.reads.end_lease()
 
     @property
     def term(self) -> int:

@@ -137,8 +137,6 @@ def _lead_new_configuration(raft: RaftState) -> None:
         if raft.config.step_down_on_removal:
             raft.become_follower(raft.term, NO_NODE)
         return
-    # The quorum that confirmed the lease may share no node with a quorum two changes later.
-    raft.reads.end_lease()
     # With a smaller quorum, more entries may be committed. New nodes must be probed.
     advance_commit(raft)
     for node in raft.tracker.ids:

@@ -125,11 +125,6 @@ class Raft(RaftState):
         if self.role is RaftRole.LEADER:
             return self._tick_as_leader()
         succession.on_tick(self)
-        if self.is_promised:
-            # A promise from before a restart can be longer than the timeout. The timer then stops
-            # before its random part, so that restarted nodes do not campaign at the same moment.
-            last_tick = self.config.election_timeout_ticks - 1
-            self.election_elapsed = min(self.election_elapsed, last_tick)
         if self.election_elapsed >= self.randomized_election_timeout and self.is_promotable:
             self.election_elapsed = 0
             self.step(m.Campaign(sender=self.id, to=self.id))

@@ -1,19 +1,16 @@
 """Linearizable reads: which index must be applied before a read may be served (§6.4, dissertation).
 
 Reads never enter the log. Only a leader that has committed an entry of its term answers reads. The
-leader must also prove that it still leads, by the heartbeat replies of a quorum or by its lease.
+leader must also prove that it still leads, by the heartbeat replies of a quorum.
 """
 
 from msgspec.structs import replace
 
-from metastore.node.raft.config import ReadOnly
 from metastore.node.raft.configuration import joint_commit
-from metastore.node.raft.heartbeats import broadcast_heartbeats, on_send_heartbeats
-from metastore.node.raft.messages import HeartbeatReply, ReadIndex, ReadIndexReply, SendHeartbeats
+from metastore.node.raft.heartbeats import broadcast_heartbeats
+from metastore.node.raft.messages import HeartbeatReply, ReadIndex, ReadIndexReply
 from metastore.node.raft.model import NO_NODE, RaftRole, ReadState
 from metastore.node.raft.state import RaftState
-
-LEASE_WANTED_TIMEOUTS = 2  # election timeouts for which a leader renews an unused lease
 
 
 def on_read_index_as_leader(raft: RaftState, request: ReadIndex) -> None:
@@ -26,7 +23,7 @@ def on_read_index_as_leader(raft: RaftState, request: ReadIndex) -> None:
     reader = raft.tracker.progress.get(request.sender)
     if reader is not None:
         reader.awaited_commit = commit_index
-    if _is_only_voter(raft) or (raft.config.read_only is ReadOnly.LEASE and _holds_lease(raft)):
+    if _is_only_voter(raft):
         if reader is not None and raft.commit_listeners is not None:
             broadcast_heartbeats(raft)  # the reader may not know the commit index yet
         return _answer(raft, request, commit_index)
@@ -34,52 +31,18 @@ def on_read_index_as_leader(raft: RaftState, request: ReadIndex) -> None:
     broadcast_heartbeats(raft)
 
 
-def want_lease(raft: RaftState) -> None:
-    """Makes this leader get a lease, or keep it for a while.
+def provisional_read_index_or_none(raft: RaftState) -> int | None:
+    """Returns the read index of a read whose client collects the quorum itself (decision 0040).
 
-    Followers that have promised a lease must wait for its end before they replace a crashed leader.
-    So a leader has a lease only while reads use it."""
-    if raft.role is not RaftRole.LEADER:
-        return
-    was_wanted = raft.ticks < raft.lease_wanted_until
-    until = raft.ticks + LEASE_WANTED_TIMEOUTS * raft.config.election_timeout_ticks
-    raft.lease_wanted_until = max(raft.lease_wanted_until, until)
-    if not was_wanted:
-        on_send_heartbeats(raft, SendHeartbeats())
-
-
-def lease_index_or_none(raft: RaftState) -> int | None:
-    """Returns the index at which this leader may serve a read without sending a message (§6.4.1).
-
-    Returns None if this node is not the leader, has committed no entry of its term, or has no valid
-    lease. The lease is safe only if the clocks of all nodes run at about the same speed."""
+    Returns None if this node is not the leader, or has committed no entry of its term."""
     if raft.role is not RaftRole.LEADER or not raft.has_committed_in_term:
         return None
-    return raft.log.commit_index if _is_only_voter(raft) or _holds_lease(raft) else None
+    return raft.log.commit_index
 
 
 def _is_only_voter(raft: RaftState) -> bool:
     configuration = raft.configuration
     return configuration.is_singleton and raft.id in configuration.voters
-
-
-def _holds_lease(raft: RaftState) -> bool:
-    """Returns whether this leader has a valid lease, so that no other leader can exist yet.
-
-    During the lease, a quorum ignores candidates, as its replies to heartbeats have promised.
-    CheckQuorum alone is not sufficient, because it runs only once per election timeout. A replaced
-    leader could then serve reads for almost two election timeouts."""
-    # A node that received TimeoutNow can win an election during the lease.
-    if not raft.config.check_quorum or raft.timeout_now_sent:
-        return False
-    return raft.ticks < lease_end_tick(raft)
-
-
-def lease_end_tick(raft: RaftState) -> int:
-    """Returns the first tick at which this leader can no longer rely on the promises."""
-    # The followers can have other settings than this node, for example during a rolling change.
-    lease_ticks = min(raft.config.lease_ticks, raft.reads.promise_ms // raft.config.tick_ms)
-    return raft.reads.lease_tick + lease_ticks
 
 
 def on_read_index_as_follower(raft: RaftState, request: ReadIndex) -> None:
@@ -102,16 +65,14 @@ def acknowledge_read(raft: RaftState, reply: HeartbeatReply) -> None:
 
     The reply proves that the follower still accepted this leader after all reads up to this
     sequence had arrived."""
-    if reply.promise_ms:
-        raft.reads.promise_ms = min(raft.reads.promise_ms, reply.promise_ms)
-    if raft.reads.is_waiting and raft.reads.acknowledge(reply.sender, reply.read_sequence):
+    if raft.reads.pending and raft.reads.acknowledge(reply.sender, reply.read_sequence):
         release_confirmed(raft)
 
 
 def release_confirmed(raft: RaftState) -> None:
-    """Answers the reads that a quorum of the configuration has confirmed, and renews the lease."""
+    """Answers the reads that a quorum of the configuration has confirmed."""
     reads = raft.reads
-    if not reads.is_waiting:
+    if not reads.pending:
         return
     acknowledged = reads.acknowledged
 

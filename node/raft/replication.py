@@ -216,7 +216,6 @@ def send_timeout_now(raft: RaftState, to: int) -> None:
     The log of node `to` must be as long as the leader's."""
     if raft.commit_listeners is not None:
         send_commit_index(raft, to)  # the new leader may not find a quorum that could commit again
-    raft.timeout_now_sent = True
     raft.send(TimeoutNow(sender=raft.id, to=to, term=raft.term))
 
 

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from metastore.node.raft.changes import restore
-from metastore.node.raft.config import RaftConfig, ReadOnly
+from metastore.node.raft.config import RaftConfig
 from metastore.node.raft.configuration import Configuration, Tracker
 from metastore.node.raft.events import EventKind
 from metastore.node.raft.log import RaftLog
@@ -90,19 +90,13 @@ class RaftState:
         self.pending_change_index = 0  # no new change is appended before this index is applied
         self.uncommitted_bytes = 0  # data of this leader's entries that are not applied yet
         self.transfer_target = NO_NODE
-        self.timeout_now_sent = False  # if True, another node can win despite this leader's lease
+        self.reads = ReadQueue()
 
         # Timers, in ticks
         self.ticks = 0  # since the start
         self.election_elapsed = 0
         self.heartbeat_elapsed = 0
         self.randomized_election_timeout = self.config.election_timeout_ticks
-
-        # Linearizable reads, and the leader's lease for them
-        self.reads = ReadQueue(-NO_LIMIT)
-        self.lease_wanted_until = 0  # a tick; the leader renews its lease only while it is used
-        # A tick. A leader's lease relies on this node neither voting nor campaigning earlier.
-        self.promised_until = self.config.promised_ticks
 
         # Quick failover (succession.py)
         self.successors: tuple[int, ...] = ()  # as announced by the leader of this term
@@ -166,11 +160,6 @@ class RaftState:
         return is_voter and self.may_lead
 
     @property
-    def is_promised(self) -> bool:
-        """Returns whether this node has promised a leader to elect no other one yet."""
-        return self.ticks < self.promised_until
-
-    @property
     def has_committed_in_term(self) -> bool:
         """Returns whether an entry of the current term is committed.
 
@@ -217,14 +206,9 @@ class RaftState:
         ticks = self.config.election_timeout_ticks
         self.randomized_election_timeout = ticks + self.config.random.randrange(ticks)
         self.transfer_target = NO_NODE
-        self.timeout_now_sent = False
         self.pending_change_index = 0
         self.uncommitted_bytes = 0
-        # With lease-based reads, followers never forget a leader. The replies that commit its first
-        # entry are then promises, and its lease begins with the election.
-        is_lease_based = self.config.read_only is ReadOnly.LEASE
-        self.reads = ReadQueue(self.ticks if is_lease_based else -NO_LIMIT)
-        self.lease_wanted_until = NO_LIMIT if is_lease_based else 0
+        self.reads = ReadQueue()
         self.tracker.reset_votes()
         last_index = self.log.last_index
         for node, old in self.tracker.progress.items():

@@ -23,7 +23,7 @@ def on_tick(raft: RaftState) -> None:
 
 def lose_leader(raft: RaftState) -> bool:
     """Forgets the leader, which is probably down. Returns False if this follower must keep it."""
-    if not raft.successors or raft.leader_id in (NO_NODE, raft.id) or raft.is_promised:
+    if not raft.successors or raft.leader_id in (NO_NODE, raft.id):
         return False
     raft.emit(EventKind.LEADER_FORGOTTEN, leader=raft.leader_id, term=raft.term)
     raft.leader_id = NO_NODE

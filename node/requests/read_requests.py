@@ -1,7 +1,8 @@
 """Serves the reads of clients. A linearizable read first waits for a read index (§6.4).
 
-A read at the level LOCAL needs no read index, and a read at the level LEASE needs none while the
-leader holds its lease.
+A read at the level LOCAL needs no read index. A read at the level PROVISIONAL is served by the
+leader in the turn of its arrival if possible, and its client collects the quorum
+(read_quorum.py).
 
 While the loop reads, it sends no heartbeats. So the size of a reply and the reading time per turn
 are limited. Otherwise, fifty clients that read all data at once would make the leader lose its
@@ -28,6 +29,7 @@ from metastore.node.membership.manager import MembershipManager
 from metastore.node.raft.node import RaftCore
 from metastore.node.read_barrier import ReadBarrier, Ticket
 from metastore.node.replies import DecodedRequest, Replies, RequestTimes, Waiter
+from metastore.node.requests.read_quorum import ReadQuorum
 from metastore.node.ticks import Ticks
 from metastore.transport.limits import (
     ANSWER_FRAME_BYTES_MAX,
@@ -37,7 +39,7 @@ from metastore.transport.limits import (
 )
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import Need, PermissionCheck
-from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
+from metastore.transport.protocol.envelope import Confirmation, ErrorCode, Quorum, ReadLevel
 from metastore.transport.protocol.member_ops import ListMembers
 from metastore.transport.protocol.operations import Hash
 from metastore.transport.protocol.results import Failure, StoreOk
@@ -209,6 +211,7 @@ class ReadRequests:
         times: RequestTimes,
         *,
         barrier: ReadBarrier,
+        quorum: ReadQuorum,
         unsent_bytes: Callable[[], int],
         is_held: Callable[[], bool],
         report: Callable[[Hashed], None],
@@ -225,6 +228,8 @@ class ReadRequests:
         self._is_held = is_held
         self._report = report
         self.pending = PendingReads(barrier)
+        self._quorum = quorum
+        self._provisional: list[DecodedRequest] = []  # arrived in this turn
         self._hashing: dict[Question, list[Waiter]] = {}
         self._served: list[tuple[str, float]] = []  # in this turn; for RequestTimes
         self._reading_s = 0.0  # in this turn
@@ -234,24 +239,29 @@ class ReadRequests:
 
     def add(self, request: DecodedRequest, level: int) -> None:
         """Serves the read now if this is possible. Otherwise, the read waits."""
-        has_lease = level == ReadLevel.LEASE and self._lease_holds()
-        is_free = has_lease or level == ReadLevel.LOCAL
-        must_wait = self.pending.has_ready or self._reading_s >= READING_S_PER_TURN
-        if is_free and not (must_wait or self._store.is_busy or self._is_held()):
+        if level == ReadLevel.PROVISIONAL and not isinstance(request.single, Hash | ListMembers):
+            self._provisional.append(request)  # `serve` runs after this turn's entries are applied
+        elif level != ReadLevel.LOCAL:
+            self._queue(request, self.pending.add)
+        elif self.pending.has_ready or not self._may_read():
+            self._queue(request, self.pending.add_ready)
+        else:
             self._serve(request, self._ticks.count)
-        elif not self.pending.has_room(request):
+
+    def _may_read(self) -> bool:
+        return self._reading_s < READING_S_PER_TURN and not (self._store.is_busy or self._is_held())
+
+    def _queue(self, request: DecodedRequest, add: Callable[[DecodedRequest, int], None]) -> None:
+        if self.pending.has_room(request):
+            add(request, self._ticks.count)
+        else:
             text = f"reads of more than {READS_BYTES_MAX} bytes are waiting; slow down"
             self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, text)
-        elif is_free:
-            self.pending.add_ready(request, self._ticks.count)
-        else:
-            self.pending.add(request, self._ticks.count)
 
-    def _lease_holds(self) -> bool:
-        self._core.want_lease()
-        index = self._core.lease_index_or_none()
-        # The process may have been paused after this turn had counted its ticks.
-        return index is not None and index <= self._store.last_applied and self._ticks.is_current()
+    def confirm(self, identity: bytes, request_id: int) -> None:
+        """Replies to a client that asks this node to confirm its leader."""
+        fingerprint = self._quorum.confirm_leader()
+        self._replies.add(identity, Confirmation(request_id, fingerprint).encode())
 
     def serve(self) -> bool:
         """Serves the reads that are ready, within the time limit for a turn.
@@ -259,10 +269,11 @@ class ReadRequests:
         Returns whether some reads must wait for the next turn. The limit ensures that the ticks
         continue."""
         pending = self.pending
+        needs_barrier = bool(self._provisional) and self._serve_provisional()
         if self._store.is_busy:  # in the middle of a delete
             return True
         if self._is_held():
-            return False  # the report of the disk begins the next turn
+            return needs_barrier  # the report of the disk begins the next turn
         for tick, request in pending.take_ready():
             self._serve(request, tick)
             if self._reading_s >= READING_S_PER_TURN:
@@ -273,7 +284,20 @@ class ReadRequests:
         if self._served:
             self._times.add(self._served)
         self._served, self._reading_s = [], 0.0
-        return pending.has_ready or pending.long_or_none is not None
+        return needs_barrier or pending.has_ready or pending.long_or_none is not None
+
+    def _serve_provisional(self) -> bool:
+        """Serves the provisional reads of this turn, or passes them to the barrier. Returns whether
+        it passed any, because only the next turn requests their read index."""
+        requests, self._provisional = self._provisional, []
+        # Reads that already wait for their share of a turn must not be overtaken forever.
+        quorums = None if self.pending.has_ready else self._quorum.required_or_none()
+        needs_barrier = False
+        for request in requests:
+            if not (quorums and self._may_read() and self._read(request, {}, quorums)):
+                self._queue(request, self.pending.add)
+                needs_barrier = True
+        return needs_barrier
 
     def expire(self) -> None:
         """Refuses the reads that have waited too long."""
@@ -295,7 +319,7 @@ class ReadRequests:
         elif not self._read(request, {}):
             self.pending.add_long(request, tick)
 
-    def _read(self, request: DecodedRequest, kept: Kept) -> bool:
+    def _read(self, request: DecodedRequest, kept: Kept, quorums: tuple[Quorum, ...] = ()) -> bool:
         """Replies with the result, or refuses the read if its result is too large. Returns False if
         the read has to visit more keys. The caller must then pass it again with the same `kept`."""
         began_s = self._times.clock()
@@ -305,7 +329,7 @@ class ReadRequests:
         budget = ResponseBudget(bytes_max - ENVELOPE_BYTES, ANSWER_KEYS_MAX, kept, self._is_overdue)
         try:
             reply = self._store.read(request.operations, budget)
-            self._replies.answer([request.waiter], [reply], self._store.last_applied)
+            self._replies.answer([request.waiter], [reply], self._store.last_applied, quorums)
         except ReadUnfinished:
             return False
         except ReadTooSlow:
@@ -344,5 +368,6 @@ class ReadRequests:
 
     def give_up(self, reason: str) -> None:
         """Refuses all reads, because the node is stopping."""
-        waiters = [request.waiter for request in self.pending.take_expired(math.inf)]
+        requests, self._provisional = self._provisional, []
+        waiters = [request.waiter for request in requests + self.pending.take_expired(math.inf)]
         self._replies.refuse(waiters, ErrorCode.UNAVAILABLE, reason)

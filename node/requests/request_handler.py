@@ -115,6 +115,7 @@ class RequestHandler:
             self._split_guard.history,
             self._split_guard.refusal if self._address_book.has_data else NO_DATA,
             self._limits,
+            tuple(sorted(core.configuration.all_voters)),
         ).encode()
         self._replies.add(identity, frame)
 

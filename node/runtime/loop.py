@@ -30,7 +30,14 @@ from metastore.node.storage.snapshots import Saved, Sent, SnapshotReceived, Unus
 from metastore.node.ticks import AT_ONCE_MAX
 from metastore.transport.client_socket import ClientMessage
 from metastore.transport.poller import Poller
-from metastore.transport.protocol.envelope import BackupRequest, ErrorCode, Fetch, Hello, Request
+from metastore.transport.protocol.envelope import (
+    BackupRequest,
+    Confirm,
+    ErrorCode,
+    Fetch,
+    Hello,
+    Request,
+)
 
 HANDOVER_S = 1.0  # the longest time that a stopping leader waits for its successor
 DISK_CLOSE_S = 0.5
@@ -181,10 +188,7 @@ class NodeLoop:
         return bool(items)
 
     def _tick(self, began_s: float) -> int:
-        """Passes the ticks that are due to the core, and returns their number.
-
-        This step must directly precede the messages of the peers. A heartbeat is a promise to elect
-        no other leader for some ticks, and ticks that were due earlier must not count for it."""
+        """Passes the ticks that are due to the core, and returns their number."""
         node, now = self.node, self._clock()
         if now < node.ticks.next_s:
             return 0
@@ -194,10 +198,7 @@ class NodeLoop:
         has_missed_heartbeat = is_follower and node.ticks.next_s < self.next_turn_s <= now
         node.monitoring.health.lag_s_max = max(node.monitoring.health.lag_s_max, late_s)
         node.monitoring.health.on_late(late_s, self._last_turn_s)
-        ticks, are_left_out = node.ticks.take(now)
-        if are_left_out:
-            # The core has counted fewer ticks than the other nodes, so its lease may have expired.
-            node.core.end_lease()
+        ticks = node.ticks.take(now)
         if has_missed_heartbeat:
             node.ticks.restart()  # later ticks are then due shortly before a heartbeat
         for _ in range(ticks):
@@ -409,9 +410,6 @@ class NodeLoop:
                     node.replication.filter.count_malformed(
                         sender, f"{message.name} for another node"
                     )
-        if payloads and node.core.role is not RaftRole.LEADER:
-            # The process can also be paused after the ticks and before a heartbeat is handled.
-            node.ticks.restart_if_due()
         return bool(payloads)
 
     def _on_notice(self, sender: int, notice: codec.Notice) -> None:
@@ -479,6 +477,8 @@ class NodeLoop:
                     node.serving.forwarder.add(identity, cast(Request, received), key)
                 else:
                     node.serving.requests.request(identity, frame, key)
+            elif isinstance(frame, Confirm):
+                node.serving.reads.confirm(identity, frame.request_id)
             elif isinstance(frame, Hello):
                 node.serving.requests.hello(identity, frame)
             elif isinstance(frame, BackupRequest | Fetch):

@@ -29,7 +29,6 @@ from metastore.node.runtime.parts.serving import ServingParts
 from metastore.node.runtime.resources import Resources
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import Identity, JoinRefused, NotYetJoined
-from metastore.node.storage.promise_file import PromiseFile
 from metastore.node.storage.recovery import Recovered, recover
 
 
@@ -63,7 +62,6 @@ class Node:
         address_book = _make_address_book(settings, identity, recovered)
         for warning in recovered.warnings:
             logger.warning("recovered", what=warning)
-        promise = PromiseFile(environment.files, settings, is_restart=identity.incarnation > 1)
 
         self.settings = settings
         self.store = store
@@ -88,7 +86,7 @@ class Node:
         self._ticks_since_check = 0
         self._auth_revision = store.auth_revision  # for which the watches were checked
 
-        self.replication = ReplicationParts(resources, raft_log, recovered, promise, self)
+        self.replication = ReplicationParts(resources, raft_log, recovered, self)
         self.core = self.replication.core
         self.ticks = self.replication.ticks
         self.sockets = environment.bind_sockets(
@@ -238,7 +236,6 @@ class Node:
         if self._ticks_since_check >= self._ticks_per_check:
             self._ticks_since_check = 0
             self.monitoring.on_check(is_stopping=is_stopping)
-            self.replication.on_check()
             self.serving.on_check()
             if self.security is not None:
                 self.security.reload()

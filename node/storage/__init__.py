@@ -1,7 +1,6 @@
 """The data directory of a node: its identity, its recovery at a start, and its snapshots.
 
 identity           locks the directory, and checks to which node and cluster it belongs
-promise_file       stores for how long a restarted node must not vote
 recovery           recovers the log and the applied index at a start
 rocksdb_log_check  detects a lost RocksDB log before the database is opened for writing
 disk               the disk thread, which makes entries durable

@@ -97,6 +97,9 @@ class Sockets:
     def counters(self) -> dict[str, Any]:
         return {"connected": ()}
 
+    def link_identity(self, node_id: int) -> bytes:
+        return b"link to %d" % node_id if node_id else b""
+
     def _ignore(self, *_: object) -> tuple[()]:
         return ()
 

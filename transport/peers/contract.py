@@ -50,6 +50,11 @@ class PeerCarrier(Protocol):
         """Returns at most `budget` messages that have arrived, as (sender's node id, payload)."""
         ...
 
+    def link_identity(self, node_id: int) -> bytes:
+        """Returns bytes that identify the bootstrap, the data directories and the processes of this
+        node and the peer, or b"" if this node accepts no messages of the peer yet."""
+        ...
+
     def take_restarted(self) -> set[int]:
         """Returns the peers whose node has been restarted since the last call. Their first new
         messages come with the last drain()."""

@@ -8,6 +8,7 @@ per connection that could be lost.
 import struct
 from collections.abc import Collection, Mapping
 from enum import StrEnum
+from functools import lru_cache
 from typing import NamedTuple
 
 from metastore.base.decoding import Unsigned
@@ -122,6 +123,12 @@ def sender_of(data: bytes) -> int:
     return 0 if isinstance(header, PeerRefusal) else header.node_id
 
 
+@lru_cache(maxsize=32)
+def _both_headers(own: Header, bootstrap: BootstrapId, peer: int, received: bytes) -> bytes:
+    sent = encode_header(own._replace(to=peer, bootstrap=bootstrap))
+    return b"".join(sorted((sent, received)))
+
+
 class PeerVerifier:
     """Checks the headers of the messages that arrive at one listening socket.
 
@@ -224,6 +231,15 @@ class PeerVerifier:
         if newest is not None and header.incarnation < newest[0].incarnation:
             return PeerRefusal.OLD_INCARNATION
         return None
+
+    def link_identity(self, own: Header, peer: int) -> bytes:
+        """Returns the header that this node sends to the peer together with the header that it
+        accepts from the peer, or b"" if it accepts none. The peer gets the same bytes only if each
+        node accepts the current header of the other."""
+        _, received = self._newest.get(peer, (None, b""))
+        if received not in self.accepted:
+            return b""
+        return _both_headers(own, self.speaks_for, peer, received)
 
     def counted_as(self, data: bytes) -> int:
         """Returns the node id under which to count a refused header, or 0 for an unknown sender."""

@@ -231,6 +231,9 @@ class PeerTransport:
 
     # Members
 
+    def link_identity(self, node_id: int) -> bytes:
+        return self._verifier.link_identity(self._header, node_id)
+
     def take_restarted(self) -> set[int]:
         if not self._verifier.restarted:  # the usual case
             return set()

@@ -37,6 +37,8 @@ class Kind(IntEnum):
     BACKUP = 7
     FETCH = 8
     ERROR = 9
+    CONFIRM = 10  # from a node: CONFIRMATION, the reply
+    PROVISIONAL = 11  # only from a node: the reply to a REQUEST at the level PROVISIONAL
 
 
 class ErrorCode(StrEnum):
@@ -53,7 +55,7 @@ class ErrorCode(StrEnum):
 
 class ReadLevel(IntEnum):
     LINEARIZABLE = 0
-    LEASE = 1
+    PROVISIONAL = 1  # linearizable, but the leader may leave the confirmation to the client
     LOCAL = 2
 
 
@@ -114,6 +116,7 @@ class Welcome(Frame, frozen=True):
     history: HistoryId = NO_HISTORY  # valid only without `refusal`
     refusal: str = ""  # why the node serves only requests about members and alarms for now
     request_limits: limits.RequestLimits = limits.DEFAULT_LIMITS
+    voters: tuple[int, ...] = ()  # only a hint which nodes to ask for confirmations
 
 
 class Results(Frame, frozen=True):
@@ -122,6 +125,35 @@ class Results(Frame, frozen=True):
     # A node that has applied the log up to this index has all that the results show.
     log_index: Unsigned
     results: bytes  # from schema.encode_results
+
+
+class Quorum(NamedTuple):
+    """At least `size` of these fingerprints must arrive. Each belongs to one voter."""
+
+    size: Unsigned
+    fingerprints: tuple[bytes, ...]
+
+
+class ProvisionalResults(Frame, frozen=True):
+    """The results of a read, which may be stale until all `quorums` have confirmed the leader in
+    reply to Confirm frames that were sent after the call began (decision 0040)."""
+
+    kind = Kind.PROVISIONAL
+    term: Unsigned  # these three fields are as in Results
+    log_index: Unsigned
+    results: bytes
+    quorums: Annotated[tuple[Quorum, ...], Meta(min_length=1)]
+
+
+class Confirm(Frame, frozen=True):
+    """Asks a follower to confirm its leader and term."""
+
+    kind = Kind.CONFIRM
+
+
+class Confirmation(Frame, frozen=True):
+    kind = Kind.CONFIRM
+    fingerprint: bytes  # b"" if the node follows no leader
 
 
 class Error(Frame, frozen=True):
@@ -231,8 +263,10 @@ ClientWatchFrame: TypeAlias = WatchRequest | Credit | Cancel | ProgressRequest
 NodeWatchFrame: TypeAlias = Watched | Events | Canceled
 ClientBackupFrame: TypeAlias = BackupRequest | Fetch
 NodeBackupFrame: TypeAlias = BackupReady | Fetched
-ClientFrame: TypeAlias = Hello | Request | ClientWatchFrame | ClientBackupFrame
-NodeFrame: TypeAlias = Welcome | Results | Error | NodeWatchFrame
+ClientFrame: TypeAlias = Hello | Request | Confirm | ClientWatchFrame | ClientBackupFrame
+NodeFrame: TypeAlias = (
+    Welcome | Results | ProvisionalResults | Confirmation | Error | NodeWatchFrame
+)
 
 _CLIENT_FRAMES: Mapping[int, type[ClientFrame]] = {one.kind: one for one in get_args(ClientFrame)}
 _NODE_FRAMES: Mapping[int, type[NodeFrame]] = {one.kind: one for one in get_args(NodeFrame)}

@@ -50,7 +50,7 @@ class Load:
         endpoints: Sequence[str],
         options: LoadOptions,
     ) -> None:
-        self.records = Records(simulation, lease_reads_are_exact=options.trusts_clocks)
+        self.records = Records(simulation)
         self._simulation = simulation
         self._lease_counts: Counter[str] = Counter()
         common = (simulation, network, endpoints)

@@ -56,7 +56,7 @@ class Drawing:
         self._kinds: list[Callable[[], Drawn]] = [
             self._put,
             self._get,
-            self._get_by_lease,
+            self._get,
             self._get_locally,
             self._read_many,
             self._delete,
@@ -92,9 +92,6 @@ class Drawing:
 
     def _get(self) -> Drawn:
         return Drawn(ops.get(self._key()))
-
-    def _get_by_lease(self) -> Drawn:
-        return Drawn(ops.get(self._key()), ReadLevel.LEASE)
 
     def _get_locally(self) -> Drawn:
         return Drawn(ops.get(self._key()), ReadLevel.LOCAL)
@@ -157,20 +154,16 @@ PAUSE_S = 0.05  # between two operations, on average
 
 
 class Records:
-    """The operations in the order in which they began. `lease_reads_are_exact` means that all
-    clocks are correct, so that lease reads are linearizable, too."""
+    """The operations in the order in which they began."""
 
-    def __init__(self, simulation: Simulation, *, lease_reads_are_exact: bool) -> None:
+    def __init__(self, simulation: Simulation) -> None:
         self.operations: list[history.Operation] = []
         self._simulation = simulation
         self._last_s = -math.inf
-        self._exact = {ReadLevel.LINEARIZABLE}
-        if lease_reads_are_exact:
-            self._exact.add(ReadLevel.LEASE)
 
     def begin(self, client: str, drawn: Drawn) -> int:
         """Records an operation with an unknown outcome, and returns its number for `end`."""
-        call, is_exact = call_of(drawn.operation), drawn.level in self._exact
+        call, is_exact = call_of(drawn.operation), drawn.level is ReadLevel.LINEARIZABLE
         self.operations.append(
             history.Operation(
                 client=client, call=call, invoked=self._moment(), is_linearizable=is_exact

@@ -7,7 +7,9 @@ import pytest
 from integration.simulator.options import RECIPES, RESET, Options, draw
 from integration.simulator.run import Run, Trace
 from integration.simulator.seeds import Shrinking
+from metastore.node.requests.read_quorum import ReadQuorum
 from metastore.node.storage.disk import DiskWriter
+from metastore.transport.protocol.envelope import Quorum
 
 
 def traced(seed: int) -> list[str]:
@@ -42,8 +44,16 @@ def test_shrinking_a_failing_run_reduces_the_number_of_its_faults(
 
 
 @pytest.mark.parametrize("seed", range(1, 5))
-def test_resets_of_connections_under_reads_by_the_lease_cause_no_violation(seed: int) -> None:
+def test_resets_of_connections_cause_no_violation(seed: int) -> None:
     options = Options(kinds=(RESET,), pause_s=0.6, fault_s=3.0, clients=2, watchers=0)
     outcome = Run(seed, options=options).play()
     assert outcome.faults
     assert not outcome.violation
+
+
+@pytest.mark.long
+def test_random_seeds_find_a_read_that_a_deposed_leader_serves_unconfirmed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(ReadQuorum, "_quorum_of", lambda *_: Quorum(0, ()))
+    assert any(Run(seed).play().violation for seed in range(1, 100))

@@ -13,7 +13,6 @@ from metastore.node.runtime.voting_rules import (
     MessageFilter,
 )
 from metastore.node.settings.values import NODE_ID_MAX
-from metastore.node.storage.promise_file import PromiseFile
 from metastore.node.storage.recovery import Recovered
 from metastore.node.storage.snapshots import SnapshotManager
 from metastore.node.ticks import Ticks
@@ -33,14 +32,12 @@ class ReplicationParts:
         resources: Resources,
         raft_log: DurableLog,
         recovered: Recovered,
-        promise: PromiseFile,
         listener: EffectListener,
     ) -> None:
         settings, store, environment = resources.settings, resources.store, resources.environment
         self.raft_log = raft_log
         self.recovered = recovered
-        self._promise = promise
-        self.core = core = RaftCore(_raft_config(resources, recovered, promise))
+        self.core = core = RaftCore(_raft_config(resources, recovered))
         self.ticks = Ticks(environment.boottime_clock, settings.tick_ms / 1000)
         self.disk = environment.make_disk(raft_log, resources.inbox.put, settings)
         self.snapshots = SnapshotManager(
@@ -64,18 +61,13 @@ class ReplicationParts:
         self.filter = MessageFilter(core, self.lost_tail, resources.log)
         self.failover = Failover(core, environment.boottime_clock)
 
-    def on_check(self) -> None:
-        self._promise.on_tick(self.ticks.count)
 
-
-def _raft_config(resources: Resources, recovered: Recovered, promise: PromiseFile) -> RaftConfig:
+def _raft_config(resources: Resources, recovered: Recovered) -> RaftConfig:
     settings = resources.settings
     return RaftConfig(
         id=settings.node_id or NODE_ID_MAX,  # no peer is accepted until there is an id
         election_timeout_ticks=settings.election_timeout_ticks,
         heartbeat_ticks=settings.heartbeat_ticks,
-        tick_ms=settings.tick_ms,
-        promised_ticks=promise.former_ticks,
         storage=recovered.mirror,
         random=resources.environment.rng,
         applied=recovered.last_applied,

@@ -10,6 +10,7 @@ from metastore.node.member_record import Membership
 from metastore.node.replies import Replies, RequestTimes
 from metastore.node.requests.backups import Backups
 from metastore.node.requests.early_renewals import EarlyRenewals
+from metastore.node.requests.read_quorum import ReadQuorum
 from metastore.node.requests.read_requests import ReadRequests
 from metastore.node.requests.request_handler import RequestHandler
 from metastore.node.requests.write_requests import WriteRequests
@@ -54,6 +55,7 @@ class ServingParts:
             replies,
             self.times,
             barrier=replication.barrier,
+            quorum=ReadQuorum(core, store, sockets.peers.link_identity),
             unsent_bytes=sockets.clients.unsent_bytes,
             is_held=services.downtime.is_uncounted,
             report=resources.inbox.put,

@@ -85,7 +85,7 @@ def nobody_answers(leader: Runtime) -> Client:
     client.settle()
     client.write()
     client.read()
-    client.read(ReadLevel.LEASE)
+    client.read(ReadLevel.PROVISIONAL)
     client.turn()
     return client
 
@@ -101,17 +101,6 @@ def test_a_leader_without_a_quorum_refuses_requests_and_names_no_leader(leader: 
     }
     assert set(client.hints.values()) == {0}
     assert client.reported == Counter([1, 2, 3])
-
-
-def test_a_lease_read_is_not_served_once_the_followers_may_have_elected_another_leader(
-    leader: Runtime,
-) -> None:
-    client = Client(leader)
-    client.turn(ticks=ELECTION_TICKS - 1)
-    client.read(ReadLevel.LEASE)
-    client.turn()
-    assert leader.core.role is RaftRole.LEADER  # the leader has not checked its quorum yet
-    assert client.unanswered == [1]
 
 
 # D4
@@ -169,7 +158,7 @@ class Fate:
         happenings = (
             (self.client.write, 8),
             (self.client.read, 4),
-            (lambda: self.client.read(ReadLevel.LEASE), 2),
+            (lambda: self.client.read(ReadLevel.PROVISIONAL), 2),
             (lambda: None, 4),
             (self.work, 6),
             (self.acknowledge, 4),

@@ -61,30 +61,6 @@ def test_a_linearizable_read_waits_for_a_quorum_that_confirms_the_leader(
     assert results(leader) == [1]
 
 
-def test_a_lease_read_without_a_lease_waits_for_a_quorum(leader: Runtime) -> None:
-    leader.core.end_lease()
-    ask(leader, 1, get(), ReadLevel.LEASE)
-    leader.settle()
-    assert leader.answers() == []
-    assert len(leader.reads.pending) == 1
-
-
-def test_a_lease_read_under_a_lease_is_served_at_once(alone: Runtime) -> None:
-    assert alone.core.lease_index_or_none() is not None
-    ask(alone, 1, get(), ReadLevel.LEASE)
-    assert results(alone) == [1]
-
-
-def test_a_lease_read_waits_while_committed_entries_are_not_applied_yet(
-    alone: Runtime, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    ahead = alone.store.last_applied + 1
-    monkeypatch.setattr(type(alone.core), "lease_index_or_none", lambda _: ahead)
-    ask(alone, 1, get(), ReadLevel.LEASE)
-    assert alone.answers() == []
-    assert len(alone.reads.pending) == 1
-
-
 def test_a_confirmed_read_is_refused_after_a_timeout_if_its_index_is_not_applied(
     leader: Runtime,
 ) -> None:

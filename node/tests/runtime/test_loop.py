@@ -13,7 +13,6 @@ from metastore.node.codec import HasBacklog, encode_notice
 from metastore.node.monitoring import health
 from metastore.node.raft.messages import (
     AppendEntries,
-    Heartbeat,
     InstallSnapshot,
     RequestVote,
     StorageApply,
@@ -26,7 +25,6 @@ from metastore.node.runtime.voting_rules import TERM_LEAP_MAX
 from metastore.node.storage.snapshots import Saved, Sent, SnapshotReceived, Unusable
 from metastore.node.tests.driven_node import Runtime
 from metastore.node.tests.sole_node import Bench
-from metastore.node.ticks import AT_ONCE_MAX
 from metastore.transport.protocol import schema
 
 DAMAGE = StorageDamaged("a block is damaged")
@@ -147,23 +145,6 @@ def test_entries_are_applied_before_the_core_receives_a_snapshot(node: Runtime) 
     node.core.step = lambda _: applied.append(node.store.last_applied)
     node.loop._on_item(SnapshotReceived(2, {}, Path()))
     assert applied == [index]
-
-
-def test_a_node_counts_the_ticks_of_a_pause_before_it_reads_a_heartbeat(node: Runtime) -> None:
-    """The leader serves lease reads as long as its followers elect no other node. A follower that
-    was paused before it read the heartbeat must count all its ticks after that.
-    """
-    ticks = []
-
-    def pause() -> list[Any]:
-        ticks.append(node.ticks.count)
-        node.environment.now_s += 3.5 * node.ticks.tick_s
-        return []
-
-    node.inbox.drain = node.sockets.take_restarted = pause
-    node.receive(Heartbeat(sender=2, to=1, term=2))
-    assert ticks == [0, AT_ONCE_MAX]
-    assert node.ticks.next_s == node.environment.now_s + node.ticks.tick_s
 
 
 def test_a_peer_that_reports_a_backlog_is_unfit_to_lead(node: Runtime) -> None:

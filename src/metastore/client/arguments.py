@@ -19,8 +19,8 @@ from metastore.transport.protocol.operations import Operation, prefix_end
 INT64_MAX = (1 << 63) - 1  # the largest number that the protocol allows
 TTL_MAX_S = 9_000_000_000  # the longest time to live of a lease that the cluster accepts
 SHOWN_CHARACTERS_MAX = 60
-Level: TypeAlias = Literal["linearizable", "lease", "local"]
-LEVELS = {level.name.lower(): level for level in ReadLevel}
+Level: TypeAlias = Literal["linearizable", "local"]
+LEVELS = {"linearizable": ReadLevel.LINEARIZABLE, "local": ReadLevel.LOCAL}
 
 
 class _Default(enum.Enum):
@@ -174,8 +174,8 @@ def _as_text(value: object) -> str:
 
 
 def to_level(name: str) -> ReadLevel:
-    """Returns the read level with this name. Raises InvalidRequest if `name` is not "linearizable",
-    "lease" or "local"."""
+    """Returns the read level with this name. Raises InvalidRequest if `name` is not "linearizable"
+    or "local"."""
     level = LEVELS.get(name) if isinstance(name, str) else None
     if level is None:
         raise InvalidRequest(f"level must be one of {', '.join(LEVELS)}, not {name!r}")

@@ -199,7 +199,6 @@ class Client(BaseClient):
     Reads have a `level` of consistency:
 
     * "linearizable" returns the newest data.
-    * "lease" does the same with fewer messages, but relies on the clock of the Raft leader.
     * "local" returns the data of the node that replies, which can be outdated.
 
     Every call can raise these errors:

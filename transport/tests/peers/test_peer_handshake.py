@@ -194,3 +194,43 @@ def test_a_verdict_with_an_unknown_text_is_refused() -> None:
     for parts in ([], [header()], [b"x", b""], [header(), b"anything to fill your log"]):
         with pytest.raises(ValueError, match="verdict"):
             decode_verdict(parts)
+
+
+def link_seen_by(own: Header, other: Header) -> bytes:
+    """Returns the link identity that a node computes after it has accepted the other's header."""
+    verifier = PeerVerifier(CLUSTER, own.node_id, {other.node_id: 0})
+    verifier.set_bootstrap(own.bootstrap)
+    assert verifier.judge(encode_header(other._replace(to=own.node_id))) == other.node_id
+    return verifier.link_identity(own, other.node_id)
+
+
+LEADER = Header(CLUSTER, ME, 70, 3, bootstrap=BOOTSTRAP)
+FOLLOWER = Header(CLUSTER, PEER, DIRECTORY, 5, bootstrap=BOOTSTRAP)
+
+
+def test_both_ends_of_a_link_compute_the_same_identity() -> None:
+    assert link_seen_by(LEADER, FOLLOWER) == link_seen_by(FOLLOWER, LEADER) != b""
+
+
+def test_the_link_of_another_bootstrap_has_another_identity() -> None:
+    """Node ids and terms repeat after a restore."""
+    leader, follower = (one._replace(bootstrap=BootstrapId(7, 8)) for one in (LEADER, FOLLOWER))
+    assert link_seen_by(follower, leader) != link_seen_by(LEADER, FOLLOWER)
+
+
+def test_the_link_of_another_directory_has_another_identity() -> None:
+    emptied = FOLLOWER._replace(directory_id=OTHER_DIRECTORY)
+    assert link_seen_by(emptied, LEADER) != link_seen_by(LEADER, FOLLOWER)
+
+
+def test_the_link_of_another_process_has_another_identity() -> None:
+    older = FOLLOWER._replace(incarnation=4)
+    assert link_seen_by(older, LEADER) != link_seen_by(LEADER, FOLLOWER)
+
+
+def test_a_peer_that_is_no_longer_accepted_has_no_link(admission: PeerVerifier) -> None:
+    assert admission.link_identity(LEADER, PEER) == b""
+    assert admission.judge(header()) == PEER
+    assert admission.link_identity(LEADER, PEER)
+    admission.set_bootstrap(BOOTSTRAP)
+    assert admission.link_identity(LEADER, PEER) == b""

@@ -50,6 +50,7 @@ def pack(*fields: Any) -> bytes:
 
 
 MEMBERS = (MemberAddresses(1, "tcp://a:1", "tcp://a:2"),)
+QUORUM = envelope.Quorum(1, (b"f", b"g"))
 # Each frame, and its array after the version (docs/internals/wire-format.md).
 FROM_CLIENTS = {
     Hello(7, 99): (1, 7, 99, None),
@@ -59,6 +60,7 @@ FROM_CLIENTS = {
     WatchRequest(7, b"a", b"b", INT_64_MAX, ALL_FLAGS, 4): (3, 7, b"a", b"b", INT_64_MAX, 31, 4),
     Credit(7, INT_64_MAX): (4, 7, INT_64_MAX),
     Cancel(7): (5, 7),
+    envelope.Confirm(7): (10, 7),
     ProgressRequest(7): (6, 7),
     BackupRequest(7, "ann"): (7, 7, "ann"),
     Fetch(7, LARGEST_ID, 0, BACKUP_PIECE_BYTES_MAX): (8, 7, LARGEST_ID, 0, BACKUP_PIECE_BYTES_MAX),
@@ -74,8 +76,11 @@ FROM_NODES = {
         (3, 4),
         "no",
         (1536 << 10, 128),
+        (),
     ),
     Results(7, term=LARGEST_ID, log_index=5, results=b"r"): (2, 7, LARGEST_ID, 5, b"r"),
+    envelope.Confirmation(7, b"f"): (10, 7, b"f"),
+    envelope.ProvisionalResults(7, 4, 5, b"r", (QUORUM,)): (11, 7, 4, 5, b"r", (QUORUM,)),
     Watched(7, INT_64_MAX): (3, 7, INT_64_MAX),
     Events(7, 8, b"e", is_fragment=True): (4, 7, 8, b"e", True),
     Canceled(7, 8, "a reason"): (5, 7, 8, "a reason"),
@@ -229,7 +234,7 @@ def test_a_progress_notification_has_no_events() -> None:
         pack(1, 4, 1, 1 << 63),
         pack(1, 5, 1, 1),
         pack(1, 6, 1, 1),
-        pack(1, 10, 1),
+        pack(1, 99, 1),
     ],
 )
 def test_an_invalid_watch_frame_from_a_client_is_malformed(frame: bytes) -> None:

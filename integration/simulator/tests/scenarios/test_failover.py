@@ -108,10 +108,10 @@ def test_a_silent_leader_costs_one_election_timeout(play: Play, is_pinned: bool)
     assert 0.8 < play.put_s(client) < 1.2
 
 
-def test_failover_is_quick_again_soon_after_the_last_lease_read(play: Play) -> None:
+def test_a_reader_does_not_slow_down_a_failover(play: Play) -> None:
     client = play.client(play.leader)
-    client.get("key", level="lease")
-    play.simulation.run_for(3.1)
+    for _ in range(100):
+        client.get("key")
     play.leader.kill()
     assert play.put_s(client) < QUICK_S
 

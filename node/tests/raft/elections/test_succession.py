@@ -2,7 +2,6 @@
 
 import pytest
 
-from metastore.node.raft.messages import RequestPreVoteReply, RequestVote
 from metastore.node.raft.model import RaftRole
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS
@@ -96,19 +95,3 @@ def test_a_silent_leader_is_replaced_after_one_election_timeout(
         for node_id in order_of_ticks:
             network.tick(node_id)
     assert leaders_of_term_2(network) == [3]
-
-
-def test_a_promise_lasts_although_the_follower_has_seen_a_higher_term() -> None:
-    network = led_by_1(3, 2)
-    network[1].core.want_lease()
-    network.settle()
-    follower = network[2]
-    # The late refusal of a pre-vote that the follower had held after a reset.
-    follower.step(RequestPreVoteReply(sender=3, to=2, term=2, rejected=True))
-    request = RequestVote(sender=3, to=2, term=2, last_log_index=9, last_log_term=1)
-    follower.step(request)
-    assert not follower.core.raft.voted_for
-    follower.core.set_may_lead(False)
-    follower.tick(ELECTION_TIMEOUT_TICKS)
-    follower.step(request)
-    assert follower.core.raft.voted_for == 3

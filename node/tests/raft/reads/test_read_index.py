@@ -2,11 +2,8 @@
 dissertation).
 """
 
-from typing import Any
-
 import pytest
 
-from metastore.node.raft.config import ReadOnly
 from metastore.node.raft.messages import (
     AppendEntries,
     Heartbeat,
@@ -28,9 +25,6 @@ from metastore.node.tests.raft.raft_server import Server
 
 pytestmark = pytest.mark.usefixtures("storage_mode")
 
-SAFE: dict[str, Any] = {"read_only": ReadOnly.SAFE}
-LEASE: dict[str, Any] = {"read_only": ReadOnly.LEASE, "check_quorum": True}
-
 
 def ask(network: Network, node: int, context: bytes = b"read") -> None:
     network[node].core.read_index(context)
@@ -47,12 +41,9 @@ def answer(beat: Heartbeat) -> HeartbeatReply:
     )
 
 
-@pytest.mark.parametrize("settings", [SAFE, LEASE], ids=["safe", "lease"])
-def test_a_read_on_any_node_returns_the_commit_index_at_the_time_of_the_request(
-    settings: dict[str, Any],
-) -> None:
-    # ReadOnlyOptionSafe, ReadOnlyOptionLease
-    network = Network.of(3, **settings)
+def test_a_read_on_any_node_returns_the_commit_index_at_the_time_of_the_request() -> None:
+    # ReadOnlyOptionSafe
+    network = Network.of(3)
     network.campaign(1)
     committed = 1
     for turn, node in enumerate((1, 2, 3, 1, 2, 3), 1):
@@ -85,18 +76,12 @@ def test_the_only_voter_confirms_reads_without_its_learners() -> None:
     assert server.read_states == [ReadState(1, b"read")]
 
 
-@pytest.mark.parametrize("settings", [SAFE, LEASE], ids=["safe", "lease"])
-def test_a_new_leader_answers_no_read_before_it_commits_in_its_term(
-    settings: dict[str, Any],
-) -> None:
+def test_a_new_leader_answers_no_read_before_it_commits_in_its_term() -> None:
     # ReadOnlyForNewLeader. §6.4, step 1: the commit index of a new leader may be older than what
     # was already acknowledged.
     hard_states = {1: HardState(1, 0, 1), 2: HardState(1, 0, 2), 3: HardState(1, 0, 2)}
     network = Network(
-        *(
-            Server(node, log=(1, 1), hard_state=state, **settings)
-            for node, state in hard_states.items()
-        )
+        *(Server(node, log=(1, 1), hard_state=state) for node, state in hard_states.items())
     )
     network.ignore(AppendEntries)
     network.campaign(1)
@@ -176,7 +161,7 @@ def test_a_confirmed_read_is_removed_from_the_queue() -> None:
     assert len(server.core.raft.reads.pending) == 1
     server.step(answer(beat))
     assert server.read() == [ReadIndexReply(sender=1, to=2, term=1, read_index=1, context=b"read")]
-    assert not server.core.raft.reads.is_waiting
+    assert not server.core.raft.reads.pending
 
 
 def test_a_heartbeat_reply_confirms_all_reads_requested_before_the_heartbeat() -> None:
@@ -272,16 +257,11 @@ def test_a_deposed_leader_drops_its_unconfirmed_reads() -> None:
     server.core.read_index(b"read")
     server.read()
     server.step(Heartbeat(sender=2, to=1, term=2))
-    assert not server.core.raft.reads.is_waiting
+    assert not server.core.raft.reads.pending
     server.read()
     server.elect()
     server.step(HeartbeatReply(sender=2, to=1, term=3, read_sequence=99))
     assert server.read_states == []
-
-
-def test_lease_reads_cannot_be_configured_without_check_quorum() -> None:
-    with pytest.raises(ValueError, match="lease-based reads need check_quorum"):
-        Server(1, read_only=ReadOnly.LEASE, check_quorum=False)
 
 
 def test_a_read_forwarded_during_a_leadership_transfer_is_not_stale() -> None:
@@ -297,3 +277,15 @@ def test_a_read_forwarded_during_a_leadership_transfer_is_not_stale() -> None:
     network.settle()
     assert all(read.read_index >= 2 for read in network[3].read_states)
     assert network[3].read_states[-1] == ReadState(4, b"again")
+
+
+def test_a_removed_leader_needs_a_reply_of_the_remaining_voter_to_confirm_a_read() -> None:
+    network = Network.of(2, check_quorum=True)
+    network.campaign(1)
+    network[1].core.apply_change(ConfigurationChange((Change(ChangeType.REMOVE, 1),)))
+    network[1].core.read_index(b"read")
+    sent = network[1].read()
+    assert network[1].read_states == []
+    assert [type(message) for message in sent] == [Heartbeat]
+    network.send(*sent)
+    assert network[1].read_states == [ReadState(network[1].core.commit_index, b"read")]

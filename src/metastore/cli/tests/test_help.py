@@ -166,7 +166,7 @@ def test_shells_complete_commands_and_options(shell: str, script: str, tmp_path:
     command = f"{sys.executable} -m metastore.cli.main"
     program.write_text(f'#!/bin/sh\nexec {command} "$@"\n')
     program.chmod(0o755)
-    lines = {"metastore sta": "status", "metastore get --level l": "linearizable lease local"}
+    lines = {"metastore sta": "status", "metastore get --level l": "linearizable local"}
     if shell == "bash":  # the shells differ only in the format of words with and without a help
         lines |= {"metastore member re": "remove", "metastore serve --data": "--data-dir"}
     done = subprocess.run(

@@ -2,6 +2,7 @@
 
 driver         sends requests and receives replies, in the threads of the callers
 routing        numbers the writes, and is the only module that decides about retries
+quorum_reads   collects the confirmations that make a read linearizable in one round trip
 watch_manager  moves a watch to another node if its node fails; watch_state has its position
 pool           the open connections, and the choice of one for a request
 discovery      the members, the leader and the history, as the nodes have reported them

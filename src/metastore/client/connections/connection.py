@@ -85,12 +85,14 @@ class PendingRequest:
         "is_sent",
         "level",
         "met_quarantine",
+        "needs_barrier",
         "on_done",
         "operations",
         "plain_request",
         "reason",
         "request",
         "results",
+        "round",
         "sent_at",
         "sequence",
         "session",
@@ -119,6 +121,10 @@ class PendingRequest:
         self.session: object | None = None
         self.sequence = 0
         self.level = level if self.is_read else ReadLevel.LINEARIZABLE
+        # The round that began after this call, and that must confirm a provisional result.
+        self.round: Round | None = None
+        # Whether the leader must collect the quorum, because this is a write or a round has failed.
+        self.needs_barrier = not self.is_read
         self.deadline = deadline  # in seconds of the driver's `now()`
         # The number of the last watch that a node must accept before this call is sent, or 0.
         self.follows = 0
@@ -193,6 +199,20 @@ def decode_call(call: PendingRequest) -> list[BatchResult]:
     return [decode_result(operation, result) for operation, result in pairs]
 
 
+class Round:
+    """One round of Confirm frames, for the reads that were sent with it (quorum_reads.py)."""
+
+    __slots__ = ("awaited_count", "began_at", "held", "leader", "received", "replied_at")
+
+    def __init__(self, leader: "Connection", began_at: float) -> None:
+        self.leader = leader
+        self.began_at = began_at
+        self.replied_at = 0.0  # when the first provisional result arrived, or 0
+        self.awaited_count = 0  # followers that may still reply
+        self.received: dict[bytes, Connection] = {}  # by fingerprint, so each voter counts once
+        self.held: list[envelope.ProvisionalResults] = []
+
+
 class Connection:
     """A connection to one node. `is_ready` is True when the node has answered with a WELCOME.
     `is_broken` stays True after the channel has ended."""
@@ -223,6 +243,12 @@ class Connection:
         self.greeted_cluster_id = 0  # the cluster id in the last HELLO
         # The HELLO that waits for a new leader: its request id (0: none), `other_than` and time.
         self.question_id, self.other_than, self.asked_at = 0, 0, -math.inf
+        self.node_id = 0  # like `voters`, from the last WELCOME
+        self.voters: Sequence[int] = ()
+        self.confirming: dict[int, Round] = {}  # by the request id of a CONFIRM without a reply
+        # After a missing, late or wrong confirmation: when it was requested, and the backoff.
+        self.missed_at = self.avoided_until = -math.inf
+        self.backoff_s = 0.0
         self.made_at = now()
         self.heard_at = self.made_at
         self._unanswered_since = 0.0  # when the first request after heard_at was sent
@@ -246,11 +272,22 @@ class Connection:
         self.question_id, self.other_than, self.asked_at = request_id, other_than, self._now()
         self.queue_notice(envelope.Hello(request_id, cluster_id, other_than).encode())
 
+    def may_confirm(self, now: float) -> bool:
+        """Returns whether to ask this node for a confirmation. A node that has missed one must
+        first reply to something, such as the regular HELLO."""
+        return self.is_ready and now >= self.avoided_until and self.heard_at > self.missed_at
+
+    def ask_to_confirm(self, request_id: int, asked: Round) -> None:
+        self.confirming[request_id] = asked
+        asked.awaited_count += 1
+        self.queue_notice(envelope.Confirm(request_id).encode())
+
     def queue(self, request_id: int, call: PendingRequest, *, is_forwarded: bool = False) -> None:
         """Queues a call. With `is_forwarded`, the node forwards the call to the leader if the node
         itself does not lead."""
         call.is_forwarded = is_forwarded
-        frame = envelope.Request(request_id, call.level, call.request, is_forwarded)
+        level = call.level if call.round is None else ReadLevel.PROVISIONAL
+        frame = envelope.Request(request_id, level, call.request, is_forwarded)
         self.waiting[request_id] = call
         self._outbox.append((request_id, frame.encode()))
 
@@ -259,7 +296,7 @@ class Connection:
         self._outbox.append((request_id, frame))
 
     def queue_notice(self, frame: bytes) -> None:
-        """Queues a frame that gets no reply."""
+        """Queues a frame whose reply, if there is one, does not count for `is_slow`."""
         self._outbox.append((NOTICE_ID, frame))
 
     def send_queued(self) -> None:

@@ -234,6 +234,7 @@ class ConnectionPool:
                 connection.is_broken, connection.is_ready = True, False
                 return
         connection.not_serving = welcome.refusal
+        connection.node_id, connection.voters = welcome.node_id, welcome.voters
         self.discovery.limits[connection.endpoint] = welcome.request_limits
         try:
             self.discovery.on_welcome(

@@ -28,6 +28,7 @@ from metastore.client.connections.connection import (
     SILENCE_S_MAX,
     Connection,
     PendingRequest,
+    Round,
     end_call,
     refusal_error,
     too_large,
@@ -37,6 +38,7 @@ from metastore.client.connections.connection import (
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.environment import ClientEnvironment
 from metastore.client.connections.pool import ConnectionPool
+from metastore.client.connections.quorum_reads import QuorumReads
 from metastore.client.connections.watch_manager import WatchManager
 from metastore.client.errors import (
     InvalidRequest,
@@ -242,6 +244,7 @@ class Router:
         self.watching = WatchManager(self.nodes)
         self.parked: deque[PendingRequest] = deque()
         self._sessions = Sessions(environment.randbelow)
+        self._quorum_reads = QuorumReads(self.nodes, self._finish, self._park)
         self._now = environment.now
         self.nodes.on_cluster_replaced = self._on_cluster_replaced
 
@@ -264,6 +267,8 @@ class Router:
     def _route_parked(self, now: float) -> None:
         leader: Connection | None = None
         is_leader_sought = needs_session = False
+        # A round is valid only for calls that are older, so it is never kept for the next pass.
+        confirming: Round | None = None
         for _ in range(len(self.parked)):
             call = self.parked.popleft()  # one at a time, so that Ctrl-C cannot lose the others
             if self.discovery.refusal is not None:
@@ -293,6 +298,10 @@ class Router:
                     needs_session = True
                     self.parked.append(call)
             else:
+                call.round = None
+                if call.level is ReadLevel.LINEARIZABLE and not call.needs_barrier:
+                    confirming = confirming or self._quorum_reads.begin_or_none(connection, now)
+                    call.round = confirming
                 self._queue(connection, call)
         self._sessions.forget_failure()
         if needs_session and leader is not None:
@@ -343,13 +352,18 @@ class Router:
         except Malformed as error:
             self._on_malformed(connection, frame, error, now)
             return
-        if isinstance(reply, envelope.Results):
+        if isinstance(reply, envelope.ProvisionalResults):
+            self._quorum_reads.on_results(connection, reply, now)
+        elif isinstance(reply, envelope.Confirmation):
+            self._quorum_reads.on_confirmation(connection, reply.request_id, reply.fingerprint, now)
+        elif isinstance(reply, envelope.Results):
             call = connection.waiting.pop(reply.request_id, None) or self._late(connection, reply)
             if call is not None:
-                self.discovery.on_served()
                 self._finish(call, reply)
         elif isinstance(reply, envelope.Welcome):
             self._on_welcome(connection, reply, now)
+        elif reply.request_id in connection.confirming:
+            self._quorum_reads.on_confirmation(connection, reply.request_id, b"", now)
         elif reply.request_id in connection.greeting_ids:
             self.nodes.on_greeting_failed(connection, reply)
         elif not self.watching.on_failure(connection, reply, now):
@@ -412,7 +426,10 @@ class Router:
         doubt = "" if connection.is_ready else "; is the port of the node right?"
         self._drop(connection, f"sent an invalid reply ({error}){doubt}", now)
 
-    def _finish(self, call: PendingRequest, reply: envelope.Results) -> None:
+    def _finish(
+        self, call: PendingRequest, reply: envelope.Results | envelope.ProvisionalResults
+    ) -> None:
+        self.discovery.on_served()
         try:
             results = schema.decode_results(call.operations, reply.results)
             refusal = self._sessions.refusal_or_none(call, results)
@@ -505,6 +522,7 @@ class Router:
                 if call.is_sent:
                     call.reason = f"{connection.address}: {NO_REPLY}"
                 self._give_up(call)
+            self._quorum_reads.sweep(connection, now)
             if failure := connection.channel.name_failure:
                 self._drop(connection, failure, now)
             elif connection.is_overdue(now):
@@ -568,6 +586,7 @@ class Router:
         of all other calls that were sent is unknown."""
         calls, connection.waiting = connection.waiting, {}
         self.watching.on_lost(connection, reason)
+        self._quorum_reads.on_lost(connection, now)
         self.nodes.forget(connection, reason, now)
         for call in calls.values():
             call.reason = f"{connection.address}: {reason}"

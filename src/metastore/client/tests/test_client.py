@@ -150,9 +150,9 @@ def test_a_local_read_is_sent_to_the_first_endpoint_and_not_to_the_leader(
     with client_of(cluster[1]) as client:
         client.put("a", "1")
         client.get("a", level="local")
-        client.get("a", level="lease")
+        client.get("a")
     assert [level for level, _ in cluster[1].requests] == [2]
-    assert [level for level, _ in cluster[2].requests] == [0, 1]
+    assert [level for level, _ in cluster[2].requests] == [0, 0]
 
 
 def test_endpoints_of_two_clusters_are_refused(make_cluster: Any) -> None:
