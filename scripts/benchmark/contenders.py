@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Self
 
 import zmq
 from benchmark import fan_out, h2, load
@@ -18,8 +19,12 @@ from benchmark.servers import LOOPBACK, Member, Servers
 
 from metastore import Client
 from metastore.client.cluster.status_client import ask_statuses
+from metastore.client.connections.client_keys import read_security
 from metastore.node.command_line import node_command
 from metastore.transport.addresses import NodeAddress
+from metastore.transport.encryption.curve_keys import new_keys
+from metastore.transport.encryption.secret import create_secret_file
+from metastore.transport.encryption.tokens import Token, format_url
 from metastore.transport.free_ports import random_ports
 
 RESTART_S = 120.0
@@ -94,6 +99,7 @@ class MetaStore(Comparable):
         self._engine = engine
         self._prefix = ["env", f"PYTHONPATH={packages}"] if packages else []
         self._nodes: list[NodeAddress] = []
+        self._secret_file: Path | None = None
 
     def _prepare(self, folder: Path) -> list[list[str]]:
         ports = random_ports(12)
@@ -106,12 +112,15 @@ class MetaStore(Comparable):
             "quota_bytes": 0,
             "members": ",".join(self.addresses),
         }
+        if self._secret_file:
+            settings["secret_file"] = self._secret_file
         own = [{"node_id": n, "data_dir": folder / str(n)} for n in (1, 2, 3)]
         return [[*self._prefix, *node_command(settings | one)] for one in own]
 
     def _member_or_none(self, place: int) -> Member | None:
         address = self._nodes[place].status
-        status = ask_statuses(zmq.Context.instance(), [address], 1.0)[address]
+        security = read_security(self._secret_file)
+        status = ask_statuses(zmq.Context.instance(), [address], 1.0, security)[address]
         if not status.get("leader_id"):
             return None
         return Member(status["state"] == "leader", status["applied"])
@@ -137,6 +146,28 @@ class MetaStore(Comparable):
     def _read(self) -> None:
         with Client(self.addresses) as client:
             client.get(load.key_of(0), timeout_s=RESTART_S)
+
+
+class EncryptedMetaStore(MetaStore):
+    """Three nodes with a secret. Each of `addresses` is a URL with a token for all keys."""
+
+    def __init__(self) -> None:
+        super().__init__("memory")
+        self.name = "encrypted"
+
+    def _prepare(self, folder: Path) -> list[list[str]]:
+        self._secret_file = folder / "secret"
+        self._cluster_key = create_secret_file(self._secret_file).server.public
+        return super()._prepare(folder)
+
+    def __enter__(self) -> Self:
+        super().__enter__()
+        keys = new_keys()
+        with Client(self.addresses, secret_file=self._secret_file) as client:
+            client.admin.token_add("bench", keys.public, write=[""])
+        token = Token(keys, (self._cluster_key,))
+        self.addresses = [format_url(token, [address]) for address in self.addresses]
+        return self
 
 
 class EarlierMetaStore(MetaStore):

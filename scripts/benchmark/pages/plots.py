@@ -61,7 +61,7 @@ def _ratios(rows: Mapping[str, Samples]) -> Figure:
 def _programs(rows: Mapping[str, Samples]) -> Figure:
     """Draws the rates in the left column and the delays in the right one."""
     columns = (
-        [name for name in rows if not name.endswith("ms") and name != programs.LEASE_GET],
+        [name for name in rows if not name.endswith("ms")],
         [name for name in rows if name.endswith("ms")],
     )
     colors = {

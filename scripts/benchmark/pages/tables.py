@@ -32,7 +32,9 @@ PAGE = """\
 
 `scripts/bench pages` writes this page from `results.json`. Each section names the command that
 measures it again. Servers and clients share one machine, so there is no delay of a network. Values
-have 128 bytes unless a row says otherwise. All figures are medians.
+have 128 bytes unless a row says otherwise. All figures are medians. All systems run without
+encryption and authentication, except in the column "MetaStore with a secret". That column is what a
+real cluster gets, because nodes on a network need a secret; its programs use a token.
 
 ## What a Python program gets
 
@@ -51,9 +53,9 @@ its worst round beats the best one of the others, and its median leads by more t
   warmed up, the JVM longest.
 * **The floor** is a put through three Python processes with pyzmq, msgpack and a synced log, but
   without Raft and without a store. It is the limit for a single put of MetaStore.
-* A get of MetaStore and of etcd is linearizable, so the leader asks a majority. With
-  `level="lease"`, it relies on its clock instead. ZooKeeper replies from the copy of one server,
-  which can be outdated.
+* A get of MetaStore and of etcd is linearizable, so a majority must confirm the leader. Our client
+  collects these confirmations while the leader reads. ZooKeeper replies from the copy of one
+  server, which can be outdated.
 * The tasks share one client. kazoo has no asyncio, so they await its `set_async` and `get_async`.
   redis-py and psycopg open one connection for each task.
 * The hits of a rate limit use the fixed window of `limits`, with 1,000 visitors in turn.
@@ -191,11 +193,20 @@ def _cells(name: str, samples: Samples, columns: Sequence[Sequence[programs.Peer
     cells = [""] * len(columns)
     for group in groups.values():
         for place, own in group.items():
-            rivals = [rounds for other, rounds in group.items() if other != place]
+            rivals = [
+                one
+                for at, one in group.items()
+                if at != place and not _are_both_ours(columns[at][0], columns[place][0])
+            ]
             wins = [_exceeds(one, own) if is_delay else _exceeds(own, one) for one in rivals]
             text = number(statistics.median(own))
             cells[place] = f"**{text}**" if wins and all(wins) else text
     return cells
+
+
+def _are_both_ours(first: programs.Peer, second: programs.Peer) -> bool:
+    """The clusters with and without a secret are not rivals."""
+    return first.module == second.module == "metastore"
 
 
 def _exceeds(first: Sequence[float], second: Sequence[float]) -> bool:

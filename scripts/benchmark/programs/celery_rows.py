@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
+from benchmark.programs.libraries import endpoints_of
 from benchmark.servers import WAIT_S, Servers
 
 from metastore.testing.waiting import eventually
@@ -32,8 +33,8 @@ class Application:
             url = f"redis://{address}"
         elif servers.name == "folder":
             url = f"metastore://{address}"
-        elif servers.name == "memory":
-            url, cluster = "metastore://", ",".join(servers.addresses)
+        elif servers.name in ("memory", "encrypted"):
+            url, cluster = "metastore://", endpoints_of(servers.addresses)
         else:
             raise NotImplementedError
         self._variables = os.environ | {

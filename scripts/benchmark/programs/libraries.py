@@ -26,6 +26,11 @@ def _host_and_port(address: str) -> tuple[str, int]:
     return host, int(port)
 
 
+def endpoints_of(addresses: Sequence[str]) -> str:
+    """Joins the addresses of MetaStore's nodes, or their URLs with the same token."""
+    return ",".join([addresses[0], *(other.rpartition("@")[2] for other in addresses[1:])])
+
+
 def _storage(uri: str, **options: Any) -> Any:
     from limits.storage import storage_from_string
 
@@ -69,9 +74,6 @@ class Library:
     async def get(self) -> None:
         self._client.get(KEY)
 
-    async def lease_get(self) -> None:
-        raise NotImplementedError
-
     async def acquire(self) -> None:
         self._lock.acquire()
 
@@ -110,13 +112,10 @@ class Ours(Library):
     async def open(self, addresses: Sequence[str]) -> None:
         import metastore
 
-        self._client = metastore.Client(addresses)
+        self._client = metastore.Client(endpoints_of(addresses))
 
     async def move(self, addresses: Sequence[str]) -> None:
         """Does nothing, because the client follows the leader."""
-
-    async def lease_get(self) -> None:
-        self._client.get(KEY, level="lease")
 
     async def acquire(self) -> None:
         self._lock = self._client.lock(LOCK, ttl_s=TTL_S)
@@ -126,7 +125,7 @@ class Ours(Library):
         self._events = self._client.watch(KEY)
 
     def limit_storage(self, addresses: Sequence[str]) -> Any:
-        return _storage("metastore://", secret_url=",".join(addresses))
+        return _storage("metastore://", secret_url=endpoints_of(addresses))
 
 
 class OursInFolder(Ours):
@@ -158,10 +157,10 @@ class OursAsync(_Awaited):
     async def open(self, addresses: Sequence[str]) -> None:
         from metastore import aio
 
-        self._client = aio.Client(addresses)
+        self._client = aio.Client(endpoints_of(addresses))
 
     def limit_storage(self, addresses: Sequence[str]) -> Any:
-        return _storage("async+metastore://", secret_url=",".join(addresses))
+        return _storage("async+metastore://", secret_url=endpoints_of(addresses))
 
 
 class OursInFolderAsync(OursAsync):

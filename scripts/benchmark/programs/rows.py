@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 
 from benchmark import failover
 from benchmark.comparison import Samples
-from benchmark.contenders import Etcd, MetaStore
+from benchmark.contenders import EncryptedMetaStore, Etcd, MetaStore
 from benchmark.programs import celery_rows, libraries, systems
 from benchmark.programs.libraries import TASKS, TTL_S, Library
 from benchmark.programs.program import Program
@@ -46,6 +46,15 @@ class Peer(NamedTuple):
 FLOOR = "floor"
 PEERS = (
     Peer("MetaStore", "metastore", "memory", libraries.Ours, libraries.OursAsync, "yes", "yes"),
+    Peer(
+        "MetaStore with a secret",
+        "metastore",
+        "encrypted",
+        libraries.Ours,
+        libraries.OursAsync,
+        "yes",
+        "yes",
+    ),
     Peer("etcd, python-etcd3", "etcd3", "etcd", libraries.Etcd3, None, "yes", "yes"),
     Peer("etcd, aetcd", "aetcd", "etcd", libraries.Aetcd, libraries.Aetcd, "yes", "yes"),
     Peer(
@@ -177,7 +186,6 @@ def failover_ms(number: signal.Signals, programs: Programs, _: float) -> float:
 
 PUT = "put, per second"
 PUT_BY_TASKS = f"put by {TASKS} tasks, per second"
-LEASE_GET = 'get with `level="lease"`, per second'
 LOCK = "lock and release, per second"
 HIT = "hit of a rate limit, per second"
 CELERY_WITH_RESULTS = "Celery tasks with results, per second"
@@ -187,7 +195,6 @@ SILENCE = "silent leader until the next write, ms"
 ROWS: dict[str, Callable[[Programs, float], float]] = {
     PUT: partial(rate, ["put"]),
     "get, per second": partial(rate, ["get"]),
-    LEASE_GET: partial(rate, ["lease_get"]),
     PUT_BY_TASKS: partial(rate_of_tasks, "put"),
     f"get by {TASKS} tasks, per second": partial(rate_of_tasks, "get"),
     LOCK: partial(rate, ["acquire", "release"]),
@@ -243,7 +250,7 @@ def _versions(running: dict[Peer, Programs]) -> list[str]:
 
 def _start(stack: ExitStack) -> tuple[dict[Peer, Programs], list[str]]:
     others = [systems.ZooKeeper, systems.Folder, systems.Redis, systems.SyncingRedis]
-    others += [systems.Postgres, systems.Floor]
+    others += [systems.Postgres, systems.Floor, EncryptedMetaStore]
     by_name = {one.name: one for one in (MetaStore("memory"), Etcd(), *(new() for new in others))}
     running, skipped = {}, []
     for peer in PEERS:
