@@ -70,6 +70,9 @@ TOO_MANY: Final = (
 )
 
 
+# If so many connections send reads in one turn, the node is busy, and one round of heartbeats for
+# all of them costs less than a confirmation for each. Their clients then stop asking the followers.
+READERS_PER_TURN_MAX: Final = 5
 READ_TIMEOUT_TICKS = 50  # then refuse the read, because no quorum replied
 READS_BYTES_MAX = 64 << 20  # of all waiting reads, which can wait long without a quorum
 
@@ -230,6 +233,8 @@ class ReadRequests:
         self.pending = PendingReads(barrier)
         self._quorum = quorum
         self._provisional: list[DecodedRequest] = []  # arrived in this turn
+        self._readers: set[bytes] = set()  # connections with linearizable reads in this turn
+        self._busy_until_tick = -1
         self._hashing: dict[Question, list[Waiter]] = {}
         self._served: list[tuple[str, float]] = []  # in this turn; for RequestTimes
         self._reading_s = 0.0  # in this turn
@@ -239,6 +244,8 @@ class ReadRequests:
 
     def add(self, request: DecodedRequest, level: int) -> None:
         """Serves the read now if this is possible. Otherwise, the read waits."""
+        if level != ReadLevel.LOCAL:
+            self._readers.add(request.waiter[0])
         if level == ReadLevel.PROVISIONAL and not isinstance(request.single, Hash | ListMembers):
             self._provisional.append(request)  # `serve` runs after this turn's entries are applied
         elif level != ReadLevel.LOCAL:
@@ -269,6 +276,9 @@ class ReadRequests:
         Returns whether some reads must wait for the next turn. The limit ensures that the ticks
         continue."""
         pending = self.pending
+        if len(self._readers) >= READERS_PER_TURN_MAX:
+            self._busy_until_tick = self._ticks.count + 1
+        self._readers.clear()
         needs_barrier = bool(self._provisional) and self._serve_provisional()
         if self._store.is_busy:  # in the middle of a delete
             return True
@@ -291,7 +301,8 @@ class ReadRequests:
         it passed any, because only the next turn requests their read index."""
         requests, self._provisional = self._provisional, []
         # Reads that already wait for their share of a turn must not be overtaken forever.
-        quorums = None if self.pending.has_ready else self._quorum.required_or_none()
+        is_busy = self.pending.has_ready or self._ticks.count <= self._busy_until_tick
+        quorums = None if is_busy else self._quorum.required_or_none()
         needs_barrier = False
         for request in requests:
             if not (quorums and self._may_read() and self._read(request, {}, quorums)):

@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 from metastore.node.raft.messages import AppendEntriesReply, Heartbeat, HeartbeatReply
 from metastore.node.raft.model import Change, ChangeType, ConfigurationChange, Transition
+from metastore.node.requests.read_requests import READERS_PER_TURN_MAX
 from metastore.node.tests.driven_node import CLIENT, Runtime, ask, errors, get, put
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import (
@@ -11,6 +12,7 @@ from metastore.transport.protocol.envelope import (
     ErrorCode,
     ProvisionalResults,
     ReadLevel,
+    Request,
     Results,
 )
 from metastore.transport.protocol.operations import Hash
@@ -87,6 +89,17 @@ def test_a_leader_uses_the_barrier_while_committed_entries_are_not_applied(leade
 def test_a_former_leader_uses_the_barrier(leader: Runtime) -> None:
     leader.core.raft.become_follower(leader.core.term, 0)
     assert_uses_the_barrier(leader)
+
+
+def test_a_leader_with_many_readers_uses_the_barrier_for_a_while(leader: Runtime) -> None:
+    for number in range(READERS_PER_TURN_MAX):
+        leader.requests.request(b"client %d" % number, Request(1, ReadLevel.PROVISIONAL, get()))
+    leader.turn()
+    ask(leader, 1, get(), ReadLevel.PROVISIONAL)
+    leader.turn()
+    assert leader.answers() == []
+    leader.ticks.count += 2
+    assert quorums_of_a_read(leader) == [(1, 2)]
 
 
 def test_a_hash_uses_the_barrier(leader: Runtime) -> None:

@@ -15,6 +15,7 @@ from metastore import Client, Unavailable
 from metastore.client.connections.driver import SWEEP_S
 from metastore.client.connections.quorum_reads import WAIT_S_MAX
 from metastore.node.raft.model import RaftRole
+from metastore.node.requests import read_requests
 
 DELAY_S = 0.003  # of every message
 ONE_ROUND_TRIP_S, TWO_ROUND_TRIPS_S = 3 * DELAY_S, 5 * DELAY_S  # upper bounds
@@ -170,3 +171,14 @@ def test_a_client_that_reaches_only_one_node_reads_without_waits(
 ) -> None:
     client = play.client(play.leader if is_leader else play.others[0], is_pinned=True)
     assert max(play.read_times_s(client, 50)) < TWO_ROUND_TRIPS_S + 3 * DELAY_S
+
+
+def test_a_client_rarely_asks_followers_while_the_leader_prefers_its_barrier(play: Play) -> None:
+    client, reads = play.client(), play.others[0].real.serving.reads
+    with (
+        patch.object(read_requests, "READERS_PER_TURN_MAX", 1),
+        patch.object(reads, "confirm", wraps=reads.confirm) as confirm,
+    ):
+        play.read_times_s(client, 100)
+    assert 1 <= confirm.call_count <= 10
+    assert play.read_times_s(client, 100)[-1] < ONE_ROUND_TRIP_S

@@ -6,6 +6,7 @@ result names. In every other case, the read is sent again and waits at the leade
 Decision 0040 has the safety argument. Not thread-safe. No method blocks.
 """
 
+import math
 from collections.abc import Callable
 from typing import Final
 
@@ -26,6 +27,8 @@ BACKOFF_S_MIN: Final = 0.1
 BACKOFF_S_MAX: Final = 30.0
 # A program that reads for a shorter time does not open connections to followers.
 DIAL_AFTER_S: Final = 0.1
+# Seconds without rounds after the leader has used its barrier, as it does when it has many readers.
+DECLINED_S: Final = 0.25
 
 
 class QuorumReads:
@@ -45,12 +48,13 @@ class QuorumReads:
         self._finish = finish
         self._retry = retry
         self._dial_at: float | None = None
+        self._declined_until = -math.inf
 
     def begin_or_none(self, leader: Connection, now: float) -> Round | None:
         """Asks enough followers for a confirmation, which is valid only for calls that have already
         begun. Returns None, and sends nothing, if too few followers are available."""
         count = len(leader.voters) // 2
-        if not count or self._nodes.is_detour(leader):
+        if not count or now < self._declined_until or self._nodes.is_detour(leader):
             return None
         followers = {
             one.node_id: one
@@ -74,6 +78,10 @@ class QuorumReads:
             self._dial_at = now + DIRECT_AGAIN_S
             for endpoint in self._nodes.discovery.endpoints():
                 self._nodes.connection_or_none(endpoint, now)
+
+    def on_declined(self, now: float) -> None:
+        """Handles a final result for a read that had a round."""
+        self._declined_until = now + DECLINED_S
 
     def on_results(
         self, leader: Connection, reply: envelope.ProvisionalResults, now: float

@@ -359,6 +359,8 @@ class Router:
         elif isinstance(reply, envelope.Results):
             call = connection.waiting.pop(reply.request_id, None) or self._late(connection, reply)
             if call is not None:
+                if call.round is not None:
+                    self._quorum_reads.on_declined(now)
                 self._finish(call, reply)
         elif isinstance(reply, envelope.Welcome):
             self._on_welcome(connection, reply, now)
