@@ -56,4 +56,6 @@ def test_random_seeds_find_a_read_that_a_deposed_leader_serves_unconfirmed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(ReadQuorum, "_quorum_of", lambda *_: Quorum(0, ()))
-    assert any(Run(seed).play().violation for seed in range(1, 100))
+    options = Options(kinds=("isolated leader",), fault_s=6.0, clients=5, watchers=0)
+    outcomes = (Run(seed, options=options).play() for seed in range(1, 50))
+    assert "what clients saw is wrong" in next(one.violation for one in outcomes if one.violation)
