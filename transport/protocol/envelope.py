@@ -3,18 +3,21 @@
 A ZeroMQ message can carry many frames. After the kind come all fields of the frame's class, in
 their order. The annotations of the fields are the rules that a received frame must follow.
 
-Decoding is strict: if any bytes break the protocol, it raises Malformed and no other exception.
+If any bytes break the protocol, decoding raises Malformed and no other exception. A node refuses a
+frame with extra fields. A client ignores them, so that a later release can extend its replies.
 """
 
 from collections.abc import Mapping, Sequence
 from enum import IntEnum, IntFlag, StrEnum
-from typing import Annotated, ClassVar, NamedTuple, TypeAlias, TypeVar, get_args
+from functools import cache
+from typing import Annotated, Any, ClassVar, NamedTuple, TypeAlias, TypeVar, get_args
 
 import msgpack
-from msgspec import Meta, Struct, ValidationError, convert
-from msgspec.structs import astuple
+from msgspec import Meta, Struct, ValidationError, convert, defstruct
+from msgspec.msgpack import Decoder
+from msgspec.structs import astuple, fields
 
-from metastore.base.decoding import Unsigned, describe, pack, unpack
+from metastore.base.decoding import DECODE_ERRORS, Unsigned, describe, pack
 from metastore.transport import limits
 from metastore.transport.errors import Malformed
 
@@ -284,6 +287,23 @@ class _Header(Struct, array_like=True):
     request_id: Unsigned
 
 
+_decode_header = Decoder(_Header).decode  # skips the other fields without allocating them
+_decode_events = Decoder(tuple[WatchEvent, ...]).decode
+
+
+@cache
+def _decoder_of(frame_class: type[Frame]) -> Decoder[Any]:
+    """Returns the decoder for the whole array of a frame. The frame's own class cannot serve,
+    because it lacks the version and the kind, and its defaults would complete a short array."""
+    layout = defstruct(
+        frame_class.__name__,
+        [(field.name, field.type) for field in fields(frame_class)],
+        bases=(_Header,),
+        forbid_unknown_fields=frame_class in get_args(ClientFrame),
+    )
+    return Decoder(layout)
+
+
 def decode_client_frame(data: bytes) -> ClientFrame:
     """Decodes a frame that a node received from a client.
 
@@ -304,25 +324,27 @@ def decode_node_or_backup_frame(data: bytes) -> NodeFrame | NodeBackupFrame:
 def _decode(data: bytes, classes: Mapping[int, type[_Frame]], bytes_max: int) -> _Frame:
     if len(data) > bytes_max:
         raise Malformed(f"frame over {bytes_max} bytes")
-    array = unpack(data, Malformed)
     try:
-        header = convert(array, _Header)
+        header = _decode_header(data)
     except ValidationError:
         raise Malformed("a frame is an array [version, kind, request id, ...]") from None
+    except DECODE_ERRORS as error:
+        raise Malformed(describe(error)) from None
     if header.version != PROTOCOL_VERSION:
         reason = f"protocol version {header.version}, this node supports {PROTOCOL_VERSION}"
         raise Malformed(reason, header.request_id, ErrorCode.WRONG_VERSION)
     frame_class = classes.get(header.kind)
     if frame_class is None:
         raise Malformed(f"unknown kind {header.kind}", header.request_id)
-    fields, names = array[2:], frame_class.__struct_fields__
-    if len(fields) != len(names):  # msgspec would fill in defaults, and ignore further fields
-        reason = f"a {frame_class.__name__} frame has the fields {', '.join(names)}"
-        raise Malformed(reason, header.request_id)
+    decoder = _decoder_of(frame_class)
     try:
-        return convert(fields, frame_class, builtin_types=(bytes,))
-    except ValidationError as error:
-        raise Malformed(describe(error, frame_class), header.request_id) from None
+        return frame_class(*astuple(decoder.decode(data))[2:])
+    except DECODE_ERRORS as error:
+        reason = describe(error, decoder.type)
+        if reason.startswith("expected array"):  # no field is named, so the frame's length is wrong
+            names = ", ".join(frame_class.__struct_fields__)
+            reason = f"a {frame_class.__name__} frame has the fields {names}"
+        raise Malformed(reason, header.request_id) from None
 
 
 def peek_request_id(data: bytes) -> int:
@@ -336,20 +358,13 @@ def peek_request_id(data: bytes) -> int:
         return 0
 
 
-class _EventList(Struct, array_like=True):
-    """A class around the events. msgspec analyzes a class once, but other types at each call."""
-
-    events: tuple[WatchEvent, ...]
-
-
 def encode_event_list(events: Sequence[WatchEvent]) -> bytes:
     return pack(events)
 
 
 def decode_event_list(data: bytes) -> Sequence[WatchEvent]:
     """Returns the events of an EVENTS frame; b"" means no events. Raises Malformed."""
-    events = unpack(data, Malformed) if data else ()
     try:
-        return convert((events,), _EventList, builtin_types=(bytes,)).events
-    except ValidationError as error:
-        raise Malformed(describe(error, _EventList)) from None
+        return _decode_events(data) if data else ()
+    except DECODE_ERRORS as error:
+        raise Malformed(f"events: {describe(error)}") from None

@@ -12,5 +12,5 @@ standard_streams   replaces standard streams that the caller has closed
 etcd_options       defaults and formats of the options of etcd
 tls, certificates  the certificates of servers for HTTP and gRPC, and when they expire
 redirection        lets a test runner replace the stores of a process
-decoding           decodes msgpack, and lets msgspec check it against type annotations
+decoding           encodes msgpack, and decodes it against type annotations
 """

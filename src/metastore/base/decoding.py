@@ -1,7 +1,9 @@
-"""Decodes untrusted bytes: msgpack reads them, and msgspec checks the values against a type.
+"""Decodes untrusted bytes against a type, and encodes values as msgpack.
 
-Each function raises the `error` of its caller, and no other exception. A record is a NamedTuple or
-a Struct with `array_like=True`. Its array must contain all fields, also those with a default.
+`decode`, `unpack` and `checked` raise the `error` of their caller, and no other exception. A record
+is a NamedTuple or a Struct with `array_like=True`. Its array must contain exactly its fields, also
+those with a default. msgspec does not enforce this, so these functions need several passes. The
+client protocol is decoded far more often, and uses msgspec's decoders directly.
 """
 
 import re
@@ -18,9 +20,9 @@ Unsigned: TypeAlias = Annotated[int, Meta(ge=0)]  # msgpack has no number above 
 _T = TypeVar("_T")
 _ErrorType: TypeAlias = Callable[[str], Exception]
 _PROBLEM_CHARACTERS_MAX = 100  # msgspec quotes an invalid value of an enum, which can be huge
-# They have no common base class. `Exception` would also catch what a signal handler raises, such as
-# the soft time limit of Celery.
-_UNPACK_ERRORS = (
+# What msgpack and msgspec raise for invalid data. `Exception` would also catch what a signal
+# handler raises, such as the soft time limit of Celery.
+DECODE_ERRORS = (
     msgpack.UnpackException,
     msgspec.DecodeError,
     ValueError,
@@ -30,10 +32,20 @@ _UNPACK_ERRORS = (
     RuntimeError,
 )
 
-# One packer is shared, because a new packer allocates a quarter of a megabyte even for a few bytes.
-# All threads can use it: packing plain values never switches threads, and a failed call leaves no
-# data in the packer.
-pack: Callable[[object], bytes] = msgpack.Packer().pack
+
+def _as_base_type(value: object) -> bytes | str | int:
+    """Converts an instance of a subclass, which msgspec does not encode."""
+    if isinstance(value, bytes):
+        return bytes(memoryview(value))
+    if isinstance(value, str):
+        return str.__str__(value)
+    if isinstance(value, int):
+        return int.__int__(value)
+    raise TypeError(f"a {type(value).__name__} cannot be encoded")
+
+
+# Encodes plain values and Structs. All threads can share msgspec's encoders and decoders.
+pack: Callable[[object], bytes] = msgspec.msgpack.Encoder(enc_hook=_as_base_type).encode
 
 # msgpack allocates an array as soon as it has read its length, which may be that of the whole data.
 # So a thousand nested array headers cost gigabytes, although their elements are missing. This
@@ -53,10 +65,8 @@ def unpack(data: bytes, error: _ErrorType = ValueError) -> Any:
         if len(data) > _UNCHECKED_BYTES_MAX:
             _check_complete(data)
         return msgpack.unpackb(data, use_list=False, ext_hook=_refuse_extension)
-    except RecursionError:
-        raise error("not msgpack, or nested more than the recursion limit allows") from None
-    except _UNPACK_ERRORS as cause:
-        raise error(f"not msgpack: {type(cause).__name__}") from None
+    except DECODE_ERRORS as cause:
+        raise error(describe(cause)) from None
 
 
 def _refuse_extension(_code: int, _data: bytes) -> NoReturn:
@@ -75,9 +85,13 @@ def checked(kind: type[_T], value: object, error: _ErrorType = ValueError) -> _T
     return result
 
 
-def describe(error: msgspec.ValidationError, kind: object) -> str:
-    """Returns the problem with a value of this `kind`. If `kind` is a record, the text begins with
-    the name of the invalid field, for which msgspec reports only the position."""
+def describe(error: Exception, kind: object = None) -> str:
+    """Returns the problem that one of DECODE_ERRORS reports. If `kind` is a record, the text begins
+    with the name of the invalid field, for which msgspec reports only the position."""
+    if isinstance(error, RecursionError):
+        return "not msgpack, or nested more than the recursion limit allows"
+    if not isinstance(error, msgspec.ValidationError):
+        return f"not msgpack: {type(error).__name__}"
     problem, _, path = str(error).partition(" - at ")
     problem = problem[:1].lower() + problem[1:_PROBLEM_CHARACTERS_MAX].replace("`", "")
     names = getattr(kind, "__match_args__", ())

@@ -100,9 +100,20 @@ def test_a_frame_is_exactly_its_documented_array(frame: Frame, array: tuple[Any,
     assert frame.encode() == pack(1, *array)
     assert decode(pack(1, *array)) == frame
     assert envelope.peek_request_id(frame.encode()) == frame.request_id
-    for other in (array[:-1], (*array, 0)):
-        with pytest.raises(Malformed):
-            decode(pack(1, *other))
+    with pytest.raises(Malformed):
+        decode(pack(1, *array[:-1]))
+
+
+@pytest.mark.parametrize("array", FROM_CLIENTS.values())
+def test_a_node_refuses_a_frame_with_an_extra_field(array: tuple[Any, ...]) -> None:
+    with pytest.raises(Malformed, match="frame has the fields request_id") as caught:
+        decode_client_frame(pack(1, *array, 0))
+    assert caught.value.request_id == array[1]
+
+
+@pytest.mark.parametrize(("frame", "array"), FROM_NODES.items())
+def test_a_client_ignores_appended_fields(frame: Frame, array: tuple[Any, ...]) -> None:
+    assert decode_node_or_backup_frame(pack(1, *array, 0, {"later": [b"x"]})) == frame
 
 
 def test_the_error_names_the_invalid_field() -> None:
@@ -161,6 +172,10 @@ def test_a_frame_over_the_limit_is_refused_before_it_is_decoded() -> None:
         pack(1, 2, 3, 0),
         pack(1, 2, 3, 0, b"x", 0),
         pack(1, 1, 3, b"", None),
+        pack(1, 2, 3, 0, msgpack.ExtType(4, b"x"), False),
+        pack(1, 7, 3, b"user"),
+        pack(1, 7, 3, "u")[:-1] + b"\xff",  # not UTF-8
+        pack(1, 7, 3, None)[:-1] + b"\x91" * 5000 + b"\0",
         pack(1, 9, 3, "code", "message", 0),
         pack(1, 8, 3),
         msgpack.packb({1: 2}),
