@@ -78,7 +78,6 @@ from metastore.transport.protocol.schema import (
     decode_batch,
     decode_internal_or_none,
     decode_request,
-    decode_requests,
     encode_results,
     split_time,
 )
@@ -172,7 +171,7 @@ class State:
         try:
             batch, self.keys.now_ms = split_time(decode_batch(entry.data))
             internal = decode_internal_or_none(batch)
-            requests = decode_requests(batch) if internal is None else ()
+            requests = list(map(decode_request, batch)) if internal is None else ()
         except MalformedRequest as error:
             # An error reply would be wrong: replicas with the release that wrote the entry can
             # decode and apply it.

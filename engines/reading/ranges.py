@@ -4,13 +4,14 @@ Used by mvcc.py and transactions.py. This module never writes. The caller must c
 revision first.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from operator import itemgetter
 from typing import Any
 
 import msgpack
 
+from metastore.base.decoding import pack
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.reading.range_counts import OldCounts
 from metastore.engines.reading.response_budget import Kept, ReadUnfinished, ResponseBudget
@@ -32,12 +33,10 @@ from metastore.transport.protocol.operations import (
     SortTarget,
 )
 from metastore.transport.protocol.results import Code, RangeOk, Result
-from metastore.transport.protocol.schema import encode_result
 
 _RECORD_START = {0x96}  # the first byte of a msgpack array with six elements
-_packer = msgpack.Packer()  # shared, as in decoding.py; no other thread can run during a call
-_pack: Callable[[object], bytes] = _packer.pack
-_array_start: Callable[[int], bytes] = _packer.pack_array_header
+# The packer is shared by all threads, because no other thread can run during a call.
+_array_start: Callable[[int], bytes] = msgpack.Packer().pack_array_header
 
 NO_END = b"\x00"  # as range_end, this selects all keys from `key` on
 # The number of records that are read at once if a ResponseBudget limits the read. The number is
@@ -79,19 +78,12 @@ def encode_read_results(results: Sequence[Result]) -> bytes:
     """Returns the same as schema.encode_results. The results may contain EncodedRecords."""
     pieces = [_array_start(len(results))]
     for result in results:
-        pieces += _pieces(result)
+        if type(result) is RangeOk and type(rows := result.rows) is EncodedRecords:
+            pieces += (_array_start(5), pack(Code.OK), pack(result.revision))
+            pieces += (_array_start(len(rows)), *rows, pack(result.more), pack(result.count))
+        else:
+            pieces.append(pack(result))
     return b"".join(pieces)
-
-
-def _pieces(result: Result) -> Iterable[bytes]:
-    if type(result) is not RangeOk:
-        return (encode_result(result),)
-    # The general encoder would copy each row, which makes a long range a third slower.
-    rows: Sequence[Any] = result.rows
-    if type(rows) is not EncodedRecords:
-        return (_pack((Code.OK, result.revision, rows, result.more, result.count)),)
-    start = (_array_start(5), _pack(Code.OK), _pack(result.revision), _array_start(len(rows)))
-    return (*start, *rows, _pack(result.more), _pack(result.count))
 
 
 def select(

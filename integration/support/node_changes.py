@@ -7,8 +7,6 @@ exception at its first task.
 from collections.abc import Callable
 from typing import Any
 
-from msgspec import Struct
-
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.state import State
 from metastore.node.membership.registration import Registrar
@@ -56,15 +54,10 @@ class PutOfNextRelease(Operation, frozen=True, tag=31):
     cluster_version = versions.CLUSTER_VERSION_MAX + 1
 
 
-class _NextRequest(Struct, array_like=True):
-    operations: tuple[StoreOperation | PutOfNextRelease, ...]
-
-
 def _know_more() -> None:
     """Simulates a node of the next release, which supports one more operation."""
     versions.CLUSTER_VERSION_MAX += 1
-    schema._KINDS[_NextRequest] = schema._KINDS[schema._StoreRequest]  # type: ignore[index]
-    schema._StoreRequest = _NextRequest  # type: ignore[assignment, misc]
+    schema._STORE_REQUESTS = schema._RequestDecoder(StoreOperation | PutOfNextRelease)
     operations = State._operations
 
     def with_one_more(state: State) -> Any:

@@ -1,7 +1,8 @@
 """The results of the operations on keys, leases and alarms.
 
 A result is encoded as an array of its status and its fields. All successful results have the status
-OK, so only the operation determines their class (`Operation.result_type`).
+OK, so only the operation determines their class (`Operation.result_type`). Decoding ignores
+fields that a later release has appended.
 """
 
 from collections.abc import Sequence
@@ -30,14 +31,14 @@ class Code(IntEnum):
     DATA_LOSS = 15
 
 
-class Failure(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+class Failure(Struct, array_like=True, frozen=True):
     """The result of a refused operation. `code` is a Code, or one that a later release added."""
 
     code: Annotated[int, Meta(ge=1)]
     message: str
 
 
-class Ok(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=Code.OK.value):
+class Ok(Struct, array_like=True, frozen=True, tag=Code.OK.value):
     """The base of all successful results."""
 
 

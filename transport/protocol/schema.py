@@ -4,17 +4,22 @@ A *request* is a sequence of operations. The client encodes the request once as 
 (`encode_request`). Leader, log and peers carry these bytes unchanged until the engine applies the
 request. A reply is the sequence of results in the same order (`encode_results`).
 
-The operations of a request are applied in order, each at its own revision. msgpack reads and writes
-the bytes, and msgspec converts between arrays and the classes of operations.py and results.py.
+The operations of a request are applied in order, each at its own revision. msgspec decodes the
+bytes directly into the classes of operations.py and results.py. A request with an extra field is
+refused. Extra fields at the end of a result are ignored, because a later release may add them.
 """
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from functools import cache, cached_property
 from typing import Annotated, Any, TypeAlias, cast, get_args
 
+import msgpack
 import msgspec
+from msgspec import Meta, Raw, ValidationError
+from msgspec.msgpack import Decoder
 
-from metastore.base.decoding import pack, unpack
+from metastore.base.decoding import DECODE_ERRORS, describe, pack, unpack
 from metastore.transport.limits import REQUEST_BYTES_MAX as REQUEST_BYTES_MAX
 from metastore.transport.limits import SETTING_OPERATIONS_MAX
 from metastore.transport.protocol.auth_ops import (
@@ -79,6 +84,10 @@ class MalformedRequest(ValueError):
 
 class UnknownOperation(MalformedRequest):
     """The request contains an operation that only a later release can know."""
+
+    def __init__(self, code: int, *, is_sole: bool) -> None:
+        super().__init__(f"unknown operation {code}")
+        self.sole_code = code if is_sole else None  # None if the request has other operations
 
 
 class MalformedResults(ValueError):
@@ -174,24 +183,6 @@ def txn(
 
 # Requests
 
-# The unions are wrapped in classes, because msgspec compiles the type of a class only once.
-
-
-class _StoreRequest(msgspec.Struct, array_like=True):
-    operations: tuple[StoreOperation, ...]
-
-
-class _StoreRequests(msgspec.Struct, array_like=True):
-    requests: tuple[Annotated[tuple[StoreOperation, ...], msgspec.Meta(min_length=1)], ...]
-
-
-class _MemberRequest(msgspec.Struct, array_like=True):
-    operations: tuple[MemberOperation, ...]
-
-
-class _InternalRequest(msgspec.Struct, array_like=True):
-    operations: tuple[InternalOperation, ...]
-
 
 def code_of(kind: type[Operation]) -> int:
     """Returns the number with which the array of such an operation begins."""
@@ -202,13 +193,34 @@ def _by_code(union: object) -> dict[int, type[Operation]]:
     return {code_of(kind): kind for kind in get_args(union)}
 
 
-_MEMBER_OPERATIONS = _by_code(MemberOperation)
+class _RequestDecoder:
+    """Decodes arrays of the operations in a union."""
+
+    def __init__(self, union: Any) -> None:
+        self._union = union
+        self.kinds = _by_code(union)
+
+    @cached_property
+    def _decode(self) -> Callable[[bytes], Sequence[Operation]]:
+        # Compiled at the first use, because it takes milliseconds and clients never need it.
+        union, limit = self._union, Meta(max_length=OPERATIONS_MAX + 1)
+        return Decoder(Annotated[tuple[union, ...], limit]).decode  # type: ignore[valid-type]
+
+    def decode(self, data: bytes) -> Sequence[Operation]:
+        try:
+            return self._decode(data)
+        except ValidationError as error:
+            raise _explain(error, unpack(data, MalformedRequest), self.kinds) from None
+        except RecursionError:
+            raise MalformedRequest(_TOO_DEEP) from None
+        except DECODE_ERRORS as error:
+            raise MalformedRequest(describe(error)) from None
+
+
+_STORE_REQUESTS = _RequestDecoder(StoreOperation)
+_MEMBER_REQUESTS = _RequestDecoder(MemberOperation)
+_INTERNAL_REQUESTS = _RequestDecoder(InternalOperation)
 _TXN_STEPS = _by_code(TxnStep)
-_KINDS: Mapping[type, Mapping[int, type[Operation]]] = {
-    _StoreRequest: _by_code(StoreOperation),
-    _MemberRequest: _MEMBER_OPERATIONS,
-    _InternalRequest: _by_code(InternalOperation),
-}
 _HEADER_PAIRS = (
     (SessionHeader, UserHeader),
     (SessionHeader, TokenHeader),
@@ -219,28 +231,15 @@ _TOO_DEEP = f"transactions nested more than {NESTING_MAX} deep"
 
 
 def encode_request(operations: Sequence[Operation]) -> bytes:
-    return _encode(operations)
+    return pack(operations)
 
 
 def decode_request(data: bytes) -> Sequence[Operation]:
     """Returns the checked operations of a request for the store. Raises MalformedRequest if `data`
     is not a valid request, and no other exception."""
-    return _store_operations(_unpack_array(data))
-
-
-def decode_requests(batch: Sequence[bytes]) -> Sequence[Sequence[Operation]]:
-    """Returns the result of `decode_request` for each request of a log entry.
-
-    A call of msgspec costs more than the conversion of a put. With one call for an entry of 64
-    puts, each needs 1.4 µs in place of 2.9."""
-    arrays = [unpack(data, MalformedRequest) for data in batch]
-    try:
-        requests = msgspec.convert((arrays,), _StoreRequests, builtin_types=(bytes,)).requests
-    except (msgspec.ValidationError, RecursionError):
-        return list(map(decode_request, batch))  # raises an error that names the operation
-    for operations in requests:
-        check_request(operations)
-    return requests
+    operations = _STORE_REQUESTS.decode(data)
+    check_request(operations)
+    return operations
 
 
 def decode_client_request(
@@ -248,46 +247,65 @@ def decode_client_request(
 ) -> Sequence[Operation]:
     """Does the same as `decode_request`, but also accepts one MemberOperation. Refuses a request
     whose transactions together have more than `txn_items_max` comparisons and operations."""
-    arrays = _unpack_array(data)
     if len(data) > txn_items_max:  # each item has several bytes
-        _check_txn_items(arrays[: OPERATIONS_MAX + 1], txn_items_max)
-    if len(arrays) == 1 and _code_or_none(arrays[0]) in _MEMBER_OPERATIONS:
-        return _convert(arrays, _MemberRequest)
-    return _store_operations(arrays)
+        _check_txn_items(data, txn_items_max)
+    try:
+        return decode_request(data)
+    except UnknownOperation as error:
+        if error.sole_code not in _MEMBER_REQUESTS.kinds:
+            raise
+    return _MEMBER_REQUESTS.decode(data)
 
 
-def _check_txn_items(arrays: tuple[Any, ...], count_max: int) -> None:
-    """Counts in the unchecked arrays, because converting too many would already take too long."""
-    count, branches, txn_code = 0, [arrays], code_of(Txn)
-    while branches:
-        branch = branches.pop()
-        for array in branch:
-            if _code_or_none(array) != txn_code:
+def _check_txn_items(data: bytes, count_max: int) -> None:
+    """Counts by the array headers, because decoding too many items would already take too long."""
+    reader = msgpack.Unpacker(max_buffer_size=len(data), max_array_len=0, max_map_len=0)
+    reader.feed(data)
+    count, txn_code = 0, code_of(Txn)
+
+    def read_list_header() -> int:
+        nonlocal count
+        length: int = reader.read_array_header()
+        count += length
+        if count > count_max:
+            raise MalformedRequest(
+                f"the transactions of the request have more than {count_max} comparisons and "
+                "operations in total; send them in several requests"
+            )
+        return length
+
+    def skip(length: int) -> None:
+        for _ in range(length):
+            reader.skip()
+
+    def read_operations(length: int, depth: int) -> None:
+        nonlocal count
+        for _ in range(length):
+            fields_count = reader.read_array_header() - 1
+            if reader.unpack() != txn_code:
+                skip(fields_count)
                 continue
-            lists = [field for field in array[1:4] if type(field) is tuple]
-            count += sum(map(len, lists)) + (0 if branch is arrays else _NESTED_TXN_ITEMS - 1)
-            if count > count_max:
-                raise MalformedRequest(
-                    f"the transactions of the request have more than {count_max} comparisons and "
-                    "operations in total; send them in several requests"
-                )
-            branches += lists[1:]
+            if depth == NESTING_MAX:
+                raise MalformedRequest(_TOO_DEEP)
+            count += _NESTED_TXN_ITEMS - 1 if depth else 0
+            skip(read_list_header())
+            read_operations(read_list_header(), depth + 1)
+            read_operations(read_list_header(), depth + 1)
 
-
-def _store_operations(arrays: tuple[Any, ...]) -> Sequence[Operation]:
-    if not arrays:
-        raise MalformedRequest("a request without operations")
-    if len(arrays) > OPERATIONS_MAX + 1:  # before any work is spent on them
-        raise _too_many(len(arrays))
-    operations = _convert(arrays, _StoreRequest)
-    check_request(operations)
-    return operations
+    try:
+        read_operations(min(reader.read_array_header(), OPERATIONS_MAX + 1), 0)
+    except MalformedRequest:
+        raise
+    except DECODE_ERRORS:
+        pass  # the decoder gets no further than this place, and names the problem
 
 
 def check_request(operations: Sequence[Operation]) -> None:
     """Checks the rules that concern more than the fields of one operation. Raises
     MalformedRequest."""
     count = len(operations)
+    if not count:
+        raise MalformedRequest("a request without operations")
     if count > OPERATIONS_MAX and count > OPERATIONS_MAX + isinstance(operations[0], TokenHeader):
         raise _too_many(count)
     has_caller = False
@@ -336,25 +354,17 @@ def _check_header(operations: Sequence[Operation], position: int) -> None:
     raise MalformedRequest("a user's header comes right before operations, once")
 
 
-def _convert(
-    arrays: tuple[Any, ...], request: type[_StoreRequest | _MemberRequest | _InternalRequest]
-) -> Sequence[Operation]:
-    try:
-        # Without `builtin_types`, msgspec would accept base64 text in place of bytes.
-        return msgspec.convert((arrays,), request, builtin_types=(bytes,)).operations
-    except msgspec.ValidationError as error:
-        raise _explain(error, arrays, _KINDS[request]) from None
-    except RecursionError:
-        raise MalformedRequest(_TOO_DEEP) from None
-
-
 def _explain(
-    error: msgspec.ValidationError, arrays: tuple[Any, ...], kinds: Mapping[int, type[Operation]]
+    error: ValidationError, arrays: Any, kinds: dict[int, type[Operation]]
 ) -> MalformedRequest:
     """Returns an error that names the operation and its field. The message of msgspec only ends
-    with positions, such as " - at `$[0][2][1]`"."""
+    with positions, such as " - at `$[0][2][1]`". `arrays` is the unpacked request."""
+    if type(arrays) is not tuple:
+        return MalformedRequest("not an array")
+    if len(arrays) > OPERATIONS_MAX + 1:
+        return _too_many(len(arrays))
     problem, _, place = str(error).rpartition(" - at ")
-    _, position, *path = map(int, re.findall(r"\d+", place))
+    position, *path = map(int, re.findall(r"\d+", place))
     array, is_step = arrays[position], False
     while len(path) >= 2 and array[0] == code_of(Txn) and _field_at(Txn, path[0]) != "compares":
         array, path, is_step = array[path[0]][path[1]], path[2:], True
@@ -362,7 +372,7 @@ def _explain(
     if code is None:
         return MalformedRequest("an operation is an array that starts with its code")
     if code not in kinds:
-        return UnknownOperation(f"unknown operation {code}")
+        return UnknownOperation(code, is_sole=len(arrays) == 1 and not is_step)
     kind = kinds[code]
     if is_step and code not in _TXN_STEPS:
         return MalformedRequest(f"{kind.__name__} cannot be part of a transaction")
@@ -381,45 +391,22 @@ def _code_or_none(array: object) -> int | None:
     return array[0] if type(array) is tuple and array and type(array[0]) is int else None
 
 
-def _unpack_array(data: bytes) -> tuple[Any, ...]:
-    found = unpack(data, MalformedRequest)
-    if type(found) is not tuple:
-        raise MalformedRequest("not an array")
-    return found
-
-
-def _encode(records: msgspec.Struct | Sequence[msgspec.Struct]) -> bytes:
-    return pack(msgspec.to_builtins(records, builtin_types=_BINARY, enc_hook=_as_base_type))
-
-
-_BINARY = (bytes, bytearray, memoryview)  # otherwise, msgspec would convert them to base64
-
-
-def _as_base_type(value: object) -> bytes | str:
-    """Converts an instance of a subclass, which msgspec does not encode."""
-    if isinstance(value, bytes):
-        return bytes(memoryview(value))
-    if isinstance(value, str):
-        return str.__str__(value)
-    raise TypeError(f"a {type(value).__name__} cannot be encoded")
-
-
 # Results
 
+# The class of a result depends on its operation, so the array is first split into encoded results.
+_split = Decoder(Annotated[tuple[Raw, ...], Meta(min_length=1, max_length=OPERATIONS_MAX)]).decode
+_decoder_of = cache(Decoder)
 
-class _TxnArrays(StoreOk, frozen=True):
+
+class _SplitTxnOk(StoreOk, frozen=True):
     """A TxnOk whose results are not decoded yet, because their classes depend on the branch."""
 
     succeeded: bool
-    results: tuple[Any, ...]
+    results: Annotated[tuple[Raw, ...], Meta(max_length=SETTING_OPERATIONS_MAX)]
 
 
 def encode_results(results: Sequence[Result]) -> bytes:
-    return _encode(results)
-
-
-def encode_result(result: Result) -> bytes:
-    return _encode(result)
+    return pack(results)
 
 
 def decode_results(operations: Sequence[Operation], data: bytes) -> list[Result]:
@@ -427,11 +414,11 @@ def decode_results(operations: Sequence[Operation], data: bytes) -> list[Result]
     has a single Failure. Raises MalformedResults, and no other exception."""
     answered = [operation for operation in operations if not isinstance(operation, Header)]
     try:
-        arrays = _unpack_array(data)
-        if not 0 < len(arrays) <= len(answered):
-            raise ValueError(f"{len(arrays)} results for {len(answered)} operations")
-        return list(map(_result_of, answered, arrays))
-    except ValueError as error:
+        encoded = _split(data)
+        if len(encoded) > len(answered):
+            raise ValueError(f"{len(encoded)} results for {len(answered)} operations")
+        return list(map(_result_of, answered, encoded))
+    except DECODE_ERRORS as error:
         raise MalformedResults(str(error)) from None
 
 
@@ -439,16 +426,16 @@ def decode_only_result(kind: type[Success], data: bytes) -> Success | Failure:
     """Returns the result of a request with one operation that is no transaction. Raises
     MalformedResults, and no other exception."""
     try:
-        (array,) = _unpack_array(data)
-        return _convert_result(array, kind)
-    except ValueError as error:
+        (encoded,) = _split(data)
+        return _decode_result(encoded, kind)
+    except DECODE_ERRORS as error:
         raise MalformedResults(str(error)) from None
 
 
-def _result_of(operation: Operation, array: Any) -> Result:
+def _result_of(operation: Operation, encoded: Raw) -> Result:
     if type(operation) is not Txn:
-        return _convert_result(array, operation.result_type)
-    found = _convert_result(array, _TxnArrays)
+        return _decode_result(encoded, operation.result_type)
+    found = _decode_result(encoded, _SplitTxnOk)
     if isinstance(found, Failure):
         return found
     steps = operation.success if found.succeeded else operation.failure
@@ -460,14 +447,21 @@ def _result_of(operation: Operation, array: Any) -> Result:
     return TxnOk(found.revision, found.succeeded, results)
 
 
-def _convert_result(array: Any, kind: type[Success]) -> Success | Failure:
-    if type(array) is tuple and array and array[0]:  # the status OK is 0
-        return msgspec.convert(array, Failure)
-    # `builtin_types` would triple the time. Without it, base64 text also counts as bytes.
-    return msgspec.convert(array, kind)
+def _decode_result(encoded: Raw, kind: type[Success]) -> Success | Failure:
+    result: Success | Failure
+    try:
+        result = _decoder_of(kind).decode(encoded)
+    except ValidationError as error:
+        try:
+            result = _decoder_of(Failure).decode(encoded)
+        except ValidationError:
+            raise error from None
+    return result
 
 
 # Entries of the log
+
+_decode_batch = Decoder(tuple[bytes | int | None, ...]).decode
 
 
 def encode_batch(requests: Sequence[bytes], now_ms: int | None = None) -> bytes:
@@ -481,10 +475,13 @@ def split_time(batch: Sequence[Any]) -> tuple[Sequence[bytes], int]:
     return (batch[:-1], batch[-1]) if len(batch) > 1 and type(batch[-1]) is int else (batch, 0)
 
 
-def decode_batch(data: bytes) -> Sequence[bytes]:
-    """Returns the elements of a log entry's data without checking them.
-    Raises MalformedRequest if `data` is not an array."""
-    return _unpack_array(data) if data else ()
+def decode_batch(data: bytes) -> Sequence[Any]:
+    """Returns the elements of a log entry's data without decoding its requests. Raises
+    MalformedRequest unless `data` is an array of bytes, numbers and nil."""
+    try:
+        return _decode_batch(data) if data else ()
+    except DECODE_ERRORS as error:
+        raise MalformedRequest(describe(error)) from None
 
 
 def encode_internal(term: int, operations: Sequence[Operation]) -> bytes:
@@ -493,7 +490,7 @@ def encode_internal(term: int, operations: Sequence[Operation]) -> bytes:
     Replicas ignore the operations if the entry has another term than `term`. Clients cannot create
     such an entry, because their requests are always bytes inside an array.
     """
-    return pack((None, term, _encode(operations)))
+    return pack((None, term, pack(operations)))
 
 
 def decode_internal_or_none(batch: Sequence[Any]) -> tuple[int, Sequence[Operation]] | None:
@@ -507,4 +504,4 @@ def decode_internal_or_none(batch: Sequence[Any]) -> tuple[int, Sequence[Operati
     _, term, data = batch
     if type(term) is not int or type(data) is not bytes:
         raise MalformedRequest("an internal entry is [nil, term, operations]")
-    return term, _convert(_unpack_array(data), _InternalRequest)
+    return term, _INTERNAL_REQUESTS.decode(data)

@@ -1,14 +1,19 @@
 """Tests the encoding and the validation of operations."""
 
 import re
+import tracemalloc
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import get_args
 
 import msgpack
+import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import (
     AuthDisable,
     AuthEnable,
@@ -56,9 +61,9 @@ from metastore.transport.protocol.schema import (
     code_of,
     compare,
     decode_batch,
+    decode_client_request,
     decode_internal_or_none,
     decode_request,
-    decode_requests,
     decode_results,
     delete_range,
     encode_batch,
@@ -113,12 +118,18 @@ def test_an_encoded_request_decodes_to_the_same_operations() -> None:
         ([[1, "k", b"v", 0, 0]], "key of Put: expected bytes, got str"),
         ([[1, b"k", b"v", False, 0]], "lease of Put: expected int, got bool"),
         ([[3, b"k", b"", 0, True, 0]], "revision of Range: expected int, got bool"),
-        ([put(b"k", b"v"), [1, None, b"v", 0, 0]], "key of Put: expected bytes, got null"),
+        ([put(b"k", b"v"), [1, None, b"v", 0, 0]], "key of Put: expected bytes, got (None|null)"),
         ([[6, 1 << 63, False]], "expected int <= 9223372036854775807"),
         ([put(b"k", b"v", lease=(1 << 64) - 1)], "lease of Put: expected int <="),
         ([range_(b"k", limit=(1 << 64) - 1)], "limit of Range: expected int <="),
         ([Put(b"k", b"v", 0, 512)], "flags of Put"),
         ([Put(b"k", b"v", 0, -1)], "flags of Put"),
+        ([[1, msgspec.msgpack.Ext(1, b"k"), b"v", 0, 0]], "not msgpack"),
+        ([[1, b"k", b"v", 0.0, 0]], "lease of Put: expected int, got float"),
+        ([txn([], [[1, b"k", b"v", 0, 0, 0]])], "Put takes 4 fields"),
+        ([txn([[0, 0, b"k", b"", 1, 0]])], "compares of Txn: expected array of at most length 5"),
+        ([[5, [], [], [], []]], "Txn takes 3 fields"),
+        ([put(b"k", b"v")] * (OPERATIONS_MAX + 2), f"at most {OPERATIONS_MAX}"),
         ([[1, "aw==", b"v", 0, 0]], "expected bytes, got str"),
         ([TokenHeader("ü" * 40), put(b"k", b"v")], "key of TokenHeader"),
         ([txn([], [], [[99, b"k"]])], "unknown operation 99"),
@@ -157,9 +168,6 @@ def test_an_encoded_request_decodes_to_the_same_operations() -> None:
 def test_an_invalid_request_is_refused_with_the_reason(content: object, sentence: str) -> None:
     with pytest.raises(MalformedRequest, match=sentence):
         decode_request(encode_request(content))  # type: ignore[arg-type]
-    entry = [encode_request([put(b"k", b"v")]), encode_request(content)]  # type: ignore[arg-type]
-    with pytest.raises(MalformedRequest, match=sentence):
-        decode_requests(entry)
 
 
 def test_the_limits_themselves_are_allowed() -> None:
@@ -172,6 +180,62 @@ def test_nesting_beyond_the_recursion_limit_is_refused() -> None:
     data = b"\x91" + b"\x94\x05\x90\x90\x91" * 500 + b"\x94\x05\x90\x90\x90"
     with pytest.raises(MalformedRequest, match="nested more than"):
         decode_request(data)
+
+
+def array_header(length: int) -> bytes:
+    return b"\xdd" + length.to_bytes(4)
+
+
+PADDING = bytes(1 << 18)
+
+
+@pytest.mark.parametrize(
+    "decode",
+    [decode_client_request, decode_request, decode_batch, partial(decode_results, REQUEST)],
+)
+@pytest.mark.parametrize(
+    "data",
+    [
+        array_header(2**32 - 1),
+        b"\x91\xdf\xff\xff\xff\xff",  # a map
+        b"\x91\x95\x01\xc6\xff\xff\xff\xff",  # a key
+        b"\x91\x94\x05" + array_header(2**32 - 1),
+        # Each of these arrays announces as many elements as there are bytes left.
+        array_header(len(PADDING)) * 200 + PADDING,
+        b"\x91" + (b"\x94\x05\x90" + array_header(len(PADDING))) * 200 + PADDING,
+        b"\x91\x91" + array_header(len(PADDING)) * 200 + PADDING,
+        b"\x91" * len(PADDING),
+        encode_request(REQUEST) + b"\0",
+    ],
+    ids=range(9),
+)
+def test_hostile_lengths_are_refused_without_allocating_them(
+    decode: Callable[[bytes], object], data: bytes
+) -> None:
+    tracemalloc.start()
+    try:
+        with pytest.raises((MalformedRequest, MalformedResults)):
+            decode(data)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 16 * len(PADDING)
+
+
+@pytest.mark.parametrize("rest", [[[], []], [[], [], 0], [None, []], []])
+def test_too_many_transaction_items_are_refused_before_they_are_decoded(
+    monkeypatch: pytest.MonkeyPatch, rest: list[object]
+) -> None:
+    compares = [[0, 0, b"k", b"", 1]] * 51
+    data = msgpack.packb([[1, b"k", b"v", 0, 0], [5, compares, [], []], [5, compares, *rest]])
+    monkeypatch.setattr(schema._RequestDecoder, "decode", None)
+    with pytest.raises(MalformedRequest, match="more than 101 comparisons"):
+        decode_client_request(data, 101)
+
+
+def test_the_count_of_transaction_items_allows_the_deepest_nesting() -> None:
+    request = [put(b"k", bytes(1000)), nested(NESTING_MAX - 1)]
+    assert list(decode_client_request(encode_request(request), 1000)) == request
 
 
 def test_a_subclass_of_bytes_or_str_is_encoded_like_its_base() -> None:
@@ -215,10 +279,22 @@ def test_results_get_the_classes_that_their_operations_declare() -> None:
     assert decode_results(request, encode_results(results[-1:])) == results[-1:]
 
 
+def test_fields_that_a_later_release_appends_to_a_result_are_ignored() -> None:
+    request, later = [put(b"k", b""), txn([], [range_(b"k")]), put(b"", b"")], [7, {"a": [b""]}]
+    content = [[0, 3, None, *later], [0, 3, True, [[0, 3, [], False, 0, *later]], *later]]
+    assert decode_results(request, msgpack.packb([*content, [3, "no", *later]])) == [
+        PutOk(3, None),
+        TxnOk(3, True, [RangeOk(3, [], False, 0)]),
+        Failure(3, "no"),
+    ]
+
+
 @pytest.mark.parametrize(
     "content",
     [
         [],
+        [[False, 3, True, [[0, 3, None]]]],
+        [[0, 3, True, [[0, 3, ["aw==", b"v", 2, 2, 1, 0]]]]],
         [7],
         [[]],
         [[0, "no"]],
