@@ -221,11 +221,16 @@ _STORE_REQUESTS = _RequestDecoder(StoreOperation)
 _MEMBER_REQUESTS = _RequestDecoder(MemberOperation)
 _INTERNAL_REQUESTS = _RequestDecoder(InternalOperation)
 _TXN_STEPS = _by_code(TxnStep)
+# Looked up by type, because `isinstance` is slow with the metaclass of a Struct.
+HEADERS = frozenset(kind for kind in get_args(StoreOperation) if issubclass(kind, Header))
+_HEADERS_AND_TXN = HEADERS | {Txn}
 _HEADER_PAIRS = (
     (SessionHeader, UserHeader),
     (SessionHeader, TokenHeader),
     (TokenHeader, SessionHeader),
 )
+# The shortest encoding of an array header and of a code other than 5, which is Txn.
+_START_OF_NON_TXN = re.compile(rb"[\x91-\x9f][\x00-\x04\x06-\x7f]")
 _NESTED_TXN_ITEMS = 4  # a nested transaction takes as long as this many other operations
 _TOO_DEEP = f"transactions nested more than {NESTING_MAX} deep"
 
@@ -281,6 +286,9 @@ def _check_txn_items(data: bytes, count_max: int) -> None:
     def read_operations(length: int, depth: int) -> None:
         nonlocal count
         for _ in range(length):
+            if _START_OF_NON_TXN.match(data, reader.tell()):
+                reader.skip()  # much faster than the general case
+                continue
             fields_count = reader.read_array_header() - 1
             if reader.unpack() != txn_code:
                 skip(fields_count)
@@ -308,11 +316,13 @@ def check_request(operations: Sequence[Operation]) -> None:
         raise MalformedRequest("a request without operations")
     if count > OPERATIONS_MAX and count > OPERATIONS_MAX + isinstance(operations[0], TokenHeader):
         raise _too_many(count)
+    if count == 1 and type(operations[0]) not in _HEADERS_AND_TXN:
+        return
     has_caller = False
     for position, operation in enumerate(operations):
         if type(operation) is Txn:
             _check_depth(operation, NESTING_MAX)
-        elif isinstance(operation, Header):
+        elif type(operation) in HEADERS:
             if position or count == 1:
                 _check_header(operations, position)
             has_caller = has_caller or isinstance(operation, CallerHeader)
@@ -395,7 +405,8 @@ def _code_or_none(array: object) -> int | None:
 
 # The class of a result depends on its operation, so the array is first split into encoded results.
 _split = Decoder(Annotated[tuple[Raw, ...], Meta(min_length=1, max_length=OPERATIONS_MAX)]).decode
-_decoder_of = cache(Decoder)
+_decode_failure = Decoder(Failure).decode
+_decoder_of: Callable[[type], Decoder[Any]] = cache(Decoder)
 
 
 class _SplitTxnOk(StoreOk, frozen=True):
@@ -412,7 +423,7 @@ def encode_results(results: Sequence[Result]) -> bytes:
 def decode_results(operations: Sequence[Operation], data: bytes) -> list[Result]:
     """Returns the results of a request with these operations. A request that was refused as a whole
     has a single Failure. Raises MalformedResults, and no other exception."""
-    answered = [operation for operation in operations if not isinstance(operation, Header)]
+    answered = [operation for operation in operations if type(operation) not in HEADERS]
     try:
         encoded = _split(data)
         if len(encoded) > len(answered):
@@ -448,15 +459,13 @@ def _result_of(operation: Operation, encoded: Raw) -> Result:
 
 
 def _decode_result(encoded: Raw, kind: type[Success]) -> Success | Failure:
-    result: Success | Failure
     try:
-        result = _decoder_of(kind).decode(encoded)
+        return _decoder_of(kind).decode(encoded)  # type: ignore[no-any-return]
     except ValidationError as error:
         try:
-            result = _decoder_of(Failure).decode(encoded)
+            return _decode_failure(encoded)
         except ValidationError:
             raise error from None
-    return result
 
 
 # Entries of the log

@@ -233,6 +233,15 @@ def test_too_many_transaction_items_are_refused_before_they_are_decoded(
         decode_client_request(data, 101)
 
 
+@pytest.mark.parametrize("start", [b"\x94\x05", b"\xdc\x00\x04\x05", b"\x94\xd1\x00\x05"])
+def test_transaction_items_are_counted_in_every_encoding(start: bytes) -> None:
+    long_put = b"\xdc\x00\x05\xcc\x01\xc4\x00\xc4\x00\x00\x00"
+    data = b"\x92" + long_put + start + b"\x90\x90\x9a" + long_put * 10
+    assert len(decode_client_request(data, 10)) == 2
+    with pytest.raises(MalformedRequest, match="more than 9 comparisons"):
+        decode_client_request(data, 9)
+
+
 def test_the_count_of_transaction_items_allows_the_deepest_nesting() -> None:
     request = [put(b"k", bytes(1000)), nested(NESTING_MAX - 1)]
     assert list(decode_client_request(encode_request(request), 1000)) == request
