@@ -74,6 +74,7 @@ from metastore.transport.protocol.operations import (
 )
 from metastore.transport.protocol.results import AlarmsOk, Code, Failure, Result, StoreOk
 from metastore.transport.protocol.schema import (
+    HEADERS,
     MalformedRequest,
     decode_batch,
     decode_internal_or_none,
@@ -208,7 +209,7 @@ class State:
         if not is_read_only(operations):
             return _invalid(NOT_A_READ)
         table = self._read_table
-        if isinstance(header := operations[0], CallerHeader):
+        if type(header := operations[0]) in HEADERS and isinstance(header, CallerHeader):
             table, operations = self._as_user(table, header, operations[1:])
         return encode_read_results([table[type(operation)](operation) for operation in operations])
 
@@ -234,9 +235,9 @@ class State:
         is_entry_full = self.entry_cost >= ENTRY_COST_MAX
         table, self.leases.next_owner = self._table, ADMINISTRATOR
         # A token comes before the session, because only its owner may get the stored replies.
-        if isinstance(token := operations[0], TokenHeader):
+        if type(token := operations[0]) is TokenHeader:
             table, operations = self._as_user(table, token, operations[1:])
-        if isinstance(first := operations[0], SessionHeader):
+        if type(first := operations[0]) is SessionHeader:
             place = self._next_place()
             kept = self.sessions.begin(first.session, first.sequence, first.answered_below, place)
             if kept is not None:
@@ -246,7 +247,7 @@ class State:
         # Other requests continue. A renewal must, because it can have been confirmed in advance.
         if is_entry_full and any(operation.has_read_cost for operation in operations):
             return SKIPPED
-        if isinstance(header := operations[0], CallerHeader):
+        if type(header := operations[0]) in HEADERS and isinstance(header, CallerHeader):
             table, operations = self._as_user(table, header, operations[1:])
         results, keys = [], self.keys
         for operation in operations:
@@ -259,7 +260,7 @@ class State:
             if keys.replaceable_bytes < 0 or keys.left_in_slice <= 0:
                 yield from keys.end_slice()
         reply = encode_results(results)
-        if isinstance(first, SessionHeader):
+        if type(first) is SessionHeader:
             self.sessions.keep(first.session, first.sequence, reply)
         return reply
 

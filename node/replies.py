@@ -7,7 +7,9 @@ contains the node id of the leader, so that the client can send its request ther
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from itertools import groupby
-from typing import NamedTuple, Protocol, TypeAlias
+from typing import Protocol, TypeAlias
+
+from msgspec import Struct
 
 from metastore.metrics.histogram import COUNT_BOUNDS, DURATION_BOUNDS_S, Histogram
 from metastore.node.raft.model import NO_NODE
@@ -26,7 +28,7 @@ STOPPING = "this node is stopping"
 _LABELS = ("batch", "put", "delete", "range", "txn", "lease", "other")  # see `metric_label`
 
 
-class DecodedRequest(NamedTuple):
+class DecodedRequest(Struct, frozen=True):
     """A request that waits for its reply."""
 
     waiter: Waiter

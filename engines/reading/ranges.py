@@ -4,10 +4,10 @@ Used by mvcc.py and transactions.py. This module never writes. The caller must c
 revision first.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from operator import itemgetter
-from typing import Any
+from typing import Any, TypeGuard
 
 import msgpack
 
@@ -76,14 +76,22 @@ class EncodedRecords(list[bytes]):
 
 def encode_read_results(results: Sequence[Result]) -> bytes:
     """Returns the same as schema.encode_results. The results may contain EncodedRecords."""
+    if not any(map(_has_encoded_rows, results)):
+        return pack(results)
     pieces = [_array_start(len(results))]
     for result in results:
-        if type(result) is RangeOk and type(rows := result.rows) is EncodedRecords:
-            pieces += (_array_start(5), pack(Code.OK), pack(result.revision))
-            pieces += (_array_start(len(rows)), *rows, pack(result.more), pack(result.count))
-        else:
-            pieces.append(pack(result))
+        pieces += _pieces(result) if _has_encoded_rows(result) else (pack(result),)
     return b"".join(pieces)
+
+
+def _has_encoded_rows(result: object) -> TypeGuard[RangeOk]:
+    return type(getattr(result, "rows", None)) is EncodedRecords
+
+
+def _pieces(result: RangeOk) -> Iterable[bytes]:
+    rows: Sequence[Any] = result.rows
+    start = (_array_start(5), pack(Code.OK), pack(result.revision), _array_start(len(rows)))
+    return (*start, *rows, pack(result.more), pack(result.count))
 
 
 def select(

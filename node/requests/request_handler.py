@@ -38,12 +38,11 @@ from metastore.transport.protocol.member_ops import (
     MoveLeader,
     NodeOperation,
 )
-from metastore.transport.protocol.operations import Header, ListAlarms, is_read_only
+from metastore.transport.protocol.operations import ListAlarms, Operation, is_read_only
 from metastore.transport.protocol.schema import UnknownOperation
 
 NO_DATA = "this node has not received the data of its cluster yet"
 QUESTION_TIMEOUTS = 2  # election timeouts for which a HELLO can wait for a new leader
-_FOR_MANAGER = (ChangeMembers, MoveLeader)
 
 
 class RequestHandler:
@@ -152,13 +151,12 @@ class RequestHandler:
             else:
                 self._replies.refuse([waiter], ErrorCode.INVALID, str(error))
             return
-        is_single = len(operations) == 1 or isinstance(operations[-2], Header)
+        is_single = len(operations) == 1 or type(operations[-2]) in schema.HEADERS
         single = operations[-1] if is_single else None
         request = DecodedRequest(waiter, data, operations, single, self._times.arrival_s)
         if not administration.KINDS.isdisjoint(map(type, operations)):
             self._audit.watch(request, key)
-        is_member_change = isinstance(single, NodeOperation) and not single.is_read
-        if not self._address_book.has_data and not is_member_change:
+        if not self._address_book.has_data and not _is_member_change(single):
             self._replies.refuse_not_leader([waiter])  # a read would find no keys
         elif schema.has_too_many_steps(operations, self._limits.txn_operations):
             if self._core.role is RaftRole.LEADER or is_read_only(operations):
@@ -169,9 +167,9 @@ class RequestHandler:
             self._reads.add(request, frame.read_level)
         elif self.is_stopping:
             self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, STOPPING)
-        elif isinstance(single, CheckReplicas):
+        elif type(single) is CheckReplicas:
             self._checker.request(waiter)
-        elif isinstance(single, _FOR_MANAGER):
+        elif type(single) is ChangeMembers or type(single) is MoveLeader:
             self._members.request(waiter, single)
         else:
             self._writes.add(request)
@@ -243,6 +241,10 @@ class Quarantine:
             identity, Error(frame.request_id, ErrorCode.CORRUPT, self.reason).encode()
         )
         return True
+
+
+def _is_member_change(operation: Operation | None) -> bool:
+    return isinstance(operation, NodeOperation) and not operation.is_read
 
 
 def uses_keys(frame: ClientFrame | TokenRequest) -> bool:
