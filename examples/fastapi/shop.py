@@ -14,7 +14,7 @@ async def fill_stock():
 
 
 async def report(tick):
-    left = (await store.get("tickets")).json()
+    left = await store.get_json("tickets", default=0)
     print(f"{tick.time}: process {os.getpid()} reports {left} tickets", flush=True)
 
 
@@ -32,7 +32,7 @@ app = FastAPI(lifespan=lifespan)
 @app.post("/tickets")
 async def sell():
     async with store.lock("sale"):
-        left = (await store.get("tickets")).json()
+        left = await store.get_json("tickets", default=0)
         if left == 0:
             raise HTTPException(409, "sold out")
         await store.put("tickets", json=left - 1)

@@ -14,7 +14,7 @@ def fill_stock():
 
 
 def report(tick):
-    left = store.get("tickets").json()
+    left = store.get_json("tickets", default=0)
     print(f"{tick.time}: process {os.getpid()} reports {left} tickets", flush=True)
 
 
@@ -25,7 +25,7 @@ store.every(5, report)  # runs in one worker
 @app.post("/tickets")
 def sell():
     with store.lock("sale"):
-        left = store.get("tickets").json()
+        left = store.get_json("tickets", default=0)
         if left == 0:
             abort(409, "sold out")
         store.put("tickets", json=left - 1)

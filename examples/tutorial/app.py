@@ -14,7 +14,7 @@ def set_up():
 def send_report():
     store.put("reporter", str(os.getpid()))
     number = store.counter("reports").add()
-    print(f"report {number}: {store.get('greeting').text}")
+    print(f"report {number}: {store.get_text('greeting')}")
 
 
 store.once("set-up", set_up)

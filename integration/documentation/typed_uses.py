@@ -30,6 +30,10 @@ def keys(client: Client) -> None:
         assert_type(item.json(int), int)
         item.json(dict)["port"] += 1
         item.jsno()  # wrong
+    assert_type(shop.get_text("a"), str | None)
+    assert_type(shop.get_text("a", ""), str)
+    assert_type(shop.get_json("a", kind=int), int | None)
+    assert_type(shop.get_json("a", 0, kind=int), int)
     for found in shop.range("", prefix=True, sort_order="descend"):
         assert_type(found, KeyValue)
     done = shop.txn(version("a") == 0, [ops.put("a", json=None)], [ops.get("a")])
@@ -79,6 +83,8 @@ def administration(client: Client) -> RaftStatus:
 async def asynchronous(client: metastore.aio.Client) -> None:
     shop = assert_type(client.namespace("shop/"), aio.Client)
     assert_type(await shop.get("a"), KeyValue | None)
+    assert_type(await shop.get_text("a", ""), str)
+    assert_type(await shop.get_json("a", 0, kind=int), int)
     assert_type((await shop.admin.status())[1].term, int)
     async with shop.lease(10) as lease, shop.state_machine("stock", Stock()) as stock:
         assert_type(lease, aio.Lease)

@@ -2,7 +2,7 @@ from metastore import Client
 
 with Client() as client:
     client.put("config/port", "80")
-    print(client.get("config/port").text)
+    print(client.get_text("config/port"))
     client.counter("reports").add()
 
     with client.lock("nightly"):

@@ -13,7 +13,7 @@ def fill_stock():
 
 
 def report(tick):
-    left = store.get("tickets").json()
+    left = store.get_json("tickets", default=0)
     print(f"{tick.time}: process {os.getpid()} reports {left} tickets", flush=True)
 
 
@@ -24,7 +24,7 @@ def start_jobs():
 
 def sell(request):
     with store.lock("sale"):
-        left = store.get("tickets").json()
+        left = store.get_json("tickets", default=0)
         if left == 0:
             return JsonResponse({"error": "sold out"}, status=409)
         store.put("tickets", json=left - 1)

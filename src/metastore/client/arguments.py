@@ -11,6 +11,8 @@ import math
 from datetime import timedelta
 from typing import Literal, TypeAlias
 
+import msgspec
+
 from metastore.activity.queues import NAME_END, queue_prefix
 from metastore.client.errors import InvalidRequest
 from metastore.transport.protocol.envelope import ReadLevel
@@ -21,6 +23,7 @@ TTL_MAX_S = 9_000_000_000  # the longest time to live of a lease that the cluste
 SHOWN_CHARACTERS_MAX = 60
 Level: TypeAlias = Literal["linearizable", "local"]
 LEVELS = {"linearizable": ReadLevel.LINEARIZABLE, "local": ReadLevel.LOCAL}
+_BINARY = (bytes, bytearray, memoryview)
 
 
 class _Default(enum.Enum):
@@ -58,9 +61,23 @@ def to_value(value: str | bytes | None, as_json: object) -> bytes:
         raise InvalidRequest("value and json exclude each other; give one of them")
     try:
         # NaN is not JSON, so programs in other languages could not read it.
-        return json.dumps(as_json, ensure_ascii=False, allow_nan=False).encode()
-    except (TypeError, ValueError, RecursionError) as error:
+        return json.dumps(as_json, ensure_ascii=False, allow_nan=False, default=_to_plain).encode()
+    except (TypeError, ValueError, RuntimeError) as error:
         raise InvalidRequest(f"json cannot be stored: {error}") from None
+
+
+def _to_plain(value: object) -> object:
+    """Converts an object that the module `json` does not know, such as a dataclass."""
+    if isinstance(value, _BINARY):  # as Base64, they would silently come back as other data
+        raise TypeError("JSON has no bytes; decode them, or store them as the value")
+    return msgspec.to_builtins(value, builtin_types=_BINARY, str_keys=True, enc_hook=_dump_model)
+
+
+def _dump_model(value: object) -> object:
+    """Converts a pydantic model, without importing pydantic."""
+    if (dump := getattr(value, "model_dump", None)) is None:
+        raise TypeError(f"the type {type(value).__name__} is not supported")
+    return dump(mode="json")
 
 
 def to_name(name: str | bytes, argument: str = "name") -> bytes:

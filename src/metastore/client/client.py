@@ -70,11 +70,13 @@ from metastore.client.recipes.registry import Registry
 from metastore.client.results import (
     BatchResult,
     DeleteResult,
+    Json,
     KeyValue,
     PutResult,
     RangeResult,
     TimeToLive,
     TxnResult,
+    Value,
     check_batch,
     decode_get,
     decode_only,
@@ -255,10 +257,12 @@ class Client(BaseClient):
         Args:
             key: The key.
             value: The value.
-            json: An object to store as JSON in place of `value`. `KeyValue.json` reads it.
+            json: An object to store as JSON in place of `value`. It can contain dataclasses,
+                pydantic models, datetimes and UUIDs. `get_json` reads it.
             lease: A Lease or its id. The cluster deletes the key when this lease ends.
-            ttl_s: The cluster deletes the key after this number of seconds, at least 2, also if the
-                program has ended. A later put of the key replaces this time.
+            ttl_s: The cluster deletes the key after this number of whole seconds, also if the
+                program has ended. The minimum is 1, which the cluster raises to 2. A later put of
+                the key replaces this time.
             if_absent: Stores nothing if the key exists. The result is then false.
             prev_kv: The result contains the previous value.
             ignore_value: The key, which must exist, keeps its current value.
@@ -303,6 +307,87 @@ class Client(BaseClient):
         """
         operation = ops.get(key, revision=revision)
         return decode_get(self._do([operation], timeout_s, to_level(level)))
+
+    @overload
+    def get_text(
+        self, key: str | bytes, *, level: Level = ..., timeout_s: float | None = ...
+    ) -> str | None: ...
+    @overload
+    def get_text(
+        self, key: str | bytes, default: T, *, level: Level = ..., timeout_s: float | None = ...
+    ) -> str | T: ...
+    def get_text(
+        self,
+        key: str | bytes,
+        default: object = None,
+        *,
+        level: Level = "linearizable",
+        timeout_s: float | None = None,
+    ) -> object:
+        """Returns the value of a key as text, or `default` if the key does not exist.
+
+        Args:
+            key: The key.
+            default: The result if the key does not exist.
+            level: The consistency of the read; see Client.
+            timeout_s: The time limit in seconds. Default: that of the client.
+
+        Raises:
+            UnicodeDecodeError: The value is not UTF-8.
+        """
+        item = self.get(key, level=level, timeout_s=timeout_s)
+        return default if item is None else item.text
+
+    @overload
+    def get_json(
+        self,
+        key: str | bytes,
+        *,
+        kind: type[Value],
+        level: Level = ...,
+        timeout_s: float | None = ...,
+    ) -> Value | None: ...
+    @overload
+    def get_json(
+        self,
+        key: str | bytes,
+        default: T,
+        *,
+        kind: type[Value],
+        level: Level = ...,
+        timeout_s: float | None = ...,
+    ) -> Value | T: ...
+    @overload
+    def get_json(
+        self, key: str | bytes, *, level: Level = ..., timeout_s: float | None = ...
+    ) -> Json: ...
+    @overload
+    def get_json(
+        self, key: str | bytes, default: T, *, level: Level = ..., timeout_s: float | None = ...
+    ) -> "Json | T": ...
+    def get_json(
+        self,
+        key: str | bytes,
+        default: object = None,
+        *,
+        kind: type[object] = object,
+        level: Level = "linearizable",
+        timeout_s: float | None = None,
+    ) -> object:
+        """Returns the value of a key parsed as JSON, or `default` if the key does not exist.
+
+        Args:
+            key: The key.
+            default: The result if the key does not exist. A stored `null` is returned as None.
+            kind: The expected type of a stored value, as for `KeyValue.json`.
+            level: The consistency of the read; see Client.
+            timeout_s: The time limit in seconds. Default: that of the client.
+
+        Raises:
+            ValueError: The value is not valid JSON, or has another type than `kind`.
+        """
+        item = self.get(key, level=level, timeout_s=timeout_s)
+        return default if item is None else item.json(kind)
 
     def range(
         self,

@@ -97,8 +97,8 @@ def put(
         value: The value.
         json: An object to store as JSON in place of `value`.
         lease: The key is deleted when this lease ends. None attaches the key to no lease.
-        ttl_s: The key is deleted after this number of seconds, at least 2. It gets a lease of its
-            own.
+        ttl_s: The key is deleted after this number of whole seconds. The minimum is 1, which the
+            cluster raises to 2. The key gets a lease of its own.
         if_absent: Stores nothing if the key exists. The result is then false.
         prev_kv: The result contains the version of the key that was there before.
         ignore_value: The key, which must exist, keeps its current value.

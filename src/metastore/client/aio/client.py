@@ -62,11 +62,13 @@ from metastore.client.recipes.registry import AsyncRegistry
 from metastore.client.results import (
     BatchResult,
     DeleteResult,
+    Json,
     KeyValue,
     PutResult,
     RangeResult,
     TimeToLive,
     TxnResult,
+    Value,
     check_batch,
     decode_get,
     decode_only,
@@ -140,6 +142,72 @@ class Client(BaseClient, AsyncOnly):
         """
         operation = ops.get(key, revision=revision)
         return decode_get(await self._do([operation], timeout_s, to_level(level)))
+
+    @overload
+    async def get_text(
+        self, key: str | bytes, *, level: Level = ..., timeout_s: float | None = ...
+    ) -> str | None: ...
+    @overload
+    async def get_text(
+        self, key: str | bytes, default: T, *, level: Level = ..., timeout_s: float | None = ...
+    ) -> str | T: ...
+    async def get_text(
+        self,
+        key: str | bytes,
+        default: object = None,
+        *,
+        level: Level = "linearizable",
+        timeout_s: float | None = None,
+    ) -> object:
+        """Returns the value of a key as text, or `default` if the key does not exist.
+
+        `metastore.Client.get_text` has the details.
+        """
+        item = await self.get(key, level=level, timeout_s=timeout_s)
+        return default if item is None else item.text
+
+    @overload
+    async def get_json(
+        self,
+        key: str | bytes,
+        *,
+        kind: type[Value],
+        level: Level = ...,
+        timeout_s: float | None = ...,
+    ) -> Value | None: ...
+    @overload
+    async def get_json(
+        self,
+        key: str | bytes,
+        default: T,
+        *,
+        kind: type[Value],
+        level: Level = ...,
+        timeout_s: float | None = ...,
+    ) -> Value | T: ...
+    @overload
+    async def get_json(
+        self, key: str | bytes, *, level: Level = ..., timeout_s: float | None = ...
+    ) -> Json: ...
+    @overload
+    async def get_json(
+        self, key: str | bytes, default: T, *, level: Level = ..., timeout_s: float | None = ...
+    ) -> "Json | T": ...
+    async def get_json(
+        self,
+        key: str | bytes,
+        default: object = None,
+        *,
+        kind: type[object] = object,
+        level: Level = "linearizable",
+        timeout_s: float | None = None,
+    ) -> object:
+        """Returns the value of a key parsed as JSON, or `default` if the key does not exist.
+
+        `metastore.Client.get_json` has the details.
+        """
+        item = await self.get(key, level=level, timeout_s=timeout_s)
+        return default if item is None else item.json(kind)
 
     async def range(
         self,

@@ -1,13 +1,26 @@
 """Values as JSON, and results that behave as a Python programmer expects."""
 
-from dataclasses import asdict
+from dataclasses import asdict, dataclass
+from datetime import UTC, datetime
 from typing import Any
+from uuid import UUID
 
+import pydantic
 import pytest
 
 from integration.simulator.simulated import SimulatedCluster
 from metastore import InvalidRequest, PutResult, RaftStatus, RangeResult, ops, version
 from metastore.client.cluster.node_status import MemberReply, StatusReply, decode_status
+
+
+@dataclass
+class Box:
+    content: object
+
+
+class Order(pydantic.BaseModel):
+    id: UUID
+    at: datetime
 
 
 @pytest.mark.parametrize("value", [None, False, 0, "", "größe", [], {"a": [1, 2.5, None]}])
@@ -26,7 +39,10 @@ def test_every_way_to_store_a_value_takes_json(simulated: SimulatedCluster, valu
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        ({"json": {1, 2}}, "json cannot be stored: .*set"),
+        ({"json": [object()]}, "json cannot be stored: the type object"),
+        ({"json": b"{}"}, "JSON has no bytes"),
+        ({"json": Box(b"")}, "JSON has no bytes"),
+        ({"json": Box(float("inf"))}, "json cannot be stored"),
         ({"json": float("nan")}, "json cannot be stored"),
         ({"json": "\udcff"}, "json cannot be stored"),
         ({"json": None, "value": ""}, "exclude each other"),
@@ -36,6 +52,23 @@ def test_every_way_to_store_a_value_takes_json(simulated: SimulatedCluster, valu
 def test_a_value_that_cannot_be_stored_is_refused(arguments: Any, message: str) -> None:
     with pytest.raises(InvalidRequest, match=message):
         ops.put("a", **arguments)
+
+
+def test_json_takes_dataclasses_models_datetimes_and_uuids(simulated: SimulatedCluster) -> None:
+    client, order = simulated.client(), Order(id=UUID(int=1), at=datetime(2030, 1, 2, tzinfo=UTC))
+    client.put("a", json=[order, Box(order), {"id": order.id, "at": order.at}])
+    plain = {"id": "00000000-0000-0000-0000-000000000001", "at": "2030-01-02T00:00:00Z"}
+    assert client.get_json("a") == [plain, {"content": plain}, plain]
+
+
+def test_only_a_missing_key_gives_the_default(simulated: SimulatedCluster) -> None:
+    client = simulated.client()
+    client.batch([ops.put("empty", ""), ops.put("null", json=None), ops.put("zero", json=0)])
+    assert [client.get_text(key, "-") for key in ("empty", "zero", "missing")] == ["", "0", "-"]
+    assert [client.get_json(key, 7) for key in ("null", "zero", "missing")] == [None, 0, 7]
+    assert client.get_text("missing") is client.get_json("missing", kind=int) is None
+    with pytest.raises(ValueError, match="not a dict"):
+        client.get_json("zero", {}, kind=dict)
 
 
 def test_json_checks_the_expected_type(simulated: SimulatedCluster) -> None:

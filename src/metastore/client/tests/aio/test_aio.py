@@ -47,6 +47,8 @@ def test_put_get_range_and_delete(cluster: Any) -> None:
         found = await client.get("a")
         assert found is not None
         assert found.value == b"1"
+        assert [await client.get_text(key, "-") for key in "ac"] == ["1", "-"]
+        assert [await client.get_json(key, 0, kind=int) for key in "ac"] == [1, 0]
         assert [kv.key for kv in (await client.range("a", "z")).items] == [b"a", b"b"]
         assert (await client.delete("a")).deleted == 1
         assert await client.get("a") is None
