@@ -233,7 +233,7 @@ def test_a_folder_with_other_files_stays_as_it_is(programs: Programs) -> None:
 
 
 @pytest.mark.parametrize(
-    "folder", ["", 17, "metastore://t@host", "db:7001", ":memory:", os.devnull]
+    "folder", ["", 17, "metastore://t@host", "metastore://data", "metastore://", "db:7001", ":memory:", os.devnull]
 )
 def test_something_that_is_no_folder_is_refused(folder: str) -> None:
     with pytest.raises(metastore.SettingsInvalid, match="folder"):
@@ -356,6 +356,16 @@ def test_the_log_is_rotated(programs: Programs) -> None:
     programs.open()
     eventually("the log is short", lambda: (programs.folder / files.LOG).stat().st_size < 10_000)
     assert (programs.folder / files.OLD_LOG).read_text().count("old\n") > 1000
+
+
+def test_the_url_of_a_folder_opens_the_folder(
+    programs: Programs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    programs.open().put("a", "1")
+    monkeypatch.chdir(programs.root)
+    for path in (programs.folder, "./d%61ta"):
+        with metastore.open(f"metastore://{path}", timeout_s=30) as store:
+            assert store.get_text("a") == "1"
 
 
 def test_with_a_url_nothing_is_started(programs: Programs, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Literal
+from urllib.parse import unquote
 
 from metastore.base import redirection
 from metastore.base.atomic_files import final_name
@@ -23,12 +24,13 @@ from metastore.client.connections.environment import CannotConnect, Channel
 from metastore.client.errors import SettingsInvalid
 from metastore.client.leases.lease_state import LeaseState
 from metastore.client.system_environment import SocketEnvironment
-from metastore.client.target import URL_VARIABLE, Target, find_target
+from metastore.client.target import ENDPOINTS_VARIABLE, URL_VARIABLE, Target, find_target
 from metastore.embedded import files, permissions
 from metastore.embedded.attachment import Attachment
 from metastore.transport.addresses import folder_endpoint
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.encryption.secret import SecretFile
+from metastore.transport.encryption.tokens import SCHEME
 from metastore.transport.errors import SecretFileInvalid
 
 PREFIX = "METASTORE_"
@@ -61,7 +63,8 @@ def open(
     METASTORE_URL is set, the client uses this cluster, and the folder is not touched.
 
     Args:
-        folder: The path of the folder.
+        folder: The path of the folder, or its URL as for Celery: `metastore:///var/lib/shop`,
+            `metastore://./data` or `metastore://~/shop`.
         members: The addresses (HOST or HOST:PORT) of all machines that keep the data. A machine
             that is not among them starts no node, and is only a client.
         secret_file: The secret, which all members need. Default: the file `secret` in the folder.
@@ -90,9 +93,13 @@ def reach(folder: str | os.PathLike[str], **arguments: object) -> tuple[Target, 
     """Returns the target and the environment for the client of `open`, and raises its errors."""
     if not isinstance(folder, str | os.PathLike) or not os.fspath(folder):
         raise SettingsInvalid(f"the folder must be a path such as 'data', not {folder!r}")
-    if isinstance(folder, str) and _ADDRESS.fullmatch(folder):
-        text = f"open takes a folder; give an address to Client, or put a URL into {URL_VARIABLE}"
-        raise SettingsInvalid(text)
+    if isinstance(folder, str) and names_folder_or_nothing(folder):
+        folder = unquote(folder.removeprefix(SCHEME))
+    elif isinstance(folder, str) and _ADDRESS.fullmatch(folder):
+        raise SettingsInvalid(
+            f"open takes a folder, such as 'data' or '{SCHEME}/var/lib/shop'; give an address to "
+            f"Client, or put the URL of a cluster into {URL_VARIABLE}"
+        )
     if folder == ":memory:":  # as in SQLite
         raise SettingsInvalid(
             "a store needs a folder, such as tempfile.mkdtemp(); in tests, the pytest plugin "
@@ -100,6 +107,10 @@ def reach(folder: str | os.PathLike[str], **arguments: object) -> tuple[Target, 
         )
     if redirection.active or os.environ.get(URL_VARIABLE):
         return find_target(None, None), SocketEnvironment()
+    if not folder:
+        if os.environ.get(ENDPOINTS_VARIABLE):
+            return find_target(None, None), SocketEnvironment()
+        raise SettingsInvalid(f"{SCHEME} names no store; add a folder, or set {URL_VARIABLE}")
     path = Path(folder).expanduser().absolute()
     settings = _given_settings(arguments)
     if addresses := _addresses_of_other_machines(path, settings):
@@ -113,6 +124,13 @@ def reach(folder: str | os.PathLike[str], **arguments: object) -> tuple[Target, 
             settings["secret_file"] = files.SECRET  # stays right if the folder is renamed
     environment = FolderEnvironment(Attachment(path, settings))
     return environment.target, environment
+
+
+def names_folder_or_nothing(url: str) -> bool:
+    """A host must not pass for a relative folder: each machine would get a store of its own."""
+    rest = url.removeprefix(SCHEME)
+    is_path = not rest or rest.startswith(("/", "~/", "./", "../"))
+    return url.startswith(SCHEME) and is_path and "?" not in rest
 
 
 def _warn_of_another_secret(folder: Path, given: str) -> None:

@@ -74,7 +74,7 @@ def folder_or_none(url: str, cluster: str | None) -> str | None:
         f"name a folder, as in {SCHEME}/var/lib/shop, or put the URL of a cluster into "
         f"{URL_VARIABLE} or into the option {URL_OPTION!r}"
     )
-    if not names_folder_or_nothing(url):
+    if not opening.names_folder_or_nothing(url):
         raise SettingsInvalid(f"this URL cannot have a host, a token or a query; {advice}")
     folder = unquote(url.removeprefix(SCHEME))
     if not (
@@ -82,10 +82,3 @@ def folder_or_none(url: str, cluster: str | None) -> str | None:
     ):
         raise SettingsInvalid(f"{SCHEME} names no store; {advice}")
     return None if cluster else folder or None
-
-
-def names_folder_or_nothing(url: str) -> bool:
-    """A host must not pass for a relative folder: each machine would get a store of its own."""
-    rest = url.removeprefix(SCHEME)
-    is_path = not rest or rest.startswith(("/", "~/", "./", "../"))
-    return url.startswith(SCHEME) and is_path and "?" not in rest

@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from typing import Any, Self
 
 from metastore.client.errors import SettingsInvalid
+from metastore.embedded.opening import names_folder_or_nothing
 from metastore.integrations import urls
 from metastore.integrations.urls import URL_OPTION
 
@@ -31,7 +32,7 @@ def revealed(url: str) -> str:
 
 def shown(url: str | None) -> str:
     """Returns the URL for banners and logs. A wrong one could contain a token."""
-    return url if url and urls.names_folder_or_nothing(url) else f"{urls.SCHEME}********"
+    return url if url and names_folder_or_nothing(url) else f"{urls.SCHEME}********"
 
 
 def check(url: str | None, options: Mapping[str, Any]) -> None:
