@@ -233,7 +233,17 @@ def test_a_folder_with_other_files_stays_as_it_is(programs: Programs) -> None:
 
 
 @pytest.mark.parametrize(
-    "folder", ["", 17, "metastore://t@host", "metastore://data", "metastore://", "db:7001", ":memory:", os.devnull]
+    "folder",
+    [
+        "",
+        17,
+        "metastore://t@host",
+        "metastore://data",
+        "metastore://",
+        "db:7001",
+        ":memory:",
+        os.devnull,
+    ],
 )
 def test_something_that_is_no_folder_is_refused(folder: str) -> None:
     with pytest.raises(metastore.SettingsInvalid, match="folder"):

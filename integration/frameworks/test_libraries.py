@@ -9,6 +9,7 @@ import re
 import subprocess
 import sys
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 from pathlib import Path
@@ -16,8 +17,9 @@ from pathlib import Path
 import pytest
 
 from integration.support.opened_folders import Programs, next_line
-from metastore import Client, Leadership, LeaseLost, ops
+from metastore import Client, Leadership, LeaseLost, TimedOut, ops
 from metastore.integrations import last_runs
+from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
@@ -252,6 +254,28 @@ def test_live_settings_refuse_an_invalid_start_and_outlast_invalid_bytes(
         store.put("config/ports", b"\xff")
         eventually("the error is logged", lambda: settings.current and "utf-8" in caplog.text)
         assert settings.current.ports == [1, 2]
+
+
+def test_settings_wait_for_a_quorum_at_startup(caplog: pytest.LogCaptureFixture) -> None:
+    from pydantic_settings import BaseSettings
+
+    from metastore.integrations.pydantic_settings import LiveSettings, StoreSource
+
+    class Settings(BaseSettings):
+        port: int = 0
+
+    with ThreadPoolExecutor() as threads, LocalCluster(1) as cluster:
+        cluster.client().put("config/port", "80")
+        cluster.kill(1)
+        with Client(cluster.endpoints, timeout_s=0.5) as store:
+            live = threads.submit(LiveSettings, Settings, store, "config/")
+            source = threads.submit(StoreSource, Settings, store, "config/")
+            with pytest.raises(TimedOut, match="config/"):
+                LiveSettings(Settings, store, "config/", timeout_s=0)
+            eventually("both wait", lambda: caplog.text.count("settings wait for") == 2)
+            cluster.start(1)
+            assert live.result(WAIT_S).current.port == 80
+            assert source.result(WAIT_S)() == {"port": "80"}
 
 
 @pytest.mark.parametrize("library", ["apscheduler", "celery", "pydantic_settings"])

@@ -2,12 +2,14 @@
 
 import logging
 import threading
-from collections.abc import Iterable, Mapping
+import time
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Generic, Self, TypeVar
 
+from metastore.client.arguments import check_timeout
 from metastore.client.client import Client
-from metastore.client.errors import InvalidRequest, OperationalError
+from metastore.client.errors import InvalidRequest, OperationalError, TimedOut, Unavailable
 from metastore.client.process_bound import ForkAware, ProcessBound
 from metastore.client.results import KeyValue
 
@@ -21,7 +23,9 @@ except ModuleNotFoundError as error:
     ) from error
 
 LOG = logging.getLogger("metastore.settings")
+RETRY_S = 0.5
 
+T = TypeVar("T")
 Settings = TypeVar("Settings", bound=BaseSettings)
 
 
@@ -45,14 +49,24 @@ class StoreSource(_KeySource):
     """A source for `settings_customise_sources`, which reads the keys below `prefix` once.
 
     With the prefix "config/", the key "config/mail/port" sets the field `port` of the model `mail`.
+    The source waits for a quorum, and takes `timeout_s`, as LiveSettings does.
 
     Raises:
-        MetastoreError: An error of `Client.scan`, such as Unavailable.
+        TimedOut: `timeout_s` has passed.
+        MetastoreError: Another error of `Client.scan`, such as PermissionDenied.
     """
 
-    def __init__(self, settings_cls: type[BaseSettings], store: Client, prefix: str) -> None:
+    def __init__(
+        self,
+        settings_cls: type[BaseSettings],
+        store: Client,
+        prefix: str,
+        *,
+        timeout_s: float | None = None,
+    ) -> None:
         _check_arguments(store, prefix)
-        super().__init__(settings_cls, store.scan(prefix, prefix=True), prefix)
+        items = _wait_for_quorum(lambda: list(store.scan(prefix, prefix=True)), prefix, timeout_s)
+        super().__init__(settings_cls, items, prefix)
 
 
 class LiveSettings(ProcessBound, ForkAware, Generic[Settings]):
@@ -61,17 +75,28 @@ class LiveSettings(ProcessBound, ForkAware, Generic[Settings]):
     The keys take precedence over the sources of the class. Threads and forked processes can share
     this object.
 
+    The constructor waits until the store has a quorum. With `timeout_s`, it starts no further
+    attempt after this number of seconds.
+
     Raises:
         pydantic.ValidationError: The settings are invalid at the start.
         pydantic_settings.SettingsError: A value cannot be parsed at the start.
-        MetastoreError: An error of `Client.mirror`, such as Unavailable.
+        TimedOut: `timeout_s` has passed.
+        MetastoreError: Another error of `Client.mirror`, such as PermissionDenied.
     """
 
-    def __init__(self, settings_cls: type[Settings], store: Client, prefix: str) -> None:
+    def __init__(
+        self,
+        settings_cls: type[Settings],
+        store: Client,
+        prefix: str,
+        *,
+        timeout_s: float | None = None,
+    ) -> None:
         _check_arguments(store, prefix)
         super().__init__()
         self._class, self._prefix, self._lock = settings_cls, prefix, threading.RLock()
-        self._mirror = store.mirror(prefix)
+        self._mirror = _wait_for_quorum(lambda: store.mirror(prefix), prefix, timeout_s)
         try:
             self._items = list(self._mirror.values())
             self._current = self._parse(self._items)
@@ -118,6 +143,23 @@ class LiveSettings(ProcessBound, ForkAware, Generic[Settings]):
 
     def _parse(self, items: list[KeyValue]) -> Settings:
         return self._class(**_KeySource(self._class, items, self._prefix)())
+
+
+def _wait_for_quorum(read: Callable[[], T], prefix: str, timeout_s: float | None) -> T:
+    """Settings are loaded during an import, where an exception would end gunicorn's master."""
+    check_timeout(timeout_s)
+    began, has_warned = time.monotonic(), False
+    while True:
+        try:
+            return read()
+        except Unavailable as error:
+            if timeout_s is not None and time.monotonic() - began >= timeout_s:
+                text = f"the settings {prefix!r} were not read within {timeout_s:g} s: {error}"
+                raise TimedOut(text) from error
+            if not has_warned:
+                has_warned = True
+                LOG.warning("the settings wait for the cluster prefix=%r: %s", prefix, error)
+            time.sleep(RETRY_S)
 
 
 def _check_arguments(store: Client, prefix: str) -> None:
