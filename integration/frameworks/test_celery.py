@@ -17,6 +17,7 @@ from celery.beat import Service
 from celery.exceptions import TaskRevokedError
 from celery.exceptions import TimeoutError as CeleryTimeoutError
 from kombu.exceptions import OperationalError
+from kombu.transport.redis import SentinelChannel
 
 from integration.support.celery_workers import Workers, running_workers
 from integration.support.opened_folders import Programs
@@ -461,9 +462,35 @@ def test_a_change_of_the_directory_opens_no_second_store(
     assert idle.AsyncResult("task").successful()
 
 
-@pytest.mark.parametrize("option", ["url", "namspace", "global_keyprefix"])
+@pytest.mark.parametrize("option", ["url", "namspace", "global_key_prefix"])
 def test_an_option_that_was_meant_to_choose_the_keys_is_refused(idle: Celery, option: str) -> None:
     idle.conf.broker_transport_options = {option: "shop", "visibility_timeout": 60}
     for use in (idle.connection().connect, lambda: idle.backend):
         with pytest.raises(SettingsInvalid, match=f"no transport option '{option}'"):
             use()
+
+
+def test_the_options_of_redis_are_ignored_with_one_warning(
+    idle: Celery, store: Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    options = dict.fromkeys(SentinelChannel.from_transport_options, "")
+    idle.conf.broker_transport_options = options | {"body_encoding": "base64"}
+    idle.conf.result_backend_transport_options = {"global_keyprefix": ""}
+    for _ in range(2):
+        with idle.connection() as connection:
+            assert idle.send_task("add", connection=connection).state == states.PENDING
+    assert store.queue("celery").count() == 2
+    assert ["visibility_timeout" in text for text in caplog.messages] == [True]
+
+
+@pytest.mark.parametrize(("given", "used"), [("", "_shop:"), ("_results:", "_results:")])
+def test_global_keyprefix_is_the_namespace(
+    idle: Celery, store: Client, given: str, used: str
+) -> None:
+    idle.conf.broker_transport_options = {"global_keyprefix": "_shop:"}
+    idle.conf.result_backend_transport_options = {"global_keyprefix": given}
+    idle.backend.store_result(idle.send_task("add", task_id="task").id, 1, states.SUCCESS)
+    assert store.namespace("_shop:").queue("celery").count() == 1
+    assert store.get(f"{used}_celery/results/task")
+    with pytest.raises(SettingsInvalid, match="set only one"):
+        idle.connection(transport_options={"namespace": "other"}).connect()

@@ -120,6 +120,21 @@ def test_expired_counters_do_not_keep_a_store_full() -> None:
             )
 
 
+def test_options_for_redis_are_accepted_and_misspelled_ones_are_not(
+    storage: Any, options: dict[str, Any], caplog: pytest.LogCaptureFixture
+) -> None:
+    options |= {"key_prefix": options.pop("namespace"), "socket_timeout": 1, "max_connections": 1}
+    for _ in range(2):
+        other = storage_from_string("metastore://", **options)
+        with other.client:
+            other.incr("k", 60)
+    assert storage.get("k") == 2
+    assert caplog.text.count("max_connections, socket_timeout") == 1
+    for scheme in ("metastore://", "async+metastore://"):
+        with pytest.raises(SettingsInvalid, match="use 'namespace'"):
+            storage_from_string(scheme, namspace="shop")
+
+
 def test_a_hit_without_a_node_raises() -> None:
     storage = adapter.MetastoreStorage(
         wrap_exceptions=True, secret_url="127.0.0.1:9", timeout_s=0.1

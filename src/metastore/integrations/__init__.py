@@ -8,6 +8,7 @@ servers            starts jobs in the workers of gunicorn and uWSGI, and not in 
 limits             storages for rate limits, for Flask-Limiter and slowapi
 expiry             leases that many results share
 urls               finds the store of a URL such as metastore:///var/lib/shop
+options            accepts options that were written for Redis
 pydantic_settings  a source of settings, and settings that follow the store
 
 Each library is optional, and only its own module imports it.

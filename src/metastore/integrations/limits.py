@@ -13,7 +13,8 @@ from metastore.client import ops
 from metastore.client.errors import BatchError, MetastoreError, OperationalError, RequestRefused
 from metastore.client.ops import COUNTERS_MAX
 from metastore.client.results import BatchResult, HitResult
-from metastore.integrations.urls import open_async_store, open_store
+from metastore.integrations.options import ignore_unknown, namespace_of
+from metastore.integrations.urls import URL_OPTION, open_async_store, open_store
 
 try:
     from limits import storage
@@ -25,6 +26,7 @@ PREFIX = "_limits/"
 INDEX = PREFIX + "~"  # sorts after all counters
 TIMEOUT_S = 0.8  # without a quorum, a web request must not hang
 RESET_KEYS_MAX = 1_000  # in one request, because other requests wait for a delete
+OPTIONS = (URL_OPTION, "namespace", "key_prefix", "timeout_s", "counters_max", "wrap_exceptions")
 
 
 class _Requests:
@@ -61,6 +63,10 @@ class MetastoreStorage(storage.Storage, storage.SlidingWindowCounterSupport):
         timeout_s: The time limit of a hit in seconds. Default: 0.8.
         counters_max: With so many counters, a hit that needs a new one raises RequestRefused.
             Default: 250,000.
+        **redis_options: `key_prefix` acts as `namespace`. Other options are ignored with a warning.
+
+    Raises:
+        SettingsInvalid: The URL is invalid, or an option is misspelled.
 
     Attributes:
         client: The client, which is closed at the end of the program.
@@ -77,8 +83,10 @@ class MetastoreStorage(storage.Storage, storage.SlidingWindowCounterSupport):
         namespace: str = "",
         timeout_s: float = TIMEOUT_S,
         counters_max: int = COUNTERS_MAX,
+        **redis_options: Any,
     ) -> None:
         super().__init__(uri, wrap_exceptions)
+        namespace = _check_options(namespace, redis_options)
         self._requests = _Requests(counters_max)
         self.client = open_store(uri, secret_url, timeout_s=timeout_s)
         self._store = self.client.namespace(namespace) if namespace else self.client
@@ -162,8 +170,10 @@ class AsyncMetastoreStorage(aio_storage.Storage, aio_storage.SlidingWindowCounte
         namespace: str = "",
         timeout_s: float = TIMEOUT_S,
         counters_max: int = COUNTERS_MAX,
+        **redis_options: Any,
     ) -> None:
         super().__init__(uri, wrap_exceptions)
+        namespace = _check_options(namespace, redis_options)
         self._requests = _Requests(counters_max)
         self.client = open_async_store(uri.removeprefix("async+"), secret_url, timeout_s=timeout_s)
         self._store = self.client.namespace(namespace) if namespace else self.client
@@ -234,6 +244,12 @@ class AsyncMetastoreStorage(aio_storage.Storage, aio_storage.SlidingWindowCounte
 
 
 _PAGE: dict[str, Any] = {"limit": RESET_KEYS_MAX, "keys_only": True, "no_count": True}
+
+
+def _check_options(namespace: str, redis_options: dict[str, Any]) -> str:
+    """Returns the namespace. Without their `key_prefix`, two applications would share counters."""
+    ignore_unknown("storage option", redis_options, OPTIONS)
+    return namespace_of(namespace, "key_prefix", redis_options.get("key_prefix"))
 
 
 def _name(key: str) -> str:

@@ -36,7 +36,7 @@ from metastore.client.errors import (
 )
 from metastore.client.results import KeyValue
 from metastore.integrations.celery.outages import LOG, RETRY_S, through_outage
-from metastore.integrations.celery.stores import KEYS, check, shown, store_of
+from metastore.integrations.celery.stores import KEYS, check, inherit, shown, store_of
 
 CHORD_S_MIN = 86400  # a chord can take longer than its results are kept
 KEYS_PER_READ = 500
@@ -58,8 +58,11 @@ class ResultBackend(KeyValueStoreBackend):  # type: ignore[misc]
         super().__init__(*arguments, **options)
         conf = self.app.conf
         inherited = conf.broker_transport_options if self.url == conf.broker_url else {}
-        self._options = {**inherited, **conf.result_backend_transport_options}
+        self._options = inherit(inherited, conf.result_backend_transport_options)
         check(self.url, self._options)  # so that a worker does not start, and lose its results
+
+    def _add_global_keyprefix(self) -> None:
+        """Does nothing, because `global_keyprefix` is the namespace of the client."""
 
     @property
     def store(self) -> Client:

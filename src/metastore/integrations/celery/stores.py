@@ -1,17 +1,21 @@
 """Finds the store of a URL such as `metastore:///var/lib/shop`, and of its transport options."""
 
-import difflib
 from collections.abc import Mapping
 from typing import Any, Self
 
-from metastore.client.errors import SettingsInvalid
 from metastore.embedded.opening import names_folder_or_nothing
 from metastore.integrations import urls
+from metastore.integrations.options import ignore_unknown, namespace_of
 from metastore.integrations.urls import URL_OPTION
 
 KEYS = "_celery/"
-OPTIONS = (URL_OPTION, "namespace", "ttl_s", "late_after_s")
-OTHER_NAMES = {"url": URL_OPTION, "global_keyprefix": "namespace"}
+REDIS_PREFIX = "global_keyprefix"
+OPTIONS = (URL_OPTION, "namespace", REDIS_PREFIX, "ttl_s", "late_after_s")
+# kombu reads these for every transport. It also copies the retry policy into the options.
+KOMBU_OPTIONS = {
+    *("max_retries", "interval_start", "interval_step", "interval_max", "connect_retries_timeout"),
+    *("callback", "errback", "on_revive", "retry_errors", "body_encoding"),
+}
 
 
 class HiddenUrl(str):
@@ -36,16 +40,26 @@ def shown(url: str | None) -> str:
 
 
 def check(url: str | None, options: Mapping[str, Any]) -> None:
-    """Raises SettingsInvalid for a wrong URL, and for an option that would lead to the wrong keys
-    if it were ignored. kombu has options of its own, so not all unknown ones are wrong."""
-    for name in options.keys() - set(OPTIONS):
-        similar = difflib.get_close_matches(name, OPTIONS, cutoff=0.75)
-        if meant := OTHER_NAMES.get(name) or next(iter(similar), ""):
-            raise SettingsInvalid(f"there is no transport option {name!r}; use {meant!r}")
+    """Raises SettingsInvalid for a wrong URL or a misspelled option, and warns of ignored ones."""
+    ignore_unknown("transport option", options.keys() - KOMBU_OPTIONS, OPTIONS)
+    _namespace(options)
     urls.folder_or_none(urls.pinned(url or urls.SCHEME), revealed(options.get(URL_OPTION) or ""))
+
+
+def inherit(broker: Mapping[str, Any], backend: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns the options of a result backend, completed by the options of the broker."""
+    options = {**broker, **backend}
+    has_namespace = "namespace" in backend or backend.get(REDIS_PREFIX)
+    options["namespace"] = _namespace(backend if has_namespace else broker)
+    options.pop(REDIS_PREFIX, None)
+    return options
 
 
 def store_of(url: str | None, options: Mapping[str, Any]) -> urls.SharedStore:
     """Raises the errors of `metastore.open`."""
-    cluster, namespace = revealed(options.get(URL_OPTION) or ""), options.get("namespace") or ""
-    return urls.shared_store(url or urls.SCHEME, cluster, namespace)
+    cluster = revealed(options.get(URL_OPTION) or "")
+    return urls.shared_store(url or urls.SCHEME, cluster, _namespace(options))
+
+
+def _namespace(options: Mapping[str, Any]) -> str:
+    return namespace_of(options.get("namespace"), REDIS_PREFIX, options.get(REDIS_PREFIX))
