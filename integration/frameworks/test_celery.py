@@ -4,6 +4,8 @@ import json
 import os
 import runpy
 import signal
+import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -110,7 +112,11 @@ def idle(folder: tuple[Programs, Client], store: Client) -> Iterator[Celery]:
 
 
 @pytest.mark.parametrize(
-    "pool", ["prefork", *(pytest.param(one, marks=pytest.mark.long) for one in ("threads", "solo"))]
+    "pool",
+    [
+        "prefork",
+        *(pytest.param(one, marks=pytest.mark.long) for one in ("threads", "gevent", "solo")),
+    ],
 )
 def test_a_worker_runs_tasks_and_workflows_and_obeys_commands(
     programs: Programs, pool: str
@@ -494,3 +500,23 @@ def test_global_keyprefix_is_the_namespace(
     assert store.get(f"{used}_celery/results/task")
     with pytest.raises(SettingsInvalid, match="set only one"):
         idle.connection(transport_options={"namespace": "other"}).connect()
+
+
+def python(*arguments: str) -> str:
+    return subprocess.check_output([sys.executable, *arguments], text=True, timeout=WAIT_S)
+
+
+def test_the_command_celery_needs_no_application(idle: Celery, store: Client) -> None:
+    idle.send_task("add")
+    assert "Purged 1 message" in python("-m", "celery", "-b", idle.conf.broker_url, "purge", "-f")
+
+
+def test_the_command_celery_gains_no_command_and_loads_no_client() -> None:
+    code = """
+import sys
+from celery.bin.celery import celery
+print(*sorted(name for name in sys.modules if name.startswith(("metastore", "zmq"))))
+print(*(name for name, one in celery.commands.items() if "metastore" in one.callback.__module__))
+"""
+    loaded = ["metastore", "metastore.integrations", "metastore.integrations.celery_plugin"]
+    assert python("-c", code).split() == loaded

@@ -15,16 +15,10 @@ docs/decisions/0038-celery.md has the reasons.
 """
 
 try:
-    from celery.app.backends import BACKEND_ALIASES
-    from celery.signals import beat_init
-    from kombu.transport import TRANSPORT_ALIASES
+    import metastore.integrations.celery_plugin  # noqa: F401  (registers the scheme)
 except ModuleNotFoundError as error:
     raise ImportError("this module needs Celery: pip install 'metastore-raft[celery]'") from error
 
-from metastore.integrations.celery.beat import LeaderScheduler, replace_default_scheduler
+from metastore.integrations.celery.beat import LeaderScheduler
 
 __all__ = ["LeaderScheduler"]
-
-TRANSPORT_ALIASES["metastore"] = f"{__name__}.transport:Transport"
-BACKEND_ALIASES["metastore"] = f"{__name__}.results:ResultBackend"
-beat_init.connect(replace_default_scheduler)

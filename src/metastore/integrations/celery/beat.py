@@ -79,13 +79,12 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]
             pass
 
 
-def replace_default_scheduler(sender: Service, **_: object) -> None:
-    """Handles the signal `beat_init`. With Celery's default, each beat would send every task.
+def replace_default_scheduler(sender: Service) -> None:
+    """Runs at `beat_init` if MetaStore is the broker. By default, each beat would send every task.
 
     `celery beat` chooses its scheduler before any signal, so the default one exists by now.
     """
-    is_our_broker = str(sender.app.conf.broker_write_url).startswith(SCHEME)
-    if is_our_broker and type(sender.scheduler) is PersistentScheduler:
+    if type(sender.scheduler) is PersistentScheduler:
         entries = dict(sender.scheduler.schedule)  # with their last runs under another broker
         sender.scheduler.close()
         sender.scheduler = LeaderScheduler(sender.app, entries, sender.max_interval, lazy=True)

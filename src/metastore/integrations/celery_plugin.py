@@ -1,0 +1,34 @@
+"""Registers the scheme `metastore://` with Celery, without loading the integration.
+
+The command `celery` imports this module through an entry point, so that `celery -b metastore://…`
+works without an application. This happens with every broker, so import nothing else here.
+"""
+
+from importlib import import_module
+from typing import Any
+
+from celery.app.backends import BACKEND_ALIASES
+from celery.signals import beat_init
+from kombu.transport import TRANSPORT_ALIASES
+
+_PACKAGE = "metastore.integrations.celery"
+
+
+def __getattr__(name: str) -> Any:
+    """Returns Celery's own command `purge`, because the entry point must name a command. A command
+    of ours would appear in the help and in the suggestions for all users of Celery."""
+    if name != "purge":
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    from celery.bin.purge import purge  # only the command `celery` needs this package
+
+    return purge
+
+
+def _on_beat_init(sender: Any, **_: object) -> None:
+    if str(sender.app.conf.broker_write_url).startswith("metastore://"):
+        import_module(f"{_PACKAGE}.beat").replace_default_scheduler(sender)
+
+
+TRANSPORT_ALIASES["metastore"] = f"{_PACKAGE}.transport:Transport"
+BACKEND_ALIASES["metastore"] = f"{_PACKAGE}.results:ResultBackend"
+beat_init.connect(_on_beat_init)
