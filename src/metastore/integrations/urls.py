@@ -5,12 +5,15 @@ Such a URL names only a folder. Libraries print their URLs, and that of a cluste
 
 import functools
 import os
+import threading
+from collections.abc import Callable
+from concurrent import futures
 from typing import NamedTuple
 from urllib.parse import quote, unquote
 
 from metastore.client.aio.client import Client as AsyncClient
-from metastore.client.client import TIMEOUT_S, Client
-from metastore.client.errors import SettingsInvalid
+from metastore.client.client import TIMEOUT_S, Client, Scope
+from metastore.client.errors import SettingsInvalid, Unavailable
 from metastore.client.target import ENDPOINTS_VARIABLE, URL_VARIABLE, url_of_environment_or_none
 from metastore.embedded import aio, opening
 from metastore.integrations.expiry import SharedLeases
@@ -23,24 +26,58 @@ class SharedStore(NamedTuple):
     client: Client  # with the namespace
     leases: SharedLeases
 
+    def with_timeout(self, timeout_s: float) -> "SharedStore":
+        """Returns a view whose client has another default time limit, on the same connections."""
+        scope = Scope(self.client._origin or self.client, self.client._namespace)
+        return SharedStore(Client(scope, timeout_s=timeout_s), self.leases)
+
 
 _shared: dict[tuple[str, str, str], SharedStore] = {}
 
 
-def shared_store(url: str, cluster: str, namespace: str) -> SharedStore:
+def shared_store(
+    url: str, cluster: str, namespace: str, open_s: float | None = None
+) -> SharedStore:
     """Returns the same client each time, because libraries make a backend for each thread or
-    connection. Do not keep it: the test kit closes it after each test."""
+    connection. Do not keep it: the test kit closes it after each test.
+
+    With `open_s`, raises Unavailable if the store is not open after this number of seconds."""
     key = (url, cluster, namespace)
     if (found := _shared.get(key)) is not None:
         if not found.client.is_closed:
             return found
         _shared.pop(key, None)
+    if open_s is not None:
+        return _open_in_thread(functools.partial(shared_store, *key), open_s)
     origin = open_store(pinned(url), cluster)
     client = origin.namespace(namespace) if namespace else origin
     found = _shared.setdefault(key, SharedStore(client, SharedLeases(client)))
     if found.client is not client:  # another thread was faster
         origin.close()
     return found
+
+
+def _open_in_thread(open_shared: Callable[[], SharedStore], timeout_s: float) -> SharedStore:
+    """`open` waits a minute for a node that is paused or still loads its data. The thread continues
+    after the time limit, so that a later call finds the store open."""
+    opened: futures.Future[SharedStore] = futures.Future()
+
+    def run() -> None:
+        try:
+            opened.set_result(open_shared())
+        except Exception as error:
+            opened.set_exception(error)
+
+    try:
+        threading.Thread(target=run, name="metastore-open", daemon=True).start()
+    except RuntimeError:  # at the end of the program, no thread can start
+        run()
+    if not futures.wait([opened], timeout_s).done:
+        raise Unavailable(
+            f"the node of the folder did not reply within {timeout_s:g} s; check whether it is "
+            "paused or still starting"
+        )
+    return opened.result()
 
 
 @functools.cache

@@ -1,19 +1,31 @@
-"""Waits for the cluster where an error would lose a task that has been accepted."""
+"""Waits for the cluster where an error would lose an accepted task, and limits all other waits."""
 
 import logging
+import threading
 import time
 from collections.abc import Callable
 from typing import Any, TypeVar
+from weakref import WeakKeyDictionary
 
-from celery import current_app
+from celery import current_app, signals
 from celery.worker import state
 
 from metastore.client.errors import OutcomeUnknown, Unavailable
 
 LOG = logging.getLogger("metastore.celery")
 RETRY_S = 1.0
+CONNECT_S = 4.0  # Celery's default of broker_connection_timeout
+PROBE_S = 0.5
+PROBING_S = 5.0  # covers the four reconnects of Celery's default retry policy
 
 T = TypeVar("T")
+
+_is_worker = threading.Event()
+
+
+@signals.worker_ready.connect  # type: ignore[untyped-decorator]
+def _on_worker_ready(**_: object) -> None:
+    _is_worker.set()
 
 
 def through_outage(what: str, call: Callable[[], T]) -> T:
@@ -38,3 +50,42 @@ def through_outage_in_task(what: str, call: Callable[[], T]) -> T:
     """Celery drops a task that cannot send its retry or its successor. Other senders, such as a web
     request, get the error."""
     return through_outage(what, call) if running_request() else call()
+
+
+def through_outage_in_worker(what: str, call: Callable[[], T]) -> T:
+    """The main process of a worker also stores results, such as that of an expired task."""
+    return through_outage(what, call) if _is_worker.is_set() else through_outage_in_task(what, call)
+
+
+class Attempts:
+    """The time limits of one kombu connection.
+
+    The client already retries a request until its time limit, which covers a failover. After such
+    an attempt has failed, kombu reconnects several times. These reconnects are only short probes,
+    so that Celery's default policy ends after about 10 seconds, and a longer policy still works.
+    """
+
+    def __init__(self, connect_timeout_s: float | None) -> None:
+        # One timeout to find the leader, and one for its reply.
+        self.timeout_s = 2 * (connect_timeout_s or CONNECT_S)
+        self._probes_until = 0.0
+
+    @property
+    def is_probing(self) -> bool:
+        return time.monotonic() < self._probes_until
+
+    def run(self, what: str, call: Callable[[], T]) -> T:
+        """Makes one attempt, or as many as needed inside a task."""
+        try:
+            return through_outage_in_task(what, call)
+        except (Unavailable, OutcomeUnknown):
+            self._probes_until = time.monotonic() + PROBING_S
+            raise
+
+
+# kombu replaces the transport of a connection after each error.
+_attempts: WeakKeyDictionary[Any, Attempts] = WeakKeyDictionary()
+
+
+def attempts_of(connection: Any) -> Attempts:
+    return _attempts.setdefault(connection, Attempts(connection.connect_timeout))

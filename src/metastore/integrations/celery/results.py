@@ -35,7 +35,12 @@ from metastore.client.errors import (
     Unavailable,
 )
 from metastore.client.results import KeyValue
-from metastore.integrations.celery.outages import LOG, RETRY_S, through_outage
+from metastore.integrations.celery.outages import (
+    LOG,
+    RETRY_S,
+    through_outage,
+    through_outage_in_worker,
+)
 from metastore.integrations.celery.stores import KEYS, check, inherit, shown, store_of
 
 CHORD_S_MIN = 86400  # a chord can take longer than its results are kept
@@ -118,7 +123,7 @@ class ResultBackend(KeyValueStoreBackend):  # type: ignore[misc]
                 revision = found.items[0].mod_revision if found.items else 0
 
         try:
-            through_outage("store a result", lambda: self._write(self.expires, replace))
+            through_outage_in_worker("store a result", lambda: self._write(self.expires, replace))
         except RequestRefused as error:
             if request is None:
                 raise

@@ -28,13 +28,13 @@ from metastore.integrations.celery.outages import LOG, running_request, through_
 from metastore.integrations.celery.stores import KEYS
 from metastore.integrations.urls import SharedStore
 
-SEND_S = 15.0  # kombu does not repeat this request, so it waits longer than others
+RESERVE_S = 15.0  # nothing repeats a request for the reserve, so it waits longer than others
 LONG_COUNTDOWN_S = 60  # a shorter one is not worth a second request
 DAY_S = 86_400
 LONG_AGO = "2000-01-01T00:00:00+00:00"
 
 
-def send(store: SharedStore, queues: Sequence[str], message: Any, timeout_s: float | None) -> None:
+def send(store: SharedStore, queues: Sequence[str], message: Any) -> None:
     """Adds the message to all queues or to none."""
     if message["properties"].get("priority"):
         warn_of_ignored("priorities")
@@ -46,7 +46,7 @@ def send(store: SharedStore, queues: Sequence[str], message: Any, timeout_s: flo
         if request := running_request():
             added = _send_from_task(store.client, puts, request)
         else:
-            added = store.client.txn([], puts, timeout_s=timeout_s or SEND_S)
+            added = store.client.txn([], puts)
     except OutcomeUnknown as error:
         # After an error of the connection, kombu would send the message again.
         raise exceptions.OperationalError(f"the task may have been sent: {error}") from error
@@ -65,7 +65,7 @@ def _send_from_task(store: Client, puts: Sequence[ops.Operation], request: Any) 
             raise
         request.has_used_reserve = True
         with suppress(Unavailable):  # the reserve is used up, too
-            return store.txn([], [from_reserve(put) for put in puts], timeout_s=SEND_S)
+            return store.txn([], [from_reserve(put) for put in puts], timeout_s=RESERVE_S)
         raise
 
 

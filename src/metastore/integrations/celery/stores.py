@@ -55,10 +55,12 @@ def inherit(broker: Mapping[str, Any], backend: Mapping[str, Any]) -> dict[str, 
     return options
 
 
-def store_of(url: str | None, options: Mapping[str, Any]) -> urls.SharedStore:
-    """Raises the errors of `metastore.open`."""
+def store_of(
+    url: str | None, options: Mapping[str, Any], open_s: float | None = None
+) -> urls.SharedStore:
+    """Raises the errors of `urls.shared_store` and `metastore.open`."""
     cluster = revealed(options.get(URL_OPTION) or "")
-    return urls.shared_store(url or urls.SCHEME, cluster, _namespace(options))
+    return urls.shared_store(url or urls.SCHEME, cluster, _namespace(options), open_s)
 
 
 def _namespace(options: Mapping[str, Any]) -> str:

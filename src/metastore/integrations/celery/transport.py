@@ -22,7 +22,7 @@ import metastore
 from metastore.activity.findings import LATE_S
 from metastore.activity.queues import ConsumerRecord
 from metastore.client.arguments import check_number
-from metastore.client.client import Client
+from metastore.client.client import TIMEOUT_S, Client
 from metastore.client.errors import OutcomeUnknown, Unavailable
 from metastore.client.queues.message import MalformedMessage, QueueMessage
 from metastore.client.queues.prefetcher import Outcome, Prefetcher
@@ -30,7 +30,7 @@ from metastore.client.queues.queue import Queue
 from metastore.client.recipes.contender import TTL_S
 from metastore.integrations.celery import malformed, sending
 from metastore.integrations.celery.inbox import Delivery, Inbox
-from metastore.integrations.celery.outages import LOG, through_outage_in_task
+from metastore.integrations.celery.outages import LOG, PROBE_S, attempts_of, running_request
 from metastore.integrations.celery.routing import Exchange, Listener, pattern_of
 from metastore.integrations.celery.stores import KEYS, HiddenUrl, check, shown, store_of
 from metastore.integrations.urls import SCHEME, URL_OPTION, SharedStore, pinned
@@ -86,7 +86,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]
                 listeners[exchange] = Listener(keys, transport.ttl_s)
             listeners[exchange].bind(pattern)
         else:
-            through_outage_in_task("declare a queue", lambda: keys.bind(queue, pattern))
+            keys = Exchange(transport.for_sending().client, exchange)
+            transport.attempts.run("declare a queue", lambda: keys.bind(queue, pattern))
         transport.bindings.setdefault(queue, set()).add((exchange, pattern))
 
     def queue_unbind(self, queue: str, exchange: str = "", routing_key: str = "", **_: Any) -> None:
@@ -123,12 +124,12 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         self._inplace_augment_message(message, exchange, routing_key)
         is_event = message["headers"].keys() == {"hostname"}
         if not (is_event and message["properties"].get("delivery_mode") == TRANSIENT):
-            through_outage_in_task(
+            self._transport.attempts.run(
                 "send a message", lambda: self._publish(message, exchange, routing_key, timeout)
             )
         elif time.monotonic() >= self._drops_events_until:
             try:
-                self._publish(message, exchange, routing_key, timeout)
+                self._publish(message, exchange, routing_key, timeout or TIMEOUT_S)
             except (Unavailable, OutcomeUnknown) as error:
                 # Celery would repeat a heartbeat in its event loop, and obey no signal meanwhile.
                 LOG.warning("cannot send events: %s", error)
@@ -137,7 +138,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
     def _publish(
         self, message: Any, exchange: str, routing_key: str, timeout: float | None
     ) -> None:
-        store, queues = self._transport.shared, [routing_key]
+        store, queues = self._transport.for_sending(timeout), [routing_key]
         if exchange:
             keys = Exchange(store.client, exchange)
             queues, has_listeners = self._route(message, keys, exchange, routing_key or "")
@@ -145,7 +146,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
                 keys.broadcast(routing_key or "", json.dumps(message).encode())
             sending.revoke(store.client, self._revoked_by(message, exchange))
         if queues:
-            sending.send(store, queues, message, timeout)
+            sending.send(store, queues, message)
 
     def _route(
         self, message: Any, keys: Exchange, exchange: str, routing_key: str
@@ -343,6 +344,7 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         self.late_after_s: int = client.transport_options.get("late_after_s", LATE_S)
         check_number("late_after_s", self.late_after_s, minimum=1)
         pinned(self._url or SCHEME)  # before a worker forks its pool
+        self.attempts = attempts_of(client)
         self.declarations: dict[str, dict[str, Any]] = {}
         self.bindings: dict[str, set[tuple[str, str]]] = {}
         self.listeners: dict[str, dict[str, Listener]] = {}
@@ -350,13 +352,14 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         self._inbox: Inbox | None = None
         self._hub: Any = None
 
-    @property
-    def shared(self) -> SharedStore:
-        return store_of(self._url, self._options)
+    def for_sending(self, timeout_s: float | None = None) -> SharedStore:
+        """Returns the store with the time limit of a sender, which also applies to opening it."""
+        timeout_s = timeout_s or self.attempts.timeout_s
+        return store_of(self._url, self._options, timeout_s).with_timeout(timeout_s)
 
     @property
     def store(self) -> Client:
-        return self.shared.client
+        return store_of(self._url, self._options).client
 
     @property
     def is_own(self) -> bool:
@@ -376,8 +379,12 @@ class Transport(virtual.Transport):  # type: ignore[misc]
     def establish_connection(self) -> Any:
         self._process_id = os.getpid()
         check(self._url, self._options)
-        # Raises Unavailable, so that Celery logs it and tries again.
-        through_outage_in_task("connect", lambda: self.store.get(KEYS))
+        # Both raise a connection error, so that Celery logs it and tries again.
+        if self.attempts.is_probing and not running_request():
+            # A write without effect, because a store with a stalled disk can still serve reads.
+            self.for_sending(PROBE_S).client.delete(KEYS)
+        else:
+            self.attempts.run("connect", lambda: self.for_sending().client.get(KEYS))
         return super().establish_connection()
 
     def close_connection(self, connection: Any) -> None:
