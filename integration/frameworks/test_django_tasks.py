@@ -16,6 +16,7 @@ from metastore.testing.waiting import eventually
 
 PAGE = (ROOT / "docs/python/integrations/django-tasks.md").read_text("utf-8")
 SETTINGS, _, IN_WSGI, _ = re.findall(r"```python\n(.*?)```", PAGE, re.S)
+OTHER_DATABASE = 'DATABASES["other"] = DATABASES["default"] | {"NAME": "other.sqlite3"}\n'
 WAIT_S = 60
 
 TASKS = """
@@ -41,6 +42,8 @@ def wait_for(context, name):
 TESTS = """
 import json, os
 from unittest import mock
+from django.db import transaction
+from django.test import TransactionTestCase
 import metastore
 from metastore.integrations.django import tasks as backend
 from metastore.testing.waiting import eventually
@@ -137,6 +140,45 @@ class BackendTests(TestCase):
         assert fail.get_result(result.id).status == "RUNNING"
         run(result)
         assert (result.attempts, result.errors[0].exception_class) == (5, backend.WorkerLost)
+
+    def test_a_transaction_within_a_test_case_does_not_hold_a_task(self):
+        with transaction.atomic():
+            result = add.enqueue(1, second=2)
+        run(result)
+        assert result.status == "SUCCESSFUL"
+
+def waiting():
+    return metastore.Client().queue("tasks/default/default").count()
+
+class CommitTests(TransactionTestCase):
+    databases = {"default", "other"}
+
+    def test_a_task_is_sent_on_commit_with_the_id_that_enqueue_has_returned(self):
+        with transaction.atomic():
+            result = add.enqueue(1, second=2)
+            assert waiting() == 0
+        assert add.get_result(result.id).status == "READY"
+        run(result)
+        assert result.return_value == [3, 1, result.id]
+        keys = [item.key for item in metastore.Client().range(f"_tasks/{result.id}", prefix=True)]
+        assert keys == [f"_tasks/{result.id}/end".encode()]
+
+    def test_a_rollback_of_any_database_or_savepoint_drops_the_task(self):
+        for outer, inner in ("default", "default"), ("default", "other"), ("other", "default"):
+            with transaction.atomic(outer), transaction.atomic(inner):
+                result = add.enqueue(1, second=2)
+                transaction.set_rollback(True, inner)
+            self.assertRaises(DoesNotExist, result.refresh)
+        assert waiting() == 0
+        with transaction.atomic(), transaction.atomic("other"):
+            add.enqueue(1, second=2)
+        assert waiting() == 1
+
+    def test_an_option_sends_a_task_at_once(self):
+        with mock.patch.dict(add.get_backend()._options, enqueue_on_commit=False):
+            with transaction.atomic():
+                add.enqueue(1, second=2)
+                assert waiting() == 1
 """
 
 
@@ -148,7 +190,12 @@ class Project:
         self._options = {"cwd": root, "env": variables | {"HOME": str(root)}}
         self.run("-m", "django", "startproject", "shop", ".")
         shutil.copytree(ROOT / "examples/django-tasks", root, dirs_exist_ok=True)
-        added = {"settings": SETTINGS, "wsgi": IN_WSGI, "tasks": TASKS, "tests": TESTS}
+        added = {
+            "settings": SETTINGS + OTHER_DATABASE,
+            "wsgi": IN_WSGI,
+            "tasks": TASKS,
+            "tests": TESTS,
+        }
         for name, code in added.items():
             with (root / f"shop/{name}.py").open("a") as file:
                 file.write(code)
@@ -186,7 +233,7 @@ def project(programs: Programs) -> Iterator[Project]:
 
 
 def test_tasks_run_in_the_tests_of_a_project(project: Project) -> None:
-    assert "Ran 10 tests" in project.run("manage.py", "test")
+    assert "Ran 14 tests" in project.run("manage.py", "test")
     assert not (project.root / "shop-store").exists()
 
 

@@ -5,6 +5,11 @@ the number of this message. Workers write these keys, which expire:
 
     _tasks/<id>/run/<number>    one for each start, until the task has finished
     _tasks/<id>/end             the task with its starts and its outcome; the first one stays
+
+A task that is sent on commit needs its id before its message has a number. So its id is only the
+random part, and the sender writes a key that lasts until the task has finished:
+
+    _tasks/<id>                 the number of the message
 """
 
 import asyncio
@@ -16,20 +21,28 @@ import secrets
 import socket
 import traceback
 from collections.abc import Callable, Sequence
-from datetime import datetime
+from datetime import UTC, datetime
+from functools import partial
 from importlib import import_module
-from typing import Annotated, Any, TypedDict, TypeVar, cast
+from typing import Annotated, Any, NotRequired, TypedDict, TypeVar, cast
 
 import django
 import msgspec
 from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
 from django.utils import timezone
 from django.utils.module_loading import import_string
 
 from metastore.client import ops
 from metastore.client.arguments import to_queue_prefix
 from metastore.client.comparisons import version
-from metastore.client.errors import InvalidRequest, OutcomeUnknown, RequestRefused, Unavailable
+from metastore.client.errors import (
+    InvalidRequest,
+    OperationalError,
+    OutcomeUnknown,
+    RequestRefused,
+    Unavailable,
+)
 from metastore.client.queues.consumed import ConsumedMessage
 from metastore.client.queues.consumer import Consumer
 from metastore.client.queues.message import MalformedMessage
@@ -60,9 +73,11 @@ DEFAULTS: dict[str, Any] = {
     "namespace": "",
     "result_ttl_s": DAY_S,
     "timeout_s": None,
+    "enqueue_on_commit": True,
 }
 NUMBER_DIGITS = 20  # at the end of the key of a message
-_ID = re.compile(r"([0-9]{20})-([0-9a-f]{32})")
+NUMBER_DAYS_MIN = 30  # after its due time, the number of a message that was purged expires
+_ID = re.compile(r"(?:([0-9]{20})-)?([0-9a-f]{32})")
 
 T = TypeVar("T")
 Record = dict[str, Any]
@@ -78,6 +93,7 @@ class _Enqueued(TypedDict):
     run_after: str | None
     enqueued_at: str
     random: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{32}\Z")]
+    on_commit: NotRequired[bool]
 
 
 class WorkerLost(Exception):
@@ -122,6 +138,8 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
     * `namespace`: The prefix of all keys.
     * `result_ttl_s`: A result is deleted after this number of seconds. Default: a day.
     * `timeout_s`: A task that runs for longer is given up, and starts again. Default: no limit.
+    * `enqueue_on_commit`: A task that is enqueued inside a database transaction is sent when the
+      transaction commits, and not at all after a rollback. False sends it at once. Default: True.
     """
 
     supports_defer = True
@@ -138,11 +156,15 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
         ttl_s = self._options["result_ttl_s"]
         if type(ttl_s) not in (int, float) or not 1 <= ttl_s <= 3650 * DAY_S:
             raise ImproperlyConfigured(f"result_ttl_s of {where} must be from 1 s to 10 years")
+        if type(self._options["enqueue_on_commit"]) is not bool:
+            raise ImproperlyConfigured(f"enqueue_on_commit of {where} must be True or False")
         if not self.queues:
             raise ImproperlyConfigured(f"the QUEUES of {where} must name all queues")
 
     def enqueue(self, task: Any, args: Sequence[object], kwargs: dict[str, object]) -> Any:
-        """Adds the task to its queue with one request, and returns its TaskResult.
+        """Adds the task to its queue, and returns its TaskResult.
+
+        Inside a transaction, the task is added on commit, and the commit raises the errors below.
 
         Raises:
             InvalidRequest: The arguments are too large.
@@ -152,7 +174,7 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
         """
         self.validate_task(task)
         at = task.run_after
-        record = {
+        record: Record = {
             "task": task.module_path,
             "args": _json.normalize_json(args),
             "kwargs": _json.normalize_json(kwargs),
@@ -161,18 +183,41 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
             "enqueued_at": timezone.now().isoformat(),
             "random": secrets.token_hex(16),  # a visitor must not guess the id of another's result
         }
-        key = self._store.client.queue(self._queue(task.queue_name)).put(
-            json.dumps(record), at=timezone.make_aware(at) if at and timezone.is_naive(at) else at
-        )
+        if not (self._options["enqueue_on_commit"] and (transactions := _open_transactions())):
+            return self._send(task, record, json.dumps(record))
+        record["on_commit"] = True
+        _after_commits(transactions, partial(self._send, task, record, json.dumps(record)))
+        return self._result(record["random"], record, task)
+
+    def _send(self, task: Any, record: Record, message: str) -> Any:
+        if (at := task.run_after) and timezone.is_naive(at):
+            at = timezone.make_aware(at)
+        key = self._store.client.queue(self._queue(task.queue_name)).put(message, at=at)
         result = self._result(_id(key, record), record, task)
+        if record.get("on_commit"):
+            self._store_number(result.id, key[-NUMBER_DIGITS:], at)
         _signals.task_enqueued.send(type(self), task_result=result)
         return result
+
+    def _store_number(self, result_id: str, number: bytes, at: datetime | None) -> None:
+        def write(lease: int) -> None:
+            put = ops.put(KEYS + result_id, number, lease=lease)
+            self._store.client.txn(version(_keys(result_id) + "end") == 0, [put])
+
+        # Few different times, so that many keys share a lease. Leases cannot last for centuries.
+        days = NUMBER_DAYS_MIN + (max((at - datetime.now(UTC)).days + 1, 0) if at else 0)
+        try:
+            self._store.leases.write(KEYS, 2 ** min(days.bit_length(), 12) * DAY_S, write)
+        except OperationalError as error:  # the task has been sent, so its sender must not fail
+            LOG.warning("a task has no result until it has finished id=%s: %s", result_id, error)
 
     def get_result(self, result_id: str) -> Any:
         """Returns the TaskResult. Raises TaskResultDoesNotExist, also if the result has expired."""
         if not (parts := _ID.fullmatch(result_id)):
             raise _exceptions.TaskResultDoesNotExist(result_id)
-        body = BODIES + parts[1].encode()
+        # The worker deletes the number together with storing the end, which is read afterwards.
+        number = parts[1] or self._store.client.get_text(KEYS + result_id, "")
+        body = BODIES + number.encode()
         reads = [ops.get(to_queue_prefix(self._queue(name)) + body) for name in self.queues]
         reads.append(ops.range(_keys(result_id), prefix=True))
         *messages, written = cast(list[RangeResult], self._store.client.batch(reads))
@@ -281,7 +326,8 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
 
         def write(lease: int) -> None:
             end = ops.put(keys + "end", json.dumps(record), lease=lease, if_absent=True)
-            self._store.client.txn([], [end, ops.delete(keys + "run/", prefix=True)])
+            deletes = [ops.delete(keys + "run/", prefix=True), ops.delete(KEYS + result_id)]
+            self._store.client.txn([], [end, *deletes])
 
         try:
             try:
@@ -315,7 +361,32 @@ def _record_of(value: bytes) -> Record:
     return record
 
 
+def _open_transactions() -> list[Any]:
+    """Returns the database connections of this thread that are inside `atomic`. The transaction of
+    a TestCase never commits, so it does not count, and neither do the savepoints within it."""
+    return [
+        connection
+        for connection in connections.all(initialized_only=True)
+        if connection.atomic_blocks and not connection.atomic_blocks[0]._from_testcase
+    ]
+
+
+def _after_commits(transactions: Sequence[Any], send: Callable[[], object]) -> None:
+    """Calls `send` when all of these connections have committed, because the task can read any."""
+    waiting = {connection.alias for connection in transactions}
+
+    def on_commit(alias: str) -> None:
+        waiting.discard(alias)
+        if not waiting:
+            send()
+
+    for connection in transactions:
+        connection.on_commit(partial(on_commit, connection.alias))
+
+
 def _id(message_key: bytes, record: Record) -> str:
+    if record.get("on_commit"):
+        return str(record["random"])
     return f"{message_key[-NUMBER_DIGITS:].decode()}-{record['random']}"
 
 
