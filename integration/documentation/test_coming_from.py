@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from integration.support.gateways import GatewayCluster
+from integration.support.opened_folders import Programs
 from integration.support.shared_cluster import SharedCluster
 
 FOLDER = Path(__file__).resolve().parents[2] / "examples" / "coming-from"
@@ -46,6 +47,37 @@ def test_the_program_for_metastore_runs(
     printed: list[object] = []
     exec(programs(system)[1], {"print": lambda *values: printed.extend(values)})
     assert "one process at a time" in str(printed)
+
+
+def test_a_subscriber_gets_every_message_of_the_example(programs: Programs) -> None:
+    process = programs.start((FOLDER / "redis/pubsub.py").read_text())
+    printed = process.communicate(timeout=60)[0].splitlines()
+    assert printed == ["channels/orders {'id': 17}", "channels/orders {'id': 18}"]
+
+
+DJANGO_PROGRAM = """
+import django
+from celery import Celery
+from django.core.cache import cache
+from django.core.management import call_command
+
+django.setup()
+call_command("createcachetable")
+cache.set("a", "cached")
+app = Celery("shop")
+app.config_from_object("django.conf:settings", namespace="CELERY")
+print(cache.get("a"), app.send_task("add").state)
+"""
+
+
+def test_django_works_with_the_settings_that_replace_redis(programs: Programs) -> None:
+    settings = (FOLDER / "redis/settings.py").read_text()
+    settings += "DATABASES = {'default': {'ENGINE': 'django.db.backends.sqlite3', 'NAME': 'db'}}\n"
+    settings = settings.replace("/var/lib/shop/store", str(programs.folder))
+    (programs.root / "settings.py").write_text(settings)
+    process = programs.start(DJANGO_PROGRAM, os.environ | {"DJANGO_SETTINGS_MODULE": "settings"})
+    assert process.communicate(timeout=60)[0] == "cached PENDING\n"
+    assert programs.open().queue("celery").count() == 1
 
 
 def test_the_program_for_etcd_runs_unchanged(make_gateways: Callable[..., GatewayCluster]) -> None:
