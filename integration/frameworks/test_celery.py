@@ -392,9 +392,9 @@ def test_a_task_whose_reply_is_lost_is_not_sent_again(tmp_path: Path) -> None:
             assert cluster.client().queue("celery").count() == 2
 
 
-@pytest.mark.parametrize("queue", ["celery", "undeclared"])
+@pytest.mark.parametrize(("queue", "first_s"), [("celery", 3), ("undeclared", 5)])
 def test_a_sender_makes_one_long_attempt_and_then_only_probes(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, queue: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, queue: str, first_s: int
 ) -> None:
     limits: list[float] = []
     do = Client._do
@@ -415,7 +415,7 @@ def test_a_sender_makes_one_long_attempt_and_then_only_probes(
             monkeypatch.setattr(Client, "_do", record)
             with pytest.raises(OperationalError):
                 app.send_task("add", queue=queue)
-            assert limits == [3, 0.5, 0.5, 0.5, 0.5]
+            assert limits == [first_s, 0.5, 0.5, 0.5, 0.5]
 
 
 def test_a_sender_with_more_retries_outlasts_an_outage(tmp_path: Path) -> None:
@@ -435,6 +435,7 @@ def test_a_sender_with_more_retries_outlasts_an_outage(tmp_path: Path) -> None:
             assert cluster.client().queue("celery").count() == 2
 
 
+@pytest.mark.long
 def test_only_a_worker_waits_to_store_a_result(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -61,6 +61,10 @@ class Channel(virtual.Channel):  # type: ignore[misc]
     def prepare_queue_arguments(self, arguments: Any, **options: Any) -> Any:
         return base.to_rabbitmq_queue_arguments(arguments or {}, **options)
 
+    def queue_declare(self, *arguments: Any, **options: Any) -> Any:
+        declare = partial(super().queue_declare, *arguments, **options)
+        return self._transport.attempts.run("declare a queue", declare)
+
     def _new_queue(self, queue: str, **options: Any) -> None:
         if not options.get("passive") and "auto_delete" in options:
             self._transport.declarations[queue] = options
@@ -86,7 +90,6 @@ class Channel(virtual.Channel):  # type: ignore[misc]
                 listeners[exchange] = Listener(keys, transport.ttl_s)
             listeners[exchange].bind(pattern)
         else:
-            keys = Exchange(transport.for_sending().client, exchange)
             transport.attempts.run("declare a queue", lambda: keys.bind(queue, pattern))
         transport.bindings.setdefault(queue, set()).add((exchange, pattern))
 
