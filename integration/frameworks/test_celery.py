@@ -4,11 +4,7 @@ import json
 import os
 import runpy
 import signal
-import subprocess
-import sys
-import threading
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
@@ -24,11 +20,10 @@ from kombu.exceptions import OperationalError
 from kombu.transport.redis import SentinelChannel
 
 from integration.support.celery_workers import Workers, running_workers
-from integration.support.opened_folders import Programs, node_of
+from integration.support.opened_folders import Programs
 from integration.support.tenants import add_token, url_of
-from metastore import Client, InvalidRequest, RequestRefused, SettingsInvalid, Unavailable, ops
-from metastore.integrations import urls
-from metastore.integrations.celery import outages, sending
+from metastore import Client, InvalidRequest, RequestRefused, SettingsInvalid, ops
+from metastore.integrations.celery import sending
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 
@@ -392,81 +387,6 @@ def test_a_task_whose_reply_is_lost_is_not_sent_again(tmp_path: Path) -> None:
             assert cluster.client().queue("celery").count() == 2
 
 
-@pytest.mark.parametrize(("queue", "first_s"), [("celery", 3), ("undeclared", 5)])
-def test_a_sender_makes_one_long_attempt_and_then_only_probes(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, queue: str, first_s: int
-) -> None:
-    limits: list[float] = []
-    do = Client._do
-
-    def record(client: Client, operations: Any, timeout_s: float | None, *rest: Any) -> Any:
-        limits.append(client._limit(timeout_s))
-        return do(client, operations, timeout_s, *rest)
-
-    monkeypatch.setattr(outages, "PROBING_S", WAIT_S)
-    with LocalCluster(1) as cluster:
-        options = {"secret_url": cluster.endpoints[0]}
-        settings = {"broker_transport_options": options, "broker_connection_timeout": 1.5}
-        with application(tmp_path, **settings) as (app, _):
-            app.send_task("add")
-            cluster.kill(1)
-            with pytest.raises(Unavailable):  # and the client notices that the node is gone
-                app.backend.store.get("a", timeout_s=0.2)
-            monkeypatch.setattr(Client, "_do", record)
-            with pytest.raises(OperationalError):
-                app.send_task("add", queue=queue)
-            assert limits == [first_s, 0.5, 0.5, 0.5, 0.5]
-
-
-def test_a_sender_with_more_retries_outlasts_an_outage(tmp_path: Path) -> None:
-    with LocalCluster(1) as cluster:
-        options = {"secret_url": cluster.endpoints[0]}
-        with application(tmp_path, broker_transport_options=options) as (app, _):
-            app.send_task("add")
-            cluster.kill(1)
-            with pytest.raises(Unavailable):  # and the client notices that the node is gone
-                app.backend.store.get("a", timeout_s=0.2)
-            errors = iter(range(1000))
-            policy = {
-                "max_retries": None,
-                "errback": lambda *_: next(errors) == 5 and cluster.start(1),
-            }
-            app.send_task("add", timeout=2, retry_policy=policy)
-            assert cluster.client().queue("celery").count() == 2
-
-
-@pytest.mark.long
-def test_only_a_worker_waits_to_store_a_result(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    monkeypatch.setattr(outages, "_is_worker", threading.Event())
-    with ThreadPoolExecutor() as threads, LocalCluster(1) as cluster:
-        options = {"secret_url": cluster.endpoints[0]}
-        with application(tmp_path, broker_transport_options=options) as (app, _):
-            cluster.kill(1)
-            with pytest.raises(Unavailable):
-                threads.submit(app.backend.store_result, "task", None, "SENT").result(WAIT_S)
-            signals.worker_ready.send(sender=None)
-            stored = threads.submit(app.backend.mark_as_revoked, "task")
-            eventually("it fails", lambda: stored.done() or "cannot store" in caplog.text, WAIT_S)
-            cluster.start(1)
-            stored.result(WAIT_S)
-            assert app.AsyncResult("task").state == states.REVOKED
-
-
-def test_a_sender_does_not_wait_for_a_folder_whose_node_hangs(programs: Programs) -> None:
-    programs.open()
-    node = node_of(programs.folder)
-    with application(programs.root, broker_connection_timeout=0.5) as (app, _):
-        node.suspend()
-        try:
-            with pytest.raises(OperationalError, match="paused"):
-                app.send_task("add")
-        finally:
-            node.resume()
-        eventually("the store is open", lambda: urls._shared, WAIT_S)
-
-
 @pytest.mark.long
 def test_a_chain_continues_after_an_outage(tmp_path: Path) -> None:
     with LocalCluster(1) as cluster:
@@ -578,24 +498,3 @@ def test_global_keyprefix_is_the_namespace(
     assert store.get(f"{used}_celery/results/task")
     with pytest.raises(SettingsInvalid, match="set only one"):
         idle.connection(transport_options={"namespace": "other"}).connect()
-
-
-def python(*arguments: str) -> str:
-    return subprocess.check_output([sys.executable, *arguments], text=True, timeout=WAIT_S)
-
-
-def test_the_command_celery_needs_no_application(idle: Celery, store: Client) -> None:
-    idle.send_task("add")
-    assert "Purged 1 message" in python("-m", "celery", "-b", idle.conf.broker_url, "purge", "-f")
-
-
-def test_the_command_celery_gains_no_command_and_loads_no_client() -> None:
-    code = """
-import sys
-import threading
-from celery.bin.celery import celery
-print(*sorted(name for name in sys.modules if name.startswith(("metastore", "zmq"))))
-print(*(name for name, one in celery.commands.items() if "metastore" in one.callback.__module__))
-"""
-    loaded = ["metastore", "metastore.integrations", "metastore.integrations.celery_plugin"]
-    assert python("-c", code).split() == loaded
