@@ -108,7 +108,6 @@ def start_programs(cluster: Any, stack: contextlib.ExitStack) -> None:
         )
         for one in held:
             in_background(one.__enter__)
-        stack.callback(repr, held)  # a lock that nobody refers to is released
         client.put(f"workers/web-{number}", f"10.0.0.{number}:80", ttl_s=600)
     in_background(write)
 

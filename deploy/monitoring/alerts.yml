@@ -55,9 +55,9 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: {{ $value }} jobs or queues need attention: {{ $labels.rule }}"
+          summary: "{{ $labels.job }}: {{ $value }} jobs, queues or locks need attention: {{ $labels.rule }}"
           description: "The cluster is not affected, but the work of a program is not done."
-          action: "Run `metastore jobs` and `metastore queues`. They show each finding and what to do."
+          action: "Run `metastore jobs`, `metastore queues` and `metastore locks`. They show each finding and what to do."
 
       # The remaining alerts need what a node cannot know: that it is gone, or its history.
       - alert: MetaStoreMajorityDown

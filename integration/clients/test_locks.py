@@ -15,7 +15,7 @@ import pytest
 from integration.simulator.simulated import SimulatedCluster
 from integration.support.etcd_tools import BINARIES
 from integration.support.node_processes import BOTH_ENGINES, NodeProcesses
-from metastore import LeaseLost, Lock
+from metastore import Acquisition, LeaseLost
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 
@@ -52,7 +52,7 @@ class Register:
         self._token = max(self._token, token)
 
 
-def increment(register: Register, lock: Lock) -> None:
+def increment(register: Register, lock: Acquisition) -> None:
     """Increments the register while the lock is held, like a program that trusts the lock."""
     lock.check()
     token = lock.fencing_token
@@ -70,8 +70,8 @@ def run_into_a_pause(
     with cluster.client(timeout_s=20) as paused, cluster.client(timeout_s=20) as other:
         # A paused process sends no keep-alives.
         lease = paused.lease(TTL_S, keep_alive=False)
-        holder = paused.lock(NAME, lease=lease)
-        assert holder.acquire()
+        holder = paused.lock(NAME, lease=lease).acquire()
+        assert holder is not None
         holder.check()
         token = holder.fencing_token
         seen = register.read(token)
@@ -142,15 +142,16 @@ def test_locks_of_etcdctl_and_of_the_python_client_exclude_each_other() -> None:
         def waiting_count() -> int:
             return client.range(f"{NAME}/", f"{NAME}0", count_only=True).count
 
-        mine = client.lock(NAME)
-        assert mine.acquire()
+        mine = client.lock(NAME, etcd_compatible=True)
+        held = mine.acquire()
+        assert held is not None
         # etcdctl prints the key once it holds the lock, and releases the lock when it is
         # interrupted.
         command = [BINARIES / "etcdctl", "--endpoints", cluster.etcd_endpoints[0], "lock", NAME]
         with subprocess.Popen(command, stdout=subprocess.PIPE) as other, ExitStack() as stack:
             stack.callback(other.kill)
             eventually("etcdctl waits", lambda: waiting_count() == 2)
-            mine.release()
+            held.release()
             assert other.stdout is not None
             key = other.stdout.readline().strip()
             assert client.get(key) is not None

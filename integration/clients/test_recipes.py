@@ -47,9 +47,9 @@ def in_asyncio(cluster: LocalCluster, main: Callable[[aio.Client], Awaitable[Non
 
 
 def held(client: Client) -> list[str]:
-    """Returns the first part of each key that has a lease."""
-    items = client.range("", prefix=True).items
-    return [item.key.decode().partition("/")[0] for item in items if item.lease]
+    """Returns the name of each lock or election, and the first part of other leased keys."""
+    keys = [item.key.decode() for item in client.range("", prefix=True) if item.lease]
+    return sorted(key.split("/")[1 if key.startswith("_") else 0] for key in keys)
 
 
 @pytest.mark.smoke
@@ -91,9 +91,9 @@ def test_cancelled_coroutines_leave_nothing_held(node: LocalCluster, turns: int)
     async def main(client: aio.Client) -> None:
         await client.queue("mails").put("")
         async with client.lock("first", ttl_s=6) as first:
-            lock, lease = client.lock("lock", ttl_s=6), await client.lease(LONG_S)
+            lock, lease = await client.lock("lock", ttl_s=6).acquire(), await client.lease(LONG_S)
             message = await client.queue("mails", ttl_s=6).take()
-            await lock.acquire()
+            assert lock is not None
             await client.put("leased", "", lease=lease)
             assert message is not None
             calls = [client.lock("first", ttl_s=6).acquire(), lock.release(), message.done()]
@@ -117,9 +117,9 @@ def test_the_event_loop_calls_on_lost_and_a_blocked_loop_loses_nothing(
         async def on_lost() -> None:
             lost.set()
 
-        lock = client.lock("lock", ttl_s=3, on_lost=on_lost)
-        await lock.acquire()
-        state = lock._holder()._held.lease
+        lock = await client.lock("lock", ttl_s=3, on_lost=on_lost).acquire()
+        assert lock is not None
+        state = lock._held.lease
         first_end = state.ends_at
         eventually("the lease is renewed", lambda: state.ends_at > first_end)
         async with client.registry("workers").register("a") as worker:
@@ -221,7 +221,7 @@ PROGRAM = """
 import os, signal, sys, threading, metastore
 client, ttl = metastore.Client(sys.argv[1]), {"ttl_s": 600}
 lock, worker = client.lock("lock", **ttl), client.registry("workers").register("a", **ttl)
-lock.acquire()
+held = lock.acquire()
 leads = threading.Event()
 
 def work(leadership):
@@ -247,7 +247,7 @@ client.put("last words", "")
     ),
     "signal": (
         """
-lock.release()
+held.release()
 signal.signal(signal.SIGTERM, lambda *_: client.close())
 try:
     client.lead("cron", work, **ttl)
@@ -258,16 +258,17 @@ except metastore.ClientClosed:
     ),
     "fork": (
         """
-with client.lease(600) as lease, client.election("chief", **ttl) as chief:
+block = client.lock("block", **ttl)
+with client.lease(600) as lease, client.election("chief", **ttl) as chief, block:
     client.put("leased", "", lease=lease)
     if not os.fork():
-        assert not (lock.is_held or chief.is_leader or lease.is_alive)
+        assert not (held.is_held or chief.is_leader or lease.is_alive)
         assert not lock.acquire(timeout_s=0)
-        kept = client.lock("child", **ttl)
-        assert kept.acquire()
-        sys.exit()  # through the ends of both blocks
+        kept = client.lock("child", **ttl).acquire()
+        assert kept is not None
+        sys.exit()  # through the ends of the blocks
     assert os.wait()[1] == 0
-    assert len([item for item in client.range("", prefix=True).items if item.lease]) == 4
+    assert len([item for item in client.range("", prefix=True).items if item.lease]) == 5
     client.put("last words", "")
 """,
         [],

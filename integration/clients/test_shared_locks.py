@@ -4,8 +4,9 @@ import asyncio
 import gc
 import threading
 import weakref
-from collections.abc import Iterator
+from collections.abc import AsyncGenerator, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 
 import pytest
 
@@ -28,44 +29,35 @@ def test_threads_take_turns_and_see_their_own_tokens(store: LocalCluster, limit:
     places = threading.Semaphore(limit)
 
     def work(_: int) -> int:
-        with shared:
+        with shared as held:
             assert places.acquire(blocking=False)
             together.wait(WAIT_S)
             places.release()
-            return shared.fencing_token
+            return held.fencing_token
 
     with ThreadPoolExecutor(8) as pool:
         assert len(set(pool.map(work, range(24)))) == 24
 
 
-def test_another_thread_can_end_an_acquisition_but_not_release_a_block(store: LocalCluster) -> None:
-    lock = store.client().lock("pool", timeout_s=WAIT_S)
-    with ThreadPoolExecutor(1) as pool:
-        pool.submit(lock.__enter__).result()  # as FastAPI runs a dependency
-        lock.check()
-        with pytest.raises(ClientMisused, match="another thread or task holds"):
-            lock.release()
-        lock.__exit__(None)
-        with lock:
-            lock.release()
-            assert pool.submit(lock.acquire).result()
-        assert not lock.is_held
-        pool.submit(lock.release).result()  # the end of the block has not released it
-    with lock:
-        lock.release()
-        lock.acquire()
-    assert not lock.is_held
+def test_the_blocks_of_threads_end_their_own_acquisitions_through_an_exit_stack(
+    store: LocalCluster,
+) -> None:
+    shared = store.client().semaphore("stacks", 2)
+    with ThreadPoolExecutor(1) as pool, ExitStack() as mine, ExitStack() as theirs:
+        older = mine.enter_context(shared)
+        newer = pool.submit(theirs.enter_context, shared).result()
+        mine.close()
+        assert (older.is_held, newer.is_held) == (False, True)
+    assert not newer.is_held  # the only open block can end in another thread
 
 
-def test_a_thread_that_has_not_got_the_lock_cannot_release_it(store: LocalCluster) -> None:
-    lock = store.client().lock("busy")
+def test_a_block_that_cannot_be_identified_releases_nothing(store: LocalCluster) -> None:
+    shared = store.client().semaphore("unknown", 2)
     with ThreadPoolExecutor(1) as pool:
-        assert pool.submit(lock.acquire).result()
-        assert not lock.acquire(blocking=False)
-        assert not lock.is_held
-        with pytest.raises(ClientMisused):
-            lock.release()
-        pool.submit(lock.release).result()
+        held = [pool.submit(shared.__enter__).result() for _ in range(2)]
+    with pytest.raises(ClientMisused, match="has 2 open blocks"):
+        shared.__exit__(None)
+    assert all(one.is_held for one in held)
 
 
 def test_tasks_take_turns_and_a_cancelled_one_leaves(store: LocalCluster) -> None:
@@ -74,23 +66,37 @@ def test_tasks_take_turns_and_a_cancelled_one_leaves(store: LocalCluster) -> Non
             lock = client.lock("tasks")
 
             async def work() -> int:
-                async with lock:
-                    await asyncio.to_thread(lock.check)
-                    return lock.fencing_token
+                async with lock as held:
+                    await asyncio.to_thread(held.check)
+                return held.fencing_token
 
-            async def give_up() -> bool:
-                with pytest.raises(TimeoutError):
-                    await asyncio.wait_for(lock.acquire(), 0.01)
-                return lock.is_held
-
-            assert await asyncio.create_task(lock.acquire())
+            first = await asyncio.create_task(lock.acquire())
+            assert first is not None
             tasks = [asyncio.create_task(work()) for _ in range(6)]
-            assert not await asyncio.create_task(give_up())
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(lock.acquire(), 0.01)
             tasks[1].cancel()
-            await lock.release()
-            tasks[0].cancel()  # its turn has just come
-            tokens = await asyncio.gather(*tasks[2:])
-            assert tokens == sorted(set(tokens))
+            tasks[0].cancel()
+            await first.release()
+            assert len(set(await asyncio.gather(*tasks[2:]))) == 4
+
+    asyncio.run(asyncio.wait_for(main(), WAIT_S))
+
+
+def test_the_blocks_of_tasks_end_their_own_acquisitions(store: LocalCluster) -> None:
+    async def main() -> None:
+        async with aio.Client(store.endpoints) as client:
+            shared = client.semaphore("generators", 2)
+
+            async def dependency() -> AsyncGenerator[aio.Acquisition, None]:
+                async with shared as held:
+                    yield held
+
+            first, second = dependency(), dependency()
+            older, newer = await anext(first), await anext(second)
+            await first.aclose()
+            assert (older.is_held, newer.is_held) == (False, True)
+            await second.aclose()
 
     asyncio.run(asyncio.wait_for(main(), WAIT_S))
 
@@ -101,7 +107,7 @@ def test_a_dropped_client_stays_while_it_holds_a_lock(store: LocalCluster) -> No
     reference = weakref.ref(client)
     del client
     gc.collect()
-    assert not store.client().lock("a/dropped").acquire(blocking=False)
+    assert not store.client().namespace("a/").lock("dropped").acquire(blocking=False)
     kept = reference()
     assert kept is not None
     kept.close()

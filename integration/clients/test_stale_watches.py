@@ -99,9 +99,8 @@ def test_a_lock_is_passed_on_while_the_node_of_the_waiter_is_cut_off() -> None:
         client = cluster.client()
         client.admin.move_leader(3)
         lease = client.lease(3, keep_alive=False)
-        client.put(f"nightly/{lease.id:x}", "", lease=lease)  # a holder that has failed
+        client.put(f"_locks/nightly/{lease.id:x}", "", lease=lease)  # a holder that has failed
         cluster.at(1.0, lambda: cluster.isolate(1))
-        began, lock = cluster.now, client.lock("nightly")
-        assert lock.acquire(timeout_s=60)
-        assert cluster.now - began < 2 * MOVE_S
-        lock.release()
+        began = cluster.now
+        with client.lock("nightly", timeout_s=60):
+            assert cluster.now - began < 2 * MOVE_S

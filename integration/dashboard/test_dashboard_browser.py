@@ -10,6 +10,7 @@ import pytest
 
 from integration.etcd.etcd_starts import post
 from integration.support.browser import CHROMIUM, running_browser
+from integration.support.hung_locks import hang_lock
 from integration.support.tenants import add_token, url_of
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
@@ -288,6 +289,19 @@ def test_the_locks_have_their_holders_and_waiters(cluster: LocalCluster, open_pa
                 shows(page, "leaders", "^shop/chief$", PROCESS, "–")
                 shows(page, "leases", "of 10.min left", PROCESS, "shop/")
             assert page.locator("main b").count() == 0
+
+
+def test_a_lock_that_blocks_others_is_reported_beside_the_health(
+    one_node: LocalCluster, open_page: Open
+) -> None:
+    with one_node.client() as client:
+        hang_lock(client, "shop/_locks/invoice")
+        page = open_page(one_node.etcd_endpoints[0], "keys")
+        page.get_by_role("link", name="1 lock needs attention").click()
+        page.locator("#jobs-findings a").click()
+        api.expect(page.locator("#locks-findings")).to_contain_text("has been held by web-1:7")
+        api.expect(page.locator("#locks-findings")).to_contain_text("End that process")
+        shows(page, "locks", "^shop/invoice$", "web-1:7", "web-2:7")
 
 
 def test_a_failing_job_is_reported_beside_the_health_and_can_be_run_paused_and_removed(

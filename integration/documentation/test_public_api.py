@@ -141,14 +141,14 @@ def test_a_repr_shows_the_name_and_the_state() -> None:
     with SimulatedCluster(1) as cluster:
         client = cluster.client()
         lock, pipeline, queue = client.lock("a"), client.pipeline(), client.queue("q")
-        assert repr(lock) == "<Lock 'a' not held>"
+        assert repr(lock) == "<Lock 'a'>"
         future = pipeline.put("config/password", "secret")
         assert repr(future) == "<Future pending>"
         pipeline.finish()
         queue.put("secret")
-        with lock, queue.take() as message, client.registry("r").register("w") as worker:
+        with lock as held, queue.take() as message, client.registry("r").register("w") as worker:
             shown = {
-                "<Lock 'a' held>": lock,
+                "<Acquisition 'a' held>": held,
                 "<Election 'e' not held>": client.election("e"),
                 "<Lease 7 ttl_s=10 alive>": client.lease(10, 7),
                 "<Future done>": future,

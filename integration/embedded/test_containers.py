@@ -27,14 +27,17 @@ def has_node(container: Container) -> bool:
 
 def test_another_container_takes_over_and_keeps_its_locks(volume: Volume) -> None:
     first, second = volume.start().open(), volume.start().open()
-    assert first.run("store.put('key', 'value')", "store.lock('lost', ttl_s=2).acquire()") is True
-    assert second.run("lock = store.lock('kept', ttl_s=60)", "lock.acquire()") is True
+    assert (
+        first.run("store.put('key', 'value')", "bool(store.lock('lost', ttl_s=2).acquire())")
+        is True
+    )
+    assert second.run("lock = store.lock('kept', ttl_s=60).acquire()", "lock.is_held") is True
     assert has_node(first)
     first.kill()
     assert second.run("store.get('key').text") == "value"
     # Nobody has seen the death of the first container, so its lock ends with the time to live.
-    assert second.run("store.lock('lost').acquire(timeout_s=60)") is True
-    assert volume.start().open().run("store.lock('kept').acquire(timeout_s=0)") is False
+    assert second.run("bool(store.lock('lost').acquire(timeout_s=60))") is True
+    assert volume.start().open().run("bool(store.lock('kept').acquire(timeout_s=0))") is False
     assert second.run("lock.check()") is None
 
 
@@ -54,17 +57,17 @@ def test_a_container_takes_over_without_the_settings_file_of_another_one(volume:
 @pytest.mark.skipif(not sees_across_pid_namespaces(), reason="needs Linux 6.5")
 def test_a_dead_container_loses_its_locks_at_once_and_a_paused_one_does_not(volume: Volume) -> None:
     host, dead, paused = volume.start().open(), volume.start().open(), volume.start().open()
-    assert dead.run("store.lock('dead', ttl_s=3600).acquire()") is True
-    assert paused.run("store.lock('paused', ttl_s=3600).acquire()") is True
+    assert dead.run("bool(store.lock('dead', ttl_s=3600).acquire())") is True
+    assert paused.run("bool(store.lock('paused', ttl_s=3600).acquire())") is True
     paused.pause()
     dead.kill()
-    assert host.run("store.lock('dead').acquire(timeout_s=30)") is True
-    assert host.run("store.lock('paused').acquire(timeout_s=0)") is False
+    assert host.run("bool(store.lock('dead').acquire(timeout_s=30))") is True
+    assert host.run("bool(store.lock('paused').acquire(timeout_s=0))") is False
 
 
 def test_a_container_with_a_newer_installation_takes_over(volume: Volume) -> None:
     old = volume.start().open()
-    assert old.run("lock = store.lock('job', ttl_s=60)", "lock.acquire()") is True
+    assert old.run("lock = store.lock('job', ttl_s=60).acquire()", "lock.is_held") is True
     other_release(volume.root / "new", "99.0")
     new = volume.start(
         mounted={"data": volume.path, "only-here": volume.root / "new"},

@@ -28,7 +28,7 @@ def start_holder(programs: Programs, before: str = "", inside: str = "") -> int:
 
 
 def is_free(store: Client, limit_s: float = 0) -> bool:
-    return store.lock("job").acquire(timeout_s=limit_s)
+    return store.lock("job").acquire(timeout_s=limit_s) is not None
 
 
 def wait_for_revocations(programs: Programs, store: Client) -> None:

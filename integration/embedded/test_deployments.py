@@ -65,8 +65,8 @@ def test_a_project_can_be_renamed_while_its_node_runs(programs: Programs) -> Non
 
 def test_users_follow_a_store_that_has_taken_the_place_of_theirs(programs: Programs) -> None:
     old = programs.open()
-    lock = old.lock("job", ttl_s=3600)
-    lock.acquire()
+    lock = old.lock("job", ttl_s=3600).acquire()
+    assert lock is not None
     programs.folder.rename(programs.root / "aside")
     programs.open().put("key", "new")
     eventually("the old lock is lost", lambda: not lock.is_held)

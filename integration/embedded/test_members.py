@@ -69,8 +69,8 @@ def test_a_store_grows_from_one_machine_to_three_while_an_old_worker_runs(
 ) -> None:
     old = programs.open("m1")
     old.put("key", "value")
-    lock = old.lock("job", ttl_s=120)
-    lock.acquire()
+    lock = old.lock("job", ttl_s=120).acquire()
+    assert lock is not None
     monkeypatch.setenv("METASTORE_MEMBERS", ",".join(members))
     monkeypatch.setenv("METASTORE_SECRET_FILE", str(secret_file))
     stores = []
@@ -212,8 +212,8 @@ def test_a_refused_node_stays_out_until_its_folder_is_emptied(
     eventually("it says for whom it waits", lambda: members[2] in error_of(first))
     assert open_member(2).get("owner").text == "m0"
     old_worker = programs.open("m1")
-    lock = old_worker.lock("job", ttl_s=3600)
-    lock.acquire()
+    lock = old_worker.lock("job", ttl_s=3600).acquire()
+    assert lock is not None
     second = open_member(1)
     eventually("the lock of the refused store is lost", lambda: not lock.is_held)
     eventually("calls raise the cause", lambda: "has data of its own" in error_of(second))

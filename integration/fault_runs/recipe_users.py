@@ -15,7 +15,7 @@ from integration.fault_runs.locks import FencedRegister, Holding, StaleToken, ch
 from integration.fault_runs.records import note, notes
 from integration.fault_runs.workers import Worker
 from integration.histories.history import Outcome
-from metastore import Client, Leadership, Lease, Lock, create_revision, ops
+from metastore import Acquisition, Client, Leadership, Lease, create_revision, ops
 from metastore.client.errors import (
     ClientMisused,
     LeaseLost,
@@ -341,9 +341,10 @@ class LockHolder(Worker):
         self._holdings = self.shared.plan.history / f"{self.name}.holdings"
 
     def step(self) -> None:
-        lock = self.client.lock(LOCK, ttl_s=TTL_S)
+        lock = None
         try:
-            if not lock.acquire(timeout_s=3):
+            lock = self.client.lock(LOCK, ttl_s=TTL_S).acquire(timeout_s=3)
+            if lock is None:
                 return
             self.shared.counts["locks acquired"] += 1
             self._work(lock)
@@ -355,17 +356,18 @@ class LockHolder(Worker):
         except MetastoreError as error:
             self.shared.counts[f"lock: {type(error).__name__}"] += 1
         finally:
-            self._let_go(lock)
+            if lock is not None:
+                self._let_go(lock)
 
-    def _let_go(self, lock: Lock) -> None:
+    def _let_go(self, lock: Acquisition) -> None:
         try:
             lock.release()
         except ClientMisused:
-            return  # the lock was not acquired, or is already released
+            return  # the lock is already released
         except MetastoreError as error:
             self.shared.counts[f"unlock: {type(error).__name__}"] += 1
 
-    def _work(self, lock: Lock) -> None:
+    def _work(self, lock: Acquisition) -> None:
         """Increments the numbers and records the time in which this worker certainly held the lock
         alone. This is the time between its first and its last successful check of the lease.
         """
@@ -387,7 +389,7 @@ class LockHolder(Worker):
         self._register.access(token, found + 1)
         self.shared.counts["register increments"] += 1
 
-    def _increment_in_store(self, lock: Lock, token: int) -> None:
+    def _increment_in_store(self, lock: Acquisition, token: int) -> None:
         """Reads and writes the number in two requests. Only the lock prevents other updates between
         them.
         """

@@ -37,7 +37,7 @@ def example(name: str, changes: dict[str, str]) -> str:
 
 def wait_for_candidates(store: Client, name: str, count: int) -> None:
     def are_there() -> bool:
-        return len(store.range(f"{name}/#leader/", prefix=True)) == count
+        return len(store.range(f"{name}/_elections/leader/", prefix=True)) == count
 
     eventually(f"{count} processes take part in the election", are_there)
 

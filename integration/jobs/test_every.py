@@ -222,7 +222,7 @@ def test_a_leader_that_has_not_noticed_its_loss_begins_no_run(
     first.every(PERIOD_S, runs, name="job", ttl_s=600)
     tick = runs.wait_for(1)
     revoke_leader(second)
-    with second.lock(KEY):  # the next leader, before its first write
+    with second.lock(KEY, etcd_compatible=True):  # the next leader, before its first write
         runs.gate.set()
         eventually("it waits, or runs", lambda: job_of(second).waiters or len(runs.ticks) > 1)
         assert len(runs.ticks) == 1

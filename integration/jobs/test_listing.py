@@ -13,12 +13,13 @@ import yaml
 from click.testing import CliRunner
 
 from integration.jobs.job_runs import WAIT_S, Runs, wait_for_waiters
+from integration.support.hung_locks import hang_lock
 from integration.support.tenants import add_token, url_of
 from metastore import Client, ops
 from metastore.activity.jobs import Record
 from metastore.cli.main import cli
 from metastore.client.activity.locks import read_locks
-from metastore.client.recipes import lock
+from metastore.client.recipes import acquisition
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 
@@ -77,16 +78,44 @@ def test_locks_shows_the_holders_and_the_waiters_of_each_kind(
 def test_a_lock_that_was_waited_for_is_held_since_its_acquisition(
     first: Client, second: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(lock, "LONG_WAIT_S", 0.01)
+    monkeypatch.setattr(acquisition, "LONG_WAIT_S", 0.01)
     waiting = second.lock("invoice")
     with ThreadPoolExecutor(1) as pool, first.lock("invoice"):
-        pool.submit(waiting.acquire, timeout_s=WAIT_S)
+        acquiring = pool.submit(waiting.acquire, timeout_s=WAIT_S)
         (waiter,) = eventually("it waits", lambda: read_locks(first)[0].waiters)
         eventually(
             "it has waited", lambda: (datetime.now(UTC) - waiter.since).total_seconds() > 0.3
         )
     eventually("the time is new", lambda: read_locks(first)[0].holders[0].since > waiter.since)
-    waiting.release()
+    acquiring.result().release()
+
+
+@pytest.mark.parametrize("prefix", ["", "shop", "shop/", "shop/eu:", "shop/eu:invoice/1"])
+def test_the_prefix_of_a_listing_applies_to_the_namespace_and_the_name(
+    first: Client, prefix: str
+) -> None:
+    with (
+        first.lock("shop/eu:invoice/1"),
+        first.namespace("shop/").semaphore("eu:invoice/2", 2),
+        first.namespace("shop/eu:").election("invoice/11"),
+        first.lock("shop/eu:invoice/1_locks/a", etcd_compatible=True),
+    ):
+        found = [(one.namespace, one.name) for one in read_locks(first, prefix.encode())]
+    assert found == [
+        (b"", b"shop/eu:invoice/1"),
+        (b"shop/eu:", b"invoice/11"),
+        (b"", b"shop/eu:invoice/1_locks/a"),
+        *[(b"shop/", b"eu:invoice/2")] * (not prefix.endswith("1")),
+    ]
+
+
+def test_locks_and_doctor_name_the_holder_that_blocks_others(
+    node: LocalCluster, first: Client
+) -> None:
+    hang_lock(first, "shop/_locks/invoice")
+    finding = "the lock 'shop/invoice' has been held by web-1:7 for 1 h 0 min, and 1 waiter has"
+    assert finding in output_of(node, "doctor", code=1)
+    assert [row[2] for row in rows_of(node, "locks", code=1)] == ["holds", "waits"]
 
 
 def test_locks_are_found_without_a_scan_among_many_leases(

@@ -120,7 +120,27 @@ RECIPES: dict[str, Callable[[Client, str], object]] = {
 }
 
 
-@pytest.mark.parametrize("recipe", RECIPES)
+RESERVED = ("lock", "semaphore", "election", "barrier")
+
+
+@pytest.mark.parametrize("recipe", RESERVED)
+def test_a_refused_token_is_told_the_prefix_that_it_needs(
+    cluster: LocalCluster, operator: Client, recipe: str
+) -> None:
+    use, needed = RECIPES[recipe], f"shop/_{recipe}s/invoice/"
+    for lacking in ({"write": "shop/invoice"}, {"read": needed}):
+        with (
+            client_of(cluster, add_token(operator, "clerk", **lacking)) as clerk,
+            pytest.raises(PermissionDenied, match=f"the token needs --write '{needed}'"),
+        ):
+            use(clerk.namespace("shop/"), "invoice")
+    with client_of(cluster, add_token(operator, "clerk", write=needed)) as clerk:
+        use(clerk.namespace("shop/"), "invoice")
+        with pytest.raises(PermissionDenied, match="needs --read '_elections/other/'"):
+            clerk.election("other").leader()
+
+
+@pytest.mark.parametrize("recipe", [name for name in RECIPES if name not in RESERVED])
 def test_a_recipe_needs_the_permission_to_write_its_own_prefix_and_no_other(
     cluster: LocalCluster, operator: Client, recipe: str
 ) -> None:
@@ -218,9 +238,9 @@ def test_a_change_reaches_open_connections_and_watches_before_any_later_event(
 def test_the_holder_of_a_lock_notices_the_revocation_of_its_token(
     cluster: LocalCluster, operator: Client
 ) -> None:
-    with client_of(cluster, add_token(operator, "holder", write="held/")) as client:
-        lock = client.lock("held/lock", ttl_s=2)
-        lock.acquire()
+    with client_of(cluster, add_token(operator, "holder", write="_locks/held/")) as client:
+        lock = client.lock("held/lock", ttl_s=2).acquire()
+        assert lock is not None
         operator.admin.token_revoke("holder")
         eventually("the lock is lost", lambda: not lock.is_held)
         _lock(operator, "held/lock")

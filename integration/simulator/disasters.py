@@ -118,8 +118,9 @@ class Disasters:
         lagging = self._rng.choice(self._deployment.listed)
         self._deployment.machines[lagging].kill()
         self._work(program, ttl_s)
-        lock = program.lock("held", ttl_s=ttl_s)
-        lock.acquire()
+        lock = program.lock("held", ttl_s=ttl_s).acquire()
+        if lock is None:
+            raise Violation("`acquire` without a time limit has returned no acquisition")
         self._check_token(lock.fencing_token)
         with program.watch("config/", prefix=True) as watch:
             self._lose_the_cluster(backup, lagging)

@@ -93,6 +93,7 @@ if TYPE_CHECKING:
     from metastore.client.queues.message import DeadMessage as DeadMessage
     from metastore.client.queues.message import QueueMessage as QueueMessage
     from metastore.client.queues.queue import Queue as Queue
+    from metastore.client.recipes.acquisition import Acquisition as Acquisition
     from metastore.client.recipes.barrier import Barrier as Barrier
     from metastore.client.recipes.counter import Counter as Counter
     from metastore.client.recipes.election import Election as Election
@@ -183,6 +184,7 @@ _MODULE_OF = {
     "Leader": "client.recipes.leader",
     "Leadership": "client.recipes.leader",
     "Lease": "client.recipes.lease",
+    "Acquisition": "client.recipes.acquisition",
     "Lock": "client.recipes.lock",
     "Semaphore": "client.recipes.lock",
     "Mirror": "client.recipes.mirror",

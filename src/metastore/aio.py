@@ -14,6 +14,7 @@ from metastore.client.queues.consumed import AsyncConsumedMessage as ConsumedMes
 from metastore.client.queues.consumer import AsyncConsumer as Consumer
 from metastore.client.queues.message import AsyncQueueMessage as QueueMessage
 from metastore.client.queues.queue import AsyncQueue as Queue
+from metastore.client.recipes.acquisition import AsyncAcquisition as Acquisition
 from metastore.client.recipes.barrier import AsyncBarrier as Barrier
 from metastore.client.recipes.counter import AsyncCounter as Counter
 from metastore.client.recipes.election import AsyncElection as Election
@@ -28,6 +29,7 @@ from metastore.client.recipes.registry import AsyncRegistry as Registry
 from metastore.embedded.aio import open
 
 __all__ = [
+    "Acquisition",
     "Admin",
     "Barrier",
     "Client",

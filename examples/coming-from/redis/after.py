@@ -7,5 +7,5 @@ with Client() as client:
     with client.registry("workers").register("host-a", "10.0.0.1:80"):  # renewed in the background
         print(list(client.registry("workers").workers()))
 
-        with client.lock("nightly") as lock:
-            print("one process at a time, with token", lock.fencing_token)
+        with client.lock("nightly") as held:
+            print("one process at a time, with token", held.fencing_token)

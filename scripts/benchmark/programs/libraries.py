@@ -118,8 +118,7 @@ class Ours(Library):
         """Does nothing, because the client follows the leader."""
 
     async def acquire(self) -> None:
-        self._lock = self._client.lock(LOCK, ttl_s=TTL_S)
-        self._lock.acquire()
+        self._lock = self._client.lock(LOCK, ttl_s=TTL_S).acquire()
 
     async def watch(self) -> None:
         self._events = self._client.watch(KEY)

@@ -1,12 +1,13 @@
-"""The stored jobs and queues of programs. Clients write them, and nodes can read them, too.
+"""The stored jobs, queues and locks of programs. Clients write them, and nodes can read them, too.
 
 jobs           the keys and the record of a job
 queues         the keys of a queue, and the history of a message
 entries        the keys with which processes line up for a lock or a job
 reader         the one call through which the following modules read the store
-search         finds the namespaces that have jobs or queues
+locks          the keys of locks, semaphores, elections and barriers, and who holds them
+search         finds the namespaces that have jobs, queues or locks
 job_listing    reads the jobs of a namespace
 queue_listing  reads the queues of a namespace
-findings       the rules that decide which jobs and queues need a person
-survey         reads all jobs and queues at a limited cost, and judges them
+findings       the rules that decide which jobs, queues and locks need a person
+survey         reads all jobs, queues and locks at a limited cost, and judges them
 """

@@ -63,6 +63,13 @@ class Participant:
     lease: int
     fencing_token: int
 
+    @property
+    def process(self) -> str:
+        """The host and the process id, or the lease of an etcd client, for messages."""
+        if self.host is None:
+            return f"the etcd client with the lease {self.lease:x}"
+        return f"{self.host}:{self.pid}"
+
 
 def participant_of(entry: Item, since_ms: int = 0) -> Participant:
     if (label := label_or_none(entry.key)) is None:

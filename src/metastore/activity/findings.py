@@ -1,4 +1,4 @@
-"""The rules that decide which jobs and queues need a person.
+"""The rules that decide which jobs, queues and locks need a person.
 
 The commands, the dashboard and the metrics all show this one list. It never affects the health of a
 node: a restart of the node would repair no job.
@@ -11,17 +11,19 @@ from typing import Literal, TypeAlias
 
 from metastore.activity.job_listing import JobInfo
 from metastore.activity.jobs import INTERRUPTED
+from metastore.activity.locks import BLOCKING_KINDS, LockInfo
 from metastore.activity.queue_listing import QueueInfo
 from metastore.health.findings import duration
 
 OVERDUE_S = 60  # allows for a failover, and for clocks that differ
 LATE_S = 3600  # for a run without a limit of its own, as those of `once`
 BACKLOG_S = 15 * 60
+LOCK_WAIT_S = 60
 ATTEMPTS_USUAL = 11  # a message with the default limit is dead by then
 ERROR_CHARACTERS_MAX = 200
 NAME_BYTES_MAX = 500  # in the text of a finding
 
-Subject: TypeAlias = Literal["job", "queue"]
+Subject: TypeAlias = Literal["job", "queue", "lock"]
 Rule: TypeAlias = Literal[
     "job_failing",
     "job_hanging",
@@ -31,17 +33,20 @@ Rule: TypeAlias = Literal[
     "queue_backlog",
     "queue_hanging",
     "queue_failing",
+    "lock_hanging",
 ]
 
 
 @dataclass(frozen=True, slots=True)
 class ActivityFinding:
-    """One problem of a job or a queue, and what to do about it.
+    """One problem of a job, a queue or a lock, and what to do about it.
 
     Attributes:
-        subject: "job" or "queue". `namespace` and `name` identify it.
+        subject: "job", "queue", or "lock", which includes semaphores. `namespace` and `name`
+            identify it.
         rule: "job_failing", "job_hanging", "job_overdue", "job_without_process",
-            "queue_dead_messages", "queue_backlog", "queue_hanging" or "queue_failing".
+            "queue_dead_messages", "queue_backlog", "queue_hanging", "queue_failing" or
+            "lock_hanging".
         text: What is wrong, as a sentence that contains the name.
         advice: What to do.
     """
@@ -65,6 +70,28 @@ def judge_job(job: JobInfo, now: datetime) -> list[ActivityFinding]:
 
 def judge_queue(queue: QueueInfo, now: datetime) -> list[ActivityFinding]:
     return [_finding("queue", queue, *problem) for problem in _queue_problems(queue, now)]
+
+
+def judge_lock(lock: LockInfo, now: datetime) -> list[ActivityFinding]:
+    """Reports a lock or a semaphore that has not changed hands while others have waited for long.
+
+    The holders and the waiters have each stored their time by their own clock. Both must be old, so
+    that neither a busy lock nor one of these clocks being behind gets a healthy process killed.
+    """
+    waits_s = [(now - one.since).total_seconds() for one in lock.waiters if one.since]
+    holds_s = [(now - one.since).total_seconds() for one in lock.holders if one.since]
+    waited_s = max(waits_s, default=0)
+    is_stuck = min([waited_s, *holds_s]) > LOCK_WAIT_S
+    if lock.kind not in BLOCKING_KINDS or not lock.holders or not is_stuck:
+        return []
+    holder, count = lock.holders[0], len(lock.waiters)
+    text = f"is held by {holder.process}"
+    if holder.since:
+        text = f"has been held by {holder.process} for {duration(holds_s[0])}"
+    waiters = "1 waiter has waited for" if count == 1 else f"{count} waiters have waited for up to"
+    text += f", and {waiters} {duration(waited_s)}"
+    advice = "end that process if it hangs; deleting its key is unsafe while it can still work"
+    return [_finding("lock", lock, "lock_hanging", text, advice)]
 
 
 def _job_problems(job: JobInfo, now: datetime) -> Iterator[tuple[Rule, str, str]]:
@@ -126,8 +153,8 @@ def _queue_problems(queue: QueueInfo, now: datetime) -> Iterator[tuple[Rule, str
 
 
 def _finding(
-    subject: Subject, of: JobInfo | QueueInfo, rule: Rule, text: str, advice: str
+    subject: Subject, of: JobInfo | QueueInfo | LockInfo, rule: Rule, text: str, advice: str
 ) -> ActivityFinding:
     name = (of.namespace + of.name)[:NAME_BYTES_MAX].decode(errors="backslashreplace")
-    text = f"the {subject} {name!r} {text}"
+    text = f"the {of.kind if isinstance(of, LockInfo) else subject} {name!r} {text}"
     return ActivityFinding(subject, of.namespace, of.name, rule, text, advice)

@@ -1,4 +1,4 @@
-"""Finds the namespaces that have jobs or queues, with a limited number of reads.
+"""Finds the namespaces that have jobs, queues or locks, with a limited number of reads.
 
 A namespace is any prefix, and its clients may write nothing outside of it. So the store has no list
 of namespaces, and the keys must be searched. The search treats the keys as a tree of folders. It
@@ -11,6 +11,7 @@ import re
 from typing import NamedTuple
 
 from metastore.activity.jobs import JOBS
+from metastore.activity.locks import BLOCKING_KINDS, PREFIX_OF_KIND
 from metastore.activity.queues import NAME_END, QUEUES
 from metastore.activity.reader import Reader, first_keys
 from metastore.transport.protocol.operations import prefix_end
@@ -21,16 +22,20 @@ READS_AT_ONCE = 20
 SHARE = 8  # a folder gets this many reads for each read of one of its subfolders
 NAMESPACES_MAX = 1000
 _NO_END = b"\0"
-_FOLDERS = (JOBS, QUEUES)
+_LOCK_FOLDERS = tuple(PREFIX_OF_KIND[kind] for kind in BLOCKING_KINDS)
+_FOLDERS = (JOBS, QUEUES, *_LOCK_FOLDERS)
+_LOCKS = re.compile(b"|".join(_LOCK_FOLDERS))
 _JOBS = re.compile(rb"_jobs/(?=every/|once/|history/)")
 _SEPARATOR = re.compile(rb"[/:]")
 
 
 class Namespaces(NamedTuple):
-    """`is_partial` is True if the search has ended before it has seen all keys."""
+    """`is_partial` is True if the search has ended before it has seen all keys. `prefixes` are the
+    namespaces with jobs or queues, and `lock_folders` are prefixes such as `shop/_locks/`."""
 
     prefixes: frozenset[bytes]
     is_partial: bool = False
+    lock_folders: frozenset[bytes] = frozenset()
 
 
 class _Part(NamedTuple):
@@ -45,9 +50,10 @@ class _Part(NamedTuple):
 async def find_namespaces(reader: Reader, prefix: bytes = b"") -> Namespaces:
     """Returns `prefix`, and the namespaces that start with it."""
     found = {prefix}
+    lock_folders = {prefix + folder for folder in _LOCK_FOLDERS}
     parts = [_Part(0, 1, prefix, prefix or b"\0")]
     reads_left = READS_MAX
-    while parts and reads_left > 0 and len(found) < NAMESPACES_MAX:
+    while parts and reads_left > 0 and max(len(found), len(lock_folders)) < NAMESPACES_MAX:
         chosen = [heapq.heappop(parts) for _ in range(min(len(parts), READS_AT_ONCE))]
         reads_left -= len(chosen)
         ranges = [
@@ -59,10 +65,12 @@ async def find_namespaces(reader: Reader, prefix: bytes = b"") -> Namespaces:
             for item in page.items:
                 if span := _folder_span_or_none(item.key, len(prefix)):
                     found.add(item.key[: span[0]])
+                elif item.lease and (locks := _LOCKS.search(item.key, len(prefix))):
+                    lock_folders.add(item.key[: locks.end()])
             if page.more:
                 for rest in _rest_of(part, page.items[-1].key, len(prefix)):
                     heapq.heappush(parts, rest)
-    return Namespaces(frozenset(found), bool(parts))
+    return Namespaces(frozenset(found), bool(parts), frozenset(lock_folders))
 
 
 def _folder_span_or_none(key: bytes, start: int) -> tuple[int, int] | None:
@@ -85,7 +93,7 @@ def _rest_of(part: _Part, last: bytes, prefix_bytes: int) -> list[_Part]:
         subfolder = last[: separator.end()]
         after = prefix_end(subfolder)
         inner = [_Part(rank + step * SHARE, step * SHARE, subfolder, last + b"\0")]
-        # Most namespaces are folders. These two reads find them behind any number of keys.
+        # Most namespaces are folders. These reads find them behind any number of keys.
         inner += [_Part(rank, step, subfolder + name, subfolder + name) for name in _FOLDERS]
     else:
         inner, after = [], last + b"\0"

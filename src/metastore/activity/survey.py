@@ -1,11 +1,12 @@
-"""Reads all jobs and queues, and judges them. The cost has a limit, whatever the store contains."""
+"""Reads all jobs, queues and locks, and judges them, at a limited cost whatever the store holds."""
 
 from collections.abc import Collection
 from dataclasses import dataclass
 from datetime import datetime
 
-from metastore.activity.findings import ActivityFinding, Subject, judge_job, judge_queue
+from metastore.activity.findings import ActivityFinding, Subject, judge_job, judge_lock, judge_queue
 from metastore.activity.job_listing import ONCE_KEYS_MAX, JobInfo, read_jobs
+from metastore.activity.locks import read_locks_below
 from metastore.activity.queue_listing import QueueInfo, read_queue_names, read_queues
 from metastore.activity.reader import Reader
 from metastore.activity.search import Namespaces
@@ -14,6 +15,8 @@ from metastore.activity.search import Namespaces
 EVERY_KEYS_MAX = 50_000  # each job has one key, and one more for each of its processes
 ONCE_JOBS_MAX = 5 * ONCE_KEYS_MAX
 QUEUES_MAX = 1000
+LOCK_KEYS_MAX = 20_000
+LOCK_KEYS_PER_FOLDER_MAX = 5000  # limits the work between two pauses
 ONCE_KEYS_MIN = 20  # of each further namespace
 
 
@@ -22,7 +25,7 @@ class Activity:
     """The jobs and the queues by name, and what is wrong with them.
 
     Attributes:
-        findings: The problems that need a person. It is empty if all is well.
+        findings: The problems that need a person, also those of locks. It is empty if all is well.
         omissions: Sentences about what was not read, because of its size or of a permission.
     """
 
@@ -36,7 +39,7 @@ async def survey(
     reader: Reader,
     namespaces: Namespaces,
     now: datetime,
-    subjects: Collection[Subject] = ("job", "queue"),
+    subjects: Collection[Subject] = ("job", "queue", "lock"),
     *,
     is_exact: bool = True,
 ) -> Activity:
@@ -62,7 +65,26 @@ async def survey(
     for queue in queues:
         await reader.pause()
         findings += judge_queue(queue, now)
+    if "lock" in subjects:
+        findings += await _lock_findings(reader, sorted(namespaces.lock_folders), now, omissions)
     return Activity(tuple(jobs), tuple(queues), tuple(findings), tuple(dict.fromkeys(omissions)))
+
+
+async def _lock_findings(
+    reader: Reader, folders: list[bytes], now: datetime, omissions: list[str]
+) -> list[ActivityFinding]:
+    findings: list[ActivityFinding] = []
+    keys_left = LOCK_KEYS_MAX
+    for folder in folders:
+        keys_max = min(keys_left, LOCK_KEYS_PER_FOLDER_MAX)
+        locks, keys_count, has_more = await read_locks_below(reader, folder, keys_max)
+        keys_left -= keys_count
+        if has_more:
+            omissions.append("there are too many locks to read all of them")
+        for lock in locks:
+            await reader.pause()
+            findings += judge_lock(lock, now)
+    return findings
 
 
 async def _jobs(reader: Reader, namespaces: list[bytes], omissions: list[str]) -> list[JobInfo]:

@@ -9,6 +9,7 @@ import signal
 import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 
 import click
 import psutil
@@ -33,9 +34,9 @@ from metastore.cli.terminal.printing import (
     write_item,
     write_line_now,
 )
-from metastore.client.errors import LeaseLost
+from metastore.client.errors import LeaseLost, TimedOut
+from metastore.client.recipes.acquisition import Acquisition
 from metastore.client.recipes.contender import TTL_S
-from metastore.client.recipes.lock import Lock
 
 STOP_S_MAX = 5.0  # seconds between SIGTERM and SIGKILL for a command that has lost its lock
 STOPS_PER_TTL = 4  # the command has a quarter of the TTL to end before the lease expires
@@ -51,6 +52,17 @@ ttl_option = click.option(
     metavar="SECONDS",
     help="Time until another client can get the lock after a crash of this process.",
 )
+namespace_option = click.option(
+    "--namespace",
+    metavar="PREFIX",
+    default="",
+    help="The namespace of NAME, such as shop/, if your programs use one.",
+)
+etcd_option = click.option(
+    "--etcd-compatible",
+    is_flag=True,
+    help="Keep the keys below NAME/, where etcd clients look for them.",
+)
 
 
 @click.command()
@@ -64,6 +76,8 @@ ttl_option = click.option(
     metavar="SECONDS",
     help="Exit with 75 if the lock is not free within this time.  [default: no limit]",
 )
+@namespace_option
+@etcd_option
 @stream_option
 @click.pass_context
 def lock(
@@ -72,6 +86,8 @@ def lock(
     command: tuple[str, ...],
     ttl_s: int,
     wait_s: float | None,
+    namespace: str,
+    etcd_compatible: bool,
     output: str,
 ) -> None:
     """Run COMMAND while the lock NAME is held, and exit with its code. Write -- before COMMAND.
@@ -86,25 +102,38 @@ def lock(
     """
     with ExitStack() as stack:
         stack.enter_context(interrupted_by_sigterm())
-        client = stack.enter_context(open_client(ctx))
-        held = client.lock(os.fsencode(name), ttl_s=ttl_s)
-        if not held.acquire(timeout_s=wait_s):
-            fail(f"the lock {name!r} was not free in time", ExitCode.NOT_HELD)
-        stack.push(held)
+        client = stack.enter_context(open_client(ctx)).namespace(os.fsencode(namespace))
+        wanted = client.lock(
+            _name_of(name), ttl_s=ttl_s, timeout_s=wait_s, etcd_compatible=etcd_compatible
+        )
+        try:
+            held = stack.enter_context(wanted)
+        except TimedOut as error:
+            fail(error, ExitCode.NOT_HELD)
+        key = os.fsencode(namespace) + held.key  # the other commands take whole keys
         if not command:
             try:
-                hold(held, held_line(held.key, held.fencing_token, output))
+                hold(held, held_line(key, held.fencing_token, output))
             except LeaseLost as error:
                 fail(error, ExitCode.NOT_HELD)
             return
-        ctx.exit(_run(command, held, ttl_s))
+        ctx.exit(_run(command, held, key, ttl_s))
 
 
-def _run(command: Sequence[str], held: Lock, ttl_s: int) -> int:
+def _name_of(argument: str) -> str | bytes:
+    """Returns the name as text, which error messages quote, unless it is not valid UTF-8."""
+    name = os.fsencode(argument)
+    try:
+        return name.decode()
+    except UnicodeDecodeError:
+        return name
+
+
+def _run(command: Sequence[str], held: Acquisition, key: bytes, ttl_s: int) -> int:
     """Returns the exit code of the command, or NOT_HELD if the command was stopped because the lock
     was lost or could not be renewed."""
     environment = os.environ | {
-        "METASTORE_LOCK_KEY": os.fsdecode(held.key),
+        "METASTORE_LOCK_KEY": os.fsdecode(key),
         "METASTORE_FENCING_TOKEN": str(held.fencing_token),
     }
     stop_s = min(STOP_S_MAX, ttl_s / STOPS_PER_TTL)
@@ -184,10 +213,19 @@ def _stop(process: "subprocess.Popen[bytes]", remaining_s: float) -> None:
 @click.argument("value", required=False)
 @click.option("--listen", is_flag=True, help="Print the key and the value of every new leader.")
 @ttl_option
+@namespace_option
+@etcd_option
 @stream_option
 @click.pass_context
 def elect(
-    ctx: click.Context, name: str, value: str | None, listen: bool, ttl_s: int, output: str
+    ctx: click.Context,
+    name: str,
+    value: str | None,
+    listen: bool,
+    ttl_s: int,
+    namespace: str,
+    etcd_compatible: bool,
+    output: str,
 ) -> None:
     """Become a candidate in the election NAME with VALUE. Once elected, print the key and the
     fencing token, and lead until Ctrl-C.
@@ -201,13 +239,21 @@ def elect(
     if (value is None) != listen:
         raise click.UsageError("give the VALUE of a candidate, or --listen", ctx)
     with interrupted_by_sigterm(), open_client(ctx) as client:
+        election = client.namespace(os.fsencode(namespace)).election(
+            _name_of(name),
+            value=os.fsencode(value or ""),
+            ttl_s=ttl_s,
+            etcd_compatible=etcd_compatible,
+        )
         if value is None:
             with until_interrupted(), while_read():
-                for leader in client.election(os.fsencode(name)).observe():
+                for found in election.observe():
+                    leader = replace(found, key=os.fsencode(namespace) + found.key)
                     if output == JSON:
                         write_item(item_fields(leader))
                     else:
                         write_line_now(pair_line(leader))
             return
-        with client.election(os.fsencode(name), value=os.fsencode(value), ttl_s=ttl_s) as election:
-            hold(election, held_line(election.key, election.fencing_token, output))
+        with election:
+            key = os.fsencode(namespace) + election.key
+            hold(election, held_line(key, election.fencing_token, output))

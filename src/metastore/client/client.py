@@ -691,22 +691,25 @@ class Client(BaseClient):
         lease: BaseLease | None = None,
         timeout_s: float | None = None,
         on_lost: Callable[[], object] | None = None,
+        etcd_compatible: bool = False,
     ) -> Lock:
         """Returns a lock, which is not acquired yet.
 
         Lock describes what it cannot guarantee.
 
         Args:
-            name: The name of the lock, which is the prefix of its keys.
+            name: The name of the lock. Its keys begin with `_locks/<name>/`.
             blocking: If False, nothing waits for another holder. If the lock is taken, `acquire`
-                returns False, and `with` raises TimedOut without running its block.
+                returns None, and `with` raises TimedOut without running its block.
             ttl_s: The seconds after which another client gets the lock if this process fails.
                 Default: 10.
             lease: A lease of the program to use in place of `ttl_s`. By default, all locks, queue
                 messages and registrations of this client with the same `ttl_s` share one lease.
             timeout_s: The seconds that `acquire` and a `with` block wait for the lock. None means
-                no limit. After this time, a `with` block raises TimedOut.
-            on_lost: Called once, by another thread, if the lock is lost while it is held.
+                no limit. After this time, a `with` block raises TimedOut, which names the holder.
+            on_lost: Called by another thread, once for each acquisition that is lost.
+            etcd_compatible: If True, the keys begin with `<name>/`, so that the lock excludes etcd
+                clients such as `etcdctl lock`. All users of the lock must give the same value.
         """
         check_callback("on_lost", on_lost)
         return Lock(
@@ -717,6 +720,7 @@ class Client(BaseClient):
             lease=lease,
             timeout_s=timeout_s,
             on_lost=on_lost,
+            etcd_compatible=etcd_compatible,
         )
 
     def election(
@@ -728,14 +732,23 @@ class Client(BaseClient):
         lease: BaseLease | None = None,
         timeout_s: float | None = None,
         on_lost: Callable[[], object] | None = None,
+        etcd_compatible: bool = False,
     ) -> Election:
         """Returns an election, in which the program can be a candidate or only read who leads.
 
-        Every client can read the `value` of the leader. The other arguments are those of `lock`.
+        Every client can read the `value` of the leader. The keys begin with `_elections/<name>/`.
+        The other arguments are those of `lock`.
         """
         check_callback("on_lost", on_lost)
         return Election(
-            self, name, value=value, ttl_s=ttl_s, lease=lease, timeout_s=timeout_s, on_lost=on_lost
+            self,
+            name,
+            value=value,
+            ttl_s=ttl_s,
+            lease=lease,
+            timeout_s=timeout_s,
+            on_lost=on_lost,
+            etcd_compatible=etcd_compatible,
         )
 
     def semaphore(
@@ -751,7 +764,7 @@ class Client(BaseClient):
     ) -> Semaphore:
         """Returns a lock that up to `limit` clients hold at the same time.
 
-        The other arguments are those of `lock`.
+        The keys begin with `_semaphores/<name>/`. The other arguments are those of `lock`.
         """
         check_callback("on_lost", on_lost)
         return Semaphore(
@@ -780,7 +793,7 @@ class Client(BaseClient):
         leadership ends when `work` returns or raises an exception.
 
         Args:
-            name: The name of the election.
+            name: The name of the election. Its keys begin with `_elections/<name>/`.
             work: Gets a Leadership, and must return soon after `leadership.lost` is set. `lead`
                 then waits until this process leads again, and calls `work` again.
             value: What other clients can read while this process leads.
@@ -955,7 +968,7 @@ class Client(BaseClient):
     def activity(self) -> Activity:
         """Returns the jobs and the queues of this namespace and of those within it.
 
-        Its `findings` are the problems that `metastore jobs` and `metastore queues` report.
+        Its `findings` are the problems that `metastore jobs`, `queues` and `locks` report.
         """
         return run(activity_of(self._make_backend()))
 
@@ -969,7 +982,7 @@ class Client(BaseClient):
         """Returns a barrier, at which clients wait until all of them have arrived.
 
         Args:
-            name: The name of the barrier, which is the prefix of its keys.
+            name: The name of the barrier. Its keys begin with `_barriers/<name>/`.
             parties: The number of clients to wait for.
             ttl_s: The seconds after which a failed client is not counted any more. Default: 10.
         """

@@ -11,6 +11,7 @@ from dataclasses import fields, is_dataclass
 from datetime import UTC, datetime
 from typing import Any, TypeVar
 
+from metastore.activity.findings import judge_lock
 from metastore.activity.job_listing import FOLDER_OF, JobInfo, with_history
 from metastore.activity.queue_listing import AttemptInfo, QueueInfo, with_messages
 from metastore.activity.queues import queue_prefix
@@ -72,7 +73,8 @@ async def read_jobs(
     # If `every` and `once` share a name, the findings lead to the periodic job.
     keys = {("job", job.namespace, job.name): _key_of(job) for job in reversed(ordered)}
     keys |= {("queue", one.namespace, one.name): _key_of(one) for one in activity.queues}
-    found = [(keys[one.subject, one.namespace, one.name], one) for one in activity.findings]
+    # A lock has no row in this view.
+    found = [(keys.get((f.subject, f.namespace, f.name), b""), f) for f in activity.findings]
     rules: dict[bytes, list[str]] = {}
     for key, finding in found:
         rules.setdefault(key, []).append(finding.rule)
@@ -96,6 +98,7 @@ async def read_jobs(
     return {
         "jobs": await list_of(jobs, len(activity.jobs), "job"),
         "queues": await list_of(queues, len(activity.queues), "queue"),
+        "locks": {"troubled_count": sum(one.subject == "lock" for one in activity.findings)},
         "has_next_page": max(len(activity.jobs), len(activity.queues)) > (page + 1) * ROWS_MAX,
         "findings": {
             "count": len(found),
@@ -122,7 +125,9 @@ async def read_locks(calls: UserCalls, prefix: bytes) -> dict[str, Any]:
     leases = sorted(
         await listing.leases(), key=lambda lease: (lease.host is None, -len(lease.keys))
     )
+    now = datetime.now(UTC)
     return {
+        "findings": _plain([finding for lock in locks for finding in judge_lock(lock, now)]),
         "locks": _plain([lock for lock in locks if lock.kind != "election"]),
         "leaders": _plain([lock for lock in locks if lock.kind == "election"]),
         "leases": _plain(leases),

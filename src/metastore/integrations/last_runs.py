@@ -60,4 +60,5 @@ def lead(store: Client, name: str, work: Callable[[LastRuns], object], ttl_s: in
     def load_and_work(leadership: Leadership) -> None:
         work(LastRuns(store, f"{name}/#last-runs", leadership))
 
-    return store.lead_in_background(f"{name}/#leader", load_and_work, ttl_s=ttl_s)
+    # The namespace keeps all keys of a scheduler below its name, so a token needs only one prefix.
+    return store.namespace(f"{name}/").lead_in_background("leader", load_and_work, ttl_s=ttl_s)

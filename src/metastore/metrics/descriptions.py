@@ -134,7 +134,7 @@ OF_NODES = (
     Description(
         "metastore_activity_findings",
         "gauge",
-        "Number of jobs or queues with this finding of `metastore jobs` or `metastore queues`.",
+        "Number of jobs, queues or locks with this finding of `metastore doctor`.",
         ["rule"],
     ),
     Description(

@@ -56,8 +56,8 @@ def test_keys_transactions_watches_and_locks_survive_a_kill_of_the_leader(
 ) -> None:
     cluster = made(seed, engine)
     with client_of(cluster) as client, client_of(cluster, "other") as other:
-        lock = client.lock("work", ttl_s=20)
-        assert lock.acquire(timeout_s=10)
+        lock = client.lock("work", ttl_s=20).acquire(timeout_s=10)
+        assert lock is not None
         watch = client.watch("k", prefix=True, prev_kv=True)
         before = client.put("k1", "1")
         kill_the_leader(cluster)

@@ -12,8 +12,8 @@ def test_a_leader_that_returns_keeps_a_lease_that_was_renewed_in_its_absence() -
             cluster.run_for(10)
             two.put("any", "", ttl_s=5)  # the leader examines the leases now, and then every 10 s
             cluster.run_for(6)
-            lock = one.lock("nightly", ttl_s=30)
-            assert lock.acquire()
+            lock = one.lock("nightly", ttl_s=30).acquire()
+            assert lock is not None
             cluster.run_for(3.5)
             cluster.isolate(first_leader)
             cluster.run_for(32)

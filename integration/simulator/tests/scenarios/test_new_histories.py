@@ -63,8 +63,8 @@ def test_a_client_does_not_leave_its_cluster_for_a_member_that_was_started_alone
 def test_a_lock_in_the_backup_is_free_when_its_holder_has_given_it_up() -> None:
     deployment, disasters = running()
     with disasters.client() as client, disasters.client() as other:
-        lock = client.lock("work", ttl_s=600)
-        lock.acquire()
+        lock = client.lock("work", ttl_s=600).acquire()
+        assert lock is not None
         disasters.restore(disasters.back_up(1), deployment.listed)
         for number in deployment.listed:
             deployment.start(number)
@@ -118,8 +118,8 @@ def test_a_holder_notices_that_older_copies_have_replaced_the_disks() -> None:
     with Disasters(deployment).client() as client:
         client.lock("earlier").acquire()
         deployment.copy(1, IMAGE)
-        lock = client.lock("later")
-        lock.acquire()
+        lock = client.lock("later").acquire()
+        assert lock is not None
         deployment.copy(IMAGE, 1)
         deployment.start(1)
         deployment.simulation.run_for(8.0)

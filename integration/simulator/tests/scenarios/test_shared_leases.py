@@ -49,21 +49,21 @@ def test_a_lock_is_not_held_under_a_lease_that_has_expired_and_was_granted_again
     program: Program,
 ) -> None:
     backend, perform, links = program.backend, program.backend.perform, program.cluster.links
-    other = AsyncLock(backend, "other", ttl_s=TTL_S)
+    others: list[Any] = []
 
     async def perform_with_a_late_reply(*arguments: Any, **options: Any) -> Any:
         results = await perform(*arguments, **options)
         links.partition([OUTSIDE], [1])
         await asyncio.sleep(2 * TTL_S)
         links.heal()
-        await other.acquire()
+        others.append(await AsyncLock(backend, "other", ttl_s=TTL_S).acquire())
         return results
 
     async def main() -> None:
         calls = iter([perform_with_a_late_reply])
         backend.perform = lambda *arguments, **options: next(calls, perform)(*arguments, **options)
         async with AsyncLock(backend, "lock", ttl_s=TTL_S) as lock:
-            await other.release()
+            await others[0].release()
             assert (await backend.range(lock.key, b"")).items
 
     program.run(main())

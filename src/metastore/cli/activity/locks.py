@@ -1,10 +1,12 @@
 """The command `metastore locks`."""
 
 import os
+from datetime import UTC, datetime
 
 import click
 
-from metastore.cli.activity.listing import plain, text_of, when, who, write_rows
+from metastore.activity.findings import judge_lock
+from metastore.cli.activity.listing import plain, report_findings, text_of, when, who, write_rows
 from metastore.cli.addresses import open_client
 from metastore.cli.terminal.printing import TABLE, output_option, write_document
 from metastore.client.activity.locks import read_locks
@@ -17,13 +19,14 @@ from metastore.client.errors import PermissionDenied
 @click.pass_context
 def locks(ctx: click.Context, prefix: str, output: str) -> None:
     """Show the holders and the waiters of all locks, semaphores, elections and barriers, or of
-    those whose name starts with PREFIX.
+    those whose name starts with PREFIX. The name includes the namespace.
 
     \b
     metastore locks
     metastore locks invoice/ -o json
 
-    The leader of an election is shown with the time at which it became a candidate.
+    The leader of an election is shown with the time at which it became a candidate. Exits with 1
+    if the holder of a lock has kept others waiting for more than a minute.
     """
     with open_client(ctx) as client:
         try:
@@ -32,11 +35,14 @@ def locks(ctx: click.Context, prefix: str, output: str) -> None:
             raise PermissionDenied(f"{error}; give a PREFIX that it may read") from None
     if output != TABLE:
         write_document(plain(found), output)
-        return
-    rows = [
-        (text_of(lock.name), lock.kind, state, who(one), when(one.since), str(one.fencing_token))
-        for lock in found
-        for state, group in (("holds", lock.holders), ("waits", lock.waiters))
-        for one in group
-    ]
-    write_rows(("name", "kind", "state", "process", "since", "token"), rows, "no lock is held")
+    else:
+        rows = [
+            (name, lock.kind, state, who(one), when(one.since), str(one.fencing_token))
+            for lock in found
+            for name in [text_of(lock.namespace + lock.name)]
+            for state, group in (("holds", lock.holders), ("waits", lock.waiters))
+            for one in group
+        ]
+        write_rows(("name", "kind", "state", "process", "since", "token"), rows, "no lock is held")
+    now = datetime.now(UTC)
+    report_findings(ctx, [finding for lock in found for finding in judge_lock(lock, now)])

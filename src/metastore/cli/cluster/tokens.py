@@ -46,7 +46,7 @@ def token() -> None:
     """Create, list and revoke the tokens with which programs connect.
 
     \b
-    metastore token create web --read config/ --write jobs/
+    metastore token create web --read config/ --write _jobs/ --write _locks/
     """
 
 
@@ -75,7 +75,7 @@ def create(
     manage the users of the etcd API.
 
     \b
-    metastore token create web --read config/ --write jobs/
+    metastore token create web --read config/ --write _jobs/ --write _locks/
     """
     own_address = ""
     if global_options(ctx).folder is not None and not (own_address := reach_folder(ctx).address):

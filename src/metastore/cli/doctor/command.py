@@ -51,8 +51,8 @@ def doctor(
     output: str,
     **flags: Any,
 ) -> None:
-    """Find problems, and show what to do: in a running cluster with its jobs and queues, in the
-    settings of a node before its start, or in the data directory of a stopped node.
+    """Find problems, and show what to do: in a running cluster with its jobs, queues and locks, in
+    the settings of a node before its start, or in the data directory of a stopped node.
 
     \b
     metastore doctor                            # the running cluster
@@ -105,12 +105,14 @@ def _check_cluster(ctx: click.Context) -> tuple[str, list[Finding]]:
 
 
 def _check_activity(ctx: click.Context, endpoint: str | None) -> list[Finding]:
-    """Returns the findings of `metastore jobs` and `metastore queues`."""
+    """Returns the findings of `metastore jobs`, `queues` and `locks`."""
     try:
         with open_client(ctx, endpoint=endpoint) as client:
             activity = client.activity()
     except OperationalError as error:
-        return [Finding(NOTE, f"the jobs and queues were not checked: {error}", rule="activity")]
+        return [
+            Finding(NOTE, f"the jobs, queues and locks were not checked: {error}", rule="activity")
+        ]
     findings = [
         Finding(WARNING, printable(one.text), printable(one.advice), rule=one.rule)
         for one in activity.findings

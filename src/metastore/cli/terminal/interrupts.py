@@ -9,7 +9,6 @@ from contextlib import contextmanager, suppress
 
 from metastore.cli.terminal.printing import write_line_now
 from metastore.client.recipes.contender import Contender
-from metastore.client.recipes.lock import Lock
 
 POLL_INTERVAL_S_MAX = 1.0  # seconds between two checks of a lease
 STANDARD_OUTPUT = 1
@@ -66,7 +65,7 @@ def while_read() -> Iterator[None]:
         os.close(end_reader)
 
 
-def hold(held: Contender | Lock, line: bytes) -> None:
+def hold(held: Contender, line: bytes) -> None:
     """Prints the line, which shows other programs that the lock or leadership is held. Then waits
     until the process is interrupted. Raises LeaseLost after a loss."""
     never = threading.Event()

@@ -18,7 +18,7 @@ from click.testing import Result
 
 from metastore.cli import lock
 from metastore.cli.terminal import interrupts
-from metastore.client.recipes.lock import Lock
+from metastore.client.recipes.acquisition import Acquisition
 from metastore.client.tests.fake_cluster import use_real_state
 from metastore.client.tests.scripted_watches import send_events, watches
 from metastore.transport.protocol import envelope
@@ -163,7 +163,7 @@ def test_lock_passes_its_token_to_the_command_and_returns_the_exit_code(
     done = run("lock", "jobs", "--", "sh", "-c", script)
     assert done.exit_code == 7
     key, token = capfd.readouterr().out.split()
-    assert key.startswith("jobs/")
+    assert key.startswith("_locks/jobs/")
     assert int(token) == 2
     assert cluster.data == {}
     assert run("lock", "jobs", "--", "sh", "-c", "kill -9 $$").exit_code == 137
@@ -172,14 +172,25 @@ def test_lock_passes_its_token_to_the_command_and_returns_the_exit_code(
     assert cluster.data == {}
 
 
-def test_lock_exits_with_75_if_the_lock_is_not_free_in_time(run: Run, cluster: Any) -> None:
+@pytest.mark.parametrize(
+    ("options", "key"),
+    [
+        ([], "_locks/jobs/99"),
+        (["--namespace", "shop/"], "shop/_locks/jobs/99"),
+        (["--etcd-compatible"], "jobs/99"),
+    ],
+)
+def test_lock_exits_with_75_if_the_lock_is_not_free_in_time(
+    run: Run, cluster: Any, options: list[str], key: str
+) -> None:
     use_real_state(cluster)
     run("lease", "grant", "60", "--id", "99")
-    run("put", "jobs/99", "", "--lease", "99")
-    found = run("lock", "--wait", "0.05", "jobs", "--", "touch", "ran")
-    assert (found.exit_code, "not free in time" in found.stderr) == (75, True)
+    run("put", key, "", "--lease", "99")
+    found = run("lock", *options, "--wait", "0.05", "jobs", "--", "touch", "ran")
+    assert found.exit_code == 75
+    assert "'jobs' was not free within 0.05 s: the etcd client with the lease 99" in found.stderr
     assert not os.path.exists("ran")
-    assert list(cluster.data) == [b"jobs/99"]
+    assert list(cluster.data) == [key.encode()]
 
 
 def test_the_command_is_stopped_when_the_lock_is_lost(run: Run, cluster: Any) -> None:
@@ -187,7 +198,7 @@ def test_the_command_is_stopped_when_the_lock_is_lost(run: Run, cluster: Any) ->
     script = "echo runs; exec sleep 15"
     with running(cluster, "lock", "jobs", "--ttl", "4", "--", "sh", "-c", script) as process:
         assert line_of(process) == b"runs"
-        run("del", "jobs/", "--prefix")
+        run("del", "_locks/jobs/", "--prefix")
         errors = errors_of(process)
     assert process.returncode == 75
     assert b"the lock is lost; stopping the command" in errors
@@ -199,10 +210,10 @@ def test_the_command_is_stopped_before_another_client_can_get_the_lock(
 ) -> None:
     use_real_state(cluster)
 
-    def be_short_once_it_runs(_: Lock) -> float:
+    def be_short_once_it_runs(_: Acquisition) -> float:
         return 0.5 if os.path.exists("runs") else 60.0
 
-    monkeypatch.setattr(Lock, "remaining", be_short_once_it_runs)
+    monkeypatch.setattr(Acquisition, "remaining", be_short_once_it_runs)
     monkeypatch.setattr(lock, "POLL_INTERVAL_S_MAX", 0.01)
     script = "trap 'touch asked-to-end' TERM; echo $$ > runs; while :; do sleep 0.01; done"
     found = run("lock", "jobs", "--", "sh", "-c", script)

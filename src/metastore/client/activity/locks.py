@@ -6,40 +6,27 @@ Times are those of the clock of the process that has written them.
 """
 
 import math
+import re
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import islice
 
-from metastore.activity.entries import (
-    Participant,
-    entries_by_name,
-    label_or_none,
-    name_or_none,
-    participant_of,
-)
+from metastore.activity.entries import label_or_none, name_or_none
+from metastore.activity.locks import PREFIX_OF_KIND, LockInfo, locks_among
 from metastore.activity.queues import CONSUMER_ROLE
-from metastore.activity.reader import Item, first_keys
+from metastore.activity.reader import first_keys
 from metastore.client import ops
 from metastore.client.activity.reading import RequestReader, Requests
 from metastore.client.arguments import prefix_range
 from metastore.client.coroutine_runner import run
-from metastore.client.errors import ResponseTooLarge
+from metastore.client.errors import PermissionDenied, ResponseTooLarge
 from metastore.client.recipes.backend import HasBackend
 from metastore.client.results import LeaseList, TimeToLive, decode_only
 from metastore.transport.protocol import schema
 
 PAGE_KEYS = 1000
-
-
-@dataclass(frozen=True, slots=True)
-class LockInfo:
-    """`kind` is "lock", "semaphore", "election" or "barrier", or "etcd" if all participants are
-    clients of etcd. The waiters are in the order of the queue."""
-
-    name: bytes
-    kind: str
-    holders: tuple[Participant, ...]
-    waiters: tuple[Participant, ...]
+NAMESPACE_DEPTH_MAX = 8
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,8 +45,8 @@ class LeaseInfo:
 def read_locks(client: HasBackend, prefix: bytes = b"") -> list[LockInfo]:
     """Returns the locks, semaphores, elections and barriers that have a participant, by name.
 
-    With a prefix, reads all keys that start with it. Without one, needs the permission to read all
-    keys, and raises PermissionDenied otherwise. The prefix is not relative to a namespace.
+    The prefix applies to the namespace of a lock joined with its name. Without a prefix, the call
+    needs the permission to read all keys, and raises PermissionDenied otherwise.
     """
     return run(LockListing(client._make_backend(), prefix).locks())
 
@@ -74,7 +61,7 @@ class LockListing:
     ) -> None:
         self._reader = RequestReader(requests)
         self._prefix = prefix
-        self._searched_keys_max = searched_keys_max
+        self._keys_left = searched_keys_max
         self._leases: list[LeaseInfo] | None = None
         self.is_partial = False
 
@@ -86,8 +73,7 @@ class LockListing:
             if name_or_none(key, lease.lease) and not _is_of_job_or_queue(key)
         ]
         pages = await self._reader.read([schema.range_(key) for key in keys])
-        found = entries_by_name(item for page in pages for item in page.items)
-        return [_lock_info(name, entries) for name, entries in sorted(found.items())]
+        return locks_among(item for page in pages for item in page.items)
 
     async def leases(self) -> list[LeaseInfo]:
         """Returns all leases. With a prefix, returns those that have such keys, and only these
@@ -113,19 +99,45 @@ class LockListing:
         return self._leases
 
     async def _search(self) -> dict[int, list[bytes]]:
-        """Returns the keys with the prefix by their lease."""
+        """Returns the keys that belong to the prefix, by their lease. Raises PermissionDenied only
+        if the caller may read none of the places where they can be."""
+        leases: dict[bytes, int] = {}  # by key
+        prefixes, refusals = _key_prefixes(self._prefix), []
+        for prefix in prefixes:
+            try:
+                leases |= await self._leased_keys(prefix)
+            except PermissionDenied as error:
+                refusals.append(error)
+        if len(refusals) == len(prefixes):
+            raise refusals[0]
         keys_of = defaultdict(list)
-        (start, end), count = prefix_range(self._prefix), 0
-        while count < self._searched_keys_max:
-            (page,) = await self._reader.read([first_keys(start, end, PAGE_KEYS, keys_only=True)])
-            for item in page.items:
-                if item.lease:
-                    keys_of[item.lease].append(item.key)
-            if not page.more:
-                return keys_of
-            start, count = page.items[-1].key + b"\0", count + len(page.items)
-        self.is_partial = True
+        for key, lease in sorted(leases.items()):
+            keys_of[lease].append(key)
         return keys_of
+
+    async def _leased_keys(self, prefix: bytes) -> dict[bytes, int]:
+        leases: dict[bytes, int] = {}
+        start, end = prefix_range(prefix)
+        while self._keys_left > 0:
+            (page,) = await self._reader.read([first_keys(start, end, PAGE_KEYS, keys_only=True)])
+            leases |= {item.key: item.lease for item in page.items if item.lease}
+            self._keys_left -= len(page.items)
+            if not page.more:
+                return leases
+            start = page.items[-1].key + b"\0"
+        self.is_partial = True
+        return leases
+
+
+def _key_prefixes(prefix: bytes) -> list[bytes]:
+    """Returns the prefixes of the keys of all locks whose namespace and name start with `prefix`.
+
+    The namespace can end at any separator in `prefix`. The last result covers the longer
+    namespaces and the locks of etcd clients."""
+    separators = islice(re.finditer(rb"[/:](?=.)", prefix), NAMESPACE_DEPTH_MAX)
+    ends = [0, *(separator.end() for separator in separators)]
+    reserved = PREFIX_OF_KIND.values()
+    return [*(prefix[:end] + one + prefix[end:] for end in ends for one in reserved), prefix]
 
 
 def _lease_info(lease: int, found: TimeToLive, keys: Sequence[bytes]) -> LeaseInfo:
@@ -137,12 +149,3 @@ def _lease_info(lease: int, found: TimeToLive, keys: Sequence[bytes]) -> LeaseIn
 def _is_of_job_or_queue(key: bytes) -> bool:
     label = label_or_none(key)
     return label is not None and label.role in ("job", CONSUMER_ROLE)
-
-
-def _lock_info(name: bytes, entries: Sequence[Item]) -> LockInfo:
-    label = next(filter(None, (label_or_none(item.key) for item in entries)), None)
-    kind, places = ("etcd", 1) if label is None else (label.role, label.places)
-    if kind == "barrier":
-        name, places = name.removesuffix(b"/#parties"), 0
-    participants = tuple(map(participant_of, entries))
-    return LockInfo(name, kind, participants[:places], participants[places:])

@@ -63,7 +63,7 @@ def item_of(found: KeyValue) -> Item:
 async def read_activity(
     requests: Requests,
     prefix: bytes = b"",
-    subjects: Collection[Subject] = ("job", "queue"),
+    subjects: Collection[Subject] = ("job", "queue", "lock"),
     now: datetime | None = None,
 ) -> Activity:
     """Returns the jobs and the queues of the namespace `prefix`, and of the namespaces within it.

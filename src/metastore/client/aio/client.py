@@ -408,6 +408,7 @@ class Client(BaseClient, AsyncOnly):
         lease: BaseLease | None = None,
         timeout_s: float | None = None,
         on_lost: Callable[[], object] | None = None,
+        etcd_compatible: bool = False,
     ) -> AsyncLock:
         """Returns a lock, which is not acquired yet.
 
@@ -422,6 +423,7 @@ class Client(BaseClient, AsyncOnly):
             lease=lease,
             timeout_s=timeout_s,
             on_lost=on_lost,
+            etcd_compatible=etcd_compatible,
         )
 
     def election(
@@ -433,13 +435,21 @@ class Client(BaseClient, AsyncOnly):
         lease: BaseLease | None = None,
         timeout_s: float | None = None,
         on_lost: Callable[[], object] | None = None,
+        etcd_compatible: bool = False,
     ) -> AsyncElection:
         """Returns an election, in which the program can be a candidate or only read who leads.
 
         `metastore.Client.election` has the details.
         """
         return AsyncElection(
-            self, name, value=value, ttl_s=ttl_s, lease=lease, timeout_s=timeout_s, on_lost=on_lost
+            self,
+            name,
+            value=value,
+            ttl_s=ttl_s,
+            lease=lease,
+            timeout_s=timeout_s,
+            on_lost=on_lost,
+            etcd_compatible=etcd_compatible,
         )
 
     def semaphore(

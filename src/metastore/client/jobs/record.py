@@ -18,6 +18,7 @@ from msgspec.structs import astuple, replace
 from metastore.activity.jobs import (
     FAILED,
     INTERRUPTED,
+    JOBS,
     OK,
     Record,
     Run,
@@ -43,10 +44,13 @@ class Election(Contender):
     """This process as a candidate for a job. `key` is that of the record, within the namespace."""
 
     _kind = _role = "job"
+    _not_held = "this process does not lead the job"
+    _is_loss_logged = False  # the job reports the run that a loss interrupts
     call: Call | None = None  # is interrupted at a loss
 
     def __init__(self, client: HasBackend, key: bytes, ttl_s: int | timedelta) -> None:
-        super().__init__(client, key, ttl_s=ttl_s)
+        super().__init__(client, key, b"", ttl_s=ttl_s)
+        self._needed_prefix = self._backend.namespace.whole_key(JOBS)  # for its record and history
         self.on_loss: Callable[[], object] = bool  # called by the keeper, and must not block
         # Gets the key of the leader's entry before this process waits.
         self.before_waiting: Callable[[bytes], Awaitable[None]] | None = None

@@ -1,6 +1,8 @@
 """Leases, locks, elections and the recipes on top of them, for the threaded and the asyncio client.
 
 lease, lock, election   the objects that a program uses; lock.py also has the semaphore
+acquisition             what `acquire` of a lock or a semaphore returns
+lock_holder             names the holder of a lock after a timeout
 leader                  runs a function while this process leads
 registry                workers that announce themselves
 mirror                  a dict of all keys with a prefix, which follows the cluster

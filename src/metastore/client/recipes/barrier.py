@@ -1,7 +1,7 @@
 """Barriers: clients wait until all of them have arrived.
 
 Each client has an entry in a queue (lock_queue.py). The client that finds all entries sets the key
-`<name>/#parties/state` to "open", and `reset` sets it to "closed". The two values alternate. So if
+`_barriers/<name>/state` to "open", and `reset` sets it to "closed". The two values alternate. So if
 the key has changed since a client arrived, the barrier has been open for this client, however late
 it looks.
 """
@@ -9,6 +9,7 @@ it looks.
 from contextlib import suppress
 from datetime import timedelta
 
+from metastore.activity.locks import PREFIX_OF_KIND
 from metastore.client import ops
 from metastore.client.arguments import INT64_MAX, check_number, to_name, to_ttl
 from metastore.client.comparisons import mod_revision, value
@@ -17,11 +18,12 @@ from metastore.client.errors import OperationalError
 from metastore.client.leases.lease_state import LeaseEntry
 from metastore.client.process_bound import ProcessBound
 from metastore.client.recipes.backend import HasBackend
-from metastore.client.recipes.contender import TTL_S, Contender
+from metastore.client.recipes.contender import TTL_S, Contender, naming_permission
 from metastore.client.recipes.holder import from_reserve
 from metastore.client.recipes.lock_queue import QueueView
 
 OPEN, CLOSED = b"open", b"closed"
+RESERVED = PREFIX_OF_KIND["barrier"]
 
 
 class _Party(Contender):
@@ -30,9 +32,10 @@ class _Party(Contender):
     _kind = "place at the barrier"
     _role = "barrier"
     _protects_work = False
+    _is_loss_logged = False  # `wait` raises an error
 
     def __init__(self, client: HasBackend, name: bytes, parties: int, ttl_s: int) -> None:
-        super().__init__(client, name, ttl_s=ttl_s)
+        super().__init__(client, name, RESERVED, ttl_s=ttl_s)
         self._state_key = self._queue.prefix + b"state"
         self._parties = self._holders_max = parties
         self.passed = 0  # a revision of the state; only an opening up to it has let this party pass
@@ -71,7 +74,7 @@ class BaseBarrier(ProcessBound):
         check_number("parties", parties, minimum=1)
         ttl_s = to_ttl(ttl_s)
         self._client = client
-        self._name = to_name(name) + b"/#parties"
+        self._name = to_name(name)
         self._parties = parties
         self._ttl_s = ttl_s
         self._passed = 0
@@ -91,9 +94,11 @@ class BaseBarrier(ProcessBound):
 
     async def _reset(self) -> None:
         backend = self._client._make_backend()
-        key = backend.namespace.whole_key(self._name + b"/state")
+        prefix = backend.namespace.whole_key(RESERVED + self._name + b"/")
+        key = prefix + b"state"
         is_passed = [value(key) == OPEN, mod_revision(key) < (self._passed or INT64_MAX - 1) + 1]
-        await backend.txn(is_passed, [from_reserve(ops.put(key, CLOSED))])
+        with naming_permission("write", prefix):
+            await backend.txn(is_passed, [from_reserve(ops.put(key, CLOSED))])
 
 
 class Barrier(BaseBarrier):

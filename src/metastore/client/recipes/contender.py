@@ -5,21 +5,23 @@ client watches only the entry directly before its own.
 """
 
 import math
-from collections.abc import Callable
-from contextlib import suppress
+import re
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from datetime import timedelta
 from functools import partial
 from typing import TypedDict
 
 from metastore.activity.entries import Label
 from metastore.client import ops
-from metastore.client.arguments import check_timeout, to_ttl
+from metastore.client.arguments import check_timeout, to_name, to_ttl
 from metastore.client.errors import (
     ClientClosed,
     Compacted,
     InvalidRequest,
     OperationalError,
     OutcomeUnknown,
+    PermissionDenied,
     TimedOut,
     Unavailable,
 )
@@ -48,11 +50,28 @@ class LockOptions(TypedDict, total=False):
     on_lost: Callable[[], object] | None
 
 
-class Contender(Holder):
-    """Waits for one of the first places in a queue, and holds it."""
+@contextmanager
+def naming_permission(permission: str, prefix: bytes) -> Iterator[None]:
+    """Adds the prefix that a token needs to a refusal. The node names only the refused key."""
+    try:
+        yield
+    except PermissionDenied as error:
+        if not re.search("may not (read|write)", str(error)):  # such as a revoked token
+            raise
+        shown = prefix.decode(errors="backslashreplace")
+        raise PermissionDenied(
+            f"{error}; the token needs --{permission} {shown!r}, or a shorter prefix"
+        ) from None
 
-    _not_held = "it is not held; call acquire() of the lock or campaign() of the election first"
+
+class Contender(Holder):
+    """Waits for one of the first places in a queue, and holds it.
+
+    The keys of the queue begin with the namespace, `reserved` and the name (activity/locks.py).
+    """
+
     _role = ""  # for the label of its entries
+    _is_loss_logged = True  # False if the subclass reports a loss in another way
     _holders_max = 1
     _is_crowded = False  # whether the queue was longer than its first read
 
@@ -60,6 +79,7 @@ class Contender(Holder):
         self,
         client: HasBackend,
         name: str | bytes,
+        reserved: bytes,
         *,
         ttl_s: int | timedelta = TTL_S,
         lease: BaseLease | None = None,
@@ -71,7 +91,9 @@ class Contender(Holder):
         check_timeout(timeout_s)
         if lease is not None and not isinstance(lease, BaseLease):
             raise InvalidRequest(f"lease must be the result of client.lease(), not {lease!r}")
-        self._queue = LockQueue(self._backend, self._backend.namespace.whole_key(name, "name"))
+        path = self._backend.namespace.whole_key(reserved + to_name(name, "name"))
+        self._queue = LockQueue(self._backend, path)
+        self._needed_prefix = self._queue.prefix  # the keys that a token must be allowed to write
         self._name = name
         self._ttl_s = ttl_s
         self._lease = lease
@@ -79,9 +101,7 @@ class Contender(Holder):
 
     @property
     def _shown_as(self) -> str:
-        # A job reports the run that a loss interrupts, and a barrier raises an error.
-        is_logged = self._role in ("lock", "semaphore", "election")
-        return f"the {self._role} {self._name!r}" if is_logged else ""
+        return f"the {self._role} {self._name!r}" if self._is_loss_logged else ""
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._name!r} {self._state_text}>"
@@ -112,7 +132,7 @@ class Contender(Holder):
 
         Raises:
             LeaseLost: Another client may be the holder by now.
-            ClientMisused: This object has not become the holder.
+            ClientMisused: This object has been released, or has not become the holder.
         """
         self._held.check()
 
@@ -179,7 +199,8 @@ class Contender(Holder):
 
         limit_s = min(self._keeper.timeout_s, max(REQUEST_S_MIN, deadline - self._backend.now()))
         perform = partial(self._backend.perform, timeout_s=limit_s)
-        written, *_, read = await self._keeper.write(entry, make, perform)
+        with naming_permission("write", self._needed_prefix):
+            written, *_, read = await self._keeper.write(entry, make, perform)
         for key in earlier:
             with suppress(ValueError):  # another thread has deleted it, too
                 given_up.remove(key)
@@ -250,11 +271,14 @@ class Contender(Holder):
 
     async def _begin_block(self, value: bytes) -> None:
         if not await self._obtain(value, None, is_in_block=True):
-            raise self._timed_out()
+            raise await self._timed_out()
 
-    def _timed_out(self) -> TimedOut:
+    async def _timed_out(self) -> TimedOut:
+        return TimedOut(f"{self._not_free_text()}; try again later")
+
+    def _not_free_text(self) -> str:
         wait = f" within {self._timeout_s:g} s" if self._timeout_s else ""
-        return TimedOut(f"{self._name!r} was not free{wait}; try again later")
+        return f"the {self._role} {self._name!r} was not free{wait}"
 
     async def _end_block(self, entry: LeaseEntry | None, error: object) -> None:
         """If the block has failed, its error goes before one of the release."""

@@ -8,12 +8,13 @@ import math
 from collections.abc import AsyncGenerator, Iterator
 from typing import Self, Unpack
 
+from metastore.activity.locks import PREFIX_OF_KIND
 from metastore.client import ops
-from metastore.client.arguments import check_timeout, to_bytes
+from metastore.client.arguments import check_flag, check_timeout, to_bytes
 from metastore.client.coroutine_runner import run, run_each
 from metastore.client.process_bound import AsyncOnly
 from metastore.client.recipes.backend import HasBackend
-from metastore.client.recipes.contender import Contender, LockOptions
+from metastore.client.recipes.contender import Contender, LockOptions, naming_permission
 from metastore.client.recipes.lock_queue import observe
 from metastore.client.results import KeyValue
 
@@ -22,6 +23,7 @@ class BaseElection(Contender):
     """The part that the elections of the threaded and the asyncio client share."""
 
     _kind = _role = "election"
+    _not_held = "this candidate does not lead; call campaign() first"
 
     def __init__(
         self,
@@ -29,9 +31,12 @@ class BaseElection(Contender):
         name: str | bytes,
         *,
         value: str | bytes = b"",
+        etcd_compatible: bool = False,
         **options: Unpack[LockOptions],
     ) -> None:
-        super().__init__(client, name, **options)
+        check_flag("etcd_compatible", etcd_compatible)
+        reserved = b"" if etcd_compatible else PREFIX_OF_KIND["election"]
+        super().__init__(client, name, reserved, **options)
         self._value = to_bytes(value, "value")
 
     @property
@@ -54,18 +59,20 @@ class BaseElection(Contender):
             entry.check()
 
     async def _leader(self) -> KeyValue | None:
-        return self._backend.namespace.short_item((await self._queue.first())[1])
+        with naming_permission("read", self._needed_prefix):
+            return self._backend.namespace.short_item((await self._queue.first())[1])
 
     async def _observe(self, timeout_s: float | None) -> AsyncGenerator[KeyValue, None]:
         check_timeout(timeout_s)
-        async for _, leader in observe(self._queue, math.inf if timeout_s is None else timeout_s):
-            yield self._backend.namespace.short_item(leader)
+        limit_s = math.inf if timeout_s is None else timeout_s
+        with naming_permission("read", self._needed_prefix):
+            async for _, leader in observe(self._queue, limit_s):
+                yield self._backend.namespace.short_item(leader)
 
 
 class Election(BaseElection):
-    """An election with a name. An object is either one candidate or only reads who leads. Clients
-    of etcd can be candidates of the same election. A `with` block starts when this client is
-    elected, and resigns at its end."""
+    """An election with a name. An object is either one candidate or only reads who leads. A `with`
+    block starts when this client is elected, and resigns at its end."""
 
     def campaign(self, value: str | bytes | None = None, timeout_s: float | None = None) -> bool:
         """Waits until this client is elected.

@@ -3,8 +3,8 @@
 Each holder and each waiting client has one entry, which is attached to a lease. The entry that was
 created first is the first of the queue. activity/entries.py describes the keys. Other keys that
 start with the name are not entries, for example those of a lock with a longer name. etcd's clients
-wait for all these keys, so they and our clients exclude each other. The etcd gateway uses this
-queue, too.
+wait for all these keys, so they exclude our clients that use `etcd_compatible`. The etcd gateway
+uses this queue, too.
 """
 
 from collections.abc import AsyncGenerator, Iterable, Sequence

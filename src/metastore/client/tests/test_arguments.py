@@ -240,6 +240,6 @@ def test_a_time_to_live_can_be_a_timedelta(store: Client) -> None:
     ):
         store.barrier("barrier", 1, ttl_s=minute).wait()
         assert store.once("once", lambda: None, ttl_s=minute)
-        keys = ("key", "lock", "registry", "queue", "_jobs/")
+        keys = ("key", "_locks/", "registry", "queue", "_jobs/")
         items = [item for key in keys for item in store.range(key, prefix=True) if item.lease]
         assert {store.time_to_live(item.lease).granted_ttl_s for item in items} == {60}

@@ -121,7 +121,7 @@ def other_recipes(client: Client) -> object:
     with client.state_machine("z", Total()) as total:
         found.append(total.apply(3))
     found += [client.once("d", lambda: None) for _ in range(2)]
-    led = client.lead("c", lambda _: len(client.range("c/", prefix=True)))
+    led = client.lead("c", lambda _: len(client.range("_elections/c/", prefix=True)))
     return found, led, [(item.key, item.version) for item in client.range(*ALL_KEYS)]
 
 
@@ -185,10 +185,9 @@ def test_a_namespace_shares_the_lease_of_its_client_and_ends_only_with_it(
 ) -> None:
     client, observer = simulated.client(), simulated.client()
     with client.namespace("shop/") as shop:
-        held = [shop.lock("a"), client.lock("a")]
-        assert [lock.acquire(blocking=False) for lock in held] == [True, True]
+        held = [one.lock("a").acquire(blocking=False) for one in (shop, client)]
     simulated.run_for(60)  # the client compares the keys of the lease with its locks
-    assert all(lock.is_held for lock in held)
+    assert all(lock and lock.is_held for lock in held)
     assert len(shop.admin.leases()) == 1
     client.close()
     assert not observer.range(*ALL_KEYS)
@@ -207,8 +206,8 @@ def test_the_asyncio_client_has_namespaces(metastore_cluster: Any) -> None:
                 assert (await shop.put("a", json=None)).key == b"a"
                 assert (await anext(watch)).item == await shop.get("a")
             async with shop.lock("b", blocking=False) as lock, shop.mirror("") as mirror:
-                assert not await client.lock("shop/b").acquire(blocking=False)
-                assert [item.key async for item in shop.scan(*ALL_KEYS)] == [b"a", lock.key]
+                assert not await client.namespace("shop/").lock("b").acquire(blocking=False)
+                assert [item.key async for item in shop.scan(*ALL_KEYS)] == [lock.key, b"a"]
                 assert mirror["a"].json() is None
             assert (await shop.admin.status())[1].version
 

@@ -107,13 +107,14 @@ function questionOf({ action, namespace, name, kind, id }) {
 }
 
 /** Returns "2 jobs and 1 queue", given the name of a count. */
-function subjects({ jobs, queues }, count) {
-  const parts = Object.entries({ job: jobs[count], queue: queues[count] });
+function subjects({ jobs, queues, locks }, count) {
+  const parts = Object.entries({ job: jobs[count], queue: queues[count], lock: locks[count] });
   return list(parts.filter(([, found]) => found).map(([noun, found]) => counted(found, noun)));
 }
 
 function problemsOf(reply) {
-  const count = reply.jobs.troubled_count + reply.queues.troubled_count;
+  const { jobs, queues, locks } = reply;
+  const count = jobs.troubled_count + queues.troubled_count + locks.troubled_count;
   if (!count) return "";
   return `${subjects(reply, "troubled_count")} ${count === 1 ? "needs" : "need"} attention`;
 }
@@ -129,8 +130,12 @@ function viewOf(reply, place) {
     title.setAttribute("aria-expanded", isOpen);
     return rowOf(row, { title, href, isOpen });
   };
-  const finding = ({ key, text, advice }) => {
-    const link = el("a", { href: at({ open: keyText(key) }) }, sentence(text));
+  const finding = ({ subject, namespace, name, key, text, advice }) => {
+    const href =
+      subject === "lock"
+        ? addressOf({ view: "locks", prefix: keyText(namespace) + keyText(name) })
+        : at({ open: keyText(key) });
+    const link = el("a", { href }, sentence(text));
     return el("p", { class: "finding" }, link, " ", el("small", {}, sentence(advice)));
   };
   const page = Number(place.page ?? 0);

@@ -1,7 +1,7 @@
 // The view "Locks": the locks, leaders and leases of programs.
 
 import { $, el, oneLine, update } from "./dom.js";
-import { duration, keyBase64, keyText, number } from "./format.js";
+import { duration, keyBase64, keyText, number, sentence } from "./format.js";
 import { denial } from "./keys.js";
 import { Poll } from "./poll.js";
 import { addressOf, addressOfKey, followInput, route } from "./route.js";
@@ -32,24 +32,27 @@ export class Locks {
   }
 }
 
-function listsOf({ locks, leaders, leases, searched_keys }) {
+function listsOf({ findings, locks, leaders, leases, searched_keys }) {
   const limit = `Only the first ${number(searched_keys)} keys were searched, so the lists may be`;
   const partial = searched_keys ? `${limit} incomplete. Enter a prefix to search other keys.` : "";
   return [
     el("p", { class: "notice" }, partial),
+    el("div", { id: "locks-findings" }, findings.count > 0 && lines(findings, finding)),
     section("Locks", locks, ["Name", "Held by", "Waiting"], lockRow),
     section("Leaders", leaders, ["Election", "Leader", "Waiting"], lockRow),
     section("Leases", leases, ["Lease", "Held by", "Keys"], leaseRow),
   ];
 }
 
+const finding = ({ text, advice }) =>
+  el("p", { class: "finding" }, sentence(text), " ", el("small", {}, sentence(advice)));
 const who = (one) => oneLine(processOf(one));
 const participant = (one) => line(who(one), one.since !== null && note(`for ${age(one.since)}`));
 
-function lockRow({ name, kind, holders, waiters }) {
-  const text = keyText(name);
+function lockRow({ namespace, name, kind, prefix, holders, waiters }) {
+  const text = keyText(namespace) + keyText(name);
   const kinds = { semaphore: "semaphore", barrier: "barrier", etcd: "of an etcd client" };
-  const folder = addressOf({ view: "keys", prefix: `${text}/` });
+  const folder = addressOf({ view: "keys", prefix: keyText(prefix) });
   const title = [linkTo(folder, text), Object.hasOwn(kinds, kind) && note(kinds[kind])];
   return { cells: [title, lines(holders, participant), lines(waiters, participant)] };
 }

@@ -50,7 +50,9 @@ def held(client: Client) -> list[bytes]:
 def hold(client: Client, recipe: Callable[[Client], Any]) -> Any:
     """Takes an entry without a `with` block."""
     found = recipe(client)
-    getattr(found, "acquire", getattr(found, "campaign", bool))()
+    if hasattr(found, "acquire"):
+        return found.acquire()
+    getattr(found, "campaign", bool)()
     return found
 
 
@@ -126,7 +128,10 @@ def test_a_write_that_arrives_after_its_caller_has_given_up_is_deleted(
         client.put(b"r/%x-99" % lease_id, "", lease=lease_id)
         client.put("of the program", "", lease=lease)
         simulated.run_for(4)
-        assert keys_of(client)[2:] == [b"of the program", other.key]  # after those of the queue
+        assert [key for key in keys_of(client) if not key.startswith(b"_queues/")] == [
+            other.key,
+            b"of the program",
+        ]
 
 
 def test_the_key_of_a_claim_in_flight_is_no_stray() -> None:
@@ -165,20 +170,20 @@ def test_ctrl_c_at_any_point_leaves_nothing_held(
 
         client.queue("q").put("a message")
         used: Any = None
-        has_entered = False
+        entered: Any = None
         sys.settrace(interrupt)
         try:
             if name == "lead":  # covers the election, too
                 client.lead("r", lambda _: None)
             else:
-                with (used := RECIPES[name](client)):
-                    has_entered = True
+                with (used := RECIPES[name](client)) as entered:
+                    pass
             break
         except KeyboardInterrupt as error:
             errors.append(error)
             # At the boundaries of the block, the entry belongs to the program.
             if name.startswith("lock"):
-                is_at_boundary = has_entered and used.is_held
+                is_at_boundary = entered is not None and entered.is_held
             else:
                 edges = ("__enter__", "_begin_block", "_held", "_own", "__exit__")
                 is_at_boundary = used is not None and error.args[0] in edges
@@ -190,7 +195,7 @@ def test_ctrl_c_at_any_point_leaves_nothing_held(
         simulated.run_for(10)
         assert held(client) == [], place
         assert not client._keeper._pinned, place
-        assert not getattr(used, "_turns", None), place
+        assert not getattr(used, "_blocks", None), place
     assert len(errors) > 20
     errors.clear()
     gc.collect()

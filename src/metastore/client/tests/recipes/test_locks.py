@@ -34,14 +34,16 @@ def test_two_locks_of_one_client_share_a_lease_and_exclude_each_other(
     client: Client, has_own_lease: bool
 ) -> None:
     lease = client.lease(60) if has_own_lease else None
-    first, second = client.lock("jobs", lease=lease), client.lock("jobs", lease=lease)
-    assert first.acquire()
-    assert not second.acquire(timeout_s=1)
-    (item,) = client.range("jobs/", prefix=True).items
+    lock = client.lock("jobs", lease=lease)
+    first = lock.acquire()
+    assert first is not None
+    assert lock.acquire(timeout_s=1) is None
+    (item,) = client.range("_locks/jobs/", prefix=True).items
     assert (item.key, item.create_revision) == (first.key, first.fencing_token)
-    assert item.key.startswith(b"jobs/%x-1@lock," % item.lease)
+    assert item.key.startswith(b"_locks/jobs/%x-1@lock," % item.lease)
     first.release()
-    assert second.acquire(timeout_s=0)
+    second = lock.acquire(timeout_s=0)
+    assert second is not None
     assert second.fencing_token > item.create_revision
     assert client.admin.leases() == (item.lease,)
     second.release()
@@ -74,14 +76,13 @@ def test_only_the_keys_of_entries_hold_a_lock(
 ) -> None:
     client.lease(60, 0x10)
     client.put(key, "", lease=lease_id)
-    assert (client.election("jobs").leader() is not None) == is_entry
-    lock = client.lock("jobs")
-    assert lock.acquire(timeout_s=0) != is_entry
+    assert (client.election("jobs", etcd_compatible=True).leader() is not None) == is_entry
+    assert (client.lock("jobs", etcd_compatible=True).acquire(timeout_s=0) is None) == is_entry
     client.close()
 
 
 def test_a_lock_finds_its_holder_among_many_other_keys_with_few_reads(client: Client) -> None:
-    client.batch([ops.put(f"jobs/0/{number}", "") for number in range(1000)])
+    client.batch([ops.put(f"_locks/jobs/0/{number}", "") for number in range(1000)])
     with client.lock("jobs"):
         requests = count_requests(client)
         assert not client.lock("jobs").acquire(timeout_s=0)
@@ -93,13 +94,16 @@ def test_a_waiter_gets_the_lock_after_all_earlier_entries(
 ) -> None:
     for lease_id in range(0x50, 0x10, -1):  # more than one page, and not in the order of the keys
         client.batch(
-            [ops.lease_grant(60, lease_id), ops.put(f"jobs/{lease_id:x}", "", lease=lease_id)]
+            [
+                ops.lease_grant(60, lease_id),
+                ops.put(f"_locks/jobs/{lease_id:x}", "", lease=lease_id),
+            ]
         )
-    assert client.election("jobs").leader().lease == 0x50  # type: ignore[union-attr]
+    assert client.election("_locks/jobs", etcd_compatible=True).leader().lease == 0x50
     began_at = simulated.now
-    later(simulated, 1, ops.delete("jobs/1", "jobs/5"))
-    later(simulated, 2, ops.put("jobs/50", "a new value", lease=0x50))
-    later(simulated, 3, ops.put("jobs/50", "a plain key from now on"))
+    later(simulated, 1, ops.delete("_locks/jobs/1", "_locks/jobs/5"))
+    later(simulated, 2, ops.put("_locks/jobs/50", "a new value", lease=0x50))
+    later(simulated, 3, ops.put("_locks/jobs/50", "a plain key from now on"))
     with client.lock("jobs", timeout_s=10):
         assert 3 < simulated.now - began_at < 3.5
 
@@ -108,7 +112,7 @@ def test_a_waiter_gets_the_lock_after_all_earlier_entries(
 def test_a_waiter_whose_lease_ended_meanwhile_does_not_get_the_lock(
     simulated: SimulatedCluster, client: Client, does_holder_leave: bool
 ) -> None:
-    client.batch([ops.lease_grant(600, 7), ops.put("jobs/7", "", lease=7)])
+    client.batch([ops.lease_grant(600, 7), ops.put("_locks/jobs/7", "", lease=7)])
     lease = client.lease(30)
     later(simulated, 1, ops.lease_revoke(lease), *[ops.lease_revoke(7)] * does_holder_leave)
     with pytest.raises(LeaseLost):
@@ -119,10 +123,11 @@ def test_a_lock_and_a_leadership_end_when_the_lease_expires_by_the_clients_clock
     simulated: SimulatedCluster, client: Client
 ) -> None:
     reports: list[str] = []
-    lock = client.lock("jobs", on_lost=lambda: reports.append("lock"))
+    lock = client.lock("jobs", on_lost=lambda: reports.append("lock")).acquire()
+    assert lock is not None
     chief = client.election("chief", on_lost=lambda: reports.append("election"))
     with client.lock("released", on_lost=pytest.fail):
-        assert (lock.acquire(), chief.campaign()) == (True, True)
+        assert chief.campaign()
     simulated.kill(1)
     simulated.run_for(9)
     assert (lock.is_held, chief.is_leader, reports) == (True, True, [])
@@ -141,9 +146,9 @@ def test_a_lock_whose_key_another_program_deletes_is_lost(
     simulated: SimulatedCluster, client: Client, has_own_lease: bool
 ) -> None:
     lease, reports = client.lease(9) if has_own_lease else None, []
-    lock = client.lock("jobs", lease=lease, on_lost=lambda: reports.append("lost"))
     with client.lock("other", lease=lease):
-        lock.acquire()
+        lock = client.lock("jobs", lease=lease, on_lost=lambda: reports.append("lost")).acquire()
+        assert lock is not None
         client.delete(lock.key)
         simulated.run_for(4)
         assert (lock.is_held, reports) == (False, ["lost"])
@@ -154,38 +159,35 @@ def test_a_lock_whose_key_another_program_deletes_is_lost(
 def test_the_end_of_a_block_reports_a_loss_unless_the_block_has_failed(client: Client) -> None:
     with pytest.raises(LeaseLost, match="was deleted"), client.lock("jobs") as lock:
         client.delete(lock.key)
-    with pytest.raises(ZeroDivisionError), lock:
+    with pytest.raises(ZeroDivisionError), client.lock("jobs") as lock:
         client.delete(lock.key).deleted / 0
 
 
 def test_an_unconfirmed_release_fails_but_the_end_of_a_block_does_not(client: Client) -> None:
-    with client.lock("jobs") as lock:
+    with client.lock("jobs"):
         fail_next(client, Unavailable("no node"))
-    assert lock.acquire(timeout_s=1)
+    lock = client.lock("jobs").acquire(timeout_s=1)
+    assert lock is not None
     fail_next(client, Unavailable("no node"))
     with pytest.raises(Unavailable):
         lock.release()
     assert not lock.is_held
 
 
-def test_a_lock_object_has_one_holder(client: Client) -> None:
-    lock = client.lock("jobs")
-    for use in (lock.release, lock.check, lambda: lock.key, client.election("chief").resign):
-        with pytest.raises(ClientMisused, match=r"acquire\(\) of the lock or campaign\(\)"):
-            use()
-    with lock, client.election("chief") as chief:
-        with pytest.raises(ClientMisused, match="each thread"):
-            chief.campaign(timeout_s=0)
-        assert not lock.acquire(timeout_s=0)
-        assert lock.is_held
+def test_an_election_object_is_one_candidate(client: Client) -> None:
+    chief = client.election("chief")
+    with pytest.raises(ClientMisused, match=r"call campaign\(\) first"):
+        chief.resign()
+    with chief, pytest.raises(ClientMisused, match="each thread"):
+        chief.campaign(timeout_s=0)
     assert keys_of(client) == []
 
 
-def test_a_with_block_waits_at_most_the_timeout_of_the_lock(client: Client) -> None:
-    with client.lock("jobs") as lock:
+def test_a_with_block_waits_at_most_the_timeout_of_the_election(client: Client) -> None:
+    with client.election("jobs") as leader:
         with pytest.raises(TimedOut, match="'jobs' was not free within 2 s"):
             client.election("jobs", timeout_s=2).__enter__()
-        assert keys_of(client) == [lock.key]
+        assert keys_of(client) == [leader.key]
 
 
 def test_the_timeout_of_a_lock_also_holds_if_no_node_runs(simulated: SimulatedCluster) -> None:
@@ -197,10 +199,11 @@ def test_the_timeout_of_a_lock_also_holds_if_no_node_runs(simulated: SimulatedCl
 
 
 def test_a_semaphore_has_several_holders(client: Client) -> None:
-    first, second, third = (client.semaphore("licences", 2) for _ in range(3))
-    assert [one.acquire(timeout_s=1) for one in (first, second, third)] == [True, True, False]
+    licences = client.semaphore("licences", 2)
+    first, second, third = (licences.acquire(timeout_s=1) for _ in range(3))
+    assert (first.is_held, second.is_held, third) == (True, True, None)
     first.release()
-    assert third.acquire(timeout_s=1)
+    assert licences.acquire(timeout_s=1)
     with pytest.raises(InvalidRequest, match="limit"):
         client.semaphore("licences", 0)
     client.close()
@@ -213,7 +216,7 @@ def test_the_leader_of_an_election_is_visible_with_its_value(client: Client) -> 
         assert not other.campaign("b", timeout_s=0)
         assert next(seen).text == "a"
         chief.proclaim("c")
-        client.put("chief/2024", "")
+        client.put("_elections/chief/2024", "")
         assert next(seen).text == "c"
     assert other.leader() is None
     assert other.campaign("b")
@@ -230,10 +233,13 @@ def test_a_waiter_does_not_read_a_long_queue_page_by_page(
     client: Client, limit: int, is_free: bool
 ) -> None:
     client.batch(
-        [ops.lease_grant(60, 7), *(ops.put(f"jobs/7-{n}", "", lease=7) for n in range(300))]
+        [
+            ops.lease_grant(60, 7),
+            *(ops.put(f"_semaphores/jobs/7-{n}", "", lease=7) for n in range(300)),
+        ]
     )
     semaphore, requests = client.semaphore("jobs", limit), count_requests(client)
-    assert semaphore.acquire(timeout_s=0) == is_free
+    assert bool(semaphore.acquire(timeout_s=0)) == is_free
     assert requests() <= 3
     client.close()
 
@@ -242,9 +248,10 @@ def test_a_waiter_does_not_read_a_long_queue_page_by_page(
 def test_a_lock_that_does_not_block_returns_at_once_and_never_runs_its_block(
     simulated: SimulatedCluster, kind: str
 ) -> None:
-    client, holder = simulated.client(), simulated.client().lock("a")
+    client = simulated.client()
     make = partial(client.lock, "a") if kind == "lock" else partial(client.semaphore, "a", 1)
-    holder.acquire()
+    holder = make().acquire()
+    assert holder is not None
     began = simulated.now
     assert not make(blocking=False).acquire()
     assert not make(timeout_s=60).acquire(blocking=False)
@@ -252,10 +259,10 @@ def test_a_lock_that_does_not_block_returns_at_once_and_never_runs_its_block(
     assert not make().acquire(True, 0.1)
     with pytest.raises(InvalidRequest, match="blocking must be"):
         make().acquire(5)  # no time limit
-    with pytest.raises(TimedOut, match="'a' was not free; try"), make(blocking=False):
+    with pytest.raises(TimedOut, match="'a' was not free: "), make(blocking=False):
         pytest.fail("the block has run without the lock")
     assert simulated.now - began < 0.5
-    assert [item.key for item in client.range("a/", prefix=True)] == [holder.key]
+    assert keys_of(client) == [holder.key]
     holder.release()
     with make(blocking=False) as lock:
         assert lock.is_held
@@ -266,24 +273,6 @@ def test_a_lock_that_does_not_block_returns_at_once_and_never_runs_its_block(
 def test_the_arguments_of_acquire_replace_those_of_the_lock(simulated: SimulatedCluster) -> None:
     client, lease = simulated.client(), simulated.client().lease(3, keep_alive=False)
     lock = client.lock("a", blocking=False)
-    client.put(b"a/%x" % lease.id, "", lease=lease)  # a holder that ends with its lease
+    client.put(b"_locks/a/%x" % lease.id, "", lease=lease)  # a holder that ends with its lease
     assert not lock.acquire()
     assert lock.acquire(blocking=True)
-    lock.release()
-
-
-def test_a_lost_lock_keeps_its_turn_and_its_token_until_the_release(
-    simulated: SimulatedCluster, client: Client
-) -> None:
-    lock = client.lock("jobs")
-    lock.acquire()
-    token = lock.fencing_token
-    client.admin.revoke(client.admin.leases()[0])
-    began_at = simulated.now
-    assert not lock.acquire(timeout_s=5.5)
-    assert simulated.now - began_at == pytest.approx(5.5, abs=0.1)
-    assert (lock.is_held, lock.fencing_token, keys_of(client)) == (False, token, [])
-    with pytest.raises(LeaseLost):
-        lock.release()
-    with lock:
-        assert lock.fencing_token > token

@@ -12,7 +12,7 @@ def test_a_lost_lock_is_logged_once_with_its_reason(
 ) -> None:
     client = simulated.client()
     with pytest.raises(LeaseLost), client.lock("invoice"):  # noqa: PT012
-        client.delete("invoice/", prefix=True)
+        client.delete("_locks/invoice/", prefix=True)
         simulated.run_for(20 if finder == "keeper" else 0)
         assert len(caplog.records) == (finder == "keeper")
     simulated.run_for(20)

@@ -8,9 +8,7 @@ from integration.simulator.simulated import SimulatedCluster
 from metastore import Client
 from metastore.client.machines import follower
 
-PARTS = (
-    "a parts log log/commands log/marks workers parties parties/state messages taken attempts dead"
-)
+PARTS = "a parts log log/commands log/marks workers state state/state messages taken attempts dead"
 
 
 class Total:
@@ -29,10 +27,10 @@ class Total:
 
 def use_every_recipe(client: Client, name: str, stack: ExitStack) -> None:
     assert client.counter(name).add() == 1
-    with client.semaphore(name, 1, blocking=False):
-        pass
-    assert client.election(name).leader() is None
+    stack.enter_context(client.semaphore(name, 1, blocking=False))
     stack.enter_context(client.lock(name, blocking=False))
+    assert client.election(name).leader() is None
+    stack.enter_context(client.election(name, timeout_s=0))
     assert not client.barrier(name, 2).wait(0)
     assert client.barrier(name, 1).wait(0)
     assert client.queue(name).take(0) is None
@@ -60,3 +58,15 @@ def test_no_recipe_changes_or_uses_what_is_below_its_name(
             use_every_recipe(client, "stock", stack)
         after = client.range("", prefix=True).items
         assert [item for item in before if item not in after] == []
+
+
+def test_locks_elections_semaphores_and_barriers_stay_out_of_the_keys_of_the_program(
+    simulated: SimulatedCluster,
+) -> None:
+    client, name = simulated.client(), "invoice/17"
+    client.put(name, "5")
+    with client.lock(name), client.election(name), client.semaphore(name, 2):
+        assert client.barrier(name, 1).wait(0)
+        assert [item.key for item in client.scan("invoice/", prefix=True)] == [name.encode()]
+        client.delete("invoice/", prefix=True)
+        assert client.lock(name).acquire(blocking=False) is None

@@ -131,7 +131,7 @@ def test_a_replaced_worker_returns_only_when_its_name_is_free(
 def test_a_party_passes_a_barrier_that_was_reset_before_it_could_look(
     simulated: SimulatedCluster,
 ) -> None:
-    others, state = simulated.client().pipeline(), "start/#parties/state"
+    others, state = simulated.client().pipeline(), "_barriers/start/state"
     opened_and_reset = [ops.put(state, "open"), ops.put(state, "closed")]
     simulated.at(1, lambda: others.batch(opened_and_reset) and None)
     assert simulated.client().barrier("start", 2).wait(timeout_s=5)
@@ -141,12 +141,12 @@ def test_a_barrier_stays_open_for_latecomers_but_not_for_a_second_round(
     simulated: SimulatedCluster,
 ) -> None:
     client = simulated.client()
-    client.batch([ops.lease_grant(600, 7), ops.put("start/#parties/7", "", lease=7)])
+    client.batch([ops.lease_grant(600, 7), ops.put("_barriers/start/7", "", lease=7)])
     barrier = client.barrier("start", 2)
     assert barrier.wait(timeout_s=1)
     assert client.barrier("start", 2).wait(timeout_s=1)
     assert not barrier.wait(timeout_s=1), "the other party has not even left the first round"
-    client.batch([ops.lease_grant(600, 8), ops.put("start/#parties/8", "", lease=8)])
+    client.batch([ops.lease_grant(600, 8), ops.put("_barriers/start/8", "", lease=8)])
     assert client.barrier("start", 2).wait(timeout_s=1)
     barrier.reset()  # of the first round
     assert client.barrier("start", 2).wait(timeout_s=1)

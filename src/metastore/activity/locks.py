@@ -1,0 +1,74 @@
+"""The keys of locks, semaphores, elections and barriers. client/recipes/ writes them.
+
+    <namespace>_locks/<name>/<entry>        one key for each holder and each waiter (entries.py)
+    _semaphores/, _elections/, _barriers/   the same, so each kind has its own names
+    _barriers/<name>/state                  whether the barrier is open
+
+A lock or an election that is shared with etcd clients has no reserved prefix. Its keys are
+`<namespace><name>/<entry>`, which is where etcd's clients look for them.
+"""
+
+import re
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+from metastore.activity.entries import Participant, entries_by_name, label_or_none, participant_of
+from metastore.activity.reader import Item, Reader, read_prefix
+
+PREFIX_OF_KIND = {
+    "lock": b"_locks/",
+    "semaphore": b"_semaphores/",
+    "election": b"_elections/",
+    "barrier": b"_barriers/",
+}
+# The kinds whose waiters expect the holder to finish. A leader is meant to stay.
+BLOCKING_KINDS = ("lock", "semaphore")
+
+
+@dataclass(frozen=True, slots=True)
+class LockInfo:
+    """The holders and the waiters of one name, each in the order of their arrival.
+
+    Attributes:
+        kind: "lock", "semaphore", "election" or "barrier", or "etcd" if all participants are etcd
+            clients.
+        prefix: The common prefix of the keys of the participants.
+    """
+
+    namespace: bytes
+    name: bytes
+    kind: str
+    prefix: bytes
+    holders: tuple[Participant, ...]
+    waiters: tuple[Participant, ...]
+
+
+def locks_among(items: Iterable[Item]) -> list[LockInfo]:
+    """Returns the locks whose entries are among these keys, sorted by name."""
+    found = (_lock_info(*one) for one in entries_by_name(items).items())
+    return sorted(found, key=lambda lock: (lock.namespace + lock.name, lock.prefix))
+
+
+async def read_locks_below(
+    reader: Reader, prefix: bytes, keys_max: int
+) -> tuple[list[LockInfo], int, bool]:
+    """Returns (locks among the first `keys_max` keys, number of keys read, whether more exist)."""
+    items, has_more = await read_prefix(reader, prefix, keys_max)
+    locks = locks_among(items)
+    if has_more and items:  # the holder of a lock that was read only in part may be missing
+        locks = [lock for lock in locks if not items[-1].key.startswith(lock.prefix)]
+    return locks, len(items), has_more
+
+
+def _lock_info(path: bytes, entries: Sequence[Item]) -> LockInfo:
+    label = next(filter(None, (label_or_none(item.key) for item in entries)), None)
+    kind, limit = ("etcd", 1) if label is None else (label.role, label.places)
+    if kind == "barrier":
+        limit = 0
+    namespace, name = b"", path
+    # The lookbehind keeps the name of an etcd-compatible lock such as "app_locks/a" intact.
+    reserved = PREFIX_OF_KIND.get(kind)
+    if reserved and (found := re.search(rb"(?<![A-Za-z0-9])" + reserved, path)):
+        namespace, name = path[: found.start()], path[found.end() :]
+    everyone = tuple(map(participant_of, entries))
+    return LockInfo(namespace, name, kind, path + b"/", everyone[:limit], everyone[limit:])

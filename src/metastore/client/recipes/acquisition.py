@@ -1,0 +1,138 @@
+"""One acquisition of a lock or a semaphore, from its request to its release."""
+
+import math
+from contextlib import suppress
+from typing import Unpack
+
+from metastore.client import ops
+from metastore.client.coroutine_runner import run
+from metastore.client.errors import MetastoreError, TimedOut
+from metastore.client.leases.lease_state import LeaseEntry
+from metastore.client.log import LOG
+from metastore.client.recipes.backend import HasBackend
+from metastore.client.recipes.contender import Contender, LockOptions
+from metastore.client.recipes.holder import from_reserve
+from metastore.client.recipes.lock_holder import describe_holder
+from metastore.client.recipes.lock_queue import QueueView
+
+LONG_WAIT_S = 1.0
+
+
+class BaseAcquisition(Contender):
+    """The part that the acquisitions of the threaded and the asyncio client share.
+
+    An object is acquired at most once, so its key and its token never change, and it cannot
+    release any other acquisition. The program gets the object only if the wait has succeeded.
+    """
+
+    _not_held = "this acquisition has been released, or belongs to the parent process"
+
+    def __init__(
+        self,
+        client: HasBackend,
+        name: str | bytes,
+        reserved: bytes,
+        role: str,
+        limit: int,
+        **options: Unpack[LockOptions],
+    ) -> None:
+        super().__init__(client, name, reserved, **options)
+        self._role, self._holders_max = role, limit
+        # These three are set once, when the cluster has confirmed the entry. Unlike `_entry`, they
+        # keep their values after a timeout and after the release.
+        self._key = b""
+        self._revision = 0
+        self._entered_at = 0.0  # by the monotonic clock
+
+    @property
+    def fencing_token(self) -> int:
+        """A number greater than the token of every earlier holder: the create revision of `key`."""
+        return self._revision
+
+    @property
+    def key(self) -> bytes:
+        """The key of this acquisition.
+
+        A transaction that compares its create revision with the fencing token succeeds only while
+        the acquisition lasts.
+        """
+        return self._backend.namespace.short_key(self._key)
+
+    @property
+    def is_held(self) -> bool:
+        """True until the release, while the lease is valid by the clock of this machine. If the
+        process was paused for too long, the value is False as soon as the process continues."""
+        return self._is_valid
+
+    async def _wait(self, entry: LeaseEntry, view: QueueView, deadline: float) -> bool:
+        self._key, self._revision, self._entered_at = entry.key, entry.revision, self._backend.now()
+        if deadline == math.inf and self._waits_for_itself(entry, view):
+            if await super()._wait(entry, view, self._entered_at + LONG_WAIT_S):
+                return True
+            # Not an error, because a thread of a pool may hold the lock for another request.
+            LOG.warning("a caller waits for a lock that it has not released name=%r", self._name)
+        has_won = await super()._wait(entry, view, deadline)
+        if has_won and self._backend.now() - self._entered_at >= LONG_WAIT_S:
+            # The label has the time of the request, which is too early as the start of the hold.
+            since = from_reserve(ops.put(entry.key, b"%d" % self._wall_ms(), lease=entry.lease))
+            self._keeper.send_later(ops.txn(entry.ownership, [since]))
+        return has_won
+
+    def _waits_for_itself(self, entry: LeaseEntry, view: QueueView) -> bool:
+        """Returns whether the thread or task that waits has also acquired the lock."""
+        own = (entry.lease.entry_of_key.get(item.key) for item in view.entries)
+        return self._holders_max == 1 and any(
+            one is not None and one.is_held and one.caller == entry.caller for one in own
+        )
+
+    async def _timed_out(self) -> TimedOut:
+        holder, waited_s = "", self._backend.now() - self._entered_at
+        with suppress(MetastoreError):  # the timeout is the error to report
+            holder = await describe_holder(
+                self._backend, self._queue, self._holders_max, self._revision, waited_s
+            )
+        if not holder:
+            return await super()._timed_out()
+        advice = "try again later, or end that process if it hangs"
+        return TimedOut(f"{self._not_free_text()}: {holder}; {advice}")
+
+    async def _leave_block(self, error: object) -> None:
+        """Releases the acquisition, unless the program has released it inside the block."""
+        with self._keeper.lock:
+            entry, self._entry = self._entry, None
+        await self._end_block(entry, error)
+
+    def _abandon(self) -> None:
+        """Leaves the release to the keeper, which deletes the key in the background."""
+        self._entry = None
+
+
+class Acquisition(BaseAcquisition):
+    """One acquisition of a lock or a semaphore, which `acquire` and `with` return.
+
+    Any thread can use the object. If the program drops it without a release, the lock stays held
+    until the client is closed.
+    """
+
+    def release(self) -> None:
+        """Releases the lock.
+
+        After Unavailable or OutcomeUnknown, the client repeats the release in the background.
+
+        Raises:
+            LeaseLost: The lock was lost before. Another client may have worked on the protected
+                data at the same time.
+            ClientMisused: This acquisition has already been released.
+        """
+        run(self._release(self._detach()))
+
+
+class AsyncAcquisition(BaseAcquisition):
+    """The acquisition of the asyncio client, whose `release` is a coroutine; see Acquisition."""
+
+    async def release(self) -> None:
+        """Releases the lock.
+
+        `metastore.Acquisition.release` has the details.
+        """
+        await self._release(self._detach())

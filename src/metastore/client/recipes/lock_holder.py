@@ -1,0 +1,63 @@
+"""Tells a waiter that has timed out who holds the lock, and for how long.
+
+The holder stores the time of its acquisition by its own wall clock, which may differ from ours. The
+waiter also knows, without any wall clock, whether the holder already had the lock when the wait
+began. The length of the wait is then a lower bound of the result, and otherwise an upper bound.
+"""
+
+from dataclasses import astuple
+
+from metastore.activity.entries import participant_of
+from metastore.activity.reader import Item
+from metastore.client import ops
+from metastore.client.recipes.backend import Backend
+from metastore.client.recipes.contender import FIRST_READ_KEYS, REQUEST_S_MIN
+from metastore.client.recipes.lock_queue import LockQueue
+from metastore.client.results import KeyValue, RangeResult, decode_only
+from metastore.health.findings import duration
+
+
+async def describe_holder(
+    backend: Backend, queue: LockQueue, limit: int, entered_revision: int, waited_s: float
+) -> str:
+    """Returns a clause such as "web-1:4711 has held it for 5 s", or "" if no holder was found.
+
+    Of the `limit` holders of a semaphore, it describes the oldest.
+    """
+    reads = [
+        ops.range(
+            queue.start,
+            queue.end,
+            revision=revision,
+            limit=limit + FIRST_READ_KEYS,  # the range can also contain the keys of longer names
+            keys_only=True,
+            sort_order="ascend",
+            sort_target="create",
+        )
+        for revision in (0, entered_revision)
+    ]
+    holders, earlier_holders = (
+        # The earlier revision may have been compacted.
+        [*filter(queue.is_entry, found.items)][:limit] if isinstance(found, RangeResult) else None
+        for found in await backend.perform(reads, REQUEST_S_MIN)
+    )
+    if not holders:
+        return ""
+    oldest = await _with_value(backend, holders[0])
+    holder = participant_of(Item(*astuple(oldest)))
+    is_same = earlier_holders is None or any(one.key == oldest.key for one in earlier_holders)
+    # A holder that has just taken over may not have stored the time of its acquisition yet.
+    if holder.since is None or not (is_same or oldest.value):
+        bound = "at least" if is_same else "at most"
+        return f"{holder.process} has held it for {bound} {duration(waited_s)}"
+    held_s = max(0.0, backend.keeper.environment.wall_time() - holder.since.timestamp())
+    if earlier_holders is not None:
+        held_s = max(held_s, waited_s) if is_same else min(held_s, waited_s)
+    return f"{holder.process} has held it for {duration(held_s)}"
+
+
+async def _with_value(backend: Backend, entry: KeyValue) -> KeyValue:
+    if entry.version == 1:  # the value is empty until the holder stores a time in it
+        return entry
+    found = decode_only(await backend.perform([ops.get(entry.key)], REQUEST_S_MIN), RangeResult)
+    return found.items[0] if found.items else entry
