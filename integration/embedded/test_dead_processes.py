@@ -101,7 +101,7 @@ def test_the_lock_of_the_command_stays_because_its_children_may_run(programs: Pr
     store = programs.open()
     line = programs.command_line("lock", "--ttl", "3600", "job", "--", "cat")
     command = programs.start_command(line)
-    eventually("the lock is held", lambda: store.range("job/", prefix=True).count)
+    eventually("the lock is held", lambda: store.range("_locks/job/", prefix=True).count)
     command.kill()
     wait_for_revocations(programs, store)
     assert not is_free(store)

@@ -141,7 +141,7 @@ def test_a_leader_that_has_not_noticed_its_loss_records_no_run(
         runs = last_runs.LastRuns(store, "times", leadership)
         with monkeypatch.context() as patch:
             # The loss comes between the first check and the write.
-            checks = [lambda: store.delete_range("leader/", prefix=True), leadership.check]
+            checks = [lambda: store.delete_range("_elections/", prefix=True), leadership.check]
             patch.setattr(leadership, "check", lambda: checks.pop(0)())
             with pytest.raises(LeaseLost):
                 runs.record({"report": datetime.now(UTC)}, ["report"])

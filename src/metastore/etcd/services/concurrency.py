@@ -1,8 +1,8 @@
 """etcd's Lock and Election services, whose callers wait in a queue.
 
-The queue is the one of the client library (client/recipes/lock_queue.py). So users of this library,
-clients of etcd, and callers of these services exclude each other. This module reads and changes the
-queue through NodeClient, as the user of the caller.
+The queue is the one of the client library (client/recipes/lock_queue.py). So its locks with
+`etcd_compatible`, clients of etcd, and callers of these services exclude each other. This module
+reads and changes the queue through NodeClient, as the user of the caller.
 """
 
 import asyncio
