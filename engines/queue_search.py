@@ -98,6 +98,7 @@ class FreePlace(NamedTuple):
     place: bytes
     message_id: bytes  # empty if the key is not a valid place
     due_ms: int
+    priority: int
 
 
 class Search:
@@ -169,7 +170,7 @@ class Search:
             # has to skip it.
             parsed = parse_place(place)
             if parsed is None or keys.examine(queue + TAKEN + place) is None:
-                self.head = FreePlace(record, place, *(parsed or (b"", 0)))
+                self.head = FreePlace(record, place, *(parsed or (b"", 0, 0)))
                 return
             self._pass_place()
             keys.add_work(SKIP_WORK)

@@ -14,14 +14,17 @@ from metastore.engines.queue_search import Cursors, FreePlace, Search
 from metastore.engines.reading.write_costs import WORK_MAX
 from metastore.engines.records import CREATE, KEY, LEASE, VALUE, KeyValue, Sliced
 from metastore.engines.validation import NO_KEY, NO_SUCH_LEASE, invalid
-from metastore.transport.protocol.operations import Alarm, Claim, Ending, Put, Settle
+from metastore.transport.protocol.operations import CLAIMED_MAX, Alarm, Claim, Ending, Put, Settle
 from metastore.transport.protocol.queue_keys import (
     BODIES,
-    DEAD,
+    DUE,
     PLACE_BYTES,
     READY,
     TAKEN,
     TIMED,
+    Place,
+    dead_key,
+    due_place,
     join_value,
     parse_place,
     split_value,
@@ -32,6 +35,7 @@ from metastore.transport.protocol.results import ClaimOk, Result, SettleOk
 CLAIM_BYTES_MAX = 1 << 20  # of all messages of a claim, unless it has only one
 NOTE_BYTES_MAX = 1 << 20  # workers write shorter notes; a claim drops a longer one
 MESSAGE_WORK = 16  # see write_costs.py; one request claims about 4,000 messages at most
+PROMOTED_MAX = CLAIMED_MAX  # delayed messages that one claim moves to the due ones
 NO_PLACE = invalid("this is not the place of a message")
 
 
@@ -50,10 +54,13 @@ class QueueOperations:
             return NO_KEY
         if operation.lease and not self._leases.exists(operation.lease):
             return NO_SUCH_LEASE
-        ready, timed = (Search(keys, self._cursors, queue, kind) for kind in (READY, TIMED))
-        for search in (ready, timed):
+        timed, due, ready = (Search(keys, self._cursors, queue, one) for one in (TIMED, DUE, READY))
+        yield from timed.begin(0)  # needs no cursor, because no place in it is claimed
+        if operation.limit:
+            yield from self._promote(queue, timed)
+        for search in (due, ready):
             yield from search.begin(operation.limit)
-        chosen = yield from self._choose(operation, ready, timed)
+        chosen = yield from self._choose(operation, due, ready)
         revision, messages, now = keys.revision + 1, [], b"%d" % keys.now_ms
         for free, body in chosen:
             if body is None:
@@ -64,24 +71,46 @@ class QueueOperations:
             keys.put_at(Put(queue + TAKEN + free.place, now, operation.lease, 0), revision)
             messages.append((free.place, claims + 1, note, body[VALUE]))
         ready.save()
-        timed.save()
-        is_due = ready.head or ready.is_unfinished or timed.is_unfinished
+        due.save()
+        is_due = ready.head or due.head or any(one.is_unfinished for one in (timed, due, ready))
         due_ms = keys.now_ms if is_due else timed.head and timed.head.due_ms
         is_full = Alarm.NOSPACE in self._alarms.active
         return ClaimOk(keys.revision, keys.now_ms, due_ms, messages, is_full)
 
+    def _promote(self, queue: bytes, timed: Search) -> Sliced[None]:
+        """Moves delayed messages whose time has come to the due ones, which are sorted by priority.
+
+        Each message moves once, and the next claim continues where this one stops. The moves have
+        a revision of their own, because the claim then changes some of the new places."""
+        keys = self._keys
+        moves: list[tuple[FreePlace, bytes]] = []
+        total = 0
+        while (free := timed.head) and free.due_ms <= keys.now_ms and len(moves) < PROMOTED_MAX:
+            value = join_value(*_claims_and_note(free.record))
+            total += (size := 2 * (len(queue) + PLACE_BYTES) + len(value))
+            if (moves and total > CLAIM_BYTES_MAX) or not self._fits(size):
+                break
+            keys.add_work(MESSAGE_WORK)
+            moves.append((free, value))
+            yield from timed.advance()
+        revision = keys.revision + 1
+        for free, value in moves:
+            yield from keys.delete_at([free.record], revision)
+            if free.message_id:
+                place = due_place(free.message_id, free.due_ms, free.priority)
+                keys.put_at(Put(queue + place, value, 0, 0), revision)
+
     def _choose(
-        self, operation: Claim, ready: Search, timed: Search
+        self, operation: Claim, due: Search, ready: Search
     ) -> Sliced[list[tuple[FreePlace, KeyValue | None]]]:
-        """Returns the due places that have waited longest, with their bodies."""
+        """Returns the next places with their bodies: by priority, and then by their waiting time."""
         keys = self._keys
         chosen: list[tuple[FreePlace, KeyValue | None]] = []
         total = 0
         while len(chosen) < operation.limit:
-            # A message without a delay is due even if the clock has gone back since it was added.
-            limit_ms = min(keys.now_ms, ready.head.due_ms) if ready.head else keys.now_ms
-            search = timed if timed.head and timed.head.due_ms <= limit_ms else ready
-            if (free := search.head) is None:
+            search = min(due, ready, key=_order_of_head)
+            # An unfinished search could still find a message with a higher priority.
+            if (free := search.head) is None or due.is_unfinished or ready.is_unfinished:
                 break
             body = None
             if free.message_id:
@@ -113,16 +142,17 @@ class QueueOperations:
             return SettleOk(keys.revision, False)
         place, revision = get(queue + operation.place), keys.revision + 1
         if place is not None:  # otherwise another program has deleted the message
-            yield from self._leave(operation, place, parsed[0], revision)
+            yield from self._leave(operation, place, parsed, revision)
         # The claim goes last, so that waiting workers do not take its end for a chance.
         yield from keys.delete_at([claim], revision)
         return SettleOk(revision, True)
 
     def _leave(
-        self, operation: Settle, place: KeyValue, message_id: bytes, revision: int
+        self, operation: Settle, place: KeyValue, parsed: Place, revision: int
     ) -> Sliced[None]:
         """Deletes the message, or gives it its next place."""
         keys, queue, ending = self._keys, operation.queue, operation.ending
+        message_id, _, priority = parsed
         # Large bodies must not use up the work of a request that only returns messages. The next
         # claim then checks the body instead.
         is_cheap = keys.write_budget is None or keys.write_budget.work_left > WORK_MAX // 2
@@ -140,12 +170,16 @@ class QueueOperations:
                 return  # the claim then counts as an attempt, as if its lease had ended
             value = join_value(max(0, claims - 1), note)
         elif ending == Ending.DEAD:
-            key, value = queue + DEAD + message_id, operation.note
+            key, value = queue + dead_key(message_id, priority), operation.note
         elif operation.delay_ms:
-            key = queue + timed_place(message_id, keys.now_ms + operation.delay_ms)
+            key = queue + timed_place(message_id, keys.now_ms + operation.delay_ms, priority)
         if key != place[KEY]:
             yield from keys.delete_at([place], revision)
         keys.put_at(Put(key, value, 0, 0), revision)
+
+
+def _order_of_head(search: Search) -> tuple[int, ...]:
+    return (1,) if search.head is None else (0, -search.head.priority, search.head.due_ms)
 
 
 def _claims_and_note(place: KeyValue) -> tuple[int, bytes]:

@@ -178,7 +178,8 @@ class Resolver:
         key = self._next_key(queue + BODIES)
         message_id = key.removeprefix(queue + BODIES)
         due_ms = max(now_ms + operation.delay_ms, operation.at_ms)
-        place = (timed_place if due_ms > now_ms else ready_place)(message_id, due_ms)
+        make_place = timed_place if due_ms > now_ms else ready_place
+        place = make_place(message_id, due_ms, operation.priority)
         puts = (Put(key, operation.value, 0, 0), Put(queue + place, join_value(0, b""), 0, 0))
         return Resolved(puts, ExtendedPutOk(_NO_REVISION, None, key))
 

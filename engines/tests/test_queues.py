@@ -1,6 +1,7 @@
 """Enqueue, Claim and Settle: the order of messages, the time of the leader, and the costs."""
 
 import random
+from collections.abc import Iterable
 from typing import Any
 from unittest.mock import Mock
 
@@ -8,7 +9,7 @@ import pytest
 from msgspec import structs
 
 from metastore.base.decoding import unpack
-from metastore.engines import queue_search
+from metastore.engines import queue_search, queues
 from metastore.engines.contract import LogRecord
 from metastore.engines.reading import write_costs
 from metastore.engines.state import State
@@ -26,7 +27,7 @@ from metastore.transport.protocol.operations import (
     Operation,
     Settle,
 )
-from metastore.transport.protocol.queue_keys import TAKEN, ready_place
+from metastore.transport.protocol.queue_keys import PRIORITY_MAX, PRIORITY_MIN, TAKEN, ready_place
 
 QUEUE = b"q/#"
 LEASE = 7
@@ -52,8 +53,8 @@ def machine() -> Timed:
     return made
 
 
-def add(body: bytes = b"", delay_ms: int = 0, at_ms: int = 0) -> Enqueue:
-    return Enqueue(QUEUE, body, delay_ms, at_ms, False)
+def add(body: bytes = b"", delay_ms: int = 0, at_ms: int = 0, priority: int = 0) -> Enqueue:
+    return Enqueue(QUEUE, body, delay_ms, at_ms, priority, False)
 
 
 def ending(claimed: Any, kind: Ending, delay_ms: int = 0, note: bytes = b"") -> Settle:
@@ -78,6 +79,59 @@ def test_a_clock_that_goes_back_neither_hides_nor_reorders_messages_without_a_de
     machine.now_ms -= 900_000
     machine.run(add(b"second"))
     assert machine.bodies() == [b"first", b"second"]
+
+
+def test_due_messages_are_claimed_by_priority_and_then_by_their_waiting_time(
+    machine: Timed,
+) -> None:
+    machine.run(add(b"last", priority=PRIORITY_MIN), add(b"usual"), add(b"high 1", priority=1))
+    machine.run(add(b"low", 10, priority=-1), add(b"high 2", 20, priority=1))
+    machine.run(add(b"first", 30, priority=PRIORITY_MAX), add(b"not due", 99, priority=2))
+    machine.now_ms += 50
+    machine.run(add(b"high 3", priority=1))
+    found = machine.bodies(1) + machine.bodies()
+    assert found == [b"first", b"high 1", b"high 2", b"high 3", b"usual", b"low", b"last"]
+
+
+def test_a_claim_promotes_a_limited_number_of_delayed_messages_and_the_next_one_continues(
+    machine: Timed, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(queues, "PROMOTED_MAX", 10)
+    machine.run(*[add(b"usual", 1)] * 25, add(b"urgent", 2, priority=1))
+    machine.now_ms += 2
+    assert [machine.bodies(1)[0] for _ in range(4)] == [b"usual", b"usual", b"urgent", b"usual"]
+    assert machine.bodies(100) == [b"usual"] * 22
+
+
+def test_the_promotion_of_delayed_messages_counts_as_work(
+    machine: Timed, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    machine.run(*[add(delay_ms=1)] * 100)
+    machine.now_ms += 1
+    monkeypatch.setattr(write_costs, "WORK_MAX", 10 * queues.MESSAGE_WORK)
+    assert machine.run(*[Claim(QUEUE, 1, LEASE)] * 20)[-1][3] == machine.now_ms
+    assert len(machine.state.keys.records.select(QUEUE + b"due/", QUEUE + b"due0", 100)) == 11
+
+
+def test_the_reads_of_a_claim_depend_neither_on_the_backlog_nor_on_its_priorities(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def reads(priorities: Iterable[int]) -> list[int]:
+        machine = Timed()
+        adds = [add(b"", delay_ms, 0, one) for one in priorities for delay_ms in (0, 1, 1000)]
+        machine.run(LeaseGrant(LEASE, 60), *adds)
+        machine.now_ms += 1
+        machine.run(*[Claim(QUEUE, 1, LEASE)] * 4)
+        keys = machine.state.keys
+        get, examined = Mock(wraps=keys._get), Mock(wraps=keys.examined)
+        monkeypatch.setattr(keys, "_get", get)
+        monkeypatch.setattr(keys, "examined", examined)
+        assert len(machine.bodies(1)) == 1
+        return [get.call_count, *(len(call.args[0]) for call in examined.call_args_list)]
+
+    many = reads([*range(PRIORITY_MIN, PRIORITY_MAX + 1)] * 4)
+    few = reads([*range(PRIORITY_MAX - 4, PRIORITY_MAX + 1)] * 4)
+    assert many == few
 
 
 def test_claims_count_until_a_result_and_a_release_does_not(machine: Timed) -> None:
@@ -125,7 +179,7 @@ def test_no_content_of_the_queues_gets_a_claim_or_a_release_refused(
     monkeypatch.setattr(write_costs, "READ_BYTES_MAX", 3_000_000)
     names = [b"q%d/" % number for number in range(5)]
     for name in names:
-        run(store, Enqueue(name, bytes(900_000), 0, 0, False))
+        run(store, Enqueue(name, bytes(900_000), 0, 0, 0, False))
     claims = [Claim(name, 1, 0) for name in names]
     assert store.cost_of(claims) < 1
     results = run(store, *claims)
@@ -197,7 +251,8 @@ def test_a_cursor_never_hides_a_free_message(
     for index in range(1, 600):
         claim, revision = Claim(QUEUE, rng.randrange(4), 0), restarted.state.keys.revision
         place, kind, delay_ms = rng.choice(places[-30:]), rng.choice(list(Ending)), rng.randrange(3)
-        choices = [claim, claim, claim, add(), add(delay_ms=rng.randrange(1, 20))]
+        adds = (add(b"", one, 0, rng.randrange(-1, 2)) for one in (0, rng.randrange(1, 20)))
+        choices = [claim, claim, claim, *adds]
         choices += [Settle(QUEUE, place, 0, revision, kind, delay_ms, b"")]
         chosen = Compact(revision, True) if index % 50 == 0 else rng.choice(choices)
         now_ms = index + rng.randrange(30)  # sometimes goes back
@@ -214,6 +269,6 @@ def test_small_cursors_do_not_displace_a_large_one(
 ) -> None:
     monkeypatch.setattr(queue_search, "CURSORS_MAX", 2)
     others = [b"other%d/" % number for number in range(3)]
-    machine.run(*[add()] * 100, *[Enqueue(name, b"", 0, 0, False) for name in others] * 10)
+    machine.run(*[add()] * 100, *[Enqueue(name, b"", 0, 0, 0, False) for name in others] * 10)
     machine.run(Claim(QUEUE, 100, LEASE), *(Claim(name, 10, LEASE) for name in others))
     assert sorted(one.skipped for one in machine.state.cursors._cursors.values()) == [10, 100]

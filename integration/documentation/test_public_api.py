@@ -154,7 +154,7 @@ def test_a_repr_shows_the_name_and_the_state() -> None:
                 "<Future done>": future,
                 "<Pipeline with 1 requests, window=512>": pipeline,
                 "<Queue 'q'>": queue,
-                f"<QueueMessage {message.key!r} attempts=1 held>": message,
+                f"<QueueMessage {message.id} attempts=1 held>": message,
                 "<Registry 'r'>": client.registry("r"),
                 "<Registration b'r/#workers/w' held>": worker,
                 "<Counter 'c'>": client.counter("c"),

@@ -96,7 +96,8 @@ class BadPrograms(threading.Thread):
                 programs += [self._start_program() for _ in range(PROGRAMS - len(programs))]
                 text = f"{_draw(rng)}/{number}"
                 with suppress(OperationalError):
-                    _queue_of(client).put(text, delay_s=rng.choice((0, rng.uniform(0, 5))))
+                    delay_s = rng.choice((0, rng.uniform(0, 5)))
+                    _queue_of(client).put(text, delay_s=delay_s, priority=rng.randint(-2, 2))
                     note(history / "producer.runs", [ADDED, text])
                 if self._stopping.wait(0.25):
                     break

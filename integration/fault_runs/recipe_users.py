@@ -92,7 +92,7 @@ class QueueWorker(Worker):
     def _add(self) -> None:
         self._count += 1
         name = f"{self.name}/{self._count}"
-        self._queue.put(name)
+        self._queue.put(name, priority=self.rng.randint(-2, 2))
         note(self._path, [ADDED, name])
 
     def _do(self) -> None:

@@ -370,9 +370,17 @@ def test_a_revoke_that_no_worker_remembers_ends_a_countdown(
 
 
 def test_what_is_ignored_is_logged_once(idle: Celery, caplog: pytest.LogCaptureFixture) -> None:
-    for priority in (None, 3, 5):
-        idle.send_task("add", priority=priority, queue=kombu.Queue("short", max_length=1))
-    assert caplog.text.count("ignores priorities") == caplog.text.count("x-max-length") == 1
+    for name in ("short", "shorter"):
+        idle.send_task("add", queue=kombu.Queue(name, max_length=1, max_priority=9))
+    assert (caplog.text.count("x-max-length"), caplog.text.count("x-max-priority")) == (1, 0)
+
+
+def test_priorities_have_the_order_of_the_redis_transport(idle: Celery) -> None:
+    for priority in (300, 9, 5, None, 4, 0, -1):
+        idle.send_task("add", [priority], priority=priority)
+    with idle.connection() as connection:
+        messages = iter(lambda: connection.default_channel.basic_get("celery", no_ack=True), None)
+        assert [message.payload[0][0] for message in messages] == [None, 0, -1, 4, 5, 300, 9]
 
 
 def test_a_task_whose_reply_is_lost_is_not_sent_again(tmp_path: Path) -> None:

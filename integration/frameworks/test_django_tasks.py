@@ -75,6 +75,14 @@ class BackendTests(TestCase):
         assert found == [("FAILED", 1, k) for k in (KeyError, TypeError, metastore.InvalidRequest)]
         assert "KeyError: 'missing'" in "".join(logs.output)
 
+    def test_the_task_with_the_highest_priority_is_taken_first(self):
+        results = [fail.using(priority=one).enqueue(one) for one in (0, -100, 100)]
+        queue = metastore.Client().queue("tasks/default/default")
+        assert [fail.get_result(one.id).task.priority for one in results] == [0, -100, 100]
+        taken = queue.take_many(3)
+        assert [message.json()["args"] for message in taken] == [[100], [0], [-100]]
+        queue.done_many(taken)
+
     def test_an_id_cannot_be_guessed_and_a_purge_leaves_nothing(self):
         result, store = fail.enqueue(""), metastore.Client()
         for guess in ("", result.id[:21] + "0" * 32):
@@ -95,7 +103,7 @@ class BackendTests(TestCase):
         queue = metastore.Client().queue("tasks/default/default")
         fail.enqueue("")
         with queue.take() as message:
-            changes = [{"enqueued_at": "never"}, {"args": 1}, {"random": "/"}]
+            changes = [{"enqueued_at": "never"}, {"args": 1}, {"random": "/"}, {"priority": 101}]
             values = ["{", "[" * 200_000, *(json.dumps(message.json() | one) for one in changes)]
         for value in values:
             queue.put(value)
@@ -233,7 +241,7 @@ def project(programs: Programs) -> Iterator[Project]:
 
 
 def test_tasks_run_in_the_tests_of_a_project(project: Project) -> None:
-    assert "Ran 14 tests" in project.run("manage.py", "test")
+    assert "Ran 15 tests" in project.run("manage.py", "test")
     assert not (project.root / "shop-store").exists()
 
 

@@ -36,18 +36,25 @@ from metastore.transport.protocol.operations import (
     Operation,
     Settle,
 )
-from metastore.transport.protocol.queue_keys import TAKEN, TIME_MS_MAX
+from metastore.transport.protocol.queue_keys import (
+    PRIORITY_MAX,
+    PRIORITY_MIN,
+    RANK_DIGITS,
+    TAKEN,
+    TIME_MS_MAX,
+)
 
 SEQUENCES, ENTRIES = 3, 60  # of one round, and of one sequence
 LEASE = 7
 # Some prefixes lie inside the keys of others, so that one key has a meaning for both.
 QUEUES = (b"q/", b"q/", b"q/", b"q/taken/", b"q/ready/")
+PRIORITIES = (0, 0, 1, PRIORITY_MIN, PRIORITY_MAX)
 LIMITS = (b"l/", b"l/", b"l/", b"l/~", b"q/ready/")
 NAMES = (b"a", b"a", b"b", b"n" * 256)
 COUNTERS = {prefix + name: (prefix, name) for prefix in LIMITS for name in NAMES}
 LARGE_BYTES = 1_400_000
 _NUMBER = re.compile(rb"\d{1,30}")
-_PLACE = re.compile(rb"(.*)((?:ready|timed)/[\d-]{36})", re.DOTALL)
+_PLACE = re.compile(rb"(.*)((?:ready|timed|due)/[\d-]{40})", re.DOTALL)
 
 
 class Forger:
@@ -101,6 +108,8 @@ class Forger:
         def replace(number: re.Match[bytes]) -> bytes:
             if rng.random() < 0.25:
                 return number[0]
+            if len(number[0]) == RANK_DIGITS and rng.random() < 0.7:
+                return rng.choice((b"000", b"201", b"999"))
             width = len(number[0]) if number[0].startswith(b"0") else 0
             return b"%0*d" % (width, rng.choice(boundaries))
 
@@ -124,7 +133,8 @@ class Forger:
             )
         elif kind < 11:
             delay_ms = rng.choice((0, 0, duration_ms))
-            yield from [Enqueue(queue, b"body", delay_ms, 0, False)] * rng.choice((1, 1, 12))
+            for priority in rng.choices(PRIORITIES, k=rng.choice((1, 1, 12))):
+                yield Enqueue(queue, b"body", delay_ms, 0, priority, False)
         elif kind < 14:
             yield Claim(queue, rng.choice((0, 1, 3, 250)), lease)
         elif kind < 18 and places:

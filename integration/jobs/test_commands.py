@@ -78,8 +78,8 @@ def test_dead_messages_are_shown_requeued_and_discarded(node: LocalCluster, firs
     bob = shown["dead_messages"][1]["id"]
     assert isinstance(bob, str)  # jq would round the large ids of a restored store
 
-    command(node, "queues", "shop/mails", "--discard", f"_queues/bills/#bodies/{bob}", code=2)
-    command(node, "queues", "shop/mails", "--discard", f"_queues/mails/#bodies/{bob:0>20}")
+    command(node, "queues", "shop/mails", "--discard", "bob", code=2)
+    command(node, "queues", "shop/mails", "--discard", bob)
     command(node, "queues", "shop/mails", "--requeue", bob, code=1)
     assert "requeued 2" in command(node, "queues", "shop/mails", "--requeue", "all").stdout
     command(node, "queues")

@@ -242,9 +242,9 @@ def test_a_very_late_call_is_logged_with_its_message_and_its_success_raises_the_
 
     monkeypatch.setattr(consumers, "LATE_S_MIN", 1)
     queue, calls = first.queue("q"), Calls()
-    key = queue.put("").decode()
+    message_id = queue.put("")
     with queue.consume(calls):
-        eventually("it is logged", lambda: f"very late queue='q' key='{key}'" in caplog.text)
+        eventually("it is logged", lambda: f"very late queue='q' id={message_id}" in caplog.text)
         assert (
             eventually("it is found", lambda: first.activity().findings)[0].rule == "queue_hanging"
         )
@@ -331,17 +331,17 @@ def test_a_late_success_deletes_no_message_of_a_new_store() -> None:
     has_begun, may_end = threading.Event(), threading.Event()
     with LocalCluster(1) as cluster:
         queue = cluster.client(timeout_s=WAIT_S).queue("mails", ttl_s=600)
-        key = queue.put("old")
+        message_id = queue.put("old")
         consumer = queue.consume(handle)
         assert has_begun.wait(WAIT_S)
         cluster.kill(1)
         shutil.rmtree(cluster.data_dir(1))
         cluster.start(1)
         client = cluster.client(timeout_s=WAIT_S)
-        assert client.queue("mails").put("new", delay_s=600) == key
+        assert client.queue("mails").put("new", delay_s=600) == message_id
         may_end.set()
         consumer.stop()
-        assert client.get(key).text == "new"
+        assert client.get(f"_queues/mails/#bodies/{message_id:020}").text == "new"
 
 
 def test_failures_in_a_full_store_have_short_notes() -> None:

@@ -77,8 +77,9 @@ def preparations() -> Iterator[Request]:
     yield "a body", [put(QUEUE + b"bodies/%020d" % 0, b"")]
     yield "a large claim", [put(b"g/big/" + TAKEN + place(0), LARGE)]
     yield "a large summary", [put(b"g/limits/~", LARGE)]
-    for _ in range(4):
-        yield "messages", [Enqueue(b"g/full/", b"", 0, 0, False)] * MANY
+    for delay_ms in (0, 0, 1, 1):
+        puts = [Enqueue(b"g/full/", b"", delay_ms, 0, n % 201 - 100, False) for n in range(MANY)]
+        yield "messages", puts
 
 
 def expensive_reads(revision: int) -> Iterator[Request]:

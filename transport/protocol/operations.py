@@ -15,7 +15,7 @@ from typing import Annotated, ClassVar, Final, NamedTuple, Protocol, TypeAlias, 
 from msgspec import Meta, Struct
 
 from metastore.base.decoding import Unsigned
-from metastore.transport.protocol.queue_keys import TIME_MS_MAX
+from metastore.transport.protocol.queue_keys import PRIORITY_MAX, PRIORITY_MIN, TIME_MS_MAX
 from metastore.transport.protocol.results import (
     AddOk,
     AlarmsOk,
@@ -421,6 +421,7 @@ class Enqueue(Operation, frozen=True, tag=27):
     value: bytes
     delay_ms: Milliseconds
     at_ms: Milliseconds  # since 1970
+    priority: Annotated[int, Meta(ge=PRIORITY_MIN, le=PRIORITY_MAX)]  # the highest comes first
     uses_reserve: bool  # for a message that takes the place of a finished one in a full store
 
     result_type = ExtendedPutOk

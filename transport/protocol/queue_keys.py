@@ -2,14 +2,16 @@
 
 Each key is the prefix of its queue, followed by one of these:
 
-    bodies/<id>         the content of a message, which never moves
-    ready/<id>-<ms>     the place of a message without a delay, which was added at <ms>
-    timed/<ms>-<id>     the place of a message that is due at <ms>
-    taken/<place>       the claim of a worker, under its lease; the value is its time
-    dead/<id>           the note of a message that has no place any more
+    bodies/<id>             the content of a message, which never moves
+    ready/<rank>-<id>-<ms>  the place of a message without a delay, which was added at <ms>
+    timed/<ms>-<id>-<rank>  the place of a message that is delayed until <ms>
+    due/<rank>-<ms>-<id>    the place of a delayed message after a claim has found that it is due
+    taken/<place>           the claim of a worker, under its lease; the value is its time
+    dead/<id>-<rank>        the note of a message that has no place any more
 
-Ids grow with the revision. Times are milliseconds since 1970, by the clock of the leader. Both have
-a fixed width, so the places are in the order in which workers get them.
+Ids grow with the revision. Times are milliseconds since 1970, by the clock of the leader. The rank
+is PRIORITY_MAX minus the priority. All have a fixed width, so the places in ready/ and in due/ are
+in the order in which workers get them. Workers never claim a place in timed/.
 
 The value of a place is the number of its claims without a result, followed by the note that the
 last result has left. A place without a body is deleted at its next claim or result.
@@ -17,30 +19,68 @@ Only clients read notes; see activity/queues.py.
 """
 
 import re
+from typing import NamedTuple
 
-BODIES, READY, TIMED, TAKEN, DEAD = b"bodies/", b"ready/", b"timed/", b"taken/", b"dead/"
-PLACE_BYTES = 42  # the length of every place
+BODIES, TAKEN, DEAD = b"bodies/", b"taken/", b"dead/"
+PLACE_KINDS = DUE, READY, TIMED = b"due/", b"ready/", b"timed/"
+PLACE_BYTES = 46  # the length of the longest place
+PRIORITY_MIN, PRIORITY_MAX = -100, 100  # the range of Django's tasks
+RANK_DIGITS = 3
 SHORT_NOTE_BYTES = 320  # a full store accepts such notes without a limit, so that workers go on
 TIME_MS_MAX = 10**15 - 1
 
-_PLACE = re.compile(rb"ready/([0-9]{20})-([0-9]{15})|timed/([0-9]{15})-([0-9]{20})")
+_RANK, _ID, _MS = rb"(?P<rank>[0-9]{3})", rb"(?P<id>[0-9]{20})", rb"(?P<ms>[0-9]{15})"
+_PLACES = (
+    re.compile(READY + b"-".join((_RANK, _ID, _MS))),
+    re.compile(DUE + b"-".join((_RANK, _MS, _ID))),
+    re.compile(TIMED + b"-".join((_MS, _ID, _RANK))),
+)
+_DEAD = re.compile(DEAD + b"-".join((_ID, _RANK)))
 _CLAIMS = re.compile(rb"[0-9]{0,18}")
 
 
-def ready_place(message_id: bytes, added_ms: int) -> bytes:
-    return b"%s%s-%s" % (READY, message_id, _digits(added_ms))
+class Place(NamedTuple):
+    """The fields of a place. The message is due from `due_ms` on."""
+
+    message_id: bytes
+    due_ms: int
+    priority: int
 
 
-def timed_place(message_id: bytes, due_ms: int) -> bytes:
-    return b"%s%s-%s" % (TIMED, _digits(due_ms), message_id)
+def ready_place(message_id: bytes, added_ms: int, priority: int = 0) -> bytes:
+    return b"%s%s-%s-%s" % (READY, _rank(priority), message_id, _digits(added_ms))
 
 
-def parse_place(place: bytes) -> tuple[bytes, int] | None:
-    """Returns the id of the message and the time from which it is due. Returns None if another
-    program has written the key."""
-    if (found := _PLACE.fullmatch(place)) is None:
-        return None
-    return found[1] or found[4], int(found[2] or found[3])
+def timed_place(message_id: bytes, due_ms: int, priority: int = 0) -> bytes:
+    return b"%s%s-%s-%s" % (TIMED, _digits(due_ms), message_id, _rank(priority))
+
+
+def due_place(message_id: bytes, due_ms: int, priority: int = 0) -> bytes:
+    return b"%s%s-%s-%s" % (DUE, _rank(priority), _digits(due_ms), message_id)
+
+
+def dead_key(message_id: bytes, priority: int = 0) -> bytes:
+    return b"%s%s-%s" % (DEAD, message_id, _rank(priority))
+
+
+def is_message_id(text: bytes) -> bool:
+    return len(text) == 20 and text.isdigit()
+
+
+def parse_place(place: bytes) -> Place | None:
+    """Returns None if another program has written the key."""
+    for pattern in _PLACES:
+        if found := pattern.fullmatch(place):
+            return Place(found["id"], int(found["ms"]), PRIORITY_MAX - int(found["rank"]))
+    return None
+
+
+def parse_dead_key(key: bytes) -> tuple[bytes, int]:
+    """Returns the id and the priority of a dead message. If another program has written the key,
+    its whole name counts as the id, so that the key can still be discarded."""
+    if found := _DEAD.fullmatch(key):
+        return found["id"], PRIORITY_MAX - int(found["rank"])
+    return key.removeprefix(DEAD), 0
 
 
 def split_value(value: bytes) -> tuple[int, bytes]:
@@ -55,3 +95,7 @@ def join_value(claims: int, note: bytes) -> bytes:
 
 def _digits(time_ms: int) -> bytes:
     return b"%015d" % min(max(time_ms, 0), TIME_MS_MAX)
+
+
+def _rank(priority: int) -> bytes:
+    return b"%03d" % (PRIORITY_MAX - priority)

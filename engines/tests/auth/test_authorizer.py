@@ -110,7 +110,7 @@ ALLOWED: dict[str, Operation] = {
     "put with a TTL": ExtendedPut(b"w", b"", 0, 0, 5),
     "add": Add(b"p-number", 1, 0),
     "claim": Claim(b"p1", 1, OWN),
-    "enqueue": Enqueue(b"p1", b"", 0, 0, False),
+    "enqueue": Enqueue(b"p1", b"", 0, 0, 0, False),
     "empty transaction": txn([]),
     "transaction": txn(
         [compare(0, 0, b"a", 0), compare(0, 0, b"p", 0, b"q")],
@@ -142,7 +142,7 @@ DENIED_TO_U: dict[str, Operation] = {
     "extended put under a foreign lease": ExtendedPut(b"p", b"", FOREIGN, 0, 0),
     "add to what may not be read": Add(b"w", 1, 0),
     "add to what may not be written": Add(b"a", 1, 0),
-    "enqueue where only reading is allowed": Enqueue(b"a", b"", 0, 0, False),
+    "enqueue where only reading is allowed": Enqueue(b"a", b"", 0, 0, 0, False),
     "claim other keys": Claim(b"z", 1, 0),
     "hit what may not be written": Hit(b"a", b"n", 0, 1000, None, 10),
     "settle other keys": Settle(b"z", b"", 0, 0, Ending.DONE, 0, b""),

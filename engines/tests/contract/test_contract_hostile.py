@@ -96,7 +96,7 @@ def test_a_sequence_skips_a_limited_number_of_taken_names(
     monkeypatch.setattr(write_costs, "WORK_MAX", 100)
     first = (store.revision + 2) * 10_000
     run(store, txn([], [put(b"q/bodies/%020d" % (first + n), b"") for n in range(100)]))
-    assert run(store, Enqueue(b"q/", b"", 0, 0, False))[0][0] == Code.INVALID_ARGUMENT
+    assert run(store, Enqueue(b"q/", b"", 0, 0, 0, False))[0][0] == Code.INVALID_ARGUMENT
 
 
 @pytest.mark.parametrize("is_txn", [False, True])

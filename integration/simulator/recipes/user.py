@@ -36,7 +36,7 @@ from metastore.client.recipes.leader import AsyncCampaign, AsyncLeadership
 from metastore.client.recipes.lock import AsyncLock, AsyncSemaphore
 from metastore.client.recipes.registry import AsyncRegistration, AsyncRegistry
 from metastore.client.results import TimeToLive, decode_only
-from metastore.transport.protocol.queue_keys import BODIES, DEAD, parse_place
+from metastore.transport.protocol.queue_keys import BODIES, DEAD, parse_dead_key, parse_place
 from metastore.transport.protocol.results import Code
 
 PROCESSES = 3
@@ -44,6 +44,10 @@ FIRST_MACHINE = 1000  # above those of all nodes
 ATTEMPTS_MAX = 3
 SAVE_COMMANDS = 4  # so that a short run saves states
 TROUBLE_SHARE = 0.07  # of the requests
+
+
+def _priority_of(message: str) -> int:
+    return int(message) % 3 - 1
 
 
 class Machine:
@@ -207,7 +211,8 @@ class RecipeUser(Agent):
     async def _producer(self) -> None:
         await self._pause(1.0)  # so that workers often wait
         name = str(next(self._ids))
-        await self._messages.put(name, delay_s=self.rng.choice((0, 0, 0.05, 1.5)))
+        delay_s = self.rng.choice((0, 0, 0.05, 1.5))
+        await self._messages.put(name, delay_s=delay_s, priority=_priority_of(name))
         self._ledger.added_messages.add(name)
 
     async def _queue(self) -> None:
@@ -282,9 +287,12 @@ class RecipeUser(Agent):
             # One read, because a message can become a dead message at any time.
             found = await self._backend.range(*prefix_range(prefix := queue_prefix(b"", b"queue")))
             values = {one.key.removeprefix(prefix): one.text for one in found.items}
-            ids = [place[0] for place in map(parse_place, values) if place]
-            ids += [key.removeprefix(DEAD) for key in values if key.startswith(DEAD)]
-            messages = [values[BODIES + message_id] for message_id in ids]
+            stored = [(one.message_id, one.priority) for one in map(parse_place, values) if one]
+            stored += [parse_dead_key(key) for key in values if key.startswith(DEAD)]
+            messages = [values[BODIES + message_id] for message_id, _ in stored]
+            for name, (_, priority) in zip(messages, stored, strict=True):
+                if priority != _priority_of(name):
+                    raise Violation(f"the message {name} has changed its priority to {priority}")
             self._ledger.check_messages(messages, ATTEMPTS_MAX)
             if "replica" in self.rounds:
                 async with AsyncReplicatedMachine(self._backend, "machine", Commands()) as new:

@@ -18,15 +18,20 @@ from metastore.activity.queues import (
     queue_prefix,
     waiting_since_ms,
 )
-from metastore.activity.reader import Item, Reader, first_keys
+from metastore.activity.reader import Item, Page, Reader, first_keys
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import Range, prefix_end
 from metastore.transport.protocol.queue_keys import (
     BODIES,
     DEAD,
+    DUE,
+    PLACE_KINDS,
+    RANK_DIGITS,
     READY,
     TAKEN,
     TIMED,
+    is_message_id,
+    parse_dead_key,
     parse_place,
     split_value,
 )
@@ -35,6 +40,7 @@ NAME_PAGE_KEYS = 50
 CLAIMS_MAX = 2000  # behind more claims, the oldest waiting message is not searched
 CONSUMERS_MAX = 500
 FIRST_PLACES = 4  # of each kind. A message that returns at once keeps its place at the front.
+PRIORITIES_MAX = 10  # of one queue, in which the oldest waiting message is searched
 BODY_BYTES_MAX = 2000
 TIME_MS_LAST = 10**14  # a datetime ends soon after it
 
@@ -166,8 +172,7 @@ async def read_queues(
     ranges: list[Range] = []
     for prefix, taken in zip(prefixes, claims, strict=True):
         limit = len(taken.items) + 1
-        ranges += (_first(prefix + kind, limit, keys_only=True) for kind in (READY, TIMED))
-        ranges += (_first(prefix + kind, FIRST_PLACES) for kind in (READY, TIMED))
+        ranges += (_first(prefix + kind, FIRST_PLACES) for kind in PLACE_KINDS)
         ranges += (
             schema.range_(*keys, count_only=True)
             if is_exact
@@ -175,40 +180,68 @@ async def read_queues(
             for keys in counted_ranges(prefix, now_ms)
         )
     pages, queues = await reader.read(ranges), []
+    oldest_ms = await _waiting_since_ms(reader, dict(zip(prefixes, claims, strict=True)), now_ms)
     for position, (name, prefix, taken) in enumerate(zip(names, prefixes, claims, strict=True)):
         await reader.pause()
         size = len(pages) // len(names)
-        ready, timed, first_ready, first_timed, *counted = pages[
-            position * size : (position + 1) * size
-        ]
-        keys = (item.key for page in (taken, ready, timed) for item in page.items)
-        since_ms = None if taken.more else waiting_since_ms(prefix, keys, now_ms)
+        due, ready, timed, *counted = pages[position * size : (position + 1) * size]
         counts = Counts.of([page.total for page in counted])
-        since = None if since_ms is None else utc_time(since_ms)
+        since = utc_time(oldest_ms[prefix]) if prefix in oldest_ms else None
         found = await _consumers(reader, consumers[position].items)
         leases = {one.lease for one in found}
         consumed = [item for item in taken.items if item.lease in leases]
         oldest = next(iter(_oldest_claims(prefix, consumed, found, 1).values()), None)
         attempts = 0
-        for place in (*first_ready.items, *first_timed.items):
+        for place in (*due.items, *ready.items, *timed.items):
             await reader.pause()
             attempts = max(attempts, _attempts(prefix, place))
         queues.append(QueueInfo(namespace, name, *counts, since, found, oldest, attempts))
     return queues
 
 
+async def _waiting_since_ms(
+    reader: Reader, claims: dict[bytes, Page], now_ms: int
+) -> dict[bytes, int]:
+    """Returns since when the oldest ready message has waited, by the prefix of its queue. Looks at
+    the first free place of each priority, because higher priorities can starve a lower one."""
+    oldest_ms: dict[bytes, int] = {}
+    starts = {(one, kind): one + kind for one in claims for kind in PLACE_KINDS}
+    for _ in range(PRIORITIES_MAX):
+        ranges = {
+            (prefix, kind): first_keys(
+                start, prefix_end(prefix + kind), len(claims[prefix].items) + 1, keys_only=True
+            )
+            for (prefix, kind), start in starts.items()
+            if not claims[prefix].more
+        }
+        if not ranges:
+            break
+        pages, starts = await reader.read(list(ranges.values())), {}
+        for (prefix, kind), page in zip(ranges, pages, strict=True):
+            await reader.pause()
+            keys = {item.key for item in (*claims[prefix].items, *page.items)}
+            if (since_ms := waiting_since_ms(prefix, keys, now_ms)) is not None:
+                oldest_ms[prefix] = min(since_ms, oldest_ms.get(prefix, since_ms))
+            if page.more and kind != TIMED:
+                last = page.items[-1].key
+                next_priority = prefix_end(last[: len(prefix + kind) + RANK_DIGITS])
+                is_claimed = prefix + TAKEN + last.removeprefix(prefix) in keys
+                starts[prefix, kind] = last + b"\0" if is_claimed else next_priority
+    return oldest_ms
+
+
 async def with_messages(reader: Reader, queue: QueueInfo, messages_max: int) -> QueueInfo:
     """Returns the queue with its first dead messages, its oldest taken ones, and those among its
     first free messages that have failed before."""
     prefix = queue_prefix(queue.namespace, queue.name)
-    kinds = (DEAD, TIMED, READY)
-    taken, dead, timed, ready = await reader.read(
+    kinds = (DEAD, TIMED, DUE, READY)
+    taken, dead, timed, due, ready = await reader.read(
         [_first(prefix + TAKEN, CLAIMS_MAX), *(_first(prefix + one, messages_max) for one in kinds)]
     )
     claimed = {prefix + item.key.removeprefix(prefix + TAKEN) for item in taken.items}
     retried = [
         item
-        for item in (*timed.items, *ready.items)
+        for item in (*timed.items, *due.items, *ready.items)
         if item.key not in claimed and history_of(prefix, item.key, item.value).failures
     ]
     claims = _oldest_claims(prefix, taken.items, queue.consumers, messages_max)
@@ -234,7 +267,7 @@ def _oldest_claims(
         if parsed := parse_place(place := item.key.removeprefix(prefix + TAKEN)):
             host, pid = processes.get(item.lease, (None, None))
             since = utc_time(int(item.value))
-            claims[prefix + place] = ClaimInfo(int(parsed[0]), since, host, pid, item.lease)
+            claims[prefix + place] = ClaimInfo(int(parsed.message_id), since, host, pid, item.lease)
     return claims
 
 
@@ -245,7 +278,7 @@ async def _messages(
     claims: dict[bytes, ClaimInfo] | None = None,
 ) -> tuple[MessageInfo, ...]:
     by_id = {_id_of(item.key.removeprefix(prefix)): item for item in items}
-    ids = [one for one in by_id if one.isdigit() and len(one) == 20]
+    ids = list(filter(is_message_id, by_id))
     bodies = await reader.read([schema.range_(prefix + BODIES + one) for one in ids])
     messages: list[MessageInfo] = []
     for message_id, page in zip(ids, bodies, strict=True):
@@ -279,7 +312,7 @@ def _attempt_info(failure: FailedAttempt) -> AttemptInfo:
 
 def _id_of(rest: bytes) -> bytes:
     place = parse_place(rest)
-    return place[0] if place else rest.removeprefix(DEAD)
+    return place.message_id if place else parse_dead_key(rest)[0]
 
 
 def _first(prefix: bytes, limit: int, *, keys_only: bool = False) -> Range:

@@ -10,10 +10,10 @@ value. The entry ends with a Label (client/recipes/lock_queue.py) whose `places`
 A reader needs no body, and no list of all places:
 
     the counts      count the keys of each range of `counted_ranges`, and pass them to `Counts.of`
-    the backlog     read the keys of TAKEN, and one key more than these from each of READY and
-                    TIMED; pass them to `waiting_since_ms`
-    the failures    read the first keys of DEAD, and of TIMED and READY for the messages that will
-                    be tried again; pass each to `history_of`
+    the backlog     read the keys of TAKEN, and one key more than these from each kind of place and
+                    each priority; pass them to `waiting_since_ms`
+    the failures    read the first keys of DEAD, and of each kind of place for the messages that
+                    will be tried again; pass each to `history_of`
 """
 
 from collections.abc import Iterable, Sequence
@@ -25,6 +25,7 @@ from metastore.activity.jobs import Stored, parse_json
 from metastore.transport.protocol.operations import prefix_end
 from metastore.transport.protocol.queue_keys import (
     DEAD,
+    DUE,
     READY,
     TAKEN,
     TIMED,
@@ -140,10 +141,8 @@ class Counts(NamedTuple):
     @classmethod
     def of(cls, counts: Sequence[int]) -> Self:
         """`counts` has the number of keys in each range of `counted_ranges`."""
-        ready, timed, delayed, taken, dead = counts
-        # If the clock of the reader is behind that of the leader, a taken message looks delayed.
-        delayed = max(0, min(delayed, ready + timed - taken))
-        return cls(max(0, ready + timed - delayed - taken), delayed, taken, dead)
+        ready, due, timed, delayed, taken, dead = counts
+        return cls(max(0, ready + due + timed - delayed - taken), delayed, taken, dead)
 
 
 def queue_prefix(namespace: bytes, name: bytes) -> bytes:
@@ -158,12 +157,12 @@ def split_key(key: bytes) -> tuple[bytes, bytes, bytes] | None:
 
 
 def counted_ranges(prefix: bytes, now_ms: int) -> list[tuple[bytes, bytes]]:
-    """Returns the ranges for `Counts.of`. The third ends like the second, so that RocksDB derives
+    """Returns the ranges for `Counts.of`. The fourth ends like the third, so that RocksDB derives
     its count from a cached one (engines/reading/range_counts.py)."""
-    ready, timed, taken, dead = (
-        (prefix + kind, prefix_end(prefix + kind)) for kind in (READY, TIMED, TAKEN, DEAD)
+    ready, due, timed, taken, dead = (
+        (prefix + kind, prefix_end(prefix + kind)) for kind in (READY, DUE, TIMED, TAKEN, DEAD)
     )
-    return [ready, timed, (prefix + timed_place(b"", now_ms + 1), timed[1]), taken, dead]
+    return [ready, due, timed, (prefix + timed_place(b"", now_ms + 1), timed[1]), taken, dead]
 
 
 def waiting_since_ms(prefix: bytes, keys: Iterable[bytes], now_ms: int) -> int | None:
@@ -172,9 +171,10 @@ def waiting_since_ms(prefix: bytes, keys: Iterable[bytes], now_ms: int) -> int |
     rests = {key.removeprefix(prefix) for key in keys}
     free = (rest for rest in rests if TAKEN + rest not in rests)
     times = (
-        min(parsed[1], now_ms)
+        min(parsed.due_ms, now_ms)
         for place in free
-        if (parsed := parse_place(place)) and (place.startswith(READY) or parsed[1] <= now_ms)
+        if (parsed := parse_place(place))
+        and (parsed.due_ms <= now_ms or not place.startswith(TIMED))
     )
     return min(times, default=None)
 

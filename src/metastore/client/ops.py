@@ -53,6 +53,7 @@ from metastore.transport.protocol.operations import (
     Unquarantine,
 )
 from metastore.transport.protocol.operations import Operation as Operation
+from metastore.transport.protocol.queue_keys import PRIORITY_MAX, PRIORITY_MIN
 
 COUNTERS_MAX = 250_000  # of rate limits below one prefix
 
@@ -164,9 +165,11 @@ def enqueue(
     json: object = NOT_GIVEN,
     delay_s: float | timedelta | None = None,
     at: datetime | None = None,
+    priority: int = 0,
 ) -> Operation:
-    """Adds a message to the queue with this name. The result contains the key of the message.
-    `Queue.put` describes the other arguments."""
+    """Adds a message to the queue with this name. The `key` of the result ends with the id of the
+    message, in 20 digits. `Queue.put` describes the other arguments."""
+    check_number("priority", priority, minimum=PRIORITY_MIN, maximum=PRIORITY_MAX)
     if delay_s is not None and at is not None:
         raise InvalidRequest("delay_s and at exclude each other; give one of them")
     if at is not None and (not isinstance(at, datetime) or at.utcoffset() is None):
@@ -177,7 +180,7 @@ def enqueue(
         # The nodes do not know the Clock of a test, so they get the time that is left.
         delay_ms, at_ms = max(0, at_ms - int(now_s * 1000)), 0
     return Enqueue(
-        to_queue_prefix(queue), to_value(value, json), delay_ms, at_ms, uses_reserve=False
+        to_queue_prefix(queue), to_value(value, json), delay_ms, at_ms, priority, uses_reserve=False
     )
 
 

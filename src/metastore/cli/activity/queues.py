@@ -77,8 +77,7 @@ def queues(
     metastore queues mails --discard 1207
 
     A message is ready (it waits for a worker), delayed (it is not due yet, or waits for a retry),
-    taken, or dead (it has used up its attempts). An ID can also be the key of the message, as the
-    log of a worker shows it.
+    taken, or dead (it has used up its attempts).
 
     Exit codes: 0 all is well, or the action is done; 1 a queue has dead messages, a message that
     has been ready for 15 minutes or a consumer that hangs, or there is no such queue or message.
@@ -116,7 +115,7 @@ def _end_dead(
     requests: Requests, queue: QueueInfo, given: Sequence[str], output: str, *, is_requeued: bool
 ) -> None:
     try:
-        named = {to_message_id(one, queue.namespace, queue.name) for one in given if one != ALL}
+        named = {to_message_id(one) for one in given if one != ALL}
     except InvalidRequest as error:
         raise click.UsageError(str(error)) from None
     ids = None if ALL in given else sorted(named)

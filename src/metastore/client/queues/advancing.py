@@ -4,11 +4,11 @@ from typing import NamedTuple
 
 from metastore.activity.queues import split_key
 from metastore.client import ops
-from metastore.client.comparisons import create_revision, mod_revision
+from metastore.client.comparisons import mod_revision
 from metastore.client.paging import read_all
 from metastore.client.recipes.backend import Backend
 from metastore.client.results import KeyValue
-from metastore.transport.protocol.queue_keys import TAKEN, TIMED, parse_place, timed_place
+from metastore.transport.protocol.queue_keys import TIMED, parse_place, timed_place
 
 
 class DelayedMessage(NamedTuple):
@@ -16,6 +16,7 @@ class DelayedMessage(NamedTuple):
     place: bytes
     message_id: bytes
     due_ms: int
+    priority: int
 
 
 async def delayed_messages(backend: Backend) -> list[DelayedMessage]:
@@ -35,11 +36,10 @@ async def advance_messages(
     """Moves these delayed messages, or all, as if this time had passed. Messages that are added or
     fail meanwhile keep their delay."""
     messages = await delayed_messages(backend) if messages is None else messages
-    for item, place, message_id, due_ms in messages:
+    for item, place, message_id, due_ms, priority in messages:
         prefix = item.key.removesuffix(place)
-        moved = prefix + timed_place(message_id, due_ms - round(seconds * 1000))
+        moved = prefix + timed_place(message_id, due_ms - round(seconds * 1000), priority)
         if moved != item.key:
             is_same = mod_revision(item.key) == item.mod_revision
-            is_free = create_revision(prefix + TAKEN + place) == 0
             changes = [ops.delete(item.key), ops.put(moved, item.value)]
-            await backend.txn([is_same, is_free], changes)
+            await backend.txn(is_same, changes)

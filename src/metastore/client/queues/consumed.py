@@ -16,8 +16,8 @@ class BaseConsumedMessage(HasValue, Generic[Stop]):
 
     def __init__(self, message: BaseMessage, call: Call, stop: Stop) -> None:
         self._check = call.check
-        self.key = message.key
-        """The key that `put` has returned."""
+        self.id = message.id
+        """The id that `put` has returned."""
         self.value = message.value
         """The content of the message."""
         self.attempts = message.attempts
@@ -40,7 +40,7 @@ class BaseConsumedMessage(HasValue, Generic[Stop]):
         self._check()
 
     def __repr__(self) -> str:
-        return f"<ConsumedMessage {self.key!r} attempts={self.attempts}>"
+        return f"<ConsumedMessage {self.id} attempts={self.attempts}>"
 
 
 class ConsumedMessage(BaseConsumedMessage[Signal]):

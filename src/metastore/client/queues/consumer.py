@@ -10,7 +10,6 @@ beside a suspect of another consumer of its client.
 """
 
 import math
-import os
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack
 from functools import partial
@@ -36,7 +35,7 @@ from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.holder import Holder, from_reserve
 from metastore.client.results import PutResult, decode_only
 from metastore.transport.protocol.operations import Ending, Operation, Settle
-from metastore.transport.protocol.queue_keys import BODIES, DEAD
+from metastore.transport.protocol.queue_keys import BODIES, dead_key
 
 CONCURRENCY_MAX = 10_000
 # Most processes end for reasons other than a message, so one interruption makes no suspect.
@@ -120,7 +119,7 @@ class MessageDispatcher(Dispatcher):
         self._record = ConsumerRecord(function=self.function.origin, late_after_s=late_after_s)
 
     def describe(self, call: Call) -> str:
-        return f"queue={self.name!r} key={os.fsdecode(self._running[call].key)!r}"
+        return f"queue={self.name!r} id={self._running[call].id}"
 
     async def dispatch(self) -> None:
         self._outlook, presence = Outlook(self.backend, self.rules), Presence(self.backend)
@@ -265,8 +264,9 @@ class MessageDispatcher(Dispatcher):
                 continue  # its key can belong to another message now
             if ending.ending == Ending.DONE:
                 # The next claim removes a place without a body, so no further attempt begins.
-                body = self.namespace.whole_key(message.key)
-                dead = self.rules.prefix + DEAD + body.removeprefix(self.rules.prefix + BODIES)
+                message_id = b"%020d" % message.id
+                body = self.rules.prefix + BODIES + message_id
+                dead = self.rules.prefix + dead_key(message_id, message._priority)
                 await self.backend.txn(create_revision(dead) == 0, [ops.delete(body)])
             elif not entry.is_lost:  # an earlier request has ended it, without a reply
                 message._on_settled(ending)
@@ -281,8 +281,8 @@ class MessageDispatcher(Dispatcher):
                 continue
             entry, history = message._held, message._history
             if message._was_interrupted:
-                text = "a message was interrupted queue=%r key=%r attempt=%d: %s"
-                LOG.warning(text, self.name, os.fsdecode(message.key), history.attempts, NO_RESULT)
+                text = "a message was interrupted queue=%r id=%d attempt=%d: %s"
+                LOG.warning(text, self.name, message.id, history.attempts, NO_RESULT)
             if message._was_interrupted or self.rules.is_last(history.attempts):
                 self._end_message(message, entry, message._postponement(entry))
             elif _is_suspect(message):
@@ -309,8 +309,8 @@ class MessageDispatcher(Dispatcher):
             message, entry = self._running.pop(call), call.entry
             message._report = None
             if call.has_begun and entry.is_lost:
-                text = "a consumer has lost its lease, so a message may run twice queue=%r key=%r"
-                LOG.warning(text, self.name, os.fsdecode(message.key))
+                text = "a consumer has lost its lease, so a message may run twice queue=%r id=%d"
+                LOG.warning(text, self.name, message.id)
             if not call.has_begun:
                 self._end_message(message, entry, message._ending(entry, Ending.RELEASE))
             elif failure is None:
@@ -319,8 +319,8 @@ class MessageDispatcher(Dispatcher):
                     self._set_late_after(late_after_s)
                 self._end_message(message, entry, message._ending(entry, Ending.DONE))
             elif not (call.was_interrupted and (call.stop.is_set() or entry.is_lost)):
-                text, key = "a message has failed queue=%r key=%r attempt=%d", message.key
-                LOG.error(text, self.name, os.fsdecode(key), message.attempts, exc_info=failure)
+                text = "a message has failed queue=%r id=%d attempt=%d"
+                LOG.error(text, self.name, message.id, message.attempts, exc_info=failure)
                 self._end_message(message, entry, message._failure(entry, failure))
             elif entry.is_lost:  # the next claim counts the attempt
                 give_back([message])

@@ -1,6 +1,5 @@
 """A message that a worker has taken, and the operations that end its claim."""
 
-import os
 import sys
 import warnings
 from contextlib import suppress
@@ -25,7 +24,7 @@ from metastore.client.recipes.backend import Backend
 from metastore.client.recipes.holder import Holder
 from metastore.client.results import ClaimResult, HasValue
 from metastore.transport.protocol.operations import Ending, Settle
-from metastore.transport.protocol.queue_keys import BODIES, parse_place
+from metastore.transport.protocol.queue_keys import parse_place
 
 RETRY_DELAY_S_MAX = 3600  # the delay stops growing here
 NOTE_BYTES_MAX = 800 << 10  # above the longest history that workers write, and below one request
@@ -76,14 +75,14 @@ class DeadMessage(HasValue):
     """A message that has used up its attempts.
 
     Attributes:
-        key: The key that `put` has returned.
+        id: The id that `put` has returned.
         value: The content of the message.
         attempts: How often the message was taken.
         reason: Describes the last failure.
         failures: The last 50 failures, oldest first.
     """
 
-    key: bytes
+    id: int
     value: bytes
     attempts: int
     reason: str
@@ -98,8 +97,8 @@ class BaseMessage(Holder, HasValue):
 
     queue: str
     """The name of the queue."""
-    key: bytes
-    """The key that `put` has returned."""
+    id: int
+    """The id that `put` has returned."""
     value: bytes
     attempts: int
     """How often the message has been taken, this time included."""
@@ -122,15 +121,15 @@ class BaseMessage(Holder, HasValue):
         self._was_interrupted = claims > 1
         if self._was_interrupted:
             self._history = self._history.with_interruptions(claims - 1, self._wall_ms())
-        message_id, _ = parse_place(self._place) or (b"", 0)
-        self.key = backend.namespace.short_key(rules.prefix + BODIES + message_id)
+        message_id, _, self._priority = parse_place(self._place) or (b"0", 0, 0)
+        self.id = int(message_id)
         self.queue, self.attempts = rules.name, self._history.attempts + 1
         self.fencing_token, self._is_store_full = claimed.revision, claimed.is_full
         self._claimed_ms, self._lease_id = claimed.now_ms, 0
         self._new_histories = self._keeper.new_histories
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self.key!r} attempts={self.attempts} {self._state_text}>"
+        return f"<{type(self).__name__} {self.id} attempts={self.attempts} {self._state_text}>"
 
     @property
     def failures(self) -> tuple[FailedAttempt, ...]:
@@ -187,8 +186,8 @@ class BaseMessage(Holder, HasValue):
 
     def _on_settled(self, ending: Settle) -> None:
         if ending.ending == Ending.DEAD:
-            text, history = "a message is dead queue=%r key=%r attempts=%d: %.200s", self._history
-            LOG.error(text, self.queue, os.fsdecode(self.key), history.attempts, history.reason)
+            text, history = "a message is dead queue=%r id=%d attempts=%d: %.200s", self._history
+            LOG.error(text, self.queue, self.id, history.attempts, history.reason)
 
     async def _settle(self, entry: LeaseEntry, ending: Settle) -> None:
         if not await self._end(entry, ending):
@@ -214,8 +213,10 @@ class BaseMessage(Holder, HasValue):
                 await self._finish(entry)
             except (Unavailable, OutcomeUnknown, LeaseLost) as problem:
                 # The work is done, so an exception would only end the loop of the worker.
-                text = "the end of a message is not confirmed, so it may run again key=%r: %s"
-                LOG.warning(text, os.fsdecode(self.key), problem)
+                text = (
+                    "a message may run again, as its end is unconfirmed queue=%r id=%d: %s"
+                )
+                LOG.warning(text, self.queue, self.id, problem)
             return
         with suppress(OperationalError, ClientClosed):  # the caller gets the error of the block
             await self._fail(entry, error)
@@ -225,7 +226,7 @@ class BaseMessage(Holder, HasValue):
         if entry is None or entry not in entry.lease.entries or sys.is_finalizing():
             return
         entry.abandon()
-        text = f"the {self._kind} {self.key!r} was dropped while it was held, which releases it"
+        text = f"the message {self.id} of {self.queue!r} was dropped while held, which releases it"
         LOG.warning("%s", text)
         warnings.warn(f"{text}; keep the object, or use `with`", ResourceWarning, stacklevel=2)
 

@@ -189,8 +189,9 @@ class Prefetcher:
             room = self._room() if is_current and self._may_take() else 0
             self._taking = queues[0] if room else None
         done = [message for message, outcome in ended.items() if outcome == "done"]
-        for key in (message.key for message in done if not message.is_held):
-            LOG.warning("the lease of a message has ended, so it can run again key=%r", key)
+        for lost in (message for message in done if not message.is_held):
+            text = "the lease of a message has ended, so it can run again queue=%r id=%d"
+            LOG.warning(text, lost.queue, lost.id)
         _return_unfinished(ended)
         self._unconfirmed += done
         taken: list[QueueMessage] = []

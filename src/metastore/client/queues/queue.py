@@ -59,13 +59,22 @@ from metastore.client.recipes.holder import deletion_of
 from metastore.client.results import KeyValue, PutResult, RangeResult, TxnResult, decode_only
 from metastore.client.watch import Feed
 from metastore.transport.protocol.operations import Ending, Operation
-from metastore.transport.protocol.queue_keys import BODIES, DEAD, READY, TAKEN, TIMED, parse_place
+from metastore.transport.protocol.queue_keys import (
+    BODIES,
+    DEAD,
+    DUE,
+    PLACE_KINDS,
+    READY,
+    TAKEN,
+    TIMED,
+    is_message_id,
+    parse_dead_key,
+    parse_place,
+)
 
 ATTEMPTS_MAX = 10
 RETRY_DELAY_S = 2
 MESSAGES_PER_REQUEST = 200  # that are purged, or whose bodies are read
-
-DeadMessageOrId = DeadMessage | int | str | bytes
 
 
 class BaseQueue(ProcessBound, Generic[AnyMessage]):
@@ -101,10 +110,10 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
         """Waits until one of several watches may have something to read."""
         raise NotImplementedError
 
-    async def _put(self, operation: Operation) -> bytes:
+    async def _put(self, operation: Operation) -> int:
         namespace = self._backend.namespace
         results = await self._backend.perform(namespace.whole_operations([operation]))
-        return namespace.short_key(decode_only(results, PutResult).key or b"")
+        return int((decode_only(results, PutResult).key or b"").rpartition(BODIES)[2])
 
     async def _take(
         self,
@@ -215,14 +224,14 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
 
     async def _count(self) -> int:
         counts = [
-            ops.range(self._prefix + kind, prefix=True, count_only=True) for kind in (READY, TIMED)
+            ops.range(self._prefix + kind, prefix=True, count_only=True) for kind in PLACE_KINDS
         ]
         results = await self._backend.perform(counts)
         return sum(decode_only([result], RangeResult).count for result in results)
 
     async def _purge(self) -> int:
         count = 0
-        for kind in (READY, TIMED):
+        for kind in (TIMED, DUE, READY):  # a claim can move a message from the first to the second
             while True:
                 with suppress(Compacted):  # between two pages: begin with what is left
                     keys = prefix_range(self._prefix + kind)
@@ -239,7 +248,7 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
                     create_revision(item.key) > 0,
                     create_revision(prefix + TAKEN + place) == 0,
                 ]
-                keys = (item.key, prefix + BODIES + parsed[0])
+                keys = (item.key, prefix + BODIES + parsed.message_id)
                 deletions.append(ops.txn(is_free, [ops.delete(key) for key in keys]))
         for start in range(0, len(deletions), MESSAGES_PER_REQUEST):
             results = await self._backend.perform(deletions[start : start + MESSAGES_PER_REQUEST])
@@ -247,19 +256,16 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
         return count
 
     async def _dead_messages(self) -> list[DeadMessage]:
-        dead, bodies = self._prefix + DEAD, self._prefix + BODIES
-        _, items = await read_all(self._backend.range, *prefix_range(dead))
-        notes = {bodies + item.key.removeprefix(dead): item.value for item in items}
-        keys, found = list(notes), []
+        prefix, bodies = self._prefix, self._prefix + BODIES
+        _, items = await read_all(self._backend.range, *prefix_range(prefix + DEAD))
+        notes = {parse_dead_key(item.key.removeprefix(prefix))[0]: item.value for item in items}
+        keys, found = [bodies + one for one in notes if is_message_id(one)], []
         for start in range(0, len(keys), MESSAGES_PER_REQUEST):
             # A message without a body was requeued or discarded in between.
             for body in await self._get_all(keys[start : start + MESSAGES_PER_REQUEST]):
-                past, key = (
-                    read_history(notes[body.key]),
-                    self._backend.namespace.short_key(body.key),
-                )
+                past = read_history(notes[digits := body.key.removeprefix(bodies)])
                 found.append(
-                    DeadMessage(key, body.value, past.attempts, past.reason, past.failures)
+                    DeadMessage(int(digits), body.value, past.attempts, past.reason, past.failures)
                 )
         return found
 
@@ -272,9 +278,9 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
                 raise
         return await self._get_all(keys[:half]) + await self._get_all(keys[half:])
 
-    async def _end_dead(self, message: DeadMessageOrId, *, is_requeued: bool) -> bool:
+    async def _end_dead(self, message: DeadMessage | int, *, is_requeued: bool) -> bool:
         queue = self._backend.namespace.prefix, to_name(self._name)
-        ids = [to_message_id(message.key if isinstance(message, DeadMessage) else message, *queue)]
+        ids = [to_message_id(message.id if isinstance(message, DeadMessage) else message)]
         return bool(await end_dead_messages(self._backend, *queue, ids, is_requeued=is_requeued))
 
 
@@ -297,8 +303,9 @@ class Queue(BaseQueue[QueueMessage]):
         json: object = NOT_GIVEN,
         delay_s: float | timedelta | None = None,
         at: datetime | None = None,
-    ) -> bytes:
-        """Adds a message at the end of the queue, and returns its key.
+        priority: int = 0,
+    ) -> int:
+        """Adds a message to the queue, and returns its id.
 
         `metastore.ops.enqueue` does the same in a transaction or a batch.
 
@@ -308,11 +315,14 @@ class Queue(BaseQueue[QueueMessage]):
             delay_s: No worker gets the message for this number of seconds.
             at: No worker gets the message before this time, by the clock of the leader. It must
                 have a time zone.
+            priority: From -100 to 100. Workers get the due messages with the highest priority
+                first. A message keeps its priority when it is retried or requeued.
 
         Raises:
             InvalidRequest: The message is larger than the setting `request_bytes_max` allows.
         """
-        return run(self._put(ops.enqueue(self._name, value, json=json, delay_s=delay_s, at=at)))
+        put = ops.enqueue(self._name, value, json=json, delay_s=delay_s, at=at, priority=priority)
+        return run(self._put(put))
 
     @overload
     def consume(
@@ -414,18 +424,19 @@ class Queue(BaseQueue[QueueMessage]):
         """Returns the messages that have used up their attempts, in the order of their addition."""
         return run(self._dead_messages())
 
-    def requeue(self, message: DeadMessageOrId) -> bool:
+    def requeue(self, message: DeadMessage | int) -> bool:
         """Returns a dead message to the queue, with all its attempts.
 
         Args:
-            message: One of `dead_messages()`, its key, or the id that `metastore queues` shows.
+            message: One of `dead_messages()`, or its id.
 
         Returns:
-            False if another client has already requeued or discarded it.
+            False if this queue has no such dead message, for example because another client has
+            already requeued or discarded it.
         """
         return run(self._end_dead(message, is_requeued=True))
 
-    def discard(self, message: DeadMessageOrId) -> bool:
+    def discard(self, message: DeadMessage | int) -> bool:
         """Deletes a dead message, given as for `requeue`. Returns False if it does not exist."""
         return run(self._end_dead(message, is_requeued=False))
 
@@ -450,12 +461,14 @@ class AsyncQueue(BaseQueue[AsyncQueueMessage]):
         json: object = NOT_GIVEN,
         delay_s: float | timedelta | None = None,
         at: datetime | None = None,
-    ) -> bytes:
-        """Adds a message at the end of the queue, and returns its key.
+        priority: int = 0,
+    ) -> int:
+        """Adds a message to the queue, and returns its id.
 
         `metastore.Queue.put` has the details.
         """
-        return await self._put(ops.enqueue(self._name, value, json=json, delay_s=delay_s, at=at))
+        put = ops.enqueue(self._name, value, json=json, delay_s=delay_s, at=at, priority=priority)
+        return await self._put(put)
 
     @overload
     def consume(
@@ -522,14 +535,14 @@ class AsyncQueue(BaseQueue[AsyncQueueMessage]):
         """Returns the messages that have used up their attempts, in the order of their addition."""
         return await self._dead_messages()
 
-    async def requeue(self, message: DeadMessageOrId) -> bool:
+    async def requeue(self, message: DeadMessage | int) -> bool:
         """Returns a dead message to the queue, with all its attempts.
 
         `metastore.Queue.requeue` has the details.
         """
         return await self._end_dead(message, is_requeued=True)
 
-    async def discard(self, message: DeadMessageOrId) -> bool:
+    async def discard(self, message: DeadMessage | int) -> bool:
         """Deletes a dead message, given as for `requeue`. Returns False if it does not exist."""
         return await self._end_dead(message, is_requeued=False)
 

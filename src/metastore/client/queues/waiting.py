@@ -11,7 +11,7 @@ from metastore.client.recipes.backend import Backend
 from metastore.client.results import ClaimResult
 from metastore.client.watch import Event, Feed
 from metastore.transport.protocol.operations import prefix_end
-from metastore.transport.protocol.queue_keys import READY, TAKEN, TIMED, parse_place
+from metastore.transport.protocol.queue_keys import DUE, TAKEN, TIMED, parse_place
 
 # All idle workers see a new message. One that has come too late for it waits a random time before
 # its next claim, so that a message does not cost one request for each idle worker.
@@ -52,7 +52,7 @@ class Outlook:
     def watched(self) -> tuple[bytes, bytes, int]:
         """The range and the first revision of the events that `on_event` must get."""
         prefix = self.rules.prefix
-        return prefix + READY, prefix_end(prefix + TIMED), self._revision + 1
+        return prefix + DUE, prefix_end(prefix + TIMED), self._revision + 1
 
     def on_claim(self, claimed: ClaimResult, sent_at: float) -> None:
         now, due_ms = self.backend.now(), claimed.due_ms
@@ -88,10 +88,10 @@ class Outlook:
             free.discard(place)
             self._left = place  # the deletion of its claim follows
         elif event.item.version == 1 and (parsed := parse_place(place)):
-            if place.startswith(READY):
-                free.add(place)
+            if place.startswith(TIMED):
+                self._expect(parsed.due_ms)
             else:
-                self._expect(parsed[1])
+                free.add(place)
         self._free_at = min(self._free_at, self.backend.now()) if free else math.inf
         if len(free) > FREE_PLACES_MAX:
             self.reset()

@@ -78,11 +78,11 @@ def locks(client: Client) -> object:
 
 def queues(client: Client) -> object:
     queue = client.queue("a", max_attempts=1)
-    keys = [queue.put("first"), queue.put("second")]
+    ids = [queue.put("first"), queue.put("second")]
     queue.take(1).fail("why")
     with queue.take(1) as message:
         dead = queue.dead_messages()
-    return keys, message.key, dead[0].key, queue.requeue(dead[0]), queue.count(), queue.purge()
+    return ids, message.id, dead[0].id, queue.requeue(dead[0]), queue.count(), queue.purge()
 
 
 def registries(client: Client) -> object:

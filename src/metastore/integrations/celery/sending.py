@@ -31,17 +31,16 @@ from metastore.integrations.urls import SharedStore
 RESERVE_S = 15.0  # nothing repeats a request for the reserve, so it waits longer than others
 LONG_COUNTDOWN_S = 60  # a shorter one is not worth a second request
 DAY_S = 86_400
+LAST_PRIORITY = 9
 LONG_AGO = "2000-01-01T00:00:00+00:00"
 
 
 def send(store: SharedStore, queues: Sequence[str], message: Any) -> None:
     """Adds the message to all queues or to none."""
-    if message["properties"].get("priority"):
-        warn_of_ignored("priorities")
     # `metastore queues` and the dashboard show the beginning of a message.
     value = json.dumps({"task": message["headers"].get("task"), **message})
     eta = _eta_or_none(message)
-    puts = [ops.enqueue(queue, value, at=eta) for queue in queues]
+    puts = [ops.enqueue(queue, value, at=eta, priority=_priority_of(message)) for queue in queues]
     try:
         if request := running_request():
             added = _send_from_task(store.client, puts, request)
@@ -108,6 +107,14 @@ def _index(store: SharedStore, task_id: str, keys: Sequence[bytes], delay_s: flo
 
 def _index_of(task_id: object) -> bytes:
     return f"{KEYS}countdowns/{quote(str(task_id), safe='')}/".encode()
+
+
+def _priority_of(message: Any) -> int:
+    """Returns the priority in the store, where the highest number comes first. In kombu's Redis
+    transport, 0 is the default and comes first, and other numbers are clamped to the range."""
+    with suppress(LookupError, TypeError, ValueError):
+        return -min(max(int(message["properties"]["priority"]), 0), LAST_PRIORITY)
+    return 0
 
 
 def _eta_or_none(message: Any) -> datetime | None:

@@ -70,7 +70,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             self._transport.declarations[queue] = options
             if not (options["auto_delete"] or options.get("exclusive")):  # unlike Celery's own
                 for name in options.get("arguments") or ():
-                    sending.warn_of_ignored(f"the argument {name} of a queue")
+                    if name != "x-max-priority":  # every queue has priorities
+                        sending.warn_of_ignored(f"the argument {name} of a queue")
 
     def _is_for_one_listener(self, queue: str, exchange: str) -> bool:
         """Several workers can share a queue that only has `auto_delete`."""

@@ -48,7 +48,7 @@ from metastore.client.queues.consumer import Consumer
 from metastore.client.queues.message import MalformedMessage
 from metastore.client.results import KeyValue, RangeResult
 from metastore.integrations.urls import SCHEME, SharedStore, shared_store
-from metastore.transport.protocol.queue_keys import BODIES
+from metastore.transport.protocol.queue_keys import BODIES, PRIORITY_MAX, PRIORITY_MIN
 
 _PACKAGE = "django.tasks" if django.VERSION >= (6,) else "django_tasks"
 try:
@@ -75,7 +75,6 @@ DEFAULTS: dict[str, Any] = {
     "timeout_s": None,
     "enqueue_on_commit": True,
 }
-NUMBER_DIGITS = 20  # at the end of the key of a message
 NUMBER_DAYS_MIN = 30  # after its due time, the number of a message that was purged expires
 _ID = re.compile(r"(?:([0-9]{20})-)?([0-9a-f]{32})")
 
@@ -90,6 +89,7 @@ class _Enqueued(TypedDict):
     args: list[Any]
     kwargs: dict[str, Any]
     queue: str
+    priority: Annotated[int, msgspec.Meta(ge=PRIORITY_MIN, le=PRIORITY_MAX)]
     run_after: str | None
     enqueued_at: str
     random: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{32}\Z")]
@@ -145,6 +145,7 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
     supports_defer = True
     supports_async_task = True
     supports_get_result = True
+    supports_priority = True
 
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
         super().__init__(alias, params)
@@ -179,6 +180,7 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
             "args": _json.normalize_json(args),
             "kwargs": _json.normalize_json(kwargs),
             "queue": task.queue_name,
+            "priority": int(task.priority),
             "run_after": at and at.isoformat(),
             "enqueued_at": timezone.now().isoformat(),
             "random": secrets.token_hex(16),  # a visitor must not guess the id of another's result
@@ -192,10 +194,11 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
     def _send(self, task: Any, record: Record, message: str) -> Any:
         if (at := task.run_after) and timezone.is_naive(at):
             at = timezone.make_aware(at)
-        key = self._store.client.queue(self._queue(task.queue_name)).put(message, at=at)
-        result = self._result(_id(key, record), record, task)
+        queue = self._store.client.queue(self._queue(task.queue_name))
+        message_id = queue.put(message, at=at, priority=record["priority"])
+        result = self._result(_id(message_id, record), record, task)
         if record.get("on_commit"):
-            self._store_number(result.id, key[-NUMBER_DIGITS:], at)
+            self._store_number(result.id, b"%020d" % message_id, at)
         _signals.task_enqueued.send(type(self), task_result=result)
         return result
 
@@ -243,7 +246,9 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
             raise TypeError(f"{record['task']} is no task")
         run_after = _time(record["run_after"])
         queue = record["queue"] if record["queue"] in self.queues else None  # since a deployment
-        return task.using(queue_name=queue, run_after=run_after, backend=self.alias)
+        return task.using(
+            queue_name=queue, priority=record["priority"], run_after=run_after, backend=self.alias
+        )
 
     def _result(self, result_id: str, record: Record, task: Any) -> Any:
         starts, error = record.get("starts", []), record.get("error")
@@ -273,7 +278,7 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
         """An exception lets the queue try again. During a deployment, for example, only the new
         workers can import a new task."""
         record = _record_of(message.value)
-        task, result_id = self._task(record), _id(message.key, record)
+        task, result_id = self._task(record), _id(message.id, record)
         if (starts := self._start(message, result_id)) is None:
             return  # the last worker has stored the result, but could not end the message
         record["starts"] = starts[:STARTS_MAX]
@@ -384,10 +389,10 @@ def _after_commits(transactions: Sequence[Any], send: Callable[[], object]) -> N
         connection.on_commit(partial(on_commit, connection.alias))
 
 
-def _id(message_key: bytes, record: Record) -> str:
+def _id(message_id: int, record: Record) -> str:
     if record.get("on_commit"):
         return str(record["random"])
-    return f"{message_key[-NUMBER_DIGITS:].decode()}-{record['random']}"
+    return f"{message_id:020d}-{record['random']}"
 
 
 def _keys(result_id: str) -> str:

@@ -95,6 +95,10 @@ def test_a_queue_has_a_backlog_only_if_a_due_message_waits(simulated: SimulatedC
         b"due": [timed_place(ID, old_ms)],
         b"fresh": [ready_place(ID, NOW_MS - MINUTE_MS)],
         b"old": [ready_place(ID, old_ms)],
+        b"starved": [
+            *(ready_place(b"%020d" % number, NOW_MS, 1 + number % 2) for number in range(20)),
+            ready_place(ID, old_ms, -1),
+        ],
         b"taken": [ready_place(ID, old_ms), b"taken/" + ready_place(ID, old_ms)],
     }.items():
         client.batch([ops.put(b"_queues/%s/#%s" % (name, key), "0") for key in keys])
@@ -102,6 +106,7 @@ def test_a_queue_has_a_backlog_only_if_a_due_message_waits(simulated: SimulatedC
         (b"dead", "queue_dead_messages"),
         (b"due", "queue_backlog"),
         (b"old", "queue_backlog"),
+        (b"starved", "queue_backlog"),
     ]
 
 
@@ -171,7 +176,7 @@ def test_many_messages_and_finished_jobs_are_skipped(
     put_many(client, "_jobs/once/%d", 1000, Record(writer=1, last=a_run(1, outcome="ok")).encode())
     put_job(client, "_jobs/once/z", has_process=False, failures_in_row=1)
     client.put("_jobs/history/once/z/#failures/1", a_run(1, outcome="failed").encode())
-    put_many(client, f"_queues/a/#ready/%020d-{NOW_MS:015}", 1000, b"0")
+    put_many(client, f"_queues/a/#ready/100-%020d-{NOW_MS:015}", 1000, b"0")
     client.put(b"_queues/b/#dead/" + ID, "")
     reads = Counting(client)
     found = reads.activity()

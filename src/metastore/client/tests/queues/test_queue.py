@@ -25,9 +25,9 @@ def test_messages_are_given_out_in_order_with_one_request_for_each_step(
 ) -> None:
     client = simulated.client()
     queue, requests = client.queue("mails"), count_requests(client)
-    keys = [queue.put(str(number)) for number in range(20)]
-    messages = [take(queue) for _ in keys]
-    assert [(message.key, message.attempts) for message in messages] == [(key, 1) for key in keys]
+    ids = [queue.put(str(number)) for number in range(20)]
+    messages = [take(queue) for _ in ids]
+    assert [(message.id, message.attempts) for message in messages] == [(one, 1) for one in ids]
     for message in messages:
         message.done()
     assert (requests(), keys_of(client), queue.take(timeout_s=1)) == (60, [], None)
@@ -71,8 +71,7 @@ def test_a_message_that_kills_its_workers_dies_too(simulated: SimulatedCluster) 
     assert queue.take(timeout_s=30) is None
     (dead,) = queue.dead_messages()
     assert (dead.attempts, "without a result" in dead.reason) == (2, True)
-    with pytest.raises(InvalidRequest, match="of this queue"):
-        simulated.client().queue("other").discard(dead)
+    assert not simulated.client().queue("other").discard(dead)
     assert queue.discard(dead)
     assert keys_of(simulated.client()) == []
 
@@ -245,9 +244,11 @@ def test_take_without_a_limit_waits_through_an_outage(simulated: SimulatedCluste
         {"at": datetime(2030, 1, 1)},
         {"at": datetime(2030, 1, 1, tzinfo=UTC), "delay_s": 1},
         {"queue": "mails/#ready"},
+        {"priority": 101},
+        {"priority": 0.5},
     ],
 )
-def test_a_wrong_time_or_name_is_refused(options: dict[str, Any]) -> None:
+def test_a_wrong_time_name_or_priority_is_refused(options: dict[str, Any]) -> None:
     with pytest.raises(InvalidRequest):
         ops.enqueue(**{"queue": "mails", "value": ""} | options)
 
@@ -269,16 +270,47 @@ def test_an_interruption_ends_one_wait(simulated: SimulatedCluster) -> None:
     assert (queue.take(60), round(simulated.now - began_at)) == (None, 60)
 
 
-def test_a_dead_message_can_be_named_by_its_key_or_its_id(simulated: SimulatedCluster) -> None:
+def test_a_dead_message_can_be_named_by_the_id_that_put_has_returned(
+    simulated: SimulatedCluster,
+) -> None:
     queue = simulated.client().namespace("shop/").queue("mails", max_attempts=1)
-    key = queue.put("")
-    number = int(key[-20:])
-    for given in (key, key.decode(), b"shop/" + key, number, str(number)):
-        take(queue).fail()
-        assert queue.requeue(given)
-    for wrong in (b"other/" + key, key.replace(b"mails", b"bills"), -1, True, ""):
-        with pytest.raises(InvalidRequest, match="of this queue"):
+    message_id = queue.put("")
+    take(queue).fail()
+    assert [dead.id for dead in queue.dead_messages()] == [message_id]
+    for wrong in (b"_queues/mails/#bodies/%020d" % message_id, -1, True, ""):
+        with pytest.raises(InvalidRequest, match="not a message id"):
             queue.discard(wrong)
+    assert queue.discard(message_id)
+
+
+def test_a_message_keeps_its_priority_when_it_is_delayed_retried_or_requeued(
+    simulated: SimulatedCluster,
+) -> None:
+    client = simulated.client()
+    queue = client.queue("mails", max_attempts=2)
+    queue.put("backlog", priority=4)
+    urgent = queue.put("urgent", priority=5, delay_s=600)
+    for _ in range(2):
+        run(advance_messages(client._make_backend(), 3600))
+        with take(queue) as message:
+            assert message.id == urgent
+            message.fail()
+    assert queue.requeue(urgent)
+    with take(queue) as message:
+        assert message.id == urgent
+
+
+def test_delayed_messages_that_a_claim_has_promoted_are_counted_and_purged(
+    simulated: SimulatedCluster,
+) -> None:
+    client = simulated.client()
+    queue = client.queue("mails")
+    client.batch([ops.enqueue("mails", "", delay_s=1)] * 3)
+    with take(queue, 30):
+        (info,) = client.activity().queues
+        assert (info.ready_count, info.delayed_count, info.taken_count) == (2, 0, 1)
+        assert (queue.count(), queue.purge()) == (3, 2)
+    assert keys_of(client) == []
 
 
 FORGED_NOTES = {
