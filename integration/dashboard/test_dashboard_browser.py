@@ -374,7 +374,8 @@ def test_dead_messages_are_requeued_at_once_and_discarded_after_a_confirmation(
 
     with cluster.client() as client:
         mails = client.namespace("post/").queue("mails", max_attempts=1, ttl_s=600)
-        for text in ("first", "second", "third", SCRIPT):
+        task = '{"task": "second", "task_id": "17", "body": "W1td"}'
+        for text in ("first", task, "third", SCRIPT):
             mails.put(text)
             mails.take().fail(SCRIPT)
         mails.put("later", delay_s=3600)
@@ -383,7 +384,7 @@ def test_dead_messages_are_requeued_at_once_and_discarded_after_a_confirmation(
         page.get_by_role("link", name="has 4 dead messages").click()
         api.expect(page.locator(".message .failure").first).to_contain_text(SCRIPT)
         assert page.locator("main img, main script").count() == 0
-        press("second", "Discard")
+        press("second 17", "Discard")
         page.get_by_role("button", name="Discard the message").click()
         shows(page, "queues", "", "", "^0", "^1$", "^0$", "^3$", "")
         press("third", "Requeue")

@@ -89,6 +89,16 @@ def test_dead_messages_are_shown_requeued_and_discarded(node: LocalCluster, firs
     assert not first.range("", prefix=True)
 
 
+def test_a_task_of_celery_is_shown_with_its_name_and_its_whole_id(
+    node: LocalCluster, first: Client
+) -> None:
+    queue, task_id = first.queue("celery"), "7" * 36
+    queue.put(json={"task": "shop.tasks.ship_the_order", "task_id": task_id, "body": "W1td"})
+    with queue.take():
+        shown = command(node, "queues", "celery").stdout
+    assert (f"shop.tasks.ship_the_order {task_id}" in shown, "W1td" in shown) == (True, False)
+
+
 def test_a_consumer_is_shown_with_the_messages_that_it_will_retry(
     node: LocalCluster, first: Client
 ) -> None:

@@ -16,6 +16,7 @@ from metastore.activity.queues import (
     counted_ranges,
     history_of,
     queue_prefix,
+    task_of,
     waiting_since_ms,
 )
 from metastore.activity.reader import Item, Page, Reader, first_keys
@@ -96,6 +97,8 @@ class MessageInfo:
         reason: The reason of the last failure.
         failures: The last failures, the oldest first.
         claim: None unless the message is taken.
+        task_name: The name of the Celery task in the message. Empty for other messages.
+        task_id: The id of this task, which Celery's `revoke` accepts.
     """
 
     id: int
@@ -104,6 +107,8 @@ class MessageInfo:
     reason: str
     failures: tuple[AttemptInfo, ...]
     claim: ClaimInfo | None = None
+    task_name: str = ""
+    task_id: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -293,6 +298,7 @@ async def _messages(
                 history.reason,
                 tuple(map(_attempt_info, history.failures)),
                 claim,
+                *task_of(body.value[:BODY_BYTES_MAX]),
             )
             for body in page.items  # none if the message has ended in between
         )

@@ -16,9 +16,12 @@ A reader needs no body, and no list of all places:
                     will be tried again; pass each to `history_of`
 """
 
+import re
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from typing import NamedTuple, Self
 
+import msgspec
 from msgspec.structs import replace
 
 from metastore.activity.jobs import Stored, parse_json
@@ -43,6 +46,8 @@ TRACEBACKS_KEPT = 3
 SHORT_REASON_CHARACTERS = 70
 REASON_CHARACTERS_MAX = 1000
 NO_RESULT = "its worker has ended or lost its lease, without a result"
+_JSON_TEXT = rb'("(?:[^"\\]|\\.)*+")'
+_TASK = re.compile(rb'\{"task": ?%s, ?"task_id": ?%s' % (_JSON_TEXT, _JSON_TEXT))
 
 
 class FailedAttempt(Stored, frozen=True, kw_only=True, repr_omit_defaults=True):
@@ -70,6 +75,7 @@ class History(Stored, frozen=True, kw_only=True):
 
     attempts: int = 0
     interruptions: int = 0  # the attempts whose worker has ended without a result
+    rejections: int = 0  # the attempts that count towards the delivery limit of prefetcher.py
     failures: tuple[FailedAttempt, ...] = ()  # the last ones, oldest first
 
     @property
@@ -110,9 +116,7 @@ class History(Stored, frozen=True, kw_only=True):
             FailedAttempt(attempt=one.attempt, reason=reason, at_ms=one.at_ms)
             for one in self.failures[-1:]
         ]
-        return History(
-            attempts=self.attempts, interruptions=self.interruptions, failures=tuple(last)
-        )
+        return replace(self, unknown={}, failures=tuple(last))
 
     def with_interruptions(self, count: int, now_ms: int) -> Self:
         """Returns the history after this many attempts without a result."""
@@ -182,3 +186,13 @@ def waiting_since_ms(prefix: bytes, keys: Iterable[bytes], now_ms: int) -> int |
 def history_of(prefix: bytes, key: bytes, value: bytes) -> History:
     """Returns the history in the value of a place or of a dead message."""
     return History.from_note(value if key.startswith(prefix + DEAD) else split_value(value)[1])
+
+
+def task_of(beginning: bytes) -> tuple[str, str]:
+    """Returns the name and the id of a Celery task, or empty texts for any other message. The
+    transport puts both at the beginning of a message, so that no reader must parse a whole body."""
+    if found := _TASK.match(beginning):
+        with suppress(msgspec.DecodeError, ValueError):
+            name, task_id = (msgspec.json.decode(text, type=str) for text in found.groups())
+            return name, task_id
+    return "", ""

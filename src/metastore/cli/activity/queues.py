@@ -22,7 +22,7 @@ from metastore.cli.activity.listing import (
 )
 from metastore.cli.addresses import open_client
 from metastore.cli.exit_codes import fail
-from metastore.cli.terminal.printing import TABLE, output_option, write_document
+from metastore.cli.terminal.printing import TABLE, output_option, printable, write_document
 from metastore.client.activity.dead_messages import end_dead_messages, to_message_id
 from metastore.client.activity.reading import RequestReader, Requests
 from metastore.client.coroutine_runner import run
@@ -182,7 +182,7 @@ def _show_taken(messages: Sequence[MessageInfo]) -> None:
     if messages:
         click.echo()
     rows = [
-        (one.id, one.attempts, text_of(one.body)[:CHARACTERS_SHOWN], who(claim), when(claim.since))
+        (one.id, one.attempts, _summary(one), who(claim), when(claim.since))
         for one in messages
         if (claim := one.claim)
     ]
@@ -196,12 +196,18 @@ def _show_messages(title: str, messages: Sequence[MessageInfo]) -> None:
         (
             one.id,
             one.attempts,
-            text_of(one.body)[:CHARACTERS_SHOWN],
+            _summary(one),
             one.reason.partition("\n")[0][: 2 * CHARACTERS_SHOWN],
         )
         for one in messages
     ]
     write_rows((title, "attempts", "body", "reason"), rows)
+
+
+def _summary(message: MessageInfo) -> str:
+    if message.task_id:  # the id stays whole, because `revoke` needs it
+        return printable(f"{message.task_name[-CHARACTERS_SHOWN:]} {message.task_id}")
+    return text_of(message.body)[:CHARACTERS_SHOWN]
 
 
 def _counts(queue: QueueInfo) -> tuple[int, ...]:

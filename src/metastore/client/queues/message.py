@@ -6,6 +6,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Self
 
+from msgspec.structs import replace
+
 from metastore.activity.queues import FailedAttempt, History
 from metastore.client.arguments import INT64_MAX
 from metastore.client.coroutine_runner import run
@@ -39,7 +41,8 @@ def read_history(note: bytes) -> History:
     """Returns the history in a note, which any client with write access can have forged."""
     with suppress(RecursionError):
         history = History.from_note(note)
-        if 0 <= history.attempts <= INT64_MAX and 0 <= history.interruptions <= INT64_MAX:
+        counts = (history.attempts, history.interruptions, history.rejections)
+        if all(0 <= count <= INT64_MAX for count in counts):
             return history
     return History(failures=(FailedAttempt(attempt=0, reason="its history is malformed"),))
 
@@ -158,7 +161,9 @@ class BaseMessage(Holder, HasValue):
         prefix, delay_ms = self._rules.prefix, round(delay_s * 1000)
         return Settle(prefix, self._place, entry.lease.id, entry.revision, ending, delay_ms, note)
 
-    def _failure(self, entry: LeaseEntry, cause: BaseException | str) -> Settle:
+    def _failure(
+        self, entry: LeaseEntry, cause: BaseException | str, *, is_final: bool = False
+    ) -> Settle:
         """Returns the ending of this attempt after an exception, or for a reason."""
         host, pid = self._keeper.environment.process()
         failure = FailedAttempt(
@@ -170,7 +175,7 @@ class BaseMessage(Holder, HasValue):
             pid=pid,
         )
         self._history = self._history.with_failure(failure)
-        return self._postponement(entry, is_final=isinstance(cause, MalformedMessage))
+        return self._postponement(entry, is_final=is_final or isinstance(cause, MalformedMessage))
 
     def _postponement(
         self, entry: LeaseEntry, delay_s_min: float = 0, *, is_final: bool = False
@@ -202,6 +207,13 @@ class BaseMessage(Holder, HasValue):
         cause = cause if isinstance(cause, BaseException) else str(cause)
         await self._settle(entry, self._failure(entry, cause))
 
+    async def _reject(self, entry: LeaseEntry, reason: str, rejections_max: int) -> None:
+        """Fails the message. Its rejection number `rejections_max` makes it a dead message."""
+        count = self._history.rejections + 1
+        self._history = replace(self._history, rejections=count)
+        reason = f"rejection {count} of {rejections_max}: {reason}"
+        await self._settle(entry, self._failure(entry, reason, is_final=count >= rejections_max))
+
     def _begin_block(self) -> None:
         self._held.is_in_block = True
 
@@ -213,9 +225,7 @@ class BaseMessage(Holder, HasValue):
                 await self._finish(entry)
             except (Unavailable, OutcomeUnknown, LeaseLost) as problem:
                 # The work is done, so an exception would only end the loop of the worker.
-                text = (
-                    "a message may run again, as its end is unconfirmed queue=%r id=%d: %s"
-                )
+                text = "a message may run again, as its end is unconfirmed queue=%r id=%d: %s"
                 LOG.warning(text, self.queue, self.id, problem)
             return
         with suppress(OperationalError, ClientClosed):  # the caller gets the error of the block

@@ -31,7 +31,11 @@ from metastore.client.queues.consumer import Presence
 from metastore.client.queues.message import MalformedMessage, QueueMessage, QueueRules
 from metastore.client.queues.queue import Queue
 
-Outcome: TypeAlias = Literal["done", "requeue", "release"] | MalformedMessage
+# "reject", "requeue" and "release" all return a message to its queue. The first two count as
+# an attempt, and only "reject" counts towards the delivery limit.
+Outcome: TypeAlias = Literal["done", "reject", "requeue", "release"] | MalformedMessage
+DELIVERY_LIMIT = 20  # as in RabbitMQ's quorum queues
+REJECTED = "the task killed its process, exceeded its time limit, or raised Reject"
 UNDELIVERED_MAX = 100  # without a prefetch count, so many messages wait for the event loop
 RETRY_S = 0.5
 GRACE_S = 3.0  # after an outage, until all workers have claimed their messages again
@@ -286,6 +290,8 @@ def _return_unfinished(ended: Mapping[QueueMessage, Outcome]) -> None:
             with suppress(LeaseLost):
                 if outcome == "release":
                     message.release()
+                elif outcome == "reject":
+                    run(message._reject(message._detach(), REJECTED, DELIVERY_LIMIT))
                 elif outcome == "requeue":
                     message.fail("it was requeued")
                 elif isinstance(outcome, MalformedMessage):

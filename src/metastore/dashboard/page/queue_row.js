@@ -50,14 +50,16 @@ function detailsOf(queue) {
   ];
 }
 
-function messageOf({ id, body, attempts, failures, claim }, buttons) {
+function messageOf(message, buttons) {
+  const { id, body, attempts, failures, claim, task_name: name, task_id: taskId } = message;
   const failed = (one) => {
     const where = one.host ? ` on ${processOf(one)}` : "";
     const when = one.time === null ? "" : `, ${age(one.time)} ago`;
     return failure(one.reason, `attempt ${one.attempt}${when}${where}`, one.traceback, false);
   };
   const holder = claim ? `, taken ${age(claim.since)} ago by ${processOf(claim)}` : "";
-  const text = el("span", { class: "text", title: keyText(body) }, keyText(body));
+  const summary = taskId ? `${name} ${taskId}` : keyText(body);
+  const text = el("span", { class: "text", title: summary }, summary);
   return el(
     "div",
     { class: "message" },

@@ -14,6 +14,7 @@ from datetime import UTC, datetime
 from types import FrameType
 from typing import Any
 
+from celery.worker import state
 from kombu import exceptions
 
 from metastore.client.errors import OperationalError
@@ -31,11 +32,23 @@ def check_message(message: Any) -> None:
         raise message.errors[0][1]
 
 
+def worker_consumer_or_none(callback: object) -> Any:
+    """Returns kombu's consumer of the callback if Celery's worker gets its tasks through it."""
+    consumer = getattr(callback, "__self__", None)
+    is_worker = getattr(getattr(consumer, "on_message", None), "__module__", "") == _WORKER
+    return consumer if is_worker else None
+
+
+def is_shutting_down() -> bool:
+    """Each flag of the worker is None, False, or an exit code, which can be 0."""
+    flags = (state.should_stop, state.should_terminate)
+    return any(flag is not None and flag is not False for flag in flags)
+
+
 def check_task(message: Any, callback: object) -> None:
     """Raises MalformedMessage if `callback` belongs to a worker, whose pool would fail at the
     message. After such a failure, a process of the pool would never get another task."""
-    consumer: Any = getattr(callback, "__self__", None)
-    if getattr(getattr(consumer, "on_message", None), "__module__", "") != _WORKER:
+    if (consumer := worker_consumer_or_none(callback)) is None:
         return
     message.accept, parts, payload = consumer.accept, [message.headers], None
     with suppress(exceptions.DecodeError, exceptions.ContentDisallowed):  # Celery reports these

@@ -37,8 +37,7 @@ LONG_AGO = "2000-01-01T00:00:00+00:00"
 
 def send(store: SharedStore, queues: Sequence[str], message: Any) -> None:
     """Adds the message to all queues or to none."""
-    # `metastore queues` and the dashboard show the beginning of a message.
-    value = json.dumps({"task": message["headers"].get("task"), **message})
+    value = json.dumps(_label_of(message) | message)
     eta = _eta_or_none(message)
     puts = [ops.enqueue(queue, value, at=eta, priority=_priority_of(message)) for queue in queues]
     try:
@@ -107,6 +106,13 @@ def _index(store: SharedStore, task_id: str, keys: Sequence[bytes], delay_s: flo
 
 def _index_of(task_id: object) -> bytes:
     return f"{KEYS}countdowns/{quote(str(task_id), safe='')}/".encode()
+
+
+def _label_of(message: Any) -> dict[str, str]:
+    """Returns the first fields of the stored message, which `task_of` in activity/queues.py reads
+    for `metastore queues` and the dashboard."""
+    name, task_id = (message["headers"].get(field) for field in ("task", "id"))
+    return {"task": str(name), "task_id": str(task_id)} if name and task_id else {}
 
 
 def _priority_of(message: Any) -> int:

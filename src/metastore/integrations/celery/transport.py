@@ -212,7 +212,15 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         self._end(delivery_tag, "done")
 
     def basic_reject(self, delivery_tag: str, requeue: bool = False) -> None:
-        self._end(delivery_tag, "requeue" if requeue else "done")
+        self._end(delivery_tag, self._requeueing(delivery_tag) if requeue else "done")
+
+    def _requeueing(self, delivery_tag: str) -> Outcome:
+        """A worker requeues only tasks that have started. During a shutdown, the cause is usually
+        the signal, which can also end the processes of the pool."""
+        taken = self._unacknowledged.get(delivery_tag)
+        subscription = taken and self.subscription_or_none(taken.queue)
+        is_of_worker = subscription and malformed.worker_consumer_or_none(subscription.callback)
+        return "reject" if is_of_worker and not malformed.is_shutting_down() else "requeue"
 
     def basic_recover(self, requeue: bool = False) -> None:
         for delivery_tag in list(self._unacknowledged):

@@ -11,7 +11,7 @@ from integration.simulator.simulated import SimulatedCluster
 from metastore import Activity, Client, ops
 from metastore.activity import search, survey
 from metastore.activity.jobs import Record, Run
-from metastore.activity.queues import REASONS_KEPT, ConsumerRecord, History
+from metastore.activity.queues import REASONS_KEPT, ConsumerRecord, History, task_of
 from metastore.client.activity.reading import read_activity
 from metastore.client.coroutine_runner import run
 from metastore.transport.protocol.queue_keys import ready_place, timed_place
@@ -223,3 +223,9 @@ def test_only_the_last_failures_of_a_note_are_converted() -> None:
     listed = b",".join(b'{"attempt":%d,"reason":""}' % number for number in range(1000))
     failures = History.from_note(b'{"failures":[%s]}' % listed).failures
     assert [one.attempt for one in failures] == list(range(1000 - REASONS_KEPT, 1000))
+
+
+def test_only_a_well_formed_beginning_of_a_message_names_a_task() -> None:
+    assert task_of(rb'{"task": "a\"\u00e9", "task_id": "7", "body": "cut of') == ('a"é', "7")
+    for name in (b"null", b"[" * 1900, b'"\xff"', rb'"\ud800"', rb'"\x"', b'"' + b"\\" * 1900):
+        assert task_of(b'{"task": %s, "task_id": "7"}' % name) == ("", "")
