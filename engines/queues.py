@@ -103,7 +103,7 @@ class QueueOperations:
     def _choose(
         self, operation: Claim, due: Search, ready: Search
     ) -> Sliced[list[tuple[FreePlace, KeyValue | None]]]:
-        """Returns the next places with their bodies: by priority, and then by their waiting time."""
+        """Returns the next places with their bodies, by priority and then by waiting time."""
         keys = self._keys
         chosen: list[tuple[FreePlace, KeyValue | None]] = []
         total = 0

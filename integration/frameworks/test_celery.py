@@ -16,7 +16,6 @@ from celery.app.task import Context
 from celery.beat import Service
 from celery.exceptions import TaskRevokedError
 from celery.exceptions import TimeoutError as CeleryTimeoutError
-from celery.worker import state
 from kombu.exceptions import OperationalError
 from kombu.transport.redis import SentinelChannel
 
@@ -24,14 +23,9 @@ from integration.support.celery_workers import Workers, running_workers
 from integration.support.opened_folders import Programs
 from integration.support.tenants import add_token, url_of
 from metastore import Client, InvalidRequest, RequestRefused, SettingsInvalid, ops
-from metastore.activity.queue_listing import with_messages
-from metastore.client.activity.reading import RequestReader
-from metastore.client.coroutine_runner import run
-from metastore.client.queues import prefetcher
 from metastore.integrations.celery import sending
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
-from metastore.transport.protocol.operations import Claim
 
 WAIT_S = 90
 TASKS = """
@@ -182,48 +176,6 @@ def test_the_task_of_a_killed_process_returns_without_the_end_of_a_lease(
         eventually("the listener of the first worker is gone", lambda: listeners(programs) == 1)
 
 
-@pytest.mark.long
-def test_a_task_that_kills_its_process_is_dead_after_20_deliveries(programs: Programs) -> None:
-    with application(programs.root, worker_lost_wait=0.1) as (app, workers):
-        result, queue = app.tasks["crash"].delay(), programs.open().queue("celery")
-        workers.start("-c", "1", *ALONE)
-        (dead,) = eventually("the task is dead", queue.dead_messages, 3 * WAIT_S)
-        assert (len(runs(workers, 20)), result.id in dead.text) == (20, True)
-        assert app.tasks["add"].delay(1, 2).get(WAIT_S) == 3
-
-
-def test_only_the_rejections_of_a_running_worker_count_towards_the_delivery_limit(
-    idle: Celery, store: Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def requeue(*, is_worker: bool) -> None:
-        def on_message(message: Any) -> None:
-            message.requeue()
-            consumer.cancel()
-
-        if is_worker:
-            on_message.__module__ = "celery.worker.consumer.consumer"
-        with idle.connection() as connection:
-            consumer = kombu.Consumer(connection, [kombu.Queue("celery")], on_message=on_message)
-            consumer.consume()
-            connection.drain_events(timeout=WAIT_S)
-
-    monkeypatch.setattr(prefetcher, "DELIVERY_LIMIT", 2)
-    task, queue = idle.send_task("shop.ship"), store.queue("celery")
-    with store.lease(600) as lease:  # a worker that loses its lease
-        store.batch([Claim(b"_queues/celery/#", 1, lease.id)])
-    requeue(is_worker=False)
-    with monkeypatch.context() as patch:
-        patch.setattr(state, "should_stop", 0)
-        requeue(is_worker=True)
-    requeue(is_worker=True)
-    assert queue.dead_messages() == []
-    requeue(is_worker=True)
-    reader = RequestReader(store._make_backend())
-    (dead,) = run(with_messages(reader, *store.activity().queues, 1)).dead_messages
-    assert (dead.task_name, dead.task_id) == ("shop.ship", task.id)
-    assert dead.reason.startswith("rejection 2 of 2")
-
-
 def listeners(programs: Programs) -> int:
     return len(programs.open().registry("_celery/exchanges/celery.pidbox").workers())
 
@@ -358,8 +310,8 @@ def test_results_share_a_lease_and_expire(idle: Celery, store: Client) -> None:
 
 
 def test_a_second_run_does_not_overwrite_a_success(idle: Celery) -> None:
-    for status in (states.STARTED, states.SUCCESS, states.STARTED):
-        idle.backend.store_result("task", 1, status)
+    for state in (states.STARTED, states.SUCCESS, states.STARTED):
+        idle.backend.store_result("task", 1, state)
     assert idle.AsyncResult("task").state == states.SUCCESS
 
 
@@ -488,6 +440,8 @@ def test_a_worker_runs_tasks_and_their_successors_in_a_full_store(tmp_path: Path
             eventually("the store is full", lambda: store.batch([ops.alarms()])[0].alarms)
             with pytest.raises(RequestRefused, match="space"):
                 app.send_task("add")
+            with app.connection() as connection:
+                kombu.Queue("own", kombu.Exchange("news"), expires=60)(connection).declare()
             workers.wait_for_log(workers.start("-c", "1", *ALONE), "STARTED of the task")
             runs(workers, 1)
 

@@ -236,7 +236,7 @@ class BaseMessage(Holder, HasValue):
         if entry is None or entry not in entry.lease.entries or sys.is_finalizing():
             return
         entry.abandon()
-        text = f"the message {self.id} of {self.queue!r} was dropped while held, which releases it"
+        text = f"the {self._kind} {self.id} was dropped while it was held, which releases it"
         LOG.warning("%s", text)
         warnings.warn(f"{text}; keep the object, or use `with`", ResourceWarning, stacklevel=2)
 

@@ -3,6 +3,7 @@
     stores      finds the store of a URL
     transport   the broker: kombu's connections and channels
     routing     exchanges, their bindings, and the listeners for control commands and events
+    expiring    deletes unused queues that have `x-expires`
     sending     adds a message to its queues, and revokes countdowns
     outages     who waits for the cluster, and who gets an error
     inbox       hands received messages to Celery's event loop

@@ -16,6 +16,7 @@ import threading
 import time
 import uuid
 from collections.abc import Callable
+from typing import NamedTuple
 from urllib.parse import quote, unquote
 
 import msgspec
@@ -28,10 +29,17 @@ from metastore.client.recipes.holder import from_reserve
 from metastore.client.recipes.registry import Registration
 from metastore.client.results import KeyValue, raise_if_refused
 from metastore.client.watch import Watch
+from metastore.integrations.celery import expiring
 from metastore.integrations.celery.outages import LOG, RETRY_S
 from metastore.integrations.celery.stores import KEYS
 
 PART_BYTES = 512 << 10  # the revoked tasks that a new worker asks for can exceed one request
+
+
+class Binding(NamedTuple):
+    queue: str | None  # None for a listener
+    pattern: str
+    expires: bool = False  # whether the queue has `x-expires`
 
 
 def pattern_of(exchange_type: str, routing_key: str) -> str:
@@ -57,16 +65,15 @@ def _matches(pattern: str, routing_key: str) -> bool:
     return len(words) in counts
 
 
-def _binding_or_none(item: KeyValue) -> tuple[str | None, str] | None:
-    """Returns the queue, which is None for a listener, and the pattern."""
+def _binding_or_none(item: KeyValue) -> Binding | None:
     try:
-        queue, pattern = msgspec.json.decode(item.value, type=tuple[str | None, str])
-        if queue is not None:
-            to_queue_prefix(queue)
+        binding = msgspec.json.decode(item.value, type=Binding)
+        if binding.queue is not None:
+            to_queue_prefix(binding.queue)
     except (msgspec.DecodeError, ValueError, InvalidRequest):
         _warn_of_binding(item.key[:200])
         return None
-    return queue, pattern
+    return binding
 
 
 @functools.lru_cache(maxsize=1000)  # once, and not for each message
@@ -82,10 +89,11 @@ class Exchange:
         self.name = f"{KEYS}exchanges/{quote(name, safe='')}"
         self.broadcasts = f"{KEYS}broadcasts/{quote(name, safe='')}/"
 
-    def bind(self, queue: str, pattern: str) -> None:
-        if self.store.get(key := self._key(queue, pattern)) is None:
+    def bind(self, queue: str, pattern: str, *, expires: bool = False) -> None:
+        key, value = self._key(queue, pattern), json.dumps(Binding(queue, pattern, expires))
+        if (found := self.store.get(key)) is None or found.value != value.encode():
             # A worker must start in a full store.
-            self.store.txn([], [from_reserve(ops.put(key, json=[queue, pattern]))])
+            self.store.txn([], [from_reserve(ops.put(key, value))])
 
     def unbind(self, queue: str, pattern: str) -> None:
         self.store.delete(self._key(queue, pattern))
@@ -93,9 +101,19 @@ class Exchange:
     def route(self, routing_key: str) -> tuple[list[str], bool]:
         """Returns the queues that get a message, and whether listeners get it."""
         items = self.store.range(f"{self.name}/", prefix=True)
-        bindings = filter(None, map(_binding_or_none, items))
-        queues = {queue for queue, pattern in bindings if _matches(pattern, routing_key)}
+        bindings = list(filter(None, map(_binding_or_none, items)))
+        queues = {one.queue for one in bindings if _matches(one.pattern, routing_key)}
+        queues.difference_update(self._delete_expired(bindings))
         return sorted(filter(None, queues)), None in queues
+
+    def _delete_expired(self, bindings: list[Binding]) -> list[str]:
+        """Deletes the expired queues with their bindings, and returns their names."""
+        keys: dict[str, list[str]] = {}
+        for queue, pattern, expires in bindings:
+            if queue and expires:
+                keys.setdefault(queue, []).append(self._key(queue, pattern))
+        unused = expiring.unused(self.store, list(keys))
+        return [one for one in unused if expiring.delete_if_expired(self.store, one, keys[one])]
 
     def broadcast(self, routing_key: str, message: bytes) -> None:
         key = f"{self.broadcasts}.{quote(routing_key, safe='')}"

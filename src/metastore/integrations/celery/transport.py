@@ -28,13 +28,14 @@ from metastore.client.queues.message import MalformedMessage, QueueMessage
 from metastore.client.queues.prefetcher import Outcome, Prefetcher
 from metastore.client.queues.queue import Queue
 from metastore.client.recipes.contender import TTL_S
-from metastore.integrations.celery import malformed, sending
+from metastore.integrations.celery import expiring, malformed, sending
 from metastore.integrations.celery.inbox import Delivery, Inbox
 from metastore.integrations.celery.outages import LOG, PROBE_S, attempts_of, running_request
 from metastore.integrations.celery.routing import Exchange, Listener, pattern_of
 from metastore.integrations.celery.stores import KEYS, HiddenUrl, check, shown, store_of
 from metastore.integrations.urls import SCHEME, URL_OPTION, SharedStore, pinned
 
+SUPPORTED_ARGUMENTS = {"x-expires", "x-max-priority"}  # every queue has priorities
 TRANSIENT = 1  # a delivery mode of AMQP
 EVENTS_PAUSE_S = 5.0  # after an event has found no store, the next ones are dropped at once
 
@@ -66,12 +67,19 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         return self._transport.attempts.run("declare a queue", declare)
 
     def _new_queue(self, queue: str, **options: Any) -> None:
-        if not options.get("passive") and "auto_delete" in options:
-            self._transport.declarations[queue] = options
-            if not (options["auto_delete"] or options.get("exclusive")):  # unlike Celery's own
-                for name in options.get("arguments") or ():
-                    if name != "x-max-priority":  # every queue has priorities
-                        sending.warn_of_ignored(f"the argument {name} of a queue")
+        if options.get("passive") or "auto_delete" not in options:
+            return
+        transport, arguments = self._transport, options.get("arguments") or {}
+        transport.declarations[queue] = options
+        if (expiry_s := expiring.expiry_s_of(arguments)) is None or queue in transport.listeners:
+            transport.expiring.remove(queue)
+        else:
+            transport.expiring.expiries_s[queue] = expiry_s
+        # A binding can still turn any other queue into a listener, which stores nothing.
+        if not (options["auto_delete"] or options.get("exclusive")):
+            for name in arguments.keys() - SUPPORTED_ARGUMENTS:
+                sending.warn_of_ignored(f"the argument {name} of a queue")
+            transport.declare_expiry(queue)
 
     def _is_for_one_listener(self, queue: str, exchange: str) -> bool:
         """Several workers can share a queue that only has `auto_delete`."""
@@ -86,12 +94,15 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         transport, pattern = self._transport, pattern_of(self.typeof(exchange).type, routing_key)
         keys = Exchange(transport.store, exchange)
         if self._is_for_one_listener(queue, exchange):
+            transport.expiring.remove(queue)
             listeners = transport.listeners.setdefault(queue, {})
             if exchange not in listeners:
                 listeners[exchange] = Listener(keys, transport.ttl_s)
             listeners[exchange].bind(pattern)
         else:
-            transport.attempts.run("declare a queue", lambda: keys.bind(queue, pattern))
+            transport.attempts.run(
+                "declare a queue", lambda: transport.bind(queue, exchange, pattern)
+            )
         transport.bindings.setdefault(queue, set()).add((exchange, pattern))
 
     def queue_unbind(self, queue: str, exchange: str = "", routing_key: str = "", **_: Any) -> None:
@@ -113,6 +124,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             for exchange, pattern in bindings:
                 Exchange(transport.store, exchange).unbind(queue, pattern)
             self._purge(queue)
+            transport.expiring.remove(queue)
+            expiring.forget(transport.store, queue)
 
     def _size(self, queue: str) -> int:
         self._flush()
@@ -149,6 +162,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             if has_listeners:
                 keys.broadcast(routing_key or "", json.dumps(message).encode())
             sending.revoke(store.client, self._revoked_by(message, exchange))
+        for queue in (*queues, message["properties"].get("reply_to")):
+            self._transport.expiring.use(queue)
         if queues:
             sending.send(store, queues, message)
 
@@ -186,8 +201,9 @@ class Channel(virtual.Channel):  # type: ignore[misc]
     def basic_consume(
         self, queue: str, no_ack: bool, callback: Any, consumer_tag: str, **_: Any
     ) -> None:
-        self._subscriptions[consumer_tag] = Subscription(queue, no_ack, callback)
         transport = self._transport
+        transport.expiring.use(queue)
+        self._subscriptions[consumer_tag] = Subscription(queue, no_ack, callback)
         for listener in transport.listeners.get(queue, {}).values():
             listener.start(partial(transport.on_broadcast, transport.inbox, queue))
         self._configure()
@@ -203,6 +219,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
 
     def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
         self._flush()
+        self._transport.expiring.use(queue)
         while (taken := self._transport.queue(queue).take(timeout_s=0)) is not None:
             if (message := self._receive(taken, no_ack)) is not None:
                 return message
@@ -236,6 +253,9 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             self._transport.inbox.remove(self)
         self._unacknowledged.clear()
         super().close()
+
+    def consumed_queues(self) -> list[str]:
+        return [one.queue for one in list(self._subscriptions.values())]
 
     def subscription_or_none(self, queue: str) -> Subscription | None:
         return next((one for one in self._subscriptions.values() if one.queue == queue), None)
@@ -360,6 +380,9 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         self.declarations: dict[str, dict[str, Any]] = {}
         self.bindings: dict[str, set[tuple[str, str]]] = {}
         self.listeners: dict[str, dict[str, Listener]] = {}
+        self.expiring = expiring.ExpiringQueues(
+            lambda: self.for_sending().client, self._consumed_queues, self._bind_queue
+        )
         self._process_id = os.getpid()
         self._inbox: Inbox | None = None
         self._hub: Any = None
@@ -401,6 +424,7 @@ class Transport(virtual.Transport):  # type: ignore[misc]
 
     def close_connection(self, connection: Any) -> None:
         super().close_connection(connection)
+        self.expiring.close()
         for queue in list(self.listeners) if self.is_own else ():
             self.close_listeners(queue)
         inbox, self._inbox = self._inbox, None
@@ -415,9 +439,26 @@ class Transport(virtual.Transport):  # type: ignore[misc]
 
     def bind_again(self) -> None:
         """kombu declares a queue only once, and a restored store can lack its bindings."""
-        for queue, bindings in list(self.bindings.items()):
-            for exchange, pattern in () if queue in self.listeners else list(bindings):
-                Exchange(self.store, exchange).bind(queue, pattern)
+        for queue in self.bindings.keys() - self.listeners.keys():
+            self.expiring.use(queue)
+            self._bind_queue(queue)
+
+    def bind(self, queue: str, exchange: str, pattern: str) -> None:
+        expires = queue in self.expiring.expiries_s
+        Exchange(self.store, exchange).bind(queue, pattern, expires=expires)
+
+    def _bind_queue(self, queue: str) -> None:
+        for exchange, pattern in list(self.bindings.get(queue, ())):
+            self.bind(queue, exchange, pattern)
+
+    def declare_expiry(self, queue: str) -> None:
+        if queue in self.expiring.expiries_s:
+            self.expiring.use(queue)
+        else:
+            expiring.keep_forever(self.store, queue)
+
+    def _consumed_queues(self) -> list[str]:
+        return [queue for channel in list(self.channels) for queue in channel.consumed_queues()]
 
     def close_listeners(self, queue: str) -> None:
         listeners = self.listeners.get(queue, {})

@@ -1,0 +1,114 @@
+"""Queues of kombu with the argument `x-expires`."""
+
+from collections.abc import Callable, Iterator
+
+import kombu
+import pytest
+
+import metastore.integrations.celery  # noqa: F401
+from metastore import Client, InvalidRequest, ops
+from metastore.integrations.celery import expiring
+from metastore.testing import LocalCluster
+from metastore.testing.waiting import eventually
+
+WAIT_S = 60
+NEWS = kombu.Exchange("news", type="fanout")
+USED = "_queues/server/#celery/used"
+
+Connect = Callable[[], kombu.Connection]
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[LocalCluster]:
+    with LocalCluster(1) as made:
+        yield made
+
+
+@pytest.fixture
+def store(cluster: LocalCluster) -> Iterator[Client]:
+    with cluster.client() as client:
+        client.delete("_", prefix=True)
+        yield client
+
+
+@pytest.fixture
+def connect(cluster: LocalCluster) -> Connect:
+    options = {"secret_url": cluster.endpoints[0]}
+    return lambda: kombu.Connection("metastore://", transport_options=options)
+
+
+def declare(connect: Connect, name: str = "server", **options: object) -> None:
+    with connect() as connection:
+        kombu.Queue(name, NEWS, **options)(connection).declare()
+
+
+def broadcast(connect: Connect, text: str = "") -> None:
+    with connect() as connection:
+        connection.Producer(exchange=NEWS).publish(text)
+
+
+def keys_of(store: Client) -> list[bytes]:
+    return [item.key for item in store.scan("_", prefix=True)]
+
+
+def test_a_queue_keeps_its_messages_until_it_expires_and_then_leaves_nothing(
+    connect: Connect, store: Client
+) -> None:
+    declare(connect, expires=600)
+    broadcast(connect)
+    assert not expiring.delete_if_expired(store, "server")
+    assert store.queue("server").count() == 1
+    assert 600 <= store.batch([ops.lease_time_to_live(store.get(USED).lease)])[0].ttl_s < 700
+    store.delete(USED)  # as by the end of its time to live
+    broadcast(connect)
+    assert keys_of(store) == []
+
+
+def test_a_consumer_renews_its_queue_and_restores_its_binding(
+    connect: Connect, store: Client
+) -> None:
+    with connect() as connection:
+        with connection.SimpleQueue(kombu.Queue("server", NEWS, expires=1)) as inbox:
+            broadcast(connect, "first")
+            inbox.get(timeout=WAIT_S).ack()
+            store.delete(USED)
+            assert not expiring.delete_if_expired(store, "server"), "it has a consumer"
+            store.delete("_celery/", prefix=True)  # as by an expiry during a partition
+            eventually("it is bound again", lambda: store.range("_celery/exchanges/", prefix=True))
+            broadcast(connect, "second")
+            assert inbox.get(timeout=WAIT_S).payload == "second"
+        eventually("its time to live ends", lambda: store.get(USED) is None, WAIT_S)
+
+
+def test_a_sweep_deletes_only_the_expired_queues_among_those_without_a_sender(
+    connect: Connect, store: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(expiring, "SWEEP_S", 0)
+    monkeypatch.setattr(expiring, "SWEPT_MAX", 3)
+    for name in ("alive", "server"):
+        declare(connect, name, expires=600)
+    for name in ("alive", "durable", "server"):
+        store.queue(name).put("")
+    for forged in (b"", b"a/#b", b"durable", b"\xff"):
+        store.put(expiring.INDEX + forged, "")
+    store.delete(USED)
+    with connect() as connection:
+        kombu.Queue("next", expires=600)(connection).declare()
+        eventually("it is deleted", lambda: not store.queue("server").count(), WAIT_S)
+    assert (store.queue("alive").count(), store.queue("durable").count()) == (1, 1)
+
+
+def test_a_queue_that_is_declared_without_its_expiry_stays(connect: Connect, store: Client) -> None:
+    declare(connect, expires=600)
+    declare(connect)
+    declare(connect, expires=600)  # by a process with the old configuration
+    assert store.get(USED).lease == 0
+    broadcast(connect)
+    store.delete(USED)
+    expiring.delete_if_expired(store, "server")
+    assert store.queue("server").count() == 1
+
+
+def test_a_wrong_expiry_is_refused(connect: Connect) -> None:
+    with pytest.raises(InvalidRequest, match="milliseconds"):
+        declare(connect, queue_arguments={"x-expires": "soon"})
