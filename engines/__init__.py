@@ -6,7 +6,7 @@
     transactions             transactions and atomic operations
     queues                   the claims of messages; queue_search.py finds the free ones
     rate_limits              the counters of rate limits
-    leases, sessions, auth/  the other parts of the state, with alarms.py and history.py
+    leases, sessions, auth/  the other parts of the state, with alarms.py and timeline.py
     records, meta_rows       what an engine stores: the versions of keys, and all other state
     memory/, rocksdb/        the two engines; they store the same records in different ways
     snapshots/               snapshot files, and hashes and digests of the whole state

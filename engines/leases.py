@@ -111,7 +111,7 @@ class Leases:
     def __init__(self) -> None:
         self._leases: dict[int, StoredLease] = {}
         self._moment = 0
-        self.salt = 0  # differs between histories, in which the same indexes can recur
+        self.salt = 0  # differs between timelines, in which the same indexes can recur
         # {lease id: seconds left, or 0 if the lease is gone}, in the order of the last changes. The
         # lease clock of the node takes these changes.
         self.changes: dict[int, int] = {}
@@ -145,19 +145,19 @@ class Leases:
 
     def attach(self, lease: int, key: bytes) -> None:
         keys = self._to_change(lease).keys
-        place, is_there = _find(keys, key)
+        position, is_there = _find(keys, key)
         if not is_there and isinstance(keys, SortedList):
             keys.add(key)
         elif not is_there:
-            keys.insert(place, key)
+            keys.insert(position, key)
         if self.changed_rows is not None:
             self.changed_rows[leased_row(lease, key)] = b""
 
     def detach(self, lease: int, key: bytes) -> None:
         changed = self._to_change(lease)
-        place, is_there = _find(changed.keys, key)
+        position, is_there = _find(changed.keys, key)
         if is_there:
-            del changed.keys[place]
+            del changed.keys[position]
         if changed.is_emptied:
             heappush(self.emptied, lease)
         if self.changed_rows is not None:
@@ -171,8 +171,8 @@ class Leases:
             del kept[first : first + len(keys)]
         else:
             for key in keys:
-                place, is_there = _find(kept, key)
-                del kept[place : place + is_there]
+                position, is_there = _find(kept, key)
+                del kept[position : position + is_there]
         if self._leases[lease].is_emptied:
             heappush(self.emptied, lease)
         if self.changed_rows is not None:
@@ -350,10 +350,10 @@ class LeaseOperations:
         self._leases = leases
         self._keys = keys
 
-    def grant(self, operation: LeaseGrant, index: int, place: int) -> Result:
+    def grant(self, operation: LeaseGrant, index: int, position: int) -> Result:
         """Carries out a LeaseGrant. If the request has no lease id, an id is chosen.
 
-        `index` is the index of the log entry. `place` is the place of the operation in the entry.
+        `index` is the index of the log entry. `position` is the operation's position in it.
         The chosen id depends on both, so it is the same on every replica."""
         lease, ttl_s = operation.lease, operation.ttl_s
         if ttl_s > LEASE_TTL_MAX_S:
@@ -365,7 +365,7 @@ class LeaseOperations:
             return TOO_MANY_LEASES
         ttl_s = max(ttl_s, LEASE_TTL_MIN_S)
         if lease == 0:
-            lease = self._leases.unused_id(index, place)
+            lease = self._leases.unused_id(index, position)
         self._leases.add(lease, ttl_s, index)
         return GrantOk(self._keys.revision, lease, ttl_s)
 
@@ -443,9 +443,11 @@ def _rows(leases: Mapping[int, StoredLease]) -> Iterator[tuple[bytes, bytes]]:
 
 
 def _find(keys: Sequence[bytes], key: bytes) -> tuple[int, bool]:
-    """Returns the place of `key` in the ascending `keys`, and whether the key is there."""
-    place: int = keys.bisect_left(key) if isinstance(keys, SortedList) else bisect_left(keys, key)
-    return place, place < len(keys) and keys[place] == key
+    """Returns the position of `key` in the ascending `keys`, and whether the key is there."""
+    position: int = (
+        keys.bisect_left(key) if isinstance(keys, SortedList) else bisect_left(keys, key)
+    )
+    return position, position < len(keys) and keys[position] == key
 
 
 def _mix(number: int) -> int:

@@ -3,7 +3,7 @@
 auth/...                       auth/tables.py
 cursor/HASH                    queue_search.py
 lease/ID  leased/ID KEY        leases.py
-scalars                        revisions, sizes, alarms, quarantined replicas and the history
+scalars                        revisions, sizes, alarms, quarantined replicas and the timeline
 session/ID  reply/ID SEQUENCE  sessions.py
 """
 
@@ -16,7 +16,7 @@ import msgpack
 
 from metastore.base.decoding import decode
 from metastore.engines.contract import StorageDamaged
-from metastore.engines.history import History
+from metastore.engines.timeline import Timeline
 
 MetaRow: TypeAlias = tuple[bytes, bytes]
 """(name, value)"""
@@ -34,7 +34,7 @@ class Scalars(NamedTuple):
     live_bytes: int = 0
     alarms: tuple[int, ...] = ()
     quarantined: tuple[tuple[int, int], ...] = ()  # (node id, directory id), ascending
-    history: History = History()
+    timeline: Timeline = Timeline()
 
     def encode(self) -> bytes:
         packed: bytes = msgpack.packb(self)

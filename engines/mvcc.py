@@ -455,7 +455,7 @@ class KeySpace:
     def atomic(self, operation: AtomicOperation) -> Sliced[Result]:
         if (
             isinstance(operation, ExtendedPut)
-            and operation.flags == Flag.RESERVE
+            and operation.flags == Flag.HEADROOM
             and not operation.ttl_s
         ):
             # The put of a lock is the most frequent case, and needs no transaction.

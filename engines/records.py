@@ -21,7 +21,7 @@ SLICE_COST_OF_READ = 0.125
 SLICE_COST_OF_SEARCH = 6  # the start of a range; RocksDB loads the next value even for an empty one
 
 ChangePosition: TypeAlias = tuple[int, int]
-"""A place in the list of changes: (revision, number of earlier changes of this revision)."""
+"""A position in the list of changes: (revision, number of earlier changes of this revision)."""
 
 KeyValue: TypeAlias = tuple[bytes, bytes, int, int, int, int]
 """(key, value, create_revision, mod_revision, version, lease)"""
@@ -135,7 +135,7 @@ class Records(Protocol):
         """Returns how many live keys the changes from `first` on have added to the range. The
         number is negative if more keys were deleted than created.
 
-        Examines at most `changes_max` changes; 0 means no limit. Also returns the place from which
+        Examines at most `changes_max` changes; 0 means no limit. Also returns the position from which
         the next call must continue, or None if no change is left."""
         ...
 

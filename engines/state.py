@@ -58,7 +58,7 @@ from metastore.transport.protocol.operations import (
     LeaseTimeToLive,
     ListAlarms,
     ListLeases,
-    NewHistory,
+    NewTimeline,
     Operation,
     Put,
     QuarantineChange,
@@ -117,8 +117,8 @@ class State:
         self.leases, self.sessions, self.auth, self.cursors, scalars = load_tables(meta_rows)
         self.remaining_s: Callable[[int], int] | None = None
         self.alarms = Alarms(scalars.alarms, scalars.quarantined)
-        self.history = scalars.history
-        self.leases.salt = self.history.began_us
+        self.timeline = scalars.timeline
+        self.leases.salt = self.timeline.began_us
         self.keys = KeySpace(records, self.leases, scalars)
         self.queues = QueueOperations(self.keys, self.leases, self.alarms, self.cursors)
         self._lease_operations = LeaseOperations(self.leases, self.keys)
@@ -126,10 +126,10 @@ class State:
         self.authorizer = Authorizer(self.auth, self.leases, self.sessions)
         self._changed: dict[bytes, bytes | None] = {}
         self._stored_scalars = self._scalars()
-        # The position in the log: (index of the entry, counter within the entry). _next_place never
+        # The position in the log: (index of the entry, counter within the entry). _next_position never
         # returns the same position twice.
         self._index = 0
-        self._place = 0
+        self._position = 0
         self.entry_cost = 0.0  # of the last entry so far; see write_costs.py
         self.is_checked = False  # set when an applied entry requests a digest; Store clears it
         self._listing: _Table = {
@@ -168,7 +168,7 @@ class State:
     def apply_in_slices(self, entry: LogEntry) -> Sliced[list[bytes]]:
         """Does the same as `apply`, except for the physical compaction."""
         self._index = entry.index
-        self._place = 0
+        self._position = 0
         try:
             batch, self.keys.now_ms = split_time(decode_batch(entry.data))
             internal = decode_internal_or_none(batch)
@@ -238,8 +238,10 @@ class State:
         if type(token := operations[0]) is TokenHeader:
             table, operations = self._as_user(table, token, operations[1:])
         if type(first := operations[0]) is SessionHeader:
-            place = self._next_place()
-            kept = self.sessions.begin(first.session, first.sequence, first.answered_below, place)
+            position = self._next_position()
+            kept = self.sessions.begin(
+                first.session, first.sequence, first.answered_below, position
+            )
             if kept is not None:
                 budget.take_bytes(kept)  # the node copies it for each repetition
                 return SKIPPED if is_entry_full else kept
@@ -317,13 +319,13 @@ class State:
             LeaseResume: self._lease_operations.resume,
             LeaderAlarm: self._change_alarm,
             QuarantineChange: self._change_quarantine,
-            NewHistory: self._begin_history,
+            NewTimeline: self._start_timeline,
             ComputeDigest: self._ask_for_digest,
             Compact: self.keys.compact,
         }
 
     def _grant(self, operation: LeaseGrant) -> Result:
-        return self._lease_operations.grant(operation, *self._next_place())
+        return self._lease_operations.grant(operation, *self._next_position())
 
     def _keep_alive(self, operation: LeaseKeepAlive) -> Result:
         return self._lease_operations.keep_alive(operation, self._index)
@@ -349,29 +351,29 @@ class State:
         self.alarms.unquarantine(operation.node_id)
         return StoreOk(self.keys.revision)
 
-    def _begin_history(self, operation: NewHistory) -> None:
-        if not self.history.is_pending:
+    def _start_timeline(self, operation: NewTimeline) -> None:
+        if not self.timeline.is_pending:
             return
-        self.history, revision = self.history.begin(operation.wall_ms, self.keys.revision)
-        self.leases.salt = self.history.began_us
+        self.timeline, revision = self.timeline.begin(operation.wall_ms, self.keys.revision)
+        self.leases.salt = self.timeline.began_us
         if revision != self.keys.revision:
-            # A client with a revision of the old history must not read other data under it.
+            # A client with a revision of the old timeline must not read other data under it.
             self.keys.revision = self.keys.compacted_revision = revision
 
     def _ask_for_digest(self, _: ComputeDigest) -> None:
         self.is_checked = True
 
     def _open_session(self, operation: SessionOpen) -> Result:
-        self.sessions.open(operation.session, self._next_place(), self.leases.next_owner)
+        self.sessions.open(operation.session, self._next_position(), self.leases.next_owner)
         return StoreOk(self.keys.revision)
 
     def _close_session(self, operation: SessionClose) -> Result:
         self.sessions.close(operation.session)
         return StoreOk(self.keys.revision)
 
-    def _next_place(self) -> tuple[int, int]:
-        self._place += 1
-        return self._index, self._place
+    def _next_position(self) -> tuple[int, int]:
+        self._position += 1
+        return self._index, self._position
 
     def _choose_tables(self) -> None:
         # Built only when an alarm changes, so that a put does not have to check the alarms.
@@ -429,7 +431,7 @@ class State:
             keys.live_bytes,
             alarms.active,
             alarms.quarantined,
-            self.history,
+            self.timeline,
         )
 
 

@@ -23,7 +23,6 @@ from metastore.engines.contract import (
     SnapshotMeta,
     StorageFailed,
 )
-from metastore.engines.history import History
 from metastore.engines.meta_rows import MetaRow
 from metastore.engines.mvcc import DELETED_AT_ONCE, KeySpace
 from metastore.engines.reading.ranges import select_within
@@ -35,6 +34,7 @@ from metastore.engines.snapshots.digests import Digest, FrozenState, digest_of, 
 from metastore.engines.snapshots.directory import SnapshotDirectory
 from metastore.engines.snapshots.snapshot_format import SnapshotHeader
 from metastore.engines.state import State
+from metastore.engines.timeline import Timeline
 from metastore.transport.protocol.auth_ops import CallerHeader
 from metastore.transport.protocol.operations import (
     Claim,
@@ -150,8 +150,8 @@ class Store(ABC):
         return self._state.alarms.quarantined
 
     @property
-    def current_history(self) -> History:
-        return self._state.history
+    def timeline(self) -> Timeline:
+        return self._state.timeline
 
     def report_digests(self, report: Callable[[Digest], None]) -> None:
         """Sets the function that receives the Digest (digests.py) for each applied ComputeDigest.

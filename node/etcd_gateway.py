@@ -4,7 +4,7 @@ The gateway gets its configuration as arguments, which contain file names but no
 gateway exits when its standard input is closed. So no gateway outlives its node, even if the node
 was killed.
 
-If a gateway exits, the node starts it again after a pause, which doubles each time. The event loop
+If a gateway exits, the node starts it again after a backoff, which doubles each time. The event loop
 of the gateway writes to a pipe every second. The node kills a gateway that has stopped doing so.
 The node itself is not affected.
 """
@@ -30,8 +30,8 @@ from metastore.transport.addresses import NodeAddress, parse_bind_address
 
 NEEDED_PACKAGES = ("google.protobuf",)
 TEMPORARY_FOLDER = "temporary"  # below the data directory
-PAUSE_S_MIN, PAUSE_S_MAX = 0.5, 10.0
-HEALTHY_S = 30.0  # a gateway that ran this long is restarted with the shortest pause
+BACKOFF_S_MIN, BACKOFF_S_MAX = 0.5, 10.0
+HEALTHY_S = 30.0  # a gateway that ran this long is restarted with the shortest backoff
 SILENT_STEP_S = 1.0
 SILENT_STEPS_REPORTED, SILENT_STEPS_MAX = 10, 30  # counted, so that a pause of the node is left out
 READY = b"1"  # all other bytes on the pipe only show that the gateway runs
@@ -146,18 +146,18 @@ class GatewayProcess:
         self._thread.join()
 
     def _keep_running(self) -> None:
-        pause_s = PAUSE_S_MIN
+        backoff_s = BACKOFF_S_MIN
         while not self._stopping.is_set():
             started = self._clock()
             outcome = self._run_once()
             if self._stopping.is_set():
                 return
             if self._clock() - started >= HEALTHY_S:
-                pause_s = PAUSE_S_MIN
+                backoff_s = BACKOFF_S_MIN
             self.problem = f"has ended ({outcome})"
-            self._logger.error("the etcd gateway ended", how=outcome, started_again_in_s=pause_s)
-            self._stopping.wait(pause_s)
-            pause_s = min(pause_s * 2, PAUSE_S_MAX)
+            self._logger.error("the etcd gateway ended", how=outcome, started_again_in_s=backoff_s)
+            self._stopping.wait(backoff_s)
+            backoff_s = min(backoff_s * 2, BACKOFF_S_MAX)
 
     def _run_once(self) -> str:
         """Runs the gateway once. Returns how the process ended."""

@@ -136,7 +136,7 @@ def open_loops(
     enrolled = alone_or_none(settings, directory.identity)
     while True:
         if enrolled is not None:
-            directory.note_place(enrolled.node_id, joins=enrolled.joins)
+            directory.note_enrollment(enrolled.node_id, joins=enrolled.joins)
         own_settings = with_node_id(settings, directory.identity.node_id)
         initial_members = () if enrolled is None else enrolled.initial_members
         loop = _open_loop(own_settings, directory, security, initial_members, local)
@@ -151,7 +151,7 @@ def check_secret(settings: Settings, identity: Identity) -> None:
     """Raises NodeSettingsInvalid if the node has lost the setting for its secret. The other nodes
     would refuse it, but it would serve its data to every client."""
     is_allowed = settings.secret_file is not None or settings.insecure or not settings.has_network
-    if identity.has_secret and identity.has_place and not is_allowed:
+    if identity.has_secret and identity.is_enrolled and not is_allowed:
         expected = (
             f"the file of the secret with which the data in {settings.data_dir} were last served, "
             "or insecure = true in order to serve its data to everybody"

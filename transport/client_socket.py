@@ -16,7 +16,7 @@ from metastore.base import clock
 from metastore.transport import limits
 from metastore.transport.encryption.curve_keys import CurveServer, Keys
 from metastore.transport.errors import Malformed
-from metastore.transport.limits import LARGE_ANSWER_BYTES, UNSENT_BYTES_MAX
+from metastore.transport.limits import LARGE_REPLY_BYTES, UNSENT_BYTES_MAX
 from metastore.transport.poller import PolledSocket
 from metastore.transport.protocol.envelope import ClientFrame, Error, ErrorCode, decode_client_frame
 from metastore.transport.sockets import (
@@ -173,7 +173,7 @@ class ClientSocket:
         watch can continue later."""
         self.pollable.was_used = True
         try:
-            if sum(map(len, frames)) < limits.COUNTED_ANSWER_BYTES:
+            if sum(map(len, frames)) < limits.COUNTED_REPLY_BYTES:
                 send_frames(self._router, (identity, *frames))
             elif self._unsent.is_slow(identity):
                 raise zmq.Again
@@ -242,7 +242,7 @@ class UnsentReplies:
             self._untracked[identity] = total
             return
         for frame in frames[:-1]:
-            socket.send(frame, NOBLOCK_MORE, copy=len(frame) < LARGE_ANSWER_BYTES)
+            socket.send(frame, NOBLOCK_MORE, copy=len(frame) < LARGE_REPLY_BYTES)
         # The messages of a connection are sent in order, so one tracker stands for all before it.
         last = zmq.Frame(frames[-1], track=True, copy=False, copy_threshold=0)
         self._under_way.append((socket.send(last, NOBLOCK, False, True), identity, total))
@@ -263,4 +263,4 @@ class UnsentReplies:
         if self.size_bytes() < UNSENT_BYTES_MAX:
             return False
         client_bytes = sum([size for _, client, size in self._under_way if client == identity])
-        return client_bytes >= LARGE_ANSWER_BYTES
+        return client_bytes >= LARGE_REPLY_BYTES

@@ -28,8 +28,8 @@ from metastore.transport.connection_guard import UNKNOWN_ADDRESS, ConnectionGuar
 from metastore.transport.encryption.curve_keys import KEY_BYTES, PEER_DOMAIN
 from metastore.transport.limits import (
     REFUSAL_REASONS_MAX,
-    STRANGERS_FORGOTTEN_SECONDS,
-    STRANGERS_MAX,
+    REFUSED_SENDERS_FORGOTTEN_SECONDS,
+    REFUSED_SENDERS_MAX,
 )
 from metastore.transport.socket_thread import Died, SocketThread
 from metastore.transport.sockets import NOBLOCK, Context, Socket, close_monitor, open_monitor
@@ -102,7 +102,7 @@ class Refusals:
         were not logged before. `peer` is the public key or the address of the connecting side."""
         self.count(domain, reason)
         entry = (domain, peer, reason)
-        if entry in self._logged or not self._has_room():
+        if entry in self._logged or not self._has_capacity():
             return
         self._logged.add(entry)
         where = f" at {address}" if address and address != peer else ""
@@ -115,19 +115,19 @@ class Refusals:
             reason,
         )
 
-    def _has_room(self) -> bool:
+    def _has_capacity(self) -> bool:
         """Returns whether another refusal may be logged.
 
         A client with a new key for each attempt fills the set of logged refusals. Then nothing is
-        logged for STRANGERS_FORGOTTEN_SECONDS. After that time the set is cleared, so that real
+        logged for REFUSED_SENDERS_FORGOTTEN_SECONDS. After that time the set is cleared, so that real
         configuration mistakes appear in the log again.
         """
-        if len(self._logged) < STRANGERS_MAX:
+        if len(self._logged) < REFUSED_SENDERS_MAX:
             return True
         if self._full_since is None:
             self._full_since = self._clock()
             _log.warning("many connections were refused; further ones are only counted for an hour")
-        elif self._clock() - self._full_since >= STRANGERS_FORGOTTEN_SECONDS:
+        elif self._clock() - self._full_since >= REFUSED_SENDERS_FORGOTTEN_SECONDS:
             self._logged.clear()
             self._full_since = None
             return True

@@ -30,10 +30,10 @@ REQUEST_HEADROOM_BYTES = 16 << 10  # for headers and the encoding
 REQUEST_BYTES_MAX = SETTING_BYTES_MAX + REQUEST_HEADROOM_BYTES  # with the highest setting
 CLIENT_FRAME_OVERHEAD_BYTES = 64
 CLIENT_FRAME_BYTES_MAX = REQUEST_BYTES_MAX + CLIENT_FRAME_OVERHEAD_BYTES
-ANSWER_FRAME_BYTES_MAX = 64 << 20  # the largest reply to a client; larger ranges are read in pages
-ANSWER_KEYS_MAX = 100_000  # can be read before a waiting client or follower times out
-COUNTED_ANSWER_BYTES = 16 << 10  # the queue of a connection holds at most 2 MiB of smaller replies
-LARGE_ANSWER_BYTES = 2 << 20  # from this size on, a reply is large; pages of a scan are smaller
+REPLY_FRAME_BYTES_MAX = 64 << 20  # the largest reply to a client; larger ranges are read in pages
+REPLY_KEYS_MAX = 100_000  # can be read before a waiting client or follower times out
+COUNTED_REPLY_BYTES = 16 << 10  # the queue of a connection holds at most 2 MiB of smaller replies
+LARGE_REPLY_BYTES = 2 << 20  # from this size on, a reply is large; pages of a scan are smaller
 UNSENT_BYTES_MAX = 128 << 20  # of a node's replies; above it, large replies and slow clients wait
 CLIENT_FRAMES_MAX = 1024  # in one ZeroMQ message
 CLIENT_SEND_QUEUE_MAX = 128
@@ -87,8 +87,10 @@ CONNECTIONS_MAX = 10_000  # connected clients; a default, which the settings can
 REQUESTS_IN_FLIGHT_MAX = 4096  # requests of one connection that have no reply yet
 
 # Limits for the data about unknown senders, so that hostile headers and keys cannot fill memory.
-STRANGERS_MAX = 64
-STRANGERS_FORGOTTEN_SECONDS = 3_600  # after STRANGERS_MAX log entries, no new ones for this time
+REFUSED_SENDERS_MAX = 64
+REFUSED_SENDERS_FORGOTTEN_SECONDS = (
+    3_600  # after REFUSED_SENDERS_MAX log entries, no new ones for this time
+)
 REFUSAL_REASONS_MAX = 64  # refusal reasons with a counter of their own
 
 # Keys. The number of events that a thread handles before it checks whether it must stop.
@@ -148,10 +150,8 @@ invariant(
     CLIENT_FRAMES_MAX <= REQUESTS_IN_FLIGHT_MAX, "one full message is not too much for a connection"
 )
 invariant(RECONNECT_MS <= RECONNECT_MS_MAX, "the first reconnect is the fastest")
-invariant(
-    DEFAULT_LIMITS.encoded_bytes < LARGE_ANSWER_BYTES, "by default, one key is a small answer"
-)
-invariant(REQUEST_BYTES_MAX * 3 < ANSWER_FRAME_BYTES_MAX, "an event with its previous value fits")
+invariant(DEFAULT_LIMITS.encoded_bytes < LARGE_REPLY_BYTES, "by default, one key is a small answer")
+invariant(REQUEST_BYTES_MAX * 3 < REPLY_FRAME_BYTES_MAX, "an event with its previous value fits")
 invariant(
     SNAPSHOT_SILENCE_MS * 3 <= SNAPSHOT_STALL_MS, "a transfer is offered again before it fails"
 )
@@ -159,5 +159,5 @@ invariant(
     SNAPSHOT_META_BYTES_MAX < SNAPSHOT_CHUNK_BYTES, "the frame limit of a chunk covers an offer"
 )
 invariant(
-    BACKUP_PIECE_BYTES_MAX < ANSWER_FRAME_BYTES_MAX, "a piece of a backup fits what a client takes"
+    BACKUP_PIECE_BYTES_MAX < REPLY_FRAME_BYTES_MAX, "a piece of a backup fits what a client takes"
 )

@@ -204,7 +204,7 @@ class LocalClients:
 
     def _is_slow(self, stream: FrameStream) -> bool:
         # A ZeroMQ client also buffers replies itself, so small ones count only by their size here.
-        return stream.unsent_bytes >= limits.LARGE_ANSWER_BYTES and (
+        return stream.unsent_bytes >= limits.LARGE_REPLY_BYTES and (
             len(stream.unsent) >= limits.CLIENT_SEND_QUEUE_MAX
             or self._unsent_bytes >= limits.UNSENT_BYTES_MAX
         )

@@ -29,16 +29,16 @@ _EVENTS, _POLLIN, _POLLOUT = int(zmq.EVENTS), int(zmq.POLLIN), int(zmq.POLLOUT)
 class PolledSocket:
     """A socket that a Poller waits for. Only one thread at a time may use it.
 
-    A caller that uses `socket` directly must set `was_used`. If `awaits_room` is set, the wait also
+    A caller that uses `socket` directly must set `was_used`. If `awaits_capacity` is set, the wait also
     ends when the socket can send."""
 
-    __slots__ = ("awaits_room", "descriptor", "socket", "was_used")
+    __slots__ = ("awaits_capacity", "descriptor", "socket", "was_used")
 
     def __init__(self, socket: Socket) -> None:
         self.socket = socket
         self.descriptor = cast("int", socket.getsockopt(zmq.FD))
         self.was_used = True  # since libzmq last reported that no message is waiting
-        self.awaits_room = False
+        self.awaits_capacity = False
 
     def send(self, frames: Sequence[bytes]) -> None:
         """Sends the frames as one message, without waiting. Raises the errors of `send_frames`."""
@@ -48,13 +48,13 @@ class PolledSocket:
     def is_ready(self) -> bool:
         """Returns whether a message is waiting, or whether the awaited room is available."""
         events = cast("int", self.socket.getsockopt(_EVENTS))
-        self.was_used = bool(events & _POLLIN) or self.awaits_room
-        return bool(events & (_POLLIN | _POLLOUT if self.awaits_room else _POLLIN))
+        self.was_used = bool(events & _POLLIN) or self.awaits_capacity
+        return bool(events & (_POLLIN | _POLLOUT if self.awaits_capacity else _POLLIN))
 
     def has_message(self) -> bool:
         """Returns whether a message is waiting."""
         result = has_message(self.socket)
-        self.was_used = result or self.awaits_room
+        self.was_used = result or self.awaits_capacity
         return result
 
     def receive_all(self, receive_one: Callable[[Socket], T]) -> Iterator[T]:
@@ -69,7 +69,7 @@ class PolledSocket:
                     yield receive_one(socket)
         except zmq.Again:
             pass
-        self.was_used = self.awaits_room
+        self.was_used = self.awaits_capacity
 
 
 Source: TypeAlias = PolledSocket | int  # a socket, or a file descriptor

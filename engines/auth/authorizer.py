@@ -72,10 +72,10 @@ class KeySet:
         """Returns whether the set contains the whole range.
 
         For an empty range, returns whether the set contains `key`."""
-        place = bisect_right(self._starts, key or b"\0") - 1  # no key is empty
-        if place < 0:
+        position = bisect_right(self._starts, key or b"\0") - 1  # no key is empty
+        if position < 0:
             return False
-        has_end = self._ends[place]
+        has_end = self._ends[position]
         if has_end is None:
             return True
         if key >= has_end:
@@ -87,12 +87,12 @@ class KeySet:
         """Returns whether the set contains every key in `keys`, which must be in ascending order.
 
         The cost depends on the number of ranges in the set, and hardly on the number of keys."""
-        place = 0
-        while place < len(keys):
-            if not self.covers(keys[place]):
+        position = 0
+        while position < len(keys):
+            if not self.covers(keys[position]):
                 return False
-            end = self._ends[bisect_right(self._starts, keys[place]) - 1]
-            place = len(keys) if end is None else bisect_left(keys, end, place)
+            end = self._ends[bisect_right(self._starts, keys[position]) - 1]
+            position = len(keys) if end is None else bisect_left(keys, end, position)
         return True
 
     def _add(self, key: bytes, end: bytes | None) -> None:

@@ -61,7 +61,7 @@ from metastore.transport.protocol.auth_ops import (
 from metastore.transport.protocol.operations import Operation
 from metastore.transport.protocol.results import Code, Failure, Result, StoreOk
 
-NO_ROOM: Final = "metastore: users, roles or permissions exceed the size limit"
+TOO_LARGE: Final = "metastore: users, roles or permissions exceed the size limit"
 
 
 def _failed(message: str) -> Failure:
@@ -71,7 +71,7 @@ def _failed(message: str) -> Failure:
 _MISMANAGED = invalid(auth_ops.INVALID_MANAGEMENT)
 _NO_USER = _failed(auth_ops.USER_NOT_FOUND)
 _NO_ROLE = _failed(auth_ops.ROLE_NOT_FOUND)
-_FULL = Failure(Code.RESOURCE_EXHAUSTED, NO_ROOM)
+_FULL = Failure(Code.RESOURCE_EXHAUSTED, TOO_LARGE)
 
 
 class AuthOperations:

@@ -155,8 +155,8 @@ class MemoryRecords:
         for revision, keys in order:
             low = bisect_left(changes, revision, key=_mod)
             high = bisect_right(changes, revision, low, key=_mod)
-            places = {key: place for place, key in enumerate(keys)}
-            changes[low:high] = sorted(changes[low:high], key=lambda kv: places[kv[KEY]])
+            positions = {key: position for position, key in enumerate(keys)}
+            changes[low:high] = sorted(changes[low:high], key=lambda kv: positions[kv[KEY]])
 
     def __len__(self) -> int:
         return len(self._live)
@@ -248,8 +248,8 @@ class MemoryRecords:
     def changes(self, first: int, last: int, skipped: int = 0) -> Iterator[KeyValue]:
         changes = self._changes
         low = self._begin_of(first) + skipped
-        for place in range(low, bisect_right(changes, last, low, key=_mod)):
-            yield changes[place]
+        for position in range(low, bisect_right(changes, last, low, key=_mod)):
+            yield changes[position]
 
     def compact(self, revision: int, changes_max: int) -> tuple[bool, int]:
         """See records.Records. No result of `freeze` may be in use during the call."""
@@ -354,8 +354,8 @@ class FrozenRecords(NamedTuple):
         """Yields the revisions from `first` on that changed more than one key, and those keys in
         the order of their changes."""
         changes, low, high = self.changes
-        places = range(bisect_left(changes, first, low, high, key=_mod), high)
-        for revision, group in groupby((changes[place] for place in places), key=_mod):
+        positions = range(bisect_left(changes, first, low, high, key=_mod), high)
+        for revision, group in groupby((changes[position] for position in positions), key=_mod):
             keys = [record[KEY] for record in group]
             if len(keys) > 1:
                 yield revision, keys

@@ -103,8 +103,8 @@ class Replay:
             del self.entries[: snapshot.index + 1 - self.first_index]
             self.first_index, self._base_term = snapshot.index + 1, snapshot.term
 
-    def _take_segment(self, start: SegmentStart, place: int) -> None:
-        if place != 0:
+    def _take_segment(self, start: SegmentStart, position: int) -> None:
+        if position != 0:
             raise InvalidLog("a segment begins inside a segment")
         if self.sequence == 0:
             self.hard_state, self.snapshot = start.hard_state, start.snapshot

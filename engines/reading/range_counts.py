@@ -15,7 +15,7 @@ from metastore.engines.records import ChangePosition
 
 Scan: TypeAlias = Callable[[bytes, bytes | None, int], tuple[int, bytes | None]]
 """Counts the rows from a start to an end, at most a given number (0: no limit). Returns this count
-and the place of the next row to count, or None if there is none."""
+and the position of the next row to count, or None if there is none."""
 
 RANGES_MAX = 16
 REVISIONS_MAX = 256
@@ -32,7 +32,7 @@ class RangeCounts:
 
     def __init__(self) -> None:
         self._counts: dict[tuple[bytes, bytes | None], int] = {}  # oldest count first
-        # {start: (place, count)}: the keys from the start to the place are counted. The count that
+        # {start: (position, count)}: the keys from the start to the position are counted. The count that
         # was continued last is the last one.
         self._unfinished: dict[bytes, tuple[bytes, int]] = {}
 
@@ -58,10 +58,10 @@ class RangeCounts:
 
     def _scan_on(self, start: bytes, end: bytes | None, scan: Scan, at_once: int) -> int:
         """Counts the range, or continues an unfinished count with the same start."""
-        place, before = self._unfinished.pop(start, (start, 0))
-        if end is not None and place > end:
-            place, before = start, 0
-        count, rest = scan(place, end, at_once)
+        position, before = self._unfinished.pop(start, (start, 0))
+        if end is not None and position > end:
+            position, before = start, 0
+        count, rest = scan(position, end, at_once)
         if rest is None:
             return before + count
         if len(self._unfinished) >= RANGES_MAX:
@@ -85,18 +85,18 @@ class RangeCounts:
         for start, end in self._counts:
             if start <= key and (end is None or key < end):
                 self._counts[start, end] += 1
-        for start, (place, count) in self._unfinished.items():
-            if start <= key < place:
-                self._unfinished[start] = (place, count + 1)
+        for start, (position, count) in self._unfinished.items():
+            if start <= key < position:
+                self._unfinished[start] = (position, count + 1)
 
     def on_delete(self, keys: Sequence[bytes]) -> None:
         """Updates the counts after live keys were deleted. `keys` must be in ascending order."""
         for start, end in self._counts:
             last = len(keys) if end is None else bisect_left(keys, end)
             self._counts[start, end] -= max(0, last - bisect_left(keys, start))
-        for start, (place, count) in self._unfinished.items():
-            deleted = bisect_left(keys, place) - bisect_left(keys, start)
-            self._unfinished[start] = (place, count - deleted)
+        for start, (position, count) in self._unfinished.items():
+            deleted = bisect_left(keys, position) - bisect_left(keys, start)
+            self._unfinished[start] = (position, count - deleted)
 
 
 class OldCounts:
@@ -106,7 +106,7 @@ class OldCounts:
     longer read, and are then replaced like all others.
 
     `unfinished` contains at most RANGES_MAX counts that another call must continue, as {(revision,
-    start, end): (place of the next change to count, keys added since the first revision)}."""
+    start, end): (position of the next change to count, keys added since the first revision)}."""
 
     __slots__ = ("_revisions", "unfinished")
 

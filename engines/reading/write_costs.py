@@ -167,8 +167,8 @@ def _remaining(
         yield from chain.from_iterable(pages(records, start, stop, page_keys))
 
     end = range_end or key + b"\0"
-    for place in range(max(0, bisect_left(deleted, (key,)) - 1), len(deleted)):
-        gap_start, gap_end = deleted[place]
+    for position in range(max(0, bisect_left(deleted, (key,)) - 1), len(deleted)):
+        gap_start, gap_end = deleted[position]
         if not _is_before(gap_start, end):
             break
         if _is_before(key, gap_end):

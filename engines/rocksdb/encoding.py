@@ -5,7 +5,7 @@ the order that the engine needs:
 
     current   key                                     -> record
     past      escaped key | 0x00 | revision 8         -> record
-    changes   revision 8 | place in the revision 4    -> changes, the last one at this place
+    changes   revision 8 | position in the revision 4    -> changes, the last one at this position
 
 The numbers are field sizes in bytes. All integers in keys are big-endian. A record is the msgpack
 encoding of the whole tuple, including the key, so the value alone is enough to decode a record.
@@ -32,7 +32,7 @@ _unpack_record: Callable[[bytes], KeyValue] = msgspec.msgpack.Decoder(KeyValue).
 
 
 Change: TypeAlias = tuple[int, int, bytes, int, int, bool]
-"""(revision, place in the revision, key, older_revision, older_bytes, is_tombstone).
+"""(revision, position in the revision, key, older_revision, older_bytes, is_tombstone).
 
 With the last three fields, compaction does not have to read versions. `older_revision` is the
 revision of the version before the change, 0 if there is none, or UNKNOWN. `older_bytes` is the size
@@ -69,8 +69,8 @@ def split_past_key(stored: bytes) -> tuple[bytes, int]:
     return stored[:-9].replace(b"\x00\xff", b"\x00"), revision
 
 
-def change_key(revision: int, place: int = 0) -> bytes:
-    return _CHANGE.pack(revision, place)
+def change_key(revision: int, position: int = 0) -> bytes:
+    return _CHANGE.pack(revision, position)
 
 
 def encode_changes(changes: Sequence[Change]) -> bytes:

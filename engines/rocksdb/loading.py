@@ -111,8 +111,8 @@ def load_snapshot(
         for record, is_newest in mark_newest(reader.versions()):
             loader.add_version(record, is_newest)
         for revision, changed in reader.order():
-            for place, key in enumerate(changed):
-                loader.add_change(revision, place, key)
+            for position, key in enumerate(changed):
+                loader.add_change(revision, position, key)
         for row, value in reader.meta_rows():
             loader.write(names.meta_rows, row, value)
         loader.finish()
@@ -146,17 +146,17 @@ class _Loader:
             self.live_keys += 1
             self.write(self._names.current, record[KEY], encode_record(record))
         else:
-            place = past_key(record[KEY], record[MOD])
-            self.write(self._names.past, place, encode_record(record))
+            position = past_key(record[KEY], record[MOD])
+            self.write(self._names.past, position, encode_record(record))
         if record[MOD] >= self._compacted:
             # This row is correct if the revision has only one change. Several changes of one
             # revision overwrite each other here. The ORDER blocks later in the file then provide
-            # the correct place of each change.
+            # the correct position of each change.
             self.add_change(record[MOD], 0, record[KEY])
 
-    def add_change(self, revision: int, place: int, key: bytes) -> None:
-        row = encode_changes([(revision, place, key, UNKNOWN, 0, False)])
-        self.write(self._names.changes, change_key(revision, place), row)
+    def add_change(self, revision: int, position: int, key: bytes) -> None:
+        row = encode_changes([(revision, position, key, UNKNOWN, 0, False)])
+        self.write(self._names.changes, change_key(revision, position), row)
 
     def write(self, family: str, key: bytes, value: bytes) -> None:
         self._writes.append((family, key, value))

@@ -105,7 +105,7 @@ class RocksLog(DurableLog):
             self._terms.start_at(snapshot.index, snapshot.term)
         else:
             # The log does not contain the snapshot's last entry, so all later entries belong to a
-            # different history. The same batch deletes them, so that no crash can leave them there.
+            # different timeline. The same batch deletes them, so that no crash can leave them there.
             self._delete_after(snapshot.index, batch)
             self._sizes, self._size_bytes = array("Q"), 0
             self._terms = TermRuns(snapshot.index, snapshot.term)

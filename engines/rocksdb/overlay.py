@@ -112,10 +112,10 @@ class OverlaidFamily:
         total = 0
         for piece in self._gaps.pieces(start, end):
             left = limit - total if limit else 0
-            count, place = self._binding.count(self.name, *piece, self._on_gap, left)
+            count, position = self._binding.count(self.name, *piece, self._on_gap, left)
             total += count
-            if place is not None:
-                return total, place
+            if position is not None:
+                return total, position
         return total, None
 
     def look_for_gap(self, end: bytes) -> None:
@@ -180,13 +180,13 @@ class Gaps:
     def add(self, start: bytes, end: bytes) -> None:
         """Adds the gap [start, end), which must not contain any row."""
         ends = self.ends
-        place = max(0, ends.bisect_right(start) - 1)
-        while place < len(ends):
-            other_start, other_end = ends.peekitem(place)
+        position = max(0, ends.bisect_right(start) - 1)
+        while position < len(ends):
+            other_start, other_end = ends.peekitem(position)
             if other_start > end:
                 break
             if other_end < start:
-                place += 1
+                position += 1
                 continue
             start, end = min(start, other_start), max(end, other_end)
             del ends[other_start]
@@ -197,10 +197,10 @@ class Gaps:
     def on_put(self, key: bytes) -> None:
         """Updates the gaps after a row was written at `key`."""
         ends = self.ends
-        place = ends.bisect_right(key) - 1
-        if place < 0:
+        position = ends.bisect_right(key) - 1
+        if position < 0:
             return
-        start, end = ends.peekitem(place)
+        start, end = ends.peekitem(position)
         if key < end:
             self._cut(start, key, key)
 
@@ -212,8 +212,8 @@ class Gaps:
         if not keys:
             return
         ends = self.ends
-        first_place = max(0, ends.bisect_right(keys[0]) - 1)
-        for start in list(ends.islice(first_place, ends.bisect_right(keys[-1]))):
+        first_position = max(0, ends.bisect_right(keys[0]) - 1)
+        for start in list(ends.islice(first_position, ends.bisect_right(keys[-1]))):
             low, high = bisect_left(keys, start), bisect_left(keys, ends[start])
             if low < high:
                 self._cut(start, keys[low], keys[high - 1])
@@ -231,16 +231,16 @@ class Gaps:
     def on_delete(self, key: bytes) -> None:
         """Updates the gaps after the row at `key` was deleted. Gaps that touch `key` are joined."""
         ends, behind = self.ends, key + b"\0"
-        place = ends.bisect_right(key) - 1
-        if behind in ends or (place >= 0 and ends.peekitem(place)[1] == key):
+        position = ends.bisect_right(key) - 1
+        if behind in ends or (position >= 0 and ends.peekitem(position)[1] == key):
             self.add(key, behind)
 
     def pieces(self, start: bytes, end: bytes | None) -> Sequence[Piece]:
         """Returns the parts of [start, end) that are outside the gaps, in key order."""
         ends = self.ends
         pieces: list[Piece] = []
-        for place in range(max(0, ends.bisect_right(start) - 1), len(ends)):
-            gap_start, gap_end = ends.peekitem(place)
+        for position in range(max(0, ends.bisect_right(start) - 1), len(ends)):
+            gap_start, gap_end = ends.peekitem(position)
             if end is not None and gap_start >= end:
                 break
             if start < gap_start:

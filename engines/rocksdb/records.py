@@ -58,8 +58,8 @@ class ChangeList:
     """The changes of one generation. The caller appends new changes to `added`, in order.
 
     Each row costs much more than its bytes do, so the changes of a batch share their rows. The key
-    of a row is the place of its last change. The first row at or after a place therefore contains
-    the first change at or after this place."""
+    of a row is the position of its last change. The first row at or after a position therefore contains
+    the first change at or after this position."""
 
     def __init__(self, binding: Binding, name: str) -> None:
         self._family = OverlaidFamily(binding, name)
@@ -71,7 +71,7 @@ class ChangeList:
         return self._family.take()
 
     def between(self, first: ChangePosition, last_revision: int) -> Iterator[Change]:
-        """Returns the changes from the place `first` to the end of `last_revision`, as they are at
+        """Returns the changes from the position `first` to the end of `last_revision`, as they are at
         this call."""
         changes = (change for _, row in self._rows(first) for change in decode_changes(row))
         wanted = (change for change in changes if position_of(change) >= first)
@@ -82,8 +82,8 @@ class ChangeList:
         start there, but their keys have no older version any more."""
         first, last = position_of(processed[0]), position_of(processed[-1])
         kept = {
-            (changed, place): (changed, place, key, 0, 0, is_deletion)
-            for changed, place, key, _, _, is_deletion in processed
+            (changed, position): (changed, position, key, 0, 0, is_deletion)
+            for changed, position, key, _, _, is_deletion in processed
             if changed == revision
         }
         rewritten: dict[bytes, bytes | None] = {}
@@ -150,7 +150,7 @@ class RocksRecords:
         self._live_keys = live_keys
         self._counts = RangeCounts()
         self._revision = 0  # revision of the last change
-        self._next_place = 0  # place of the next change within that revision
+        self._next_position = 0  # position of the next change within that revision
         # The next slice of the compaction at revision `_compacting` starts at `_compact_from`. Both
         # values are lost at a restart. The first slice then checks changes again that have nothing
         # left to remove.
@@ -180,16 +180,18 @@ class RocksRecords:
             if len(recent) >= RECENT_KEYS_MAX:
                 recent.clear()
             recent[key] = (record, data)
-        place = self._next_place if revision == self._revision else 0
-        self._revision, self._next_place = revision, place + 1
+        position = self._next_position if revision == self._revision else 0
+        self._revision, self._next_position = revision, position + 1
         if previous is None:
             self._live_keys += 1
             self._counts.on_put(record[KEY])
-            self._changes.added.append((revision, place, key, 0, 0, False))
+            self._changes.added.append((revision, position, key, 0, 0, False))
         else:
             older = previous[MOD]
             self._past.set(past_key(key, older), known[1] if known else encode_record(previous))
-            self._changes.added.append((revision, place, key, older, record_bytes(previous), False))
+            self._changes.added.append(
+                (revision, position, key, older, record_bytes(previous), False)
+            )
 
     def delete(self, deleted: Sequence[KeyValue], revision: int) -> Sequence[KeyValue]:
         keys = [record[KEY] for record in deleted]
@@ -203,11 +205,11 @@ class RocksRecords:
             self._recent.pop(key, None)  # the key is no longer live
         self._current.set_all(dict.fromkeys(keys))
         self._past.set_all(past)
-        first = self._next_place if revision == self._revision else 0
-        self._revision, self._next_place = revision, first + len(keys)
+        first = self._next_position if revision == self._revision else 0
+        self._revision, self._next_position = revision, first + len(keys)
         self._changes.added += [
-            (revision, place, record[KEY], record[MOD], record_bytes(record), True)
-            for place, record in enumerate(deleted, first)
+            (revision, position, record[KEY], record[MOD], record_bytes(record), True)
+            for position, record in enumerate(deleted, first)
         ]
         self._live_keys -= len(keys)
         self._counts.on_delete(keys)
@@ -233,11 +235,11 @@ class RocksRecords:
             return self._current.count(start, end)
         total, end_s = 0, time.thread_time() + COUNTING_CPU_S
         while True:
-            count, place = self._current.count(start, end, min(limit - total, COUNTED_ROWS))
+            count, position = self._current.count(start, end, min(limit - total, COUNTED_ROWS))
             total += count
-            if place is None or total == limit or time.thread_time() > end_s:
-                return total, place
-            start = place
+            if position is None or total == limit or time.thread_time() > end_s:
+                return total, position
+            start = position
 
     def added_keys(
         self, start: bytes, end: bytes | None, first: ChangePosition, changes_max: int
@@ -352,10 +354,10 @@ class RocksRecords:
         """Yields past versions of the keys in the range, in order. For each key, these include the
         newest past version with mod_revision <= `revision`. Skips most versions of a key that has
         many."""
-        place: bytes | None = past_start(start) if start else b""
+        position: bytes | None = past_start(start) if start else b""
         last = None if end is None else past_start(end)
-        while place is not None:
-            rows, place = self._past.rows_now(place, last), None
+        while position is not None:
+            rows, position = self._past.rows_now(position, last), None
             for key, versions in groupby(rows, lambda row: split_past_key(row[0])[0]):
                 passed = list(islice(versions, self.versions_passed + 1))
                 yield from passed
@@ -363,7 +365,7 @@ class RocksRecords:
                     newest = self._past.last(past_start(key), past_key(key, revision + 1))
                     if newest is not None:
                         yield newest
-                    place = past_key(key, _LAST_REVISION)
+                    position = past_key(key, _LAST_REVISION)
                     break
 
     def _newest_past(self, key: bytes, before: int) -> KeyValue | None:
@@ -396,7 +398,7 @@ class RocksRecords:
 
     def _detailed(self, change: Change) -> Change:
         """Returns the change with all its fields, even if it came with a snapshot."""
-        changed, place, key, older_revision, _, _ = change
+        changed, position, key, older_revision, _, _ = change
         if older_revision != UNKNOWN:
             return change
         own = self._version(key, changed)
@@ -405,8 +407,8 @@ class RocksRecords:
         # with its own change.
         older = None if own[CREATE] == changed else self._newest_past(key, changed)
         if older is None:
-            return (changed, place, key, 0, 0, is_tombstone(own))
-        return (changed, place, key, older[MOD], record_bytes(older), is_tombstone(own))
+            return (changed, position, key, 0, 0, is_tombstone(own))
+        return (changed, position, key, older[MOD], record_bytes(older), is_tombstone(own))
 
 
 def _merged(current: Iterator[Row], past: Iterator[Row]) -> Iterator[_Version]:

@@ -44,7 +44,7 @@ from metastore.engines.rocksdb.binding import (
 
 WEAK_FSYNC = "a power loss while RocksDB merges its files can damage the database on macOS"
 FEW_ROWS = 8  # read one by one; for more rows, a second and faster iterator is worth its creation
-SKIPPED_MAX = 250  # deleted rows that a scan visits at one place before it reports a gap
+SKIPPED_MAX = 250  # deleted rows that a scan visits at one position before it reports a gap
 LAST_SKIPPED_MAX = 100  # deleted rows that `last` visits before it scans from `start` instead
 FAR_END = b"\xff" * 16  # the end of a gap if no row follows the gap
 GAVE_UP = "Result incomplete"
@@ -107,15 +107,15 @@ class RocksdictBinding(FailStop):
         if end is not None and end <= start:
             return [], None
         found: list[Row] = []
-        place: bytes | None = start
+        position: bytes | None = start
         try:
             scan = _Scan(self._tables[family], end, on_gap)
-            while place is not None and not 0 < limit <= len(found):
-                rows, place = scan.read_on(place, limit - len(found) if limit else 0)
+            while position is not None and not 0 < limit <= len(found):
+                rows, position = scan.read_on(position, limit - len(found) if limit else 0)
                 found += rows
         except Exception as error:
             raise self._not_read(family, error) from error
-        return found, place
+        return found, position
 
     def last(self, family: str, start: bytes, end: bytes) -> Row | None:
         if end <= start:
@@ -147,15 +147,15 @@ class RocksdictBinding(FailStop):
         if end is not None and end <= start:
             return 0, None
         total = 0
-        place: bytes | None = start
+        position: bytes | None = start
         try:
             scan = _Scan(self._tables[family], end, on_gap)
-            while place is not None and not 0 < limit <= total:
-                count, place = scan.count_on(place, limit - total if limit else 0)
+            while position is not None and not 0 < limit <= total:
+                count, position = scan.count_on(position, limit - total if limit else 0)
                 total += count
         except Exception as error:
             raise self._not_read(family, error) from error
-        return total, place
+        return total, position
 
     def write(self, batch: Sequence[Write], *, wal: bool = True) -> None:
         self._refuse_if_failed()
@@ -250,7 +250,7 @@ class _Scan:
     def iterator(self) -> Any:
         return self._table.iter(self._options)
 
-    def place_after_gap(self, start: bytes) -> bytes | None:
+    def position_after_gap(self, start: bytes) -> bytes | None:
         """Returns the key of the next row after an iterator has given up at `start`, or None if
         there is no such row. Reports the gap, so that later scans do not visit its deleted rows."""
         options = _read_options(self._end)
@@ -264,11 +264,11 @@ class _Scan:
         return found
 
     # `keys` and `items` are faster than `iter`, but end at a damaged block as if no row followed.
-    # `_place_after` detects such a block.
+    # `_position_after` detects such a block.
 
     def read_on(self, start: bytes, limit: int) -> tuple[list[Row], bytes | None]:
         """Reads the rows from `start` to the next gap, at most `limit`; 0 means no limit. Also
-        returns the place from which to read on, or None if no row is left."""
+        returns the position from which to read on, or None if no row is left."""
         iterator = self.iterator()
         iterator.seek(start)
         rows: list[Row] = []
@@ -280,25 +280,25 @@ class _Scan:
             rows.append((iterator.key(), iterator.value()))
             iterator.next()
         else:
-            return rows, self._place_after_end(iterator, rows[-1][0] if rows else None, start)
+            return rows, self._position_after_end(iterator, rows[-1][0] if rows else None, start)
         items = self._table.items(from_key=iterator.key(), read_opt=self._options)
         rows += islice(items, limit - FEW_ROWS if limit else None)
         if 0 < limit == len(rows):
             return rows, rows[-1][0] + b"\0"
-        return rows, self._place_after(rows[-1][0], start)
+        return rows, self._position_after(rows[-1][0], start)
 
     def count_on(self, start: bytes, limit: int) -> tuple[int, bytes | None]:
         """Does the same as `read_on`, but returns the number of rows."""
         keys = self._table.keys(from_key=start, read_opt=self._options)
         counted: Any = deque(enumerate(islice(keys, limit or None), 1), maxlen=1)
         if not counted:
-            return 0, self._place_after(None, start)
+            return 0, self._position_after(None, start)
         ((count, last),) = counted
         if 0 < limit == count:
             return count, last + b"\0"
-        return count, self._place_after(last, start)
+        return count, self._position_after(last, start)
 
-    def _place_after(self, last: bytes | None, start: bytes) -> bytes | None:
+    def _position_after(self, last: bytes | None, start: bytes) -> bytes | None:
         """Returns the key from which to continue a scan that has ended, or None if no row is left.
         `last` is the last row of the scan, or None if there was none after `start`."""
         iterator = self.iterator()
@@ -310,28 +310,30 @@ class _Scan:
             # up.
             found: bytes = iterator.key()
             return found
-        return self._place_after_end(iterator, last, start)
+        return self._position_after_end(iterator, last, start)
 
-    def _place_after_end(self, iterator: Any, last: bytes | None, start: bytes) -> bytes | None:
-        """Does the same as `_place_after`. `iterator` is no longer valid."""
+    def _position_after_end(self, iterator: Any, last: bytes | None, start: bytes) -> bytes | None:
+        """Does the same as `_position_after`. `iterator` is no longer valid."""
         if _has_given_up(iterator):
-            return self.place_after_gap(start if last is None else last + b"\0")
+            return self.position_after_gap(start if last is None else last + b"\0")
         return None
 
 
 def _rows(iterator: Any, scan: _Scan, start: bytes, path: Path) -> Iterator[Row]:
     key: bytes | None = None
-    place: bytes | None = start
+    position: bytes | None = start
     try:
-        while place is not None:
-            iterator.seek(place)
+        while position is not None:
+            iterator.seek(position)
             while iterator.valid():
                 key = iterator.key()
                 yield key, iterator.value()
                 iterator.next()
             if not _has_given_up(iterator):
                 break
-            place = scan.place_after_gap(place if key is None or key < place else key + b"\0")
+            position = scan.position_after_gap(
+                position if key is None or key < position else key + b"\0"
+            )
     except Exception as error:
         raise translated(f"reading {path}", error) from error
     finally:

@@ -26,11 +26,11 @@ def find_lost_record_or_none(path: Path) -> tuple[int, int] | None:
     end: int | None = None
     for start, block in _blocks(path):
         if end is None:
-            place = _end_of_records(block)
-            if place is None:
+            position = _end_of_records(block)
+            if position is None:
                 continue
-            end = start + place
-            found = _find_record_or_none(block, range(place + 1, len(block)))
+            end = start + position
+            found = _find_record_or_none(block, range(position + 1, len(block)))
         else:
             found = _find_record_or_none(block, range(1))
         if found is not None:
@@ -49,29 +49,29 @@ def _blocks(path: Path) -> Iterator[tuple[int, bytes]]:
 def _end_of_records(block: bytes) -> int | None:
     """Returns the position in the block at which the sequence of records ends. Returns None if the
     records continue to the end of the block."""
-    place, size = 0, len(block)
+    position, size = 0, len(block)
     unpack = _HEADER.unpack_from
-    while place + _HEADER.size <= size:
-        _, length, kind = unpack(block, place)
-        after = place + _HEADER.size + length
+    while position + _HEADER.size <= size:
+        _, length, kind = unpack(block, position)
+        after = position + _HEADER.size + length
         if after > size or kind == 0:
-            return place
-        place = after
+            return position
+        position = after
     # The remaining bytes are too few for a header. Such bytes are padding in a full block, and can
     # be a torn header in a short block.
     return None
 
 
-def _find_record_or_none(block: bytes, places: range) -> int | None:
-    for place in places:
-        if place + _HEADER.size > len(block):
+def _find_record_or_none(block: bytes, positions: range) -> int | None:
+    for position in positions:
+        if position + _HEADER.size > len(block):
             return None
-        crc, length, kind = _HEADER.unpack_from(block, place)
-        payload_start = place + _HEADER.size
+        crc, length, kind = _HEADER.unpack_from(block, position)
+        payload_start = position + _HEADER.size
         if kind not in _FRAGMENT_KINDS or payload_start + length > len(block):
             continue
         if crc == _masked_crc32c(block[payload_start - 1 : payload_start + length]):
-            return place
+            return position
     return None
 
 

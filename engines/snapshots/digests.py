@@ -71,8 +71,8 @@ def digest_of(
     different formats are never compared, so a cluster can be upgraded node by node."""
     hashed = hashlib.blake2b(digest_size=DIGEST_BYTES)
     try:
-        for place, piece in enumerate(_together(_parts(state))):
-            if place:
+        for position, piece in enumerate(_together(_parts(state))):
+            if position:
                 pause(PAUSE_S)
                 if stopped():
                     return None
@@ -145,8 +145,8 @@ def hash_reply(
 def _in_turns(
     versions: Iterable[KeyValue], stopped: Callable[[], bool], pause: Callable[[float], None]
 ) -> Iterator[KeyValue]:
-    for place, record in enumerate(versions):
-        if place % PARTS_AT_ONCE == 0:
+    for position, record in enumerate(versions):
+        if position % PARTS_AT_ONCE == 0:
             if stopped():
                 raise StorageFailed("metastore: the store was closed meanwhile")
             pause(PAUSE_S)

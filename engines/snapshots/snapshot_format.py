@@ -79,7 +79,7 @@ class BlockReader:
         self._stream = stream
         self._size_bytes = stream.seek(0, os.SEEK_END)
         stream.seek(0)
-        self._place = 0
+        self._position = 0
         self._crc = 0
         self._next: tuple[int, Any] | None = None
 
@@ -97,7 +97,7 @@ class BlockReader:
         reader."""
         self._check_start()
         kind = 0
-        while self._place < self._size_bytes:
+        while self._position < self._size_bytes:
             kind, _ = self._checked()
         return kind
 
@@ -125,7 +125,7 @@ class BlockReader:
         return content
 
     def damaged(self, problem: str) -> StorageDamaged:
-        return StorageDamaged(f"{self._path}: before byte {self._place}: {problem}")
+        return StorageDamaged(f"{self._path}: before byte {self._position}: {problem}")
 
     def _check_start(self) -> None:
         magic, version = _START.unpack(self._read(_START.size))
@@ -152,10 +152,10 @@ class BlockReader:
 
     def _read(self, length: int) -> bytes:
         # A damaged length can be huge, so it is checked before memory of this size is allocated.
-        if length > self._size_bytes - self._place:
+        if length > self._size_bytes - self._position:
             raise self.damaged(f"the file ends too early, at byte {self._size_bytes}")
         data = self._stream.read(length)
-        self._place += length
+        self._position += length
         return data
 
 

@@ -35,7 +35,7 @@ from metastore.transport.protocol.operations import (
     LeaseTimeToLive,
     ListAlarms,
     ListLeases,
-    NewHistory,
+    NewTimeline,
     Operation,
     QuarantineChange,
     Range,
@@ -93,8 +93,8 @@ def test_the_nospace_alarm_refuses_puts_and_lease_grants(full: Machine, operatio
         schema.txn([], [A_DELETE], [schema.txn([], [A_RANGE])]),
         Compact(2, False),
         SharedLeaseGrant(8, 30),
-        ExtendedPut(b"k", b"", 7, Flag.RESERVE, 0),
-        schema.txn([], [Add(b"n", 1, Flag.RESERVE)]),
+        ExtendedPut(b"k", b"", 7, Flag.HEADROOM, 0),
+        schema.txn([], [Add(b"n", 1, Flag.HEADROOM)]),
         Claim(b"q", 1, 0),
         Hit(b"l/", b"n", 0, 1000, None, 10),
         Settle(b"q", ready_place(b"0" * 20, 0), 0, 0, Ending.DEAD, 0, b"a note"),
@@ -195,7 +195,7 @@ def test_an_operation_that_an_alarm_allows_is_listed_here() -> None:
         Range, FilteredRange, Hash, ListLeases, LeaseTimeToLive, ListAlarms, LeaseKeepAlive,
         LeaseCheckpoint, SessionHeader, SessionOpen, SessionClose, UserHeader, TokenHeader,
         LeaderAlarm, AlarmChange, QuarantineChange, Unquarantine, ComputeDigest, LeaseStamp,
-        NewHistory, *get_args(AuthOperation),
+        NewTimeline, *get_args(AuthOperation),
     }  # fmt: skip
     freeing_space = {DeleteRange, Compact, LeaseRevoke, LeaseExpire}
     freeing_space |= {Claim, Settle, SharedLeaseGrant, LeaseResume}

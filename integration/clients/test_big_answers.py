@@ -23,9 +23,9 @@ from integration.support.workloads.range_readers import RANGE, Found, read_by_ma
 from metastore.client import ops
 from metastore.testing.waiting import eventually
 from metastore.transport.limits import (
-    ANSWER_FRAME_BYTES_MAX,
-    ANSWER_KEYS_MAX,
-    LARGE_ANSWER_BYTES,
+    LARGE_REPLY_BYTES,
+    REPLY_FRAME_BYTES_MAX,
+    REPLY_KEYS_MAX,
     UNSENT_BYTES_MAX,
 )
 from metastore.transport.protocol import envelope, schema
@@ -107,16 +107,14 @@ def test_fifty_clients_each_read_all_keys_at_one_revision_without_causing_an_ele
     assert [mover.failure for mover in movers] == [None] * MOVERS
     assert len(answers) == CLIENTS
     for found in answers:
-        if not in_pages and KEYS > ANSWER_KEYS_MAX:
+        if not in_pages and KEYS > REPLY_KEYS_MAX:
             assert found.is_refused
         else:
             assert found.count == KEYS
             assert found.moved == moved_at(movers, max(found.moved.values()))
     # The limit is one page for each client. For large replies, it is the waiting replies and the
     # one being created.
-    allowed = (
-        CLIENTS * LARGE_ANSWER_BYTES if in_pages else UNSENT_BYTES_MAX + ANSWER_FRAME_BYTES_MAX
-    )
+    allowed = CLIENTS * LARGE_REPLY_BYTES if in_pages else UNSENT_BYTES_MAX + REPLY_FRAME_BYTES_MAX
     for node_id, peak in after.items():
         assert peak - before[node_id] < allowed
 

@@ -125,7 +125,9 @@ def test_the_overview_describes_all_nodes(cluster: LocalCluster) -> None:
     assert [member["node_id"] for member in overview["members"]] == ["1", "2"]
     assert overview["read_ms"] > 0
     assert overview["gateways"] == sorted(cluster.etcd_endpoints)
-    reserves = [found["nodes"] for found in overview["findings"] if found["rule"] == "no_reserve"]
+    reserves = [
+        found["nodes"] for found in overview["findings"] if found["rule"] == "no_fault_tolerance"
+    ]
     assert (overview["health"], reserves) == ("degraded", [["1", "2"]])
 
 

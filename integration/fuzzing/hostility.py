@@ -144,7 +144,7 @@ class Hostility:
 
     def _of_client(self) -> Parts:
         made = self._changed(*((frame,) for frame in CLIENT_FRAMES), CLIENT_FRAMES)
-        return tuple(frame for frame in made if _is_harmless(frame)) or (b"",)
+        return tuple(frame for frame in made if _is_idempotent(frame)) or (b"",)
 
     def _of_peer(self) -> Parts:
         if self._member is not None and self._rng.random() < 0.5:
@@ -213,7 +213,7 @@ def _zmtp(part: bytes) -> bytes:
     return b"\x02" + struct.pack(">Q", len(part)) + part
 
 
-def _is_harmless(frame: bytes) -> bool:
+def _is_idempotent(frame: bytes) -> bool:
     """Returns whether the node refuses the frame, or the frame has no lasting effect on the cluster
     and its memory.
     """

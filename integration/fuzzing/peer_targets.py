@@ -233,5 +233,5 @@ def _membership_targets() -> Sequence[Target]:
             (ValueError,),
             lambda change: (change.encode(),),
         ),
-        Target("join answer", each(*_ANSWERS), one(registration.decode_answer_or_none)),
+        Target("join answer", each(*_ANSWERS), one(registration.decode_result_or_none)),
     )

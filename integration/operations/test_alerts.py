@@ -24,7 +24,7 @@ def failing_jobs(*values: int) -> Series:
 
 
 def found(node: str, *findings: str) -> Series:
-    """Each finding is a rule and its nodes, such as "no_reserve 1,3"."""
+    """Each finding is a rule and its nodes, such as "no_fault_tolerance 1,3"."""
     labels = ('rule="{}",severity="warning",nodes="{}"'.format(*one.split()) for one in findings)
     return {("metastore_finding", node, one): "1x300" for one in labels}
 
@@ -36,8 +36,10 @@ def elections(count: int) -> Series:
 
 LED = UP | available(1, 1, 1) | {("etcd_server_is_leader", "a", ""): "1x300"}
 # What the other nodes report if node 2, the instance b, does not answer them.
-WITHOUT_B = LED | found("a", "member_missing 2", "no_reserve 1,3") | found("c", "link_broken 2,3")
-NO_RESERVE = "MetaStoreNeedsAttention 1,3"
+WITHOUT_B = (
+    LED | found("a", "member_missing 2", "no_fault_tolerance 1,3") | found("c", "link_broken 2,3")
+)
+NO_HEADROOM = "MetaStoreNeedsAttention 1,3"
 
 # The series, the time between their values, the time of the check, and the alerts that fire, each
 # with the nodes that it names.
@@ -59,14 +61,14 @@ CASES: list[tuple[Series, str, str, list[str]]] = [
         WITHOUT_B | found("b", "member_missing 1", "member_missing 3", "no_leader 1,3"),
         "15s",
         "3m",
-        ["MetaStoreNeedsAttention 2", NO_RESERVE],
+        ["MetaStoreNeedsAttention 2", NO_HEADROOM],
     ),
-    (WITHOUT_B | {("up", "b", ""): "0x300"}, "15s", "3m", ["MetaStoreNodeDown", NO_RESERVE]),
+    (WITHOUT_B | {("up", "b", ""): "0x300"}, "15s", "3m", ["MetaStoreNodeDown", NO_HEADROOM]),
     (
         WITHOUT_B | found("b", "loop_hangs 2"),
         "15s",
         "3m",
-        ["MetaStoreNeedsAttention 2", NO_RESERVE],
+        ["MetaStoreNeedsAttention 2", NO_HEADROOM],
     ),
     (LED | found("c", "link_broken 2,3"), "15s", "3m", ["MetaStoreNeedsAttention 2,3"]),
     (UP | elections(3), "1m", "30m", []),

@@ -180,8 +180,8 @@ def test_every_indicator_agrees_with_a_real_write(
     victims = {"leader": [leader], "follower": followers[:1], "followers": followers}[role]
     fault(lab, victims)
 
-    is_harmless = fault in (closed_port, slow_link)
-    writes = is_harmless or role != "followers"
+    is_idempotent = fault in (closed_port, slow_link)
+    writes = is_idempotent or role != "followers"
     code, health = (1, "degraded") if writes else (3, "unavailable")
     if fault is slow_link:
         code, health = 0, "healthy"
@@ -196,7 +196,7 @@ def test_every_indicator_agrees_with_a_real_write(
             return bool(value == expected.get(name, 200))
         if name[1] == "ready" and fault is quarantined:
             return bool(value)  # an alarm does not stop a rolling restart
-        return bool(value == (writes and (is_harmless or name[0] not in victims)))
+        return bool(value == (writes and (is_idempotent or name[0] not in victims)))
 
     def all_agree() -> bool:
         found = next((one for one in indicators(lab, running) if not is_right(*one)), None)
@@ -211,7 +211,7 @@ def test_every_indicator_agrees_with_a_real_write(
 
 
 @pytest.mark.long
-def test_followers_that_cannot_reach_each_other_leave_no_reserve(
+def test_followers_that_cannot_reach_each_other_leave_no_fault_tolerance(
     make_lab: Callable[[int], Lab],
 ) -> None:
     lab = make_lab(3)

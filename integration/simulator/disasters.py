@@ -1,7 +1,7 @@
 """Restores and recoveries of a deployment, while a program with the real client keeps running.
 
 The main property is: tokens only grow. Also, no lease id repeats, and the program notices each new
-history. The steps are those of node/offline/, on simulated disks.
+timeline. The steps are those of node/offline/, on simulated disks.
 """
 
 from collections.abc import Iterator, Sequence
@@ -26,7 +26,7 @@ from metastore.node.membership.address_book import to_record
 from metastore.node.offline import recover, restore
 
 Backup = tuple[SnapshotMeta, bytes]
-NOTICE_S_MAX = 7.0  # for an idle program, after the new history has served another one
+NOTICE_S_MAX = 7.0  # for an idle program, after the new timeline has served another one
 _SOURCE, _NEW_STATE = Path("/backup/source"), Path("/backup/new")
 
 
@@ -84,7 +84,7 @@ class Disasters:
         files = machine.disk.files
         machine.disk.write_file(_SOURCE, data)
         with SnapshotReader(_SOURCE, files) as reader:
-            restore.write_new_history(reader, _NEW_STATE, files, restore.NewStart(meta))
+            restore.write_new_timeline(reader, _NEW_STATE, files, restore.TimelineStart(meta))
         machine.disk.remove(_SOURCE)
         with self._engine_of(machine) as (store, log):
             restore.install_state(store, log, meta, _NEW_STATE)
@@ -112,7 +112,7 @@ class Disasters:
                 deployment.wait("all machines are one cluster", deployment.is_one_cluster)
                 self._play_one(program, backup, ttl_s)
                 if [*config.values()] != [*program.range("config/", prefix=True).items]:
-                    raise Violation("a mirror differs from the new history")
+                    raise Violation("a mirror differs from the new timeline")
 
     def _play_one(self, program: Client, backup: Backup, ttl_s: int) -> None:
         lagging = self._rng.choice(self._deployment.listed)
@@ -128,10 +128,10 @@ class Disasters:
                 self._work(other, ttl_s)
             self._simulation.run_for(NOTICE_S_MAX)
             if lock.is_held:
-                raise Violation("a lock of the old history is still held")
+                raise Violation("a lock of the old timeline is still held")
             with suppress(Compacted):
                 watch.get(WAIT_S_MAX)
-                raise Violation("a watch of the old history continues")
+                raise Violation("a watch of the old timeline continues")
         with suppress(LeaseLost):
             lock.release()
         self._work(program, ttl_s)

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 from msgspec import Struct
 
 from metastore.engines.store import Store
-from metastore.node.access import strangers
+from metastore.node.access import unauthenticated
 from metastore.node.access.audit import ADMINISTRATOR, ANYBODY, UNKNOWN
 from metastore.node.logs import Logger
 from metastore.node.member_record import Membership
@@ -176,7 +176,7 @@ class RequestAdmission:
         may do everything. `tick_ms` is the time between two calls of `tick`.
         `has_watches(identity)` returns whether a connection has watches. Such a connection is
         always in use. `membership` returns the members, and is given only if the node serves only
-        its own gateway; see strangers.py."""
+        its own gateway; see unauthenticated.py."""
         self._is_node = is_node
         self._membership = membership
         self._store = store
@@ -213,7 +213,7 @@ class RequestAdmission:
             self._refuse(message, "malformed", str(error))
             return None
         if self._membership is not None and key not in _OWN:
-            admitted = self._of_stranger(message, self._membership())
+            admitted = self._admit_unauthenticated(message, self._membership())
         if admitted is None:
             return None  # before the count, so that unknown tokens cannot use up the connections
         connection = self._connections.get(identity)
@@ -259,8 +259,10 @@ class RequestAdmission:
             self._refuse(message, "unconfirmed", f"{UNCONFIRMED} ({doubt})")
         return None
 
-    def _of_stranger(self, message: ClientMessage, membership: Membership) -> ClientFrame | None:
-        admitted = strangers.admitted_or_refusal(message.frame, membership)
+    def _admit_unauthenticated(
+        self, message: ClientMessage, membership: Membership
+    ) -> ClientFrame | None:
+        admitted = unauthenticated.admitted_or_refusal(message.frame, membership)
         if isinstance(admitted, str):
             self._refuse(message, "permission", admitted)
             return None

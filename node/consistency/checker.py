@@ -38,7 +38,9 @@ from metastore.transport.protocol.operations import (
 
 TIMEOUT_MS = 60_000  # for the answers of the replicas; longer if this node's own digest takes long
 OWN_DURATIONS = 3  # multiple of the own digest's duration that is added to TIMEOUT_MS
-REQUESTED_PAUSE_MS = 10_000  # between a check and the next one that only starting nodes requested
+REQUESTED_INTERVAL_MS = (
+    10_000  # between a check and the next one that only starting nodes requested
+)
 WAITING_MAX = 100  # clients that can wait for a check
 
 
@@ -73,7 +75,7 @@ class ConsistencyChecker:
         tick_ms = settings.tick_ms
         self._interval_ticks = -(-settings.corruption_check_ms // tick_ms)
         self._timeout_ticks = max(1, TIMEOUT_MS // tick_ms)
-        self._requested_pause_ticks = REQUESTED_PAUSE_MS // tick_ms
+        self._requested_interval_ticks = REQUESTED_INTERVAL_MS // tick_ms
         self._requests_at_start = settings.corruption_check_at_start
         self._computes_digests = False
         self._tick = 0
@@ -135,7 +137,7 @@ class ConsistencyChecker:
             if self._comparison or self._next_waiters or self._is_requested:
                 self.give_up()
         elif not is_stopping and self._proposals.may_propose():
-            self._evaluate_answers()
+            self._evaluate_digests()
             self._propose_findings()
             if self._is_due():
                 self._begin()
@@ -206,7 +208,7 @@ class ConsistencyChecker:
         elapsed_ticks = self._tick - max(self._last_digest_tick, self._proposed_tick)
         if len(replicas_of(self._members.membership)[0]) < 2:
             return False  # there is no other replica
-        if self._is_requested and elapsed_ticks >= self._requested_pause_ticks:
+        if self._is_requested and elapsed_ticks >= self._requested_interval_ticks:
             return True
         return 0 < self._interval_ticks <= elapsed_ticks
 
@@ -222,7 +224,7 @@ class ConsistencyChecker:
         self._waiters, self._next_waiters = self._next_waiters, []
         self._counts["compared"] += 1
 
-    def _evaluate_answers(self) -> None:
+    def _evaluate_digests(self) -> None:
         """Handles the answers to the current comparison. Answers that arrive after its end are also
         compared, because the data of a slow replica can be wrong, too."""
         comparison = self._comparison

@@ -110,9 +110,9 @@ class ReplicaComparison:
 
     def rows(self) -> list[tuple[int, str, bytes]]:
         """Returns (node id, verdict, digest) of every replica, in ascending order."""
-        no_answer = ReplicaDigest(0, b"")
+        no_reply = ReplicaDigest(0, b"")
         return [
-            (node_id, self.verdict(node_id).value, self._answers.get(node_id, no_answer).value)
+            (node_id, self.verdict(node_id).value, self._answers.get(node_id, no_reply).value)
             for node_id in sorted(self.replicas)
         ]
 

@@ -26,7 +26,7 @@ WAITING_BYTES_MAX = 64 << 20  # total size of the requests without an answer
 UNANSWERED_BYTES_MAX = 2 << 20
 HEARTBEATS_MISSED_MAX = 3  # after more missed heartbeats, the leader may be down
 ASK_TICKS = 5  # between two queries whether all requests have arrived
-ANSWER_TICKS_MAX = 50  # same as READ_TIMEOUT_TICKS in read_requests.py
+REPLY_TICKS_MAX = 50  # same as READ_TIMEOUT_TICKS in read_requests.py
 FORMER_LEADER_TICKS = 5  # time for the answers of a former leader
 
 
@@ -126,7 +126,7 @@ class Forwarder:
         if not self._send_requests([request for _, request in batch]):
             return False
         self._last_sent_tick = self._tick
-        expires_tick = self._tick + ANSWER_TICKS_MAX
+        expires_tick = self._tick + REPLY_TICKS_MAX
         for waiter, request in batch:
             self._queue.popleft()
             size_bytes = len(request.request)
@@ -158,7 +158,7 @@ class Forwarder:
             self._last_sent_tick = self._tick
             self._send_requests([])
 
-    def on_answers(self, answers: codec.ForwardedReplies) -> None:
+    def on_replies(self, answers: codec.ForwardedReplies) -> None:
         """Sends the leader's answers to the clients. Raises MalformedMessage."""
         if answers.instance_id != self._instance_id:
             return  # for an earlier process of this node

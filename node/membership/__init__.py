@@ -9,7 +9,7 @@
     address_book          the addresses of all members
     enrollment            gives a node without data its place, in a new cluster or in one that runs
     registration          registers this node with the leader, in its own thread
-    split_guard           refuses clients while this node may be part of a second store, or a copy
+    split_brain_guard           refuses clients while this node may be part of a second store, or a copy
 
 The member list is stored only in the replicated log
 and its snapshots. The settings define the members only at the first start of a cluster.

@@ -44,7 +44,7 @@ class Enrolled(Struct, frozen=True):
 
 def alone_or_none(settings: Settings, identity: Identity) -> Enrolled | None:
     """Returns the place of a node without data that has nobody to ask, and None for other nodes."""
-    if identity.has_place or len(settings.initial_members) != 1:
+    if identity.is_enrolled or len(settings.initial_members) != 1:
         return None
     own = replace(to_record(settings.initial_members[0]), directory_id=identity.directory_id)
     return Enrolled(own.node_id, (own,))
@@ -61,7 +61,7 @@ def with_directories(
     return tuple(replace(m, directory_id=directories.get(m.node_id, 0)) for m in listed)
 
 
-def place_or_none(
+def enrolled_or_none(
     listed: Sequence[MemberRecord],
     directory_id: int,
     bootstrap: BootstrapId,
@@ -86,13 +86,13 @@ def id_for(applicant: Enrollment, membership: Membership) -> int:
     """Returns the id of the member that the applicant was before it lost its data, or a new id."""
     if applicant.node_id:
         return applicant.node_id
-    place = applicant.place
+    position = applicant.position
     for member in membership.members:
         # A restore can leave a member without addresses.
-        if member.peer == applicant.peer or (not member.peer and member.node_id == place):
+        if member.peer == applicant.peer or (not member.peer and member.node_id == position):
             return member.node_id
     used = {0, *membership.removed, *(member.node_id for member in membership.members)}
-    return place if place not in used else next(n for n in count(1) if n not in used)
+    return position if position not in used else next(n for n in count(1) if n not in used)
 
 
 class InitialMembers:
@@ -113,7 +113,7 @@ class InitialMembers:
         self._digest = list_digest(listed)
         self._clock = clock
         self._on_complete = on_complete
-        self._requests: dict[int, tuple[int, float]] = {}  # directory and time, by place
+        self._requests: dict[int, tuple[int, float]] = {}  # directory and time, by position
 
     def on_applicant(self, applicant: Enrollment) -> str:
         """Returns why the applicant must wait."""
@@ -124,10 +124,10 @@ class InitialMembers:
         own, now = self._own, self._clock()
         if own.node_id != self._listed[0].node_id:
             return HAS_NO_DATA
-        self._requests[applicant.place] = (applicant.directory_id, now)
+        self._requests[applicant.position] = (applicant.directory_id, now)
         directories = {
-            place: directory_id
-            for place, (directory_id, applied_s) in self._requests.items()
+            position: directory_id
+            for position, (directory_id, applied_s) in self._requests.items()
             if now - applied_s < REQUEST_VALID_S
         }
         directories[own.node_id] = own.directory_id

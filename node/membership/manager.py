@@ -42,8 +42,8 @@ from metastore.transport.protocol.member_ops import (
     MembersOk,
     MoveLeader,
     Probe,
-    ProbeAnswer,
     ProbeOk,
+    ProbeReply,
     Promote,
 )
 
@@ -91,7 +91,7 @@ class MembershipManager:
         *,
         election_timeout_ticks: int,
         own_peer: str,
-        answer_probe: Callable[[Probe], ProbeAnswer],
+        answer_probe: Callable[[Probe], ProbeReply],
         on_applicant: Callable[[Enrollment], str] = lambda applicant: HAS_NO_DATA,
         why_not_admit: Callable[[], str] = lambda: "",
         unfit: Callable[[], Collection[int]] = lambda: (),
@@ -119,7 +119,7 @@ class MembershipManager:
         self._tick = 0
         self._term_led = 0
         self._led_since = 0  # tick
-        self._farewell_ticks = 0
+        self._ticks_until_stop = 0
         self._reserved_until: dict[int, int] = {}  # tick, by node id
         self._log = logger if logger is not None else logs.get_logger(node_id=core.id)
         self._logged_foreign_nodes: set[int] = set()
@@ -132,7 +132,7 @@ class MembershipManager:
 
         A leader that was removed continues for one election timeout. Only this leader can inform
         the other members that the removal is committed."""
-        return self._node_id in self.membership.removed and self._farewell_ticks <= 0
+        return self._node_id in self.membership.removed and self._ticks_until_stop <= 0
 
     def list_reply(self) -> bytes:
         """Returns the encoded results of ListMembers. Every completed change has the same
@@ -151,7 +151,7 @@ class MembershipManager:
     def on_tick(self) -> None:
         self._tick += 1
         self.presence.on_tick(self.membership)
-        self._farewell_ticks = max(0, self._farewell_ticks - 1)
+        self._ticks_until_stop = max(0, self._ticks_until_stop - 1)
         self._transfer.on_tick(self._tick)
         led_term = self._core.term if self._core.role is RaftRole.LEADER else 0
         if led_term != self._term_led:
@@ -415,7 +415,7 @@ class MembershipManager:
 
     def _set_membership(self, membership: Membership, was_leader: bool) -> None:
         if self._node_id in membership.removed and was_leader:
-            self._farewell_ticks = self._timeout_ticks
+            self._ticks_until_stop = self._timeout_ticks
         self.membership = membership
         if membership.cluster_version != self.cluster_version:
             self.cluster_version = membership.cluster_version

@@ -14,7 +14,7 @@ from metastore.transport.protocol.member_ops import MemberState
 
 CAUGHT_UP_ENTRIES = 1000  # distance to the commit index; a learner gets these entries quickly
 HANDOVER_ENTRIES = 100  # distance to the last entry; writes wait until the successor has all
-HANDOVER_PAUSE_TIMEOUTS = 10  # election timeouts between two transfers of the leadership
+HANDOVER_INTERVAL_TIMEOUTS = 10  # election timeouts between two transfers of the leadership
 
 
 class Promotion:
@@ -79,7 +79,7 @@ class Promotion:
 
         The reason is that the member has a higher priority, or that this leader is unfit. The
         method checks this once per election timeout. After it has suggested a member with a higher
-        priority, it pauses for HANDOVER_PAUSE_TIMEOUTS. That member may be unable to win the
+        priority, it pauses for HANDOVER_INTERVAL_TIMEOUTS. That member may be unable to win the
         election or to stay leader."""
         if tick < max(self._next_check_tick, self._next_transfer_tick):
             return None
@@ -92,7 +92,7 @@ class Promotion:
             return None
         if not self._is_near(candidate):
             return None
-        self._next_transfer_tick = tick + HANDOVER_PAUSE_TIMEOUTS * self._timeout_ticks
+        self._next_transfer_tick = tick + HANDOVER_INTERVAL_TIMEOUTS * self._timeout_ticks
         return successor
 
     def is_unfit(self, node_id: int) -> bool:

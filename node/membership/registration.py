@@ -3,7 +3,7 @@
 A node registers at each start, and again if it has had no leader for some time. A node without data
 first asks for its place in the same way (enrollment.py). The registration has its own thread,
 because the node must also receive messages while it waits. The thread reports to the loop only
-through `report`. It also sends the probes of split_guard.py.
+through `report`. It also sends the probes of split_brain_guard.py.
 
 The thread sends requests like a client and follows redirects, until the leader has accepted the
 node or refused it permanently. Any process may listen at a former address of the cluster, so the
@@ -26,7 +26,7 @@ from msgspec import Struct
 
 from metastore.node import logs
 from metastore.node.member_record import MemberRecord
-from metastore.node.membership.enrollment import Enrolled, list_digest, place_or_none
+from metastore.node.membership.enrollment import Enrolled, enrolled_or_none, list_digest
 from metastore.node.settings.values import NODE_ID_MAX
 from metastore.node.storage.identity import (
     JoinRefused,
@@ -55,8 +55,8 @@ from metastore.transport.protocol.member_ops import (
     MemberInfo,
     MembersOk,
     Probe,
-    ProbeAnswer,
     ProbeOk,
+    ProbeReply,
     Role,
     member_change,
 )
@@ -83,14 +83,14 @@ class RegistrationRequest:
 
     `listed` is None for a node that has its place. Otherwise, the node asks for a place, and
     `listed` contains the members with which it may bootstrap a cluster. `own.node_id` is then the
-    id that the node demands, or 0, and `place` is its id in the setting `members`."""
+    id that the node demands, or 0, and `position` is its id in the setting `members`."""
 
     def __init__(
-        self, own: MemberRecord, listed: Sequence[MemberRecord] | None = None, place: int = 0
+        self, own: MemberRecord, listed: Sequence[MemberRecord] | None = None, position: int = 0
     ) -> None:
         self.own = own
         self._listed = listed
-        self.place = place
+        self.position = position
 
     @property
     def is_enrollment(self) -> bool:
@@ -106,13 +106,13 @@ class RegistrationRequest:
                 *sender, own.name, own.client_urls, own.peer_urls, own.version_max, bootstrap
             )
         else:
-            change = Enrollment(*sender, self.place, list_digest(self._listed))
+            change = Enrollment(*sender, self.position, list_digest(self._listed))
         return schema.encode_request([member_change([change])])
 
     def understand(self, data: bytes) -> Registered | Enrolled | Exception | str:
         """Returns the success, the error for which the node must stop, or the reason why it must
         ask again."""
-        answer = decode_answer_or_none(data)
+        answer = decode_result_or_none(data)
         if isinstance(answer, Failure):
             is_temporary = self.is_enrollment and not _is_final_for_applicant(answer)
             error = (
@@ -121,17 +121,17 @@ class RegistrationRequest:
                 else final_error_or_none(answer.code, answer.message, self.own.node_id)
             )
             return error or shortened(answer.message.removeprefix(_PREFIX))
-        success = answer if self._listed is None else self._place_or_none(self._listed, data)
+        success = answer if self._listed is None else self._enrolled_or_none(self._listed, data)
         return success or "its response could not be decoded"
 
-    def _place_or_none(self, listed: Sequence[MemberRecord], data: bytes) -> Enrolled | None:
+    def _enrolled_or_none(self, listed: Sequence[MemberRecord], data: bytes) -> Enrolled | None:
         found = _result_or_none(EnrollmentOk, data)
         if not isinstance(found, EnrollmentOk):
             return None
         if any(node_id > NODE_ID_MAX for node_id, _ in found.directories):  # too high for msgspec
             return None
         bootstrap = BootstrapId(*found.bootstrap)
-        return place_or_none(listed, self.own.directory_id, bootstrap, dict(found.directories))
+        return enrolled_or_none(listed, self.own.directory_id, bootstrap, dict(found.directories))
 
 
 def _is_final_for_applicant(failure: Failure) -> bool:
@@ -139,7 +139,7 @@ def _is_final_for_applicant(failure: Failure) -> bool:
     return failure.code == Code.INVALID_ARGUMENT or failure.message.startswith(REMOVED)
 
 
-def decode_answer_or_none(data: bytes) -> Registered | Failure | None:
+def decode_result_or_none(data: bytes) -> Registered | Failure | None:
     """Returns None if `data` is no answer to a registration."""
     found = _result_or_none(MembersOk, data)
     if isinstance(found, MembersOk):
@@ -158,7 +158,7 @@ def encode_probe(probe: Probe) -> bytes:
     return schema.encode_request([member_change([probe])])
 
 
-def decode_probe_answer_or_none(data: bytes) -> ProbeAnswer | None:
+def decode_probe_reply_or_none(data: bytes) -> ProbeReply | None:
     found = _result_or_none(ProbeOk, data)
     return found.answer if isinstance(found, ProbeOk) else None
 
@@ -185,9 +185,9 @@ def shortened(text: str) -> str:
     return text if len(text) <= TEXT_CHARACTERS_MAX else text[:TEXT_CHARACTERS_MAX] + "..."
 
 
-PAUSE_S = 0.025  # after the first round; doubled after each further round
-PAUSE_S_MAX = 1.0
-ENROLLMENT_PAUSE_S_MAX = 0.1  # the start of a new cluster waits for this pause
+BACKOFF_S = 0.025  # after the first round; doubled after each further round
+BACKOFF_S_MAX = 1.0
+ENROLLMENT_BACKOFF_S_MAX = 0.1  # the start of a new cluster waits for this backoff
 TIMEOUT_S = 0.25  # for an answer from one address in the first round; doubled likewise
 TIMEOUT_S_MAX = 2.0
 DECISION_S_MAX = 3.0  # for the leader to commit the registration
@@ -197,11 +197,11 @@ ADDRESSES_MAX = 64  # addresses per round, and members used from one answer
 REASONS_MAX = 16  # stored reasons, so that each is logged only once
 CLOSE_S = 2.0
 
-NO_NODE_ANSWERS = "no node answers"
+NO_NODE_REPLIES = "no node answers"
 KEY_REFUSED = "the key of this node is refused"
 HANDSHAKE_FAILS = "the handshake fails"
 _ADVICE = {
-    NO_NODE_ANSWERS: "check that the nodes run, and that these are their addresses",
+    NO_NODE_REPLIES: "check that the nodes run, and that these are their addresses",
     HANDSHAKE_FAILS: "check that all nodes have the same secret_file",
     KEY_REFUSED: "copy the secret file of a running node to this one",
 }
@@ -234,7 +234,7 @@ class Probed(Struct, frozen=True):
     """The answers to a probe, by client address. Addresses that stayed silent are missing."""
 
     probe: Probe
-    answers: Mapping[str, ProbeAnswer]
+    answers: Mapping[str, ProbeReply]
 
 
 Final: TypeAlias = Registered | Enrolled | PermanentRefusal
@@ -313,7 +313,7 @@ class Registrar:
         self._accepted_curve: CurveClient | None = None  # the last one that a node accepted
         self._logged_reasons: set[str] = set()
         self._other_bootstrap: OtherBootstrap | None = None  # refusal in this round
-        self._log = logs.get_logger(node_id=registration.own.node_id or registration.place)
+        self._log = logs.get_logger(node_id=registration.own.node_id or registration.position)
         self._inbox: WakeQueue[_Task] = WakeQueue()
         self._thread = threading.Thread(target=self._run, name="registration", daemon=True)
 
@@ -364,8 +364,10 @@ class Registrar:
 
     def _register(self) -> Final:
         self._logged_reasons.clear()
-        pause_s, timeout_s, began_s = PAUSE_S, TIMEOUT_S, time.monotonic()
-        pause_s_max = ENROLLMENT_PAUSE_S_MAX if self._registration.is_enrollment else PAUSE_S_MAX
+        backoff_s, timeout_s, began_s = BACKOFF_S, TIMEOUT_S, time.monotonic()
+        backoff_s_max = (
+            ENROLLMENT_BACKOFF_S_MAX if self._registration.is_enrollment else BACKOFF_S_MAX
+        )
         while True:
             self._other_bootstrap = None
             outcome = self._round(timeout_s)
@@ -373,12 +375,12 @@ class Registrar:
                 return outcome
             self._report(Asked(outcome))
             # A registration can wait for a leader without end, but a short one has precedence.
-            if self._probes and pause_s == pause_s_max:
+            if self._probes and backoff_s == backoff_s_max:
                 self._send_probe()
             if time.monotonic() - began_s >= QUIET_S or KEY_REFUSED in outcome:
                 self._log_reason(outcome)
-            self._sleep(pause_s)
-            pause_s = min(2 * pause_s, pause_s_max)
+            self._sleep(backoff_s)
+            backoff_s = min(2 * backoff_s, backoff_s_max)
             timeout_s = min(2 * timeout_s, TIMEOUT_S_MAX)
 
     def _send_probe(self) -> None:
@@ -387,14 +389,14 @@ class Registrar:
         answers = {at: one for at in addresses if (one := self._answer_or_none(at, request))}
         self._report(Probed(probe, answers))
 
-    def _answer_or_none(self, address: str, request: bytes) -> ProbeAnswer | None:
+    def _answer_or_none(self, address: str, request: bytes) -> ProbeReply | None:
         for curve in self._ordered_curves():
             with (
                 suppress(BadAddress, zmq.ZMQError),
                 connect_to_node(self._context, address, curve, self._poll) as client,
             ):
                 if isinstance(reply := client.request(request, PROBE_S), Results):
-                    return decode_probe_answer_or_none(reply.results)
+                    return decode_probe_reply_or_none(reply.results)
         return None
 
     def _round(self, timeout_s: float) -> Final | str:
@@ -435,7 +437,7 @@ class Registrar:
         return [address for address in dict.fromkeys(addresses) if address]
 
     def _try_address(self, address: str, timeout_s: float) -> Outcome:
-        reason = NO_NODE_ANSWERS
+        reason = NO_NODE_REPLIES
         for curve in self._ordered_curves():
             try:
                 with connect_to_node(self._context, address, curve, self._poll) as client:

@@ -137,7 +137,7 @@ class MetricsServer:
             return _Page(HTTPStatus.NOT_FOUND, b"there are /metrics, /health and /livez\n")
         if method not in ("GET", "HEAD"):
             return _Page(HTTPStatus.METHOD_NOT_ALLOWED, b"use GET\n")
-        status = self._board.fresh_answer("status")
+        status = self._board.fresh_reply("status")
         if parts.path == "/metrics":
             return _Page(HTTPStatus.OK, to_text(of_status(status)), CONTENT_TYPE)
         # The format and the parameters are those of etcd's /health.

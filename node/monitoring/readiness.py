@@ -10,7 +10,7 @@ from metastore.node.raft.node import RaftCore
 from metastore.node.read_barrier import ReadBarrier, Ticket
 from metastore.transport.protocol.member_ops import MemberState
 
-NO_PLACE = "its place in a cluster"
+NO_MEMBER_ID = "its place in a cluster"
 NO_LEADER = "a leader: is a majority running?"
 NO_VOTE = "its vote, which it gets when it has received the data"
 BEHIND = "the entries that it lacks"
@@ -42,7 +42,7 @@ class Readiness:
     def waits_for(self) -> str:
         """Returns what the node waits for. Returns "" if the node is ready."""
         if self.refused_for and not self._is_registered and not self._members.membership.index:
-            return f"{NO_PLACE}; {self.refused_for}"
+            return f"{NO_MEMBER_ID}; {self.refused_for}"
         if not self._core.hears_leader:
             return NO_LEADER
         if self._has_caught_up:

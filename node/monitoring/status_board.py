@@ -87,9 +87,9 @@ class StatusBoard:
         self._has_new_details = threading.Event()
         self._members: list[dict[str, Any]] = []
         self.histograms: Callable[[], dict[str, Any]] = dict  # see runtime/status.py
-        self.history: Callable[[], dict[str, Any]] = dict  # see runtime/status.py
+        self.time_series: Callable[[], dict[str, Any]] = dict  # see runtime/status.py
         self.wake_loop: Callable[[], None] = lambda: None
-        # Strangers can read the status, and the ids prove who is a member (access/strangers.py).
+        # Strangers can read the status, and the ids prove who is a member (access/unauthenticated.py).
         self._hides_directories = settings.serves_only_gateway
         self._constant_fields: dict[str, Any] = {
             "version": __version__,
@@ -125,7 +125,7 @@ class StatusBoard:
     def members_count(self) -> int:
         return len(self._members)
 
-    def fresh_answer(self, method: str) -> dict[str, Any]:
+    def fresh_reply(self, method: str) -> dict[str, Any]:
         """Does the same as `answer`, but first waits a moment for new details. For the thread of
         the status socket: an idle loop publishes details only once per second. The answer also
         contains facts about the process, which the simulator could not repeat."""
@@ -146,10 +146,10 @@ class StatusBoard:
             self.was_read = True
             self.read_count += 1
             return self._full_status(*self._published)
-        if method == "history":
-            return self.history()
+        if method == "time_series":
+            return self.time_series()
         method_start = method[:METHOD_SHOWN_MAX]
-        raise UnknownMethod(f"{method_start!r}; there are raft_status, status and history")
+        raise UnknownMethod(f"{method_start!r}; there are raft_status, status and time_series")
 
     def status(self) -> RaftStatus:
         return self._published[0]

@@ -60,7 +60,7 @@ from metastore.transport.protocol.operations import (
     LeaseRevoke,
     LeaseStamp,
     LeaseTimeToLive,
-    NewHistory,
+    NewTimeline,
     Operation,
     Put,
     QuarantineChange,
@@ -390,8 +390,8 @@ def _other(operation: Operation) -> str:
             return f"as user {user!r} of auth revision {revision}"
         case TokenHeader(key=key):
             return f"as the token with the public key {key}"
-        case NewHistory(wall_ms=wall_ms):
-            return f"begin a new history at {wall_ms} ms since 1970"
+        case NewTimeline(wall_ms=wall_ms):
+            return f"begin a new timeline at {wall_ms} ms since 1970"
         case AlarmChange(alarm=alarm, is_on=is_on):
             return f"{'raise' if is_on else 'clear'} the alarm {Alarm(alarm).name}"
         case QuarantineChange(node_id=node_id, directory_id=directory_id, is_on=is_on):

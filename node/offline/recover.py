@@ -29,7 +29,12 @@ from metastore.node.etcd_gateway import TEMPORARY_FOLDER
 from metastore.node.member_record import MemberRecord, Membership, membership_after, membership_of
 from metastore.node.offline.contents import Progress, ReadingFiles
 from metastore.node.offline.directory import held, identity_of, open_contents
-from metastore.node.offline.restore import NewStart, install_state, opened_engine, write_new_history
+from metastore.node.offline.restore import (
+    TimelineStart,
+    install_state,
+    opened_engine,
+    write_new_timeline,
+)
 from metastore.node.raft.model import NO_LIMIT, ConfigurationState, Entry, EntryType
 from metastore.node.storage.identity import LOCK_FILE, Identity
 from metastore.node.storage.recovery import recover
@@ -296,7 +301,7 @@ class Recovery:
             with SnapshotReader(
                 store.export_snapshot(meta), ReadingFiles(self._progress)
             ) as reader:
-                write_new_history(reader, file, Files(), NewStart(self.plan.after))
+                write_new_timeline(reader, file, Files(), TimelineStart(self.plan.after))
 
     def _install(self, file: Path, kept: Path) -> RecoveryResult:
         with opened_engine(self._path, self.plan.identity) as (store, log):

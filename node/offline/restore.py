@@ -1,7 +1,7 @@
 """Restores a backup or an etcd snapshot to the data directory of one member of a new cluster.
 
 Every member is restored from the same file and gets the same state. The result is another
-bootstrap, which refuses the old nodes. Its first leader begins a new history (engines/history.py).
+bootstrap, which refuses the old nodes. Its first leader begins a new timeline (engines/timeline.py).
 recover.py takes the same steps, with a surviving disk as the source.
 """
 
@@ -17,7 +17,6 @@ from msgspec.structs import replace
 from metastore.engines.contract import SnapshotMeta
 from metastore.engines.durable_log import DurableLog
 from metastore.engines.files import Files
-from metastore.engines.history import TIME_US_MAX, History
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.memory.wal import WriteAheadLog
@@ -33,6 +32,7 @@ from metastore.engines.snapshots.snapshot_format import (
 from metastore.engines.snapshots.verification import verify
 from metastore.engines.state import State
 from metastore.engines.store import Store
+from metastore.engines.timeline import TIME_US_MAX, Timeline
 from metastore.node.member_record import MemberRecord, Membership, first_membership, membership_of
 from metastore.node.membership.address_book import to_record
 from metastore.node.offline.contents import Progress, ReadingFiles
@@ -54,8 +54,8 @@ class RestoreRefused(Exception):
     """Raised if the request does not describe a valid member of a cluster. Nothing was restored."""
 
 
-class NewStart(NamedTuple):
-    """How a new history begins. `meta` has its first index, term and member list."""
+class TimelineStart(NamedTuple):
+    """How a new timeline begins. `meta` has its first index, term and member list."""
 
     meta: SnapshotMeta
     bump_revision: int = 0
@@ -85,8 +85,8 @@ def initial_members_in(value: str | Sequence[str]) -> list[MemberRecord]:
     return [
         MemberRecord(number_from(1, NODE_ID_MAX)(text), Role.VOTER.value)
         if text.isdecimal()
-        else to_record(parse_member(text, place))
-        for place, text in enumerate(split_list(value), 1)
+        else to_record(parse_member(text, position))
+        for position, text in enumerate(split_list(value), 1)
     ]
 
 
@@ -128,10 +128,12 @@ def restore(
         return filled._replace(keys_without_lease=adopted.keys_without_lease)
 
 
-def _fill(directory: DataDirectory, backup: Path, start: NewStart, progress: Progress) -> Restored:
+def _fill(
+    directory: DataDirectory, backup: Path, start: TimelineStart, progress: Progress
+) -> Restored:
     restored = directory.path / _RESTORED
     with SnapshotReader(backup, ReadingFiles(progress)) as reader:
-        largest_bytes = write_new_history(reader, restored, Files(), start)
+        largest_bytes = write_new_timeline(reader, restored, Files(), start)
     with opened_engine(directory.path, directory.identity) as (store, log):
         install_state(store, log, start.meta, restored)
         if store.has_tokens:  # only a cluster with a secret has them
@@ -169,7 +171,7 @@ def _removed(old_membership: Membership, members: Sequence[MemberRecord]) -> tup
 
 def _new_start(
     old: SnapshotHeader, backup: Path, members: Sequence[MemberRecord], bump_revision: int
-) -> NewStart:
+) -> TimelineStart:
     """Raises RestoreRefused if the members or numbers are not valid."""
     if max(old.meta.index, old.revision) > START_MAX:
         raise RestoreRefused("the log index or the revision does not fit 64 bits for long")
@@ -178,7 +180,7 @@ def _new_start(
     # All members must be restored from the same file. Otherwise their states would differ
     # unnoticed, so the digest of the file becomes part of the identity of the new cluster.
     source = b"%d/%s" % (bump_revision, digest_of(backup, lambda: False)[1])
-    return NewStart(restored_meta(old.meta, members, source), bump_revision)
+    return TimelineStart(restored_meta(old.meta, members, source), bump_revision)
 
 
 def restored_meta(
@@ -191,8 +193,10 @@ def restored_meta(
     return SnapshotMeta(index, old.term + 1, membership.encode())
 
 
-def write_new_history(reader: SnapshotReader, target: Path, files: Files, start: NewStart) -> int:
-    """Copies a snapshot as a stream, and makes it the first state of a new history. Returns the
+def write_new_timeline(
+    reader: SnapshotReader, target: Path, files: Files, start: TimelineStart
+) -> int:
+    """Copies a snapshot as a stream, and makes it the first state of a new timeline. Returns the
     size in bytes of the largest existing key with its value."""
     old = reader.header
     revision = old.revision + start.bump_revision
@@ -218,14 +222,14 @@ def write_new_history(reader: SnapshotReader, target: Path, files: Files, start:
 def _restored_rows(
     meta_rows: Iterable[MetaRow], header: SnapshotHeader, origin: int, keeps_revision: bool
 ) -> Iterator[MetaRow]:
-    """Removes all sessions, because the writes of their clients belong to the old history. Resets
+    """Removes all sessions, because the writes of their clients belong to the old timeline. Resets
     each lease to its full time to live."""
     kept = [row for row in meta_rows if not row[0].startswith((SESSION_ROW, REPLY_ROW))]
     state = State(MemoryRecords(), kept)
     state.keys.revision = header.revision
     state.keys.compacted_revision = header.compacted_revision
-    lineage, began_us = state.history.lineage or origin, state.history.began_us
-    state.history = History(lineage, began_us, is_pending=True, keeps_revision=keeps_revision)
+    lineage, began_us = state.timeline.lineage or origin, state.timeline.began_us
+    state.timeline = Timeline(lineage, began_us, is_pending=True, keeps_revision=keeps_revision)
     for lease in state.leases.ids():
         if (details := state.leases.get(lease)) is not None:
             details.remaining_s, details.stamp = 0, None

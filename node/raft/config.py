@@ -49,7 +49,7 @@ class RaftConfig(Struct, frozen=True, kw_only=True):
     step_down_on_removal: bool = True
 
     @property
-    def turn_ticks(self) -> int:
+    def campaign_slot_ticks(self) -> int:
         """The time between the campaigns of two successors. The first tick can end at once, so
         this is at least one heartbeat, which is longer than a round trip."""
         return self.heartbeat_ticks + 1

@@ -100,7 +100,9 @@ class RaftState:
 
         # Quick failover (succession.py)
         self.successors: tuple[int, ...] = ()  # as announced by the leader of this term
-        self.turn_tick = NO_LIMIT  # at which this follower campaigns, after it has lost its leader
+        self.campaign_tick = (
+            NO_LIMIT  # at which this follower campaigns, after it has lost its leader
+        )
         self.ignored_pre_vote: tuple[int, RequestPreVote | None] = (0, None)  # and its tick
 
     def _begin(self, hard_state: HardState, configuration_state: ConfigurationState) -> None:
@@ -200,7 +202,7 @@ class RaftState:
             self.voted_for = NO_NODE
             self.successors = ()
         self.leader_id = NO_NODE
-        self.turn_tick = NO_LIMIT
+        self.campaign_tick = NO_LIMIT
         self.election_elapsed = 0
         self.heartbeat_elapsed = 0
         ticks = self.config.election_timeout_ticks

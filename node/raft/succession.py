@@ -16,7 +16,7 @@ from metastore.node.raft.state import RaftState
 def on_tick(raft: RaftState) -> None:
     """Gives up a leader that has been silent for an election timeout, or takes this node's turn."""
     if raft.leader_id == NO_NODE:
-        _maybe_take_turn(raft)
+        _maybe_campaign(raft)
     elif raft.election_elapsed >= raft.config.election_timeout_ticks:
         lose_leader(raft)
 
@@ -29,15 +29,15 @@ def lose_leader(raft: RaftState) -> bool:
     raft.leader_id = NO_NODE
     raft.election_elapsed = 0  # the random timeout must not end among the turns
     order = raft.successors
-    place = order.index(raft.id) if raft.id in order else len(order)
-    raft.turn_tick = raft.ticks + place * raft.config.turn_ticks
+    position = order.index(raft.id) if raft.id in order else len(order)
+    raft.campaign_tick = raft.ticks + position * raft.config.campaign_slot_ticks
     # The first successor can notice the loss a moment earlier, and asks only once.
     tick, request = raft.ignored_pre_vote
     raft.ignored_pre_vote = (0, None)
-    is_recent = raft.ticks - tick <= raft.config.turn_ticks
+    is_recent = raft.ticks - tick <= raft.config.campaign_slot_ticks
     if request is not None and request.term > raft.term and is_recent:
         on_pre_vote_request(raft, request)
-    _maybe_take_turn(raft)
+    _maybe_campaign(raft)
     return True
 
 
@@ -53,17 +53,19 @@ def on_pre_vote_request(raft: RaftState, request: RequestPreVote) -> None:
         # Two turns overlap, for example because the order had just changed. If both nodes won their
         # pre-votes, the votes would split.
         raft.become_follower(raft.term, NO_NODE)
-    elif other < own and raft.turn_tick != NO_LIMIT:
-        raft.turn_tick -= raft.config.turn_ticks  # the sender cannot win, so its turn is over
-        _maybe_take_turn(raft)
+    elif other < own and raft.campaign_tick != NO_LIMIT:
+        raft.campaign_tick -= (
+            raft.config.campaign_slot_ticks
+        )  # the sender cannot win, so its turn is over
+        _maybe_campaign(raft)
 
 
-def _maybe_take_turn(raft: RaftState) -> None:
+def _maybe_campaign(raft: RaftState) -> None:
     if (
-        raft.ticks >= raft.turn_tick
+        raft.ticks >= raft.campaign_tick
         and raft.role is RaftRole.FOLLOWER
         and raft.leader_id == NO_NODE
     ):
-        raft.turn_tick = NO_LIMIT
+        raft.campaign_tick = NO_LIMIT
         if raft.is_promotable:
             elections.on_campaign(raft, Campaign(sender=raft.id, to=raft.id))

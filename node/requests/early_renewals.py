@@ -26,7 +26,7 @@ READ_BYTES_MAX = 64 << 10  # of entries between two slices, or one larger entry
 
 
 class EarlyRenewals:
-    """`reply(entry, place, reply)` sends the reply to the request at this place of the entry."""
+    """`reply(entry, position, reply)` sends the reply to the request at this position of the entry."""
 
     def __init__(
         self, core: RaftCore, store: Store, reply: Callable[[Entry, int, bytes], None]
@@ -59,7 +59,7 @@ class EarlyRenewals:
         if (internal := schema.decode_internal_or_none(batch)) is not None:
             self._note_ends(internal[1])
             return
-        for place, request in enumerate(schema.split_time(batch)[0]):
+        for position, request in enumerate(schema.split_time(batch)[0]):
             operations = schema.decode_request(request)
             self._note_ends(operations)
             if isinstance(header := operations[0], CallerHeader):
@@ -69,7 +69,7 @@ class EarlyRenewals:
             ttls_s = [self._certain_ttl_s(operation) for operation in operations]
             if all(ttls_s):
                 results = [KeepAliveOk(self._store.revision, ttl_s) for ttl_s in ttls_s]
-                self._reply(entry, place, schema.encode_results(results))
+                self._reply(entry, position, schema.encode_results(results))
 
     def _note_ends(self, operations: Sequence[Operation]) -> None:
         for operation in operations:

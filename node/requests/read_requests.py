@@ -32,9 +32,9 @@ from metastore.node.replies import DecodedRequest, Replies, RequestTimes, Waiter
 from metastore.node.requests.read_quorum import ReadQuorum
 from metastore.node.ticks import Ticks
 from metastore.transport.limits import (
-    ANSWER_FRAME_BYTES_MAX,
-    ANSWER_KEYS_MAX,
-    LARGE_ANSWER_BYTES,
+    LARGE_REPLY_BYTES,
+    REPLY_FRAME_BYTES_MAX,
+    REPLY_KEYS_MAX,
     UNSENT_BYTES_MAX,
 )
 from metastore.transport.protocol import schema
@@ -61,7 +61,7 @@ READ_CPU_S_MAX: Final = 0.4
 TOO_SLOW: Final = "the read takes too long; read with a limit, or send fewer ranges in one request"
 ENVELOPE_BYTES: Final = 256  # the maximum size of a reply without its records
 TOO_LARGE: Final = (
-    f"the answer would have more than {ANSWER_FRAME_BYTES_MAX} bytes or {ANSWER_KEYS_MAX} keys; "
+    f"the answer would have more than {REPLY_FRAME_BYTES_MAX} bytes or {REPLY_KEYS_MAX} keys; "
     "read with a limit, or scan"
 )
 TOO_MANY: Final = (
@@ -115,7 +115,7 @@ class PendingReads:
         at_barrier = sum(len(batch.requests) for batch in self._batches)
         return at_barrier + len(self._ready) + len(self._long)
 
-    def has_room(self, request: DecodedRequest) -> bool:
+    def has_capacity(self, request: DecodedRequest) -> bool:
         """Returns whether the request may wait. If not, the caller must refuse the request."""
         return self._size_bytes + len(request.data) <= READS_BYTES_MAX
 
@@ -259,7 +259,7 @@ class ReadRequests:
         return self._reading_s < READING_S_PER_TURN and not (self._store.is_busy or self._is_held())
 
     def _queue(self, request: DecodedRequest, add: Callable[[DecodedRequest, int], None]) -> None:
-        if self.pending.has_room(request):
+        if self.pending.has_capacity(request):
             add(request, self._ticks.count)
         else:
             text = f"reads of more than {READS_BYTES_MAX} bytes are waiting; slow down"
@@ -335,9 +335,9 @@ class ReadRequests:
         the read has to visit more keys. The caller must then pass it again with the same `kept`."""
         began_s = self._times.clock()
         is_full = self._unsent_bytes() >= UNSENT_BYTES_MAX
-        bytes_max = LARGE_ANSWER_BYTES if is_full else ANSWER_FRAME_BYTES_MAX
+        bytes_max = LARGE_REPLY_BYTES if is_full else REPLY_FRAME_BYTES_MAX
         self._timer.deadlines_s = None
-        budget = ResponseBudget(bytes_max - ENVELOPE_BYTES, ANSWER_KEYS_MAX, kept, self._is_overdue)
+        budget = ResponseBudget(bytes_max - ENVELOPE_BYTES, REPLY_KEYS_MAX, kept, self._is_overdue)
         try:
             reply = self._store.read(request.operations, budget)
             self._replies.answer([request.waiter], [reply], self._store.last_applied, quorums)

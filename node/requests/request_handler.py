@@ -12,7 +12,7 @@ from metastore.node.consistency.checker import ConsistencyChecker
 from metastore.node.logs import Logger
 from metastore.node.membership.address_book import AddressBook
 from metastore.node.membership.manager import MembershipManager
-from metastore.node.membership.split_guard import SplitGuard
+from metastore.node.membership.split_brain_guard import SplitBrainGuard
 from metastore.node.raft.model import NO_NODE, RaftRole
 from metastore.node.raft.node import RaftCore
 from metastore.node.replies import STOPPING, DecodedRequest, Replies, RequestTimes
@@ -60,7 +60,7 @@ class RequestHandler:
         *,
         times: RequestTimes,
         audit: AuditLog,
-        split_guard: SplitGuard,
+        split_brain_guard: SplitBrainGuard,
         own_addresses: NodeAddress,
         limits: RequestLimits,
     ) -> None:
@@ -76,7 +76,7 @@ class RequestHandler:
         self._times = times
         self._audit = audit
         self._own_addresses = MemberAddresses(core.id, own_addresses.client, own_addresses.status)
-        self._split_guard = split_guard
+        self._split_brain_guard = split_brain_guard
         self.is_stopping = False  # whether new writes are refused
         self._tick = 0
         # The HELLO that waits for a new leader, and the tick of its arrival, by connection.
@@ -103,7 +103,7 @@ class RequestHandler:
 
     def _welcome(self, identity: bytes, hello: Hello) -> None:
         core, members = self._core, self._address_book.shown_to_clients()
-        if self._address_book.is_sole_member or self._split_guard.may_be_copy:
+        if self._address_book.is_sole_member or self._split_brain_guard.may_be_copy:
             members = [self._own_addresses]  # the list of a copy leads to the original
         frame = envelope.Welcome(
             hello.request_id,
@@ -111,8 +111,8 @@ class RequestHandler:
             core.id,
             core.leader_id,
             tuple(members),
-            self._split_guard.history,
-            self._split_guard.refusal if self._address_book.has_data else NO_DATA,
+            self._split_brain_guard.timeline,
+            self._split_brain_guard.refusal if self._address_book.has_data else NO_DATA,
             self._limits,
             tuple(sorted(core.configuration.all_voters)),
         ).encode()

@@ -38,7 +38,9 @@ ENTRY_BYTES_MAX = 1 << 20  # an append with one entry stays well below the limit
 # Smaller writes continue while the history is too large, so that locks and leases are not affected.
 LARGE_WRITE_BYTES = 1 << 10
 OVERFLOWING = "the history grows faster than it can be compacted; slow down, or raise quota_bytes"
-NO_RESERVE = "the store is full, and so is its reserve for locks; delete keys, or raise quota_bytes"
+NO_HEADROOM = (
+    "the store is full, and so is its reserve for locks; delete keys, or raise quota_bytes"
+)
 NO_PROPOSALS = "the leader cannot accept writes now; try again"
 ENTRY_FULL = "other writes have read too much at the same moment; try again"
 
@@ -102,8 +104,8 @@ class WriteRequests:
             self._waiting_bytes += len(request.data)
         elif len(request.data) > LARGE_WRITE_BYTES and self._is_overflowing():
             self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, OVERFLOWING)
-        elif not self._quota.has_reserve and _may_use_reserve(operations):
-            self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, NO_RESERVE)
+        elif not self._quota.has_headroom and _may_use_headroom(operations):
+            self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, NO_HEADROOM)
         elif is_upgrading and (text := self._why_too_new(operations)):
             self._replies.refuse([request.waiter], ErrorCode.INVALID, text)
         else:
@@ -196,17 +198,17 @@ class WriteRequests:
             self._replies.refuse_not_leader(proposal.waiters)
 
     def _refuse_skipped(self, waiters: list[Waiter], results: Sequence[bytes]) -> None:
-        for place, result in enumerate(results):
+        for position, result in enumerate(results):
             if result == SKIPPED:
-                self._replies.refuse([waiters[place]], ErrorCode.UNAVAILABLE, ENTRY_FULL)
-                waiters[place] = ANSWERED
+                self._replies.refuse([waiters[position]], ErrorCode.UNAVAILABLE, ENTRY_FULL)
+                waiters[position] = ANSWERED
 
-    def reply_early(self, entry: Entry, place: int, result: bytes) -> None:
-        """Replies to the request at this place of a committed entry that is not applied yet."""
+    def reply_early(self, entry: Entry, position: int, result: bytes) -> None:
+        """Replies to the request at this position of a committed entry that is not applied yet."""
         proposal = self.pending.get(entry.index)
         if proposal is not None and proposal.term == entry.term:
-            self._replies.answer([proposal.waiters[place]], [result])
-            proposal.waiters[place] = ANSWERED
+            self._replies.answer([proposal.waiters[position]], [result])
+            proposal.waiters[position] = ANSWERED
 
     def give_up(self, reason: str, *, is_stopping: bool) -> None:
         """Refuses all writes. Must be called when leadership is lost or the node stops.
@@ -227,7 +229,7 @@ class WriteRequests:
             self._replies.refuse_not_leader(waiters)
 
 
-def _may_use_reserve(operations: Sequence[Operation]) -> bool:
+def _may_use_headroom(operations: Sequence[Operation]) -> bool:
     """Workers must always be able to empty the store. What their claims and short notes add is
     limited by the number of messages."""
     return any(

@@ -204,7 +204,7 @@ class NodeLoop:
         for _ in range(ticks):
             if node.may_campaign:
                 node.core.tick()
-            if not node.cluster.split_guard.may_be_copy:
+            if not node.cluster.split_brain_guard.may_be_copy:
                 node.cluster.leader_search.on_tick()
         node.sockets.peers.tick()
         node.serving.reads.expire()
@@ -285,7 +285,7 @@ class NodeLoop:
         is_working = (
             node.store.last_applied < core.last_index or node.services.leader_tasks.is_behind
         )
-        if is_working or node.services.watches.awaits_room or node.waits_for():
+        if is_working or node.services.watches.awaits_capacity or node.waits_for():
             return 0
         sleep_s = min(self.sleep_s_max, node.services.leases.next_expiry_s())
         # Watches need their next read index within two election timeouts (staleness.py).
@@ -425,7 +425,7 @@ class NodeLoop:
             case codec.ForwardedRequests():
                 self._serve_clients(node.forwarded.accept(sender, notice))
             case codec.ForwardedReplies():
-                node.serving.forwarder.on_answers(notice)
+                node.serving.forwarder.on_replies(notice)
             case codec.RequestsLost():
                 node.serving.forwarder.on_lost(notice)
             case _:
@@ -463,7 +463,7 @@ class NodeLoop:
         self._had_requests = True
         node.serving.times.arrival_s = node.serving.times.clock()
         quarantine, core = node.services.quarantine, node.core
-        refusal = node.cluster.split_guard.refusal
+        refusal = node.cluster.split_brain_guard.refusal
         for message in messages:
             identity, received, key = message
             frame = node.serving.admission.admit(message, is_confirmed)

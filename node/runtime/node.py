@@ -14,7 +14,7 @@ from metastore.node.logs import Logger
 from metastore.node.member_record import MemberRecord
 from metastore.node.membership.address_book import AddressBook, to_record
 from metastore.node.membership.registration import Probed
-from metastore.node.membership.split_guard import check_join
+from metastore.node.membership.split_brain_guard import check_join
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.raft.messages import InstallSnapshot
 from metastore.node.raft.model import Entry
@@ -142,7 +142,7 @@ class Node:
 
     def on_applied(self) -> None:
         self.services.leases.take_changes()
-        if self.cluster.split_guard.waits_for:
+        if self.cluster.split_brain_guard.waits_for:
             self._update_guard()
         self.services.downtime.on_applied(has_leases=bool(self.services.leases))
         if self.services.watches.table.count:
@@ -186,7 +186,7 @@ class Node:
         self.replication.snapshots.send(message, address, self.sockets.sender)
 
     def _update_guard(self) -> None:
-        self.cluster.split_guard.update()
+        self.cluster.split_brain_guard.update()
         self._update_duties()
 
     def _update_duties(self) -> None:
@@ -194,7 +194,7 @@ class Node:
         quarantine, cluster = self.services.quarantine, self.cluster
         is_fit = not (quarantine.is_quarantined or cluster.address_book.is_before_own_entry)
         self.core.set_may_lead(is_fit)
-        self.services.watches.refuse_all(quarantine.reason or cluster.split_guard.refusal)
+        self.services.watches.refuse_all(quarantine.reason or cluster.split_brain_guard.refusal)
 
     # The loop calls these methods.
 
@@ -202,25 +202,27 @@ class Node:
         """Starts the work of the node. Raises DataDirectoryUnusable."""
         self.replication.disk.start()
         self._update_guard()
-        if not self.cluster.split_guard.may_be_copy:
+        if not self.cluster.split_brain_guard.may_be_copy:
             self.cluster.leader_search.begin()
 
     def on_probed(self, probed: Probed) -> None:
-        was_isolated = self.cluster.split_guard.may_be_copy
-        self.cluster.split_guard.on_probed(probed.probe, probed.answers)
+        was_isolated = self.cluster.split_brain_guard.may_be_copy
+        self.cluster.split_brain_guard.on_probed(probed.probe, probed.answers)
         self._update_guard()
-        if was_isolated and not self.cluster.split_guard.may_be_copy:
+        if was_isolated and not self.cluster.split_brain_guard.may_be_copy:
             self.cluster.connections.follow(self.cluster.members.membership)
             self.cluster.leader_search.begin()
 
     def waits_for(self) -> str:
         """Returns what the node waits for, or "" if it is ready."""
-        return self.cluster.split_guard.waits_for or self.monitoring.readiness.waits_for()
+        return self.cluster.split_brain_guard.waits_for or self.monitoring.readiness.waits_for()
 
     @property
     def may_campaign(self) -> bool:
         """Whether the core gets ticks. Without them, a follower starts no election."""
-        return not (self.cluster.split_guard.may_be_copy or self.replication.lost_tail.is_missing)
+        return not (
+            self.cluster.split_brain_guard.may_be_copy or self.replication.lost_tail.is_missing
+        )
 
     def on_tick(self) -> None:
         """Called once per tick. Components with long limits are called less often, because they

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from metastore.engines.contract import RaftStatus
 from metastore.health.statuses import GRACE_S, Status, Symptoms
 from metastore.metrics.histogram import Histogram
-from metastore.metrics.history import SPAN_S, STEP_S, Sample, Situation
+from metastore.metrics.time_series import SPAN_S, STEP_S, Sample, Situation
 from metastore.node.monitoring.health import SLOW_SYNC, STALLED, alarm_name
 from metastore.node.raft.model import RaftRole
 from metastore.node.runtime.node import Node
@@ -38,7 +38,7 @@ class _Totals(NamedTuple):
         return round(1000 * (self.seconds - earlier.seconds) / number, 2) if number else None
 
 
-class RecentPast:
+class TimeSeries:
     """Keeps the last hour of a node for the dashboard. It never wakes an idle node.
 
     The loop calls `add` with each set of details. Any thread can call `as_dict`."""
@@ -238,7 +238,7 @@ def _symptoms(node: Node, need_snapshot: Container[int]) -> Symptoms:
         else 0,
         without_address=() if node.core.leader_id else node.cluster.address_book.without_address(),
         listed_count=listed_count if listed_count < len(membership.configuration.voters) else 0,
-        refuses_clients=bool(node.cluster.split_guard.waits_for),
+        refuses_clients=bool(node.cluster.split_brain_guard.waits_for),
         has_no_data=not membership.index,
         keeps_history=not node.services.quota.is_compacted_automatically,
         replaces_etcd=bool(node.settings.etcd_peer_urls) or node.settings.serves_only_gateway,
@@ -296,8 +296,8 @@ class StatusPublisher:
         self._node = node
         self._core = node.core
         node.status_board.histograms = partial(histograms_of, node)
-        self._past = RecentPast(node)
-        node.status_board.history = self._past.as_dict
+        self._time_series = TimeSeries(node)
+        node.status_board.time_series = self._time_series.as_dict
         node.status_board.wake_loop = lambda: node.inbox.put(DetailsWanted())
         self._unread_ticks_max = max(1, UNREAD_MS // node.settings.tick_ms)
         self._published_tick = 0  # of the details
@@ -326,7 +326,7 @@ class StatusPublisher:
         self._shown = self._detailed = self._facts()
         raft, details = self._raft_status(), details_of(self._node)
         self._node.status_board.publish(raft, details)
-        self._past.add(raft, details)
+        self._time_series.add(raft, details)
 
     def on_tick(self) -> None:
         """Publishes the complete status if it may interest somebody."""

@@ -149,7 +149,7 @@ def _status_server(
 
     return StatusServer(
         settings.binds.status,
-        board.fresh_answer,
+        board.fresh_reply,
         context,
         _failure_reporter(inbox, "status"),
         handshakes.curve(STATUS_DOMAIN),

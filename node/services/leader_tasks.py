@@ -17,7 +17,7 @@ from metastore.transport.protocol.operations import (
     Alarm,
     LeaseCheckpoint,
     LeaseExpire,
-    NewHistory,
+    NewTimeline,
     Operation,
     Stamp,
 )
@@ -113,8 +113,8 @@ class LeaderTasks:
             self._maybe_propose()
 
     def _maybe_propose(self) -> None:
-        if self._store.current_history.is_pending:
-            self._proposals.propose([NewHistory(self._stamp().wall_ms)])
+        if self._store.timeline.is_pending:
+            self._proposals.propose([NewTimeline(self._stamp().wall_ms)])
             return
         compaction = self._quota.compaction(is_deleting=self.is_behind)
         operations = [*self._lease_operations(), *self._quota.alarm(), *compaction]

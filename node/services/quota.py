@@ -15,9 +15,9 @@ from metastore.transport.protocol.operations import Alarm, Compact, LeaderAlarm,
 QUOTA_CLEAR_SHARE = 0.9  # of the quota; the gap prevents the alarm from changing too often
 # A full store needs some history, too. Otherwise, each write would cause a compaction, and no watch
 # could resume.
-ROOM_SHARE_MIN = 0.1  # of the quota
+HISTORY_CAPACITY_SHARE_MIN = 0.1  # of the quota
 # A full store accepts the writes of locks and consumers until they have added so many bytes.
-RESERVE_BYTES = 64 << 20
+HEADROOM_BYTES = 64 << 20
 OLD_HISTORY_SHARE = 1 / 8  # of the room; a larger history loses all that is older than AGE_MIN_S
 HISTORY_SHARE = 1 / 2  # of the room; a larger history loses newer revisions, too
 AGE_MIN_S = 300
@@ -62,7 +62,7 @@ class Quota:
         self.quota_bytes = quota_bytes
         self._kept_revisions = auto_compact_revisions
         self.is_compacted_automatically = auto_compact_revisions > 0
-        self.has_reserve = True
+        self.has_headroom = True
         self._full_bytes = math.inf  # the lowest size of the live data since the store is full
         self._old = _Aging(AGE_MIN_S * 1000, tick_ms)
         self._expired = _Aging(auto_compact_ms, tick_ms) if auto_compact_ms else None
@@ -86,12 +86,12 @@ class Quota:
 
     def alarm(self) -> list[Operation]:
         """Returns the operation that raises or clears NOSPACE, if one is due. Also updates
-        `has_reserve`."""
+        `has_headroom`."""
         is_on = Alarm.NOSPACE in self._store.alarms
         size, quota = self.used_bytes, self.quota_bytes
         live = self._store.live_bytes if is_on else math.inf
         self._full_bytes = min(self._full_bytes, live) if is_on else math.inf
-        self.has_reserve = live <= self._full_bytes + RESERVE_BYTES
+        self.has_headroom = live <= self._full_bytes + HEADROOM_BYTES
         if not is_on and quota and size > quota:
             return [LeaderAlarm(Alarm.NOSPACE, True)]
         if is_on and (not quota or size < quota * QUOTA_CLEAR_SHARE):
@@ -138,4 +138,6 @@ class Quota:
         if not quota or not self.is_compacted_automatically:
             return 0.0
         live = self._store.live_bytes
-        return (self._store.size_bytes - live) / max(quota - live, quota * ROOM_SHARE_MIN)
+        return (self._store.size_bytes - live) / max(
+            quota - live, quota * HISTORY_CAPACITY_SHARE_MIN
+        )

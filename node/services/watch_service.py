@@ -2,10 +2,10 @@
 
 The loop passes requests of clients to this module and calls it in every turn.
 engines/watches.py decides which events each watch gets. WatchClients records
-which clients have room for more frames. Each client gets events as fast as it can take them.
+which clients have capacity for more frames. Each client gets events as fast as it can take them.
 
 Every frame with events costs one credit. A watch falls behind if it has no credit or its client has
-no room. The watch catches up later from the history of the store, so no events are queued. Each
+no capacity. The watch catches up later from the history of the store, so no events are queued. Each
 call reads and sends a limited amount. The following turns of the loop do the rest.
 """
 
@@ -37,7 +37,7 @@ from metastore.transport.protocol.envelope import (
     encode_event_list,
 )
 
-ANSWERS_WAITING_MAX: Final = 40_000  # stored answers for one client without room
+REPLIES_WAITING_MAX: Final = 40_000  # stored replies for one client without capacity
 SEND_FRAMES_MAX: Final = 1_024  # frames with events, in one publish or one flush
 SEND_BYTES_MAX: Final = 16 << 20
 
@@ -56,15 +56,15 @@ Frame: TypeAlias = WatchRequest | Credit | Cancel | ProgressRequest
 
 
 class WatchClient:
-    """A connection that has watches, or stored answers that the client had no room for."""
+    """A connection that has watches, or stored replies that the client had no capacity for."""
 
-    __slots__ = ("answers", "has_room", "identity", "watches")
+    __slots__ = ("has_capacity", "identity", "replies", "watches")
 
     def __init__(self, identity: bytes) -> None:
         self.identity = identity
         self.watches: dict[int, OwnedWatch] = {}  # by request id
-        self.answers: list[bytes] = []  # stored answers; must be sent before any other frame
-        self.has_room = True  # False after the socket refused frames
+        self.replies: list[bytes] = []  # stored replies; must be sent before any other frame
+        self.has_capacity = True  # False after the socket refused frames
 
 
 class OwnedWatch:
@@ -96,11 +96,11 @@ class OwnedWatch:
 class WatchClients:
     """All clients with watches, by connection identity.
 
-    If the socket refuses frames for a client, it has no room until the next tick tries again.
-    Meanwhile, only small answers (WATCHED, CANCELED) are stored for it.
+    If the socket refuses frames for a client, it has no capacity until the next tick tries again.
+    Meanwhile, only small replies (WATCHED, CANCELED) are stored for it.
 
     `on_removed` is called if a client has disconnected, or if it
-    sends requests but does not read the answers."""
+    sends requests but does not read the replies."""
 
     def __init__(self, reply: Reply, on_removed: Callable[[WatchClient], None]) -> None:
         self._reply = reply
@@ -122,39 +122,39 @@ class WatchClients:
 
     def send(self, client: WatchClient, frames: Sequence[bytes]) -> bool:
         """Sends all frames as one message. Returns whether the message was sent. If the client has
-        no room, nothing is sent."""
-        if not client.has_room:
+        no capacity, nothing is sent."""
+        if not client.has_capacity:
             return False
         delivery = self._reply(client.identity, frames)
         if delivery is Delivery.GONE:
             self._drop(client)
-        client.has_room = delivery is not Delivery.SLOW
+        client.has_capacity = delivery is not Delivery.SLOW
         return delivery is Delivery.SENT
 
     def answer(self, client: WatchClient, frame: bytes) -> None:
-        """Sends the frame now, or stores it until the client has room."""
-        if self.send(client, [frame]) or client.has_room:
+        """Sends the frame now, or stores it until the client has capacity."""
+        if self.send(client, [frame]) or client.has_capacity:
             return  # the frame was sent, or the client has disconnected
-        client.answers.append(frame)
-        if len(client.answers) > ANSWERS_WAITING_MAX:
+        client.replies.append(frame)
+        if len(client.replies) > REPLIES_WAITING_MAX:
             self._drop(client)
 
     def try_again(self, client: WatchClient) -> bool:
-        """Sends the stored answers to a client without room. Returns whether the client has room
+        """Sends the stored replies to a client without capacity. Returns whether the client has capacity
         now."""
-        client.has_room = True
-        if client.answers and not self.send(client, client.answers):
+        client.has_capacity = True
+        if client.replies and not self.send(client, client.replies):
             return False
-        client.answers.clear()
+        client.replies.clear()
         return True
 
     def forget_if_idle(self, client: WatchClient) -> None:
-        if not client.watches and not client.answers:
+        if not client.watches and not client.replies:
             self._clients.pop(client.identity, None)
 
     def _drop(self, client: WatchClient) -> None:
         if self._clients.pop(client.identity, None) is not None:
-            client.answers.clear()
+            client.replies.clear()
             self._on_removed(client)
 
 
@@ -172,11 +172,11 @@ class SendBudget:
 
 
 class WatchFrames:
-    """The next frames of one watch, limited by its credit and the remaining room."""
+    """The next frames of one watch, limited by its credit and the remaining budget."""
 
     __slots__ = ("end", "frames", "owned", "start")
 
-    def __init__(self, pending: PendingEvents, room: SendBudget) -> None:
+    def __init__(self, pending: PendingEvents, budget: SendBudget) -> None:
         self.owned: OwnedWatch = pending.watch.owner
         self.start: Position = pending.start
         self.end: Position = pending.end  # position of the watch after these frames
@@ -184,15 +184,15 @@ class WatchFrames:
         position = pending.start
         for piece in pending.pieces:
             has_credit = len(self.frames) < pending.watch.credit
-            if not has_credit or not room or not self.owned.client.has_room:
+            if not has_credit or not budget or not self.owned.client.has_capacity:
                 self.end = position
                 return
             data = piece.encoded(encode_event_list)
             request_id = self.owned.request_id
             frame = Events(request_id, piece.revision, data, piece.is_fragment).encode()
             self.frames.append(frame)
-            room.frames -= 1
-            room.bytes -= len(frame)
+            budget.frames -= 1
+            budget.bytes -= len(frame)
             position = piece.end
 
 
@@ -231,8 +231,8 @@ class WatchService:
         return {"watches": self.count, "clients": len(self._clients), "catching_up": catching_up}
 
     def has_watches(self, identity: bytes) -> bool:
-        """Returns whether this connection has watches, or answers that wait because the client had
-        no room."""
+        """Returns whether this connection has watches, or replies that wait because the client had
+        no capacity."""
         return self._clients.get(identity) is not None
 
     def on_frame(self, identity: bytes, frame: Frame) -> None:
@@ -313,10 +313,10 @@ class WatchService:
         """Sends events to watches that are behind, up to a limit. Called once per turn. Returns
         whether there is more to send at once."""
         self.publish()
-        room = SendBudget()
+        budget = SendBudget()
         events_left = FLUSH_EVENTS_MAX
         ready = self.table.ready
-        while ready and room and events_left > 0:
+        while ready and budget and events_left > 0:
             first = next(iter(ready))
             revision, skipped, _ = first.position
             if revision < self._store.compacted_revision:
@@ -326,15 +326,15 @@ class WatchService:
             history = self._store.history(revision, self.table.published, skipped)
             pending, events_read = self.table.catch_up(history, SLICE_EVENTS_MAX)
             events_left -= events_read + len(pending) + len(ready) // WATCHES_PER_EVENT
-            self._send(pending, room)
+            self._send(pending, budget)
         return bool(ready)
 
-    def _send(self, all_pending: Sequence[PendingEvents], room: SendBudget) -> None:
+    def _send(self, all_pending: Sequence[PendingEvents], budget: SendBudget) -> None:
         """Sends one message per client. A watch that gets only a part of its events stays
         behind."""
         by_client: dict[WatchClient, list[WatchFrames]] = {}
         for pending in all_pending:
-            sending = WatchFrames(pending, room)
+            sending = WatchFrames(pending, budget)
             if sending.frames:
                 by_client.setdefault(sending.owned.client, []).append(sending)
             else:
@@ -353,7 +353,7 @@ class WatchService:
     def _settle(self, owned: OwnedWatch, position: Position) -> None:
         if owned.has_ended:
             return
-        if position.revision <= self.table.published and not owned.client.has_room:
+        if position.revision <= self.table.published and not owned.client.has_capacity:
             self.table.wait(owned.watch, position)
             return
         self.table.settle(owned.watch, position)
@@ -362,16 +362,16 @@ class WatchService:
     # Progress notifications
 
     @property
-    def awaits_room(self) -> bool:
+    def awaits_capacity(self) -> bool:
         """Whether the next tick must try again to send to a client."""
-        return not all(client.has_room for client in self._clients)
+        return not all(client.has_capacity for client in self._clients)
 
     def tick(self) -> None:
-        """Tries again to send to clients without room. Every `progress_ticks` ticks, sends progress
+        """Tries again to send to clients without capacity. Every `progress_ticks` ticks, sends progress
         notifications to all clients. Such a send also detects clients that have disconnected."""
         self._ticks += 1
         for client in self._clients:
-            if not client.has_room and self._clients.try_again(client):
+            if not client.has_capacity and self._clients.try_again(client):
                 self._resume_watches(client)
         if self._ticks % self._progress_ticks == 0:
             self.publish()
@@ -459,7 +459,7 @@ class WatchService:
             if canceled:
                 self._clients.send(client, canceled)
             self._on_client_removed(client)
-            client.answers.clear()
+            client.replies.clear()
             self._clients.forget_if_idle(client)
 
 

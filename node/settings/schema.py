@@ -453,7 +453,7 @@ class Settings(EtcdSettings):
 
     @property
     def serves_only_gateway(self) -> bool:
-        """Whether the client socket refuses strangers without keys (access/strangers.py)."""
+        """Whether the client socket refuses strangers without keys (access/unauthenticated.py)."""
         return self.insecure_plaintext and not self.insecure and self.secret_file is None
 
     @property

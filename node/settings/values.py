@@ -146,13 +146,13 @@ def _dial_entry(text: str) -> tuple[int, str]:
         raise ValueError(f'members written "ID=ADDRESS"; in {text!r}: {error}') from None
 
 
-def parse_member(text: str, place: int) -> ListedMember:
-    """Parses [ID=]ADDRESS[/ROLE]. The id is `place` unless the text has one."""
+def parse_member(text: str, position: int) -> ListedMember:
+    """Parses [ID=]ADDRESS[/ROLE]. The id is `position` unless the text has one."""
     number, has_id, rest = text.rpartition("=")
     address, has_role, role = rest.removeprefix("tcp://").partition("/")
     try:
         return ListedMember(
-            number_from(1, NODE_ID_MAX)(number) if has_id else place,
+            number_from(1, NODE_ID_MAX)(number) if has_id else position,
             *_address(rest if role.startswith("/") else address, parse_listen_address),
             role=Choice(*Role)(role) if has_role else Role.VOTER.value,
         )
@@ -162,7 +162,7 @@ def parse_member(text: str, place: int) -> ListedMember:
 
 def parse_members(value: object) -> tuple[ListedMember, ...]:
     """Returns the members, sorted by their ids."""
-    listed = (parse_member(text, place) for place, text in enumerate(split_list(value), 1))
+    listed = (parse_member(text, position) for position, text in enumerate(split_list(value), 1))
     members = tuple(sorted(listed, key=lambda member: member.node_id))
     if len({member.node_id for member in members}) != len(members):
         raise ValueError("members with different ids")

@@ -154,7 +154,7 @@ class Identity(Struct, frozen=True, array_like=True):
     `joined` identifies the existing cluster that has accepted the directory, so the node never
     bootstraps or joins another one. `node_id` can be 0 until the node has its place in a cluster.
     `confirmed_list` is a digest of the setting `members` of which the store has had a majority, or
-    of the setting `join` that it has followed (membership/split_guard.py). `has_secret` is True if
+    of the setting `join` that it has followed (membership/split_brain_guard.py). `has_secret` is True if
     the node last ran with a secret, or was restored for a cluster with one.
     """
 
@@ -169,7 +169,7 @@ class Identity(Struct, frozen=True, array_like=True):
     has_secret: bool = False
 
     @property
-    def has_place(self) -> bool:
+    def is_enrolled(self) -> bool:
         """Whether the directory is known to belong to a cluster."""
         return self.has_log or self.joined is not None
 
@@ -191,7 +191,7 @@ class DataDirectory:
                 "its votes are lost: restore the log, or start the node with an empty data_dir"
             )
 
-    def note_place(self, node_id: int, *, joins: BootstrapId | None) -> None:
+    def note_enrollment(self, node_id: int, *, joins: BootstrapId | None) -> None:
         """Durably records the id of the node, and which existing cluster it joins. Raises
         DataDirectoryUnusable."""
         self._change(replace(self.identity, node_id=node_id, joined=joins))

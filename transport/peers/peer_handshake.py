@@ -12,7 +12,7 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from metastore.base.decoding import Unsigned
-from metastore.transport.limits import STRANGERS_MAX
+from metastore.transport.limits import REFUSED_SENDERS_MAX
 
 MAGIC = b"MSTP"
 PEER_PROTOCOL_VERSION = 3
@@ -24,7 +24,7 @@ class PeerRefusal(StrEnum):
 
     MALFORMED = "malformed"
     OTHER_VERSION = "other version"
-    STRANGER_CLUSTER = "stranger cluster"
+    FOREIGN_CLUSTER = "foreign cluster"
     UNKNOWN_NODE = "unknown node"
     DUPLICATE_NODE = "duplicate node"  # another process uses this node's id
     OLD_INCARNATION = "old incarnation"
@@ -40,7 +40,7 @@ class PeerRefusal(StrEnum):
 # These refusals show that the node at the address is not the one that was dialled.
 MISPLACED = frozenset(
     (
-        PeerRefusal.STRANGER_CLUSTER,
+        PeerRefusal.FOREIGN_CLUSTER,
         PeerRefusal.DUPLICATE_NODE,
         PeerRefusal.WRONG_NODE,
         PeerRefusal.OTHER_BOOTSTRAP,
@@ -209,7 +209,7 @@ class PeerVerifier:
 
     def _refusal_or_none(self, header: Header) -> PeerRefusal | None:
         if header.cluster_id != self._cluster_id:
-            return PeerRefusal.STRANGER_CLUSTER
+            return PeerRefusal.FOREIGN_CLUSTER
         if header.node_id == self._node_id:
             return PeerRefusal.DUPLICATE_NODE
         if header.node_id in self._removed:
@@ -250,9 +250,9 @@ class PeerVerifier:
         return header.node_id if is_member else 0
 
     def note_refused(self, data: bytes) -> None:
-        """Stores that the sender of this header was refused, for at most STRANGERS_MAX senders."""
+        """Stores that the sender of this header was refused, for at most REFUSED_SENDERS_MAX senders."""
         self._refused[data] = None
-        if len(self._refused) > STRANGERS_MAX:
+        if len(self._refused) > REFUSED_SENDERS_MAX:
             del self._refused[next(iter(self._refused))]
 
     def was_refused(self, data: bytes) -> bool:

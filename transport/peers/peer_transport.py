@@ -59,7 +59,7 @@ _ADVICE = {
 
 # Log texts for refusals whose own text is too short to understand.
 _EXPLAINED = {
-    PeerRefusal.STRANGER_CLUSTER: "it belongs to another cluster",
+    PeerRefusal.FOREIGN_CLUSTER: "it belongs to another cluster",
     PeerRefusal.UNKNOWN_NODE: "its id is not in the member list of this node",
 }
 

@@ -72,7 +72,7 @@ class _NamesCaller(Header, frozen=True):
     every operation in it."""
 
     is_read = True
-    is_harmless = True
+    is_idempotent = True
 
 
 class UserFlag:

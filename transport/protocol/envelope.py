@@ -100,14 +100,14 @@ class MemberAddresses(NamedTuple):
     status: str
 
 
-class HistoryId(NamedTuple):
-    """Identifies the history of a store. A restore or a recovery keeps the `lineage`."""
+class TimelineId(NamedTuple):
+    """Identifies the timeline of a store. A restore or a recovery keeps the `lineage`."""
 
     lineage: Unsigned
     began_us: Unsigned  # since 1970; 0 for a store that was never restored
 
 
-NO_HISTORY = HistoryId(0, 0)
+NO_TIMELINE = TimelineId(0, 0)
 
 
 class Welcome(Frame, frozen=True):
@@ -116,7 +116,7 @@ class Welcome(Frame, frozen=True):
     node_id: int
     leader_id: int  # 0 if no leader is known
     members: tuple[MemberAddresses, ...]
-    history: HistoryId = NO_HISTORY  # valid only without `refusal`
+    timeline: TimelineId = NO_TIMELINE  # valid only without `refusal`
     refusal: str = ""  # why the node serves only requests about members and alarms for now
     request_limits: limits.RequestLimits = limits.DEFAULT_LIMITS
     voters: tuple[int, ...] = ()  # only a hint which nodes to ask for confirmations
@@ -313,12 +313,12 @@ def decode_client_frame(data: bytes) -> ClientFrame:
 
 def decode_node_frame(data: bytes) -> NodeFrame:
     """Decodes a frame that a client received from a node. Raises Malformed if it is invalid."""
-    return _decode(data, _NODE_FRAMES, limits.ANSWER_FRAME_BYTES_MAX)
+    return _decode(data, _NODE_FRAMES, limits.REPLY_FRAME_BYTES_MAX)
 
 
 def decode_node_or_backup_frame(data: bytes) -> NodeFrame | NodeBackupFrame:
     """Decodes a frame from a node for a client that may fetch a backup. Raises Malformed."""
-    return _decode(data, _NODE_AND_BACKUP_FRAMES, limits.ANSWER_FRAME_BYTES_MAX)
+    return _decode(data, _NODE_AND_BACKUP_FRAMES, limits.REPLY_FRAME_BYTES_MAX)
 
 
 def _decode(data: bytes, classes: Mapping[int, type[_Frame]], bytes_max: int) -> _Frame:

@@ -113,7 +113,7 @@ class Enrollment(_Change, frozen=True, tag=6):
     status: _Text
     snapshot: _Text
     directory_id: Unsigned
-    place: Unsigned  # its id in the setting `members`, or 0
+    position: Unsigned  # its id in the setting `members`, or 0
     list_digest: Unsigned  # identifies the setting `members`; 0 if the node must only join
 
 
@@ -136,12 +136,12 @@ class Relation(IntEnum):
     OTHER_STORE = 5
 
 
-class ProbeAnswer(NamedTuple):
+class ProbeReply(NamedTuple):
     relation: Relation
     node_id: Unsigned
     peers: tuple[_Text, ...]  # the peer addresses of its members; empty without a leader
     has_confirmed: bool  # whether its store has had the majority of the sender's `members`
-    began_us: Unsigned  # of its history
+    began_us: Unsigned  # of its timeline
     heard_ms: Unsigned | None  # since a peer with the sender's id last sent; None if long ago
 
 
@@ -188,7 +188,7 @@ class EnrollmentOk(Ok, frozen=True):
 
 
 class ProbeOk(Ok, frozen=True):
-    answer: ProbeAnswer
+    answer: ProbeReply
 
 
 class MoveOk(Ok, frozen=True):

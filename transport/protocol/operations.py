@@ -60,12 +60,14 @@ class Flag:
     NO_COUNT: Final = 32  # `count` is the number of returned rows; avoids reading the whole range
     IF_ABSENT: Final = 64  # ExtendedPut stores nothing if the key exists
     SEQUENTIAL: Final = 128  # ExtendedPut appends a number to the key, above all earlier ones
-    RESERVE: Final = 256  # ExtendedPut and Add work in a full store, so that consumers can empty it
+    HEADROOM: Final = (
+        256  # ExtendedPut and Add work in a full store, so that consumers can empty it
+    )
 
 
 # Unknown flags are refused, not ignored. A later release may define them, and replicas of different
 # releases would then apply the same entry differently.
-Flags: TypeAlias = Annotated[int, Meta(ge=0, lt=2 * Flag.RESERVE)]
+Flags: TypeAlias = Annotated[int, Meta(ge=0, lt=2 * Flag.HEADROOM)]
 
 
 class SortOrder(IntEnum):
@@ -148,8 +150,8 @@ class Operation(Struct, array_like=True, frozen=True, forbid_unknown_fields=True
     # and members stay allowed, because an operator needs them for the repair.
     changes_data: ClassVar[bool] = False
     # Whether it does not matter if the operation is applied twice, once or not at all. A client
-    # needs no session for it. Reads are harmless without this declaration.
-    is_harmless: ClassVar[bool] = False
+    # needs no session for it. Reads are idempotent without this declaration.
+    is_idempotent: ClassVar[bool] = False
     metric_label: ClassVar[str] = "other"  # for the durations of requests
 
     @property
@@ -364,7 +366,7 @@ class Txn(Operation, frozen=True, tag=5):
 
 
 class ExtendedPut(Operation, frozen=True, tag=21):
-    """A put with the flags IF_ABSENT, SEQUENTIAL and RESERVE, and with a time to live."""
+    """A put with the flags IF_ABSENT, SEQUENTIAL and HEADROOM, and with a time to live."""
 
     key: bytes
     value: bytes
@@ -378,7 +380,7 @@ class ExtendedPut(Operation, frozen=True, tag=21):
 
     @property
     def grows_store(self) -> bool:
-        return not self.flags & Flag.RESERVE
+        return not self.flags & Flag.HEADROOM
 
     @property
     def has_read_cost(self) -> bool:
@@ -405,7 +407,7 @@ class Add(Operation, frozen=True, tag=22):
 
     @property
     def grows_store(self) -> bool:
-        return not self.flags & Flag.RESERVE
+        return not self.flags & Flag.HEADROOM
 
     def missing_permission(self, rights: Rights) -> str:
         return rights.write(self.key) or rights.read(self.key)
@@ -585,7 +587,7 @@ class LeaseKeepAlive(Operation, frozen=True, tag=9):
     lease: Int64
 
     result_type = KeepAliveOk
-    is_harmless = True
+    is_idempotent = True
     metric_label = "lease"
 
     def missing_permission(self, rights: Rights) -> str:
@@ -636,7 +638,7 @@ class SessionHeader(Header, frozen=True, tag=13):
 class SessionOpen(Operation, frozen=True, tag=14):
     session: Int64
 
-    is_harmless = True
+    is_idempotent = True
 
     def missing_permission(self, rights: Rights) -> str:
         return rights.use_session(self.session)
@@ -731,8 +733,8 @@ class LeaseResume(ClockReading, frozen=True, tag=38):
     changes_data = True
 
 
-class NewHistory(Operation, frozen=True, tag=39):
-    """The first operation after a restore; see engines/history.py."""
+class NewTimeline(Operation, frozen=True, tag=39):
+    """The first operation after a restore; see engines/timeline.py."""
 
     wall_ms: Int64
 
@@ -768,5 +770,5 @@ InternalOperation: TypeAlias = (
     | ComputeDigest
     | LeaseStamp
     | LeaseResume
-    | NewHistory
+    | NewTimeline
 )

@@ -23,7 +23,7 @@ from metastore.transport.client_socket import (
 )
 from metastore.transport.encryption.curve_keys import CLIENT_DOMAIN, CurveServer, new_keys
 from metastore.transport.handshakes import ZapHandler
-from metastore.transport.limits import LARGE_ANSWER_BYTES
+from metastore.transport.limits import LARGE_REPLY_BYTES
 from metastore.transport.poller import Poller
 from metastore.transport.protocol.envelope import Error, Hello, Request, Results, decode_node_frame
 from metastore.transport.sockets import open_router
@@ -254,7 +254,7 @@ def test_no_client_can_use_the_id_of_a_forwarded_client(context: zmq.Context[Any
     server.close()
 
 
-SIZE = 4 * LARGE_ANSWER_BYTES  # more than the buffers of two sockets hold
+SIZE = 4 * LARGE_REPLY_BYTES  # more than the buffers of two sockets hold
 
 
 @pytest.fixture(autouse=True)
@@ -299,7 +299,7 @@ def test_a_client_that_reads_no_replies_gets_no_more_while_other_clients_do(
         client.send(Hello(1, 9).encode())
         (identity, _, _), *_ = eventually("a message arrives", lambda: server.drain(10))
         identities.append(identity)
-    page = bytes(LARGE_ANSWER_BYTES // 4)
+    page = bytes(LARGE_REPLY_BYTES // 4)
     delivered = [server.reply(identities[0], [page]) for _ in range(100)]
     assert delivered[-1] is Delivery.SLOW
     assert server.unsent_bytes() < 3 * SIZE

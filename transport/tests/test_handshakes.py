@@ -29,8 +29,8 @@ from metastore.transport.handshakes import (
 )
 from metastore.transport.limits import (
     REFUSAL_REASONS_MAX,
-    STRANGERS_FORGOTTEN_SECONDS,
-    STRANGERS_MAX,
+    REFUSED_SENDERS_FORGOTTEN_SECONDS,
+    REFUSED_SENDERS_MAX,
 )
 from metastore.transport.sockets import close_router
 from metastore.transport.tests import keyed
@@ -486,10 +486,10 @@ def test_refusals_of_too_many_different_keys_are_counted_but_no_longer_logged(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     refusals = Refusals(Clock())
-    for number in range(STRANGERS_MAX * 10):
+    for number in range(REFUSED_SENDERS_MAX * 10):
         refusals.note("client", f"key {number}", "not known")
-    assert refusals.as_dict() == {"client": {"not known": STRANGERS_MAX * 10}}
-    assert len(caplog.records) == STRANGERS_MAX + 1
+    assert refusals.as_dict() == {"client": {"not known": REFUSED_SENDERS_MAX * 10}}
+    assert len(caplog.records) == REFUSED_SENDERS_MAX + 1
     assert "only counted" in caplog.records[-1].getMessage()
 
 
@@ -498,9 +498,9 @@ def test_refusals_are_logged_again_after_the_list_of_keys_has_expired(
 ) -> None:
     clock = Clock()
     refusals = Refusals(clock)
-    for number in range(STRANGERS_MAX + 1):
+    for number in range(REFUSED_SENDERS_MAX + 1):
         refusals.note("client", f"key {number}", "not known")
-    clock.now += STRANGERS_FORGOTTEN_SECONDS
+    clock.now += REFUSED_SENDERS_FORGOTTEN_SECONDS
     caplog.clear()
     refusals.note("client", "key of an honest mistake", "not known")
     assert "honest" in caplog.records[0].getMessage()

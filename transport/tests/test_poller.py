@@ -122,7 +122,7 @@ def test_a_wait_ends_when_a_full_socket_has_room_again(pair: Pair) -> None:
         polled.send([b"a"])
     with pytest.raises(zmq.Again):
         polled.send([b"a"])
-    polled.awaits_room = True
+    polled.awaits_capacity = True
     assert poller.wait(0) == []
     for _ in range(4):
         far.recv()

@@ -30,7 +30,7 @@ from metastore.engines.durable_log import DurableLog
 from metastore.engines.files import Files
 from metastore.node.access.node_keys import NodeSecurity
 from metastore.node.membership.registration import (
-    NO_NODE_ANSWERS,
+    NO_NODE_REPLIES,
     PROBE_S,
     Asked,
     Final,
@@ -38,7 +38,7 @@ from metastore.node.membership.registration import (
     Probed,
     RegistrationRequest,
     Report,
-    decode_probe_answer_or_none,
+    decode_probe_reply_or_none,
     encode_probe,
 )
 from metastore.node.monitoring.status_board import StatusBoard
@@ -61,7 +61,7 @@ from metastore.transport.errors import Malformed
 from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import ReadLevel
-from metastore.transport.protocol.member_ops import Probe, ProbeAnswer
+from metastore.transport.protocol.member_ops import Probe, ProbeReply
 from metastore.transport.protocol.operations import Stamp
 
 REPLY_TIMEOUT_S = 2.0  # seconds to wait for the reply of one node
@@ -96,7 +96,7 @@ class SimulatedRegistrar:
         self._channel: ClientChannel | None = None
         self._is_asking = False
         self._attempt = 0
-        self._reason = NO_NODE_ANSWERS  # of the last refusal
+        self._reason = NO_NODE_REPLIES  # of the last refusal
 
     def ask(self, bootstrap: BootstrapId | None = None) -> None:
         self._request = self._registration.encode(bootstrap)
@@ -212,12 +212,12 @@ class SimulatedRegistrar:
         self._report(outcome)
 
 
-def _answer_or_none(channel: ClientChannel) -> ProbeAnswer | None:
+def _answer_or_none(channel: ClientChannel) -> ProbeReply | None:
     """Returns the answer to a probe if it has arrived, and closes the channel."""
     frames = [envelope.decode_node_frame(data) for message in channel.receive() for data in message]
     channel.close()
     if frames and isinstance(frames[0], envelope.Results):
-        return decode_probe_answer_or_none(frames[0].results)
+        return decode_probe_reply_or_none(frames[0].results)
     return None
 
 

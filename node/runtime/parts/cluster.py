@@ -5,7 +5,7 @@ from collections.abc import Callable, Collection
 from metastore.node.membership.address_book import AddressBook
 from metastore.node.membership.follower_reports import FollowerReports
 from metastore.node.membership.manager import MembershipManager
-from metastore.node.membership.split_guard import SplitGuard
+from metastore.node.membership.split_brain_guard import SplitBrainGuard
 from metastore.node.raft.node import RaftCore
 from metastore.node.replies import Replies
 from metastore.node.runtime.environment import AllSockets
@@ -52,7 +52,7 @@ class ClusterParts:
             address_book,
             sockets,
             resources.status_board.show_members,
-            is_isolated=lambda: self.split_guard.may_be_copy,
+            is_isolated=lambda: self.split_brain_guard.may_be_copy,
         )
         self.members = MembershipManager(
             core,
@@ -62,13 +62,13 @@ class ClusterParts:
             self.connections,
             election_timeout_ticks=timeout_ticks,
             own_peer=self.own_addresses.peer,
-            answer_probe=lambda probe: self.split_guard.answer(probe),
+            answer_probe=lambda probe: self.split_brain_guard.answer(probe),
             on_applicant=make_applicant_handler(resources, address_book, sockets),
-            why_not_admit=lambda: self.split_guard.why_not_admit(),
+            why_not_admit=lambda: self.split_brain_guard.why_not_admit(),
             unfit=self._unfit,
             logger=resources.log,
         )
-        self.split_guard: SplitGuard = SplitGuard(
+        self.split_brain_guard: SplitBrainGuard = SplitBrainGuard(
             settings,
             resources.identity,
             core,
@@ -93,4 +93,4 @@ class ClusterParts:
     def on_tick(self) -> None:
         self.follower_reports.on_tick()
         self.members.on_tick()
-        self.split_guard.on_tick()
+        self.split_brain_guard.on_tick()

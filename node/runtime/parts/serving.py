@@ -4,7 +4,7 @@ import struct
 
 from metastore.node.access.admission import HeldFrames, RequestAdmission
 from metastore.node.access.audit import AuditLog
-from metastore.node.access.strangers import with_own_directory
+from metastore.node.access.unauthenticated import with_own_directory
 from metastore.node.forwarding.forwarder import Forwarder
 from metastore.node.member_record import Membership
 from metastore.node.replies import Replies, RequestTimes
@@ -72,7 +72,7 @@ class ServingParts:
             replies,
             times=self.times,
             audit=self.audit,
-            split_guard=cluster.split_guard,
+            split_brain_guard=cluster.split_brain_guard,
             own_addresses=cluster.own_addresses,
             limits=resources.settings.request_limits,
         )

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from metastore.base.decoding import unpack
 from metastore.engines.snapshots.digests import UNREADABLE
 from metastore.node.codec import CaughtUp, DigestReport
-from metastore.node.consistency.checker import REQUESTED_PAUSE_MS, TIMEOUT_MS, WAITING_MAX
+from metastore.node.consistency.checker import REQUESTED_INTERVAL_MS, TIMEOUT_MS, WAITING_MAX
 from metastore.node.consistency.comparison import with_members
 from metastore.node.member_record import Membership
 from metastore.node.raft.messages import AppendEntries, Heartbeat
@@ -104,7 +104,7 @@ def test_the_requests_of_several_started_nodes_cause_only_one_replica_check(
 ) -> None:
     one = Checked(leader, settings, corruption_check_ms=0)
     before = one.node.core.last_index
-    one.tick(REQUESTED_PAUSE_MS // settings.tick_ms - 1)
+    one.tick(REQUESTED_INTERVAL_MS // settings.tick_ms - 1)
     one.hears(3, CaughtUp(wants_check=True))
     one.hears(2, CaughtUp(wants_check=True))
     assert one.node.core.last_index == before, "many starts are no more work than one"
@@ -113,7 +113,7 @@ def test_the_requests_of_several_started_nodes_cause_only_one_replica_check(
     report = one.agreeing(one.own())
     for peer in (2, 3):
         one.hears(peer, report)
-    one.tick(3 * REQUESTED_PAUSE_MS // settings.tick_ms)
+    one.tick(3 * REQUESTED_INTERVAL_MS // settings.tick_ms)
     assert one.node.core.last_index == before + 1
 
 

@@ -9,9 +9,9 @@ from metastore.node import codec
 from metastore.node.codec import MalformedMessage
 from metastore.node.forwarding.forwarded import FRAME_OVERHEAD_BYTES, ForwardedClients
 from metastore.node.forwarding.forwarder import (
-    ANSWER_TICKS_MAX,
     ASK_TICKS,
     FORMER_LEADER_TICKS,
+    REPLY_TICKS_MAX,
     UNANSWERED_BYTES_MAX,
     Forwarder,
 )
@@ -176,15 +176,15 @@ def test_a_client_gets_the_leaders_answer_under_its_own_request_id(follower: Fol
     assert [client for client, _, _ in first.requests] == [CLIENT] * 2
     refusal = envelope.Error(2, ErrorCode.PERMISSION_DENIED, "no").encode()
     reported = [envelope.Results(1, 7, 0, b"r").encode(), refusal]
-    follower.forwarder.on_answers(codec.ForwardedReplies(INSTANCE_ID, reported))
-    follower.forwarder.on_answers(codec.ForwardedReplies(INSTANCE_ID, reported))
+    follower.forwarder.on_replies(codec.ForwardedReplies(INSTANCE_ID, reported))
+    follower.forwarder.on_replies(codec.ForwardedReplies(INSTANCE_ID, reported))
     assert [frame.request_id for frame in follower.node.answers()] == [70, 71]
 
 
 def test_a_follower_ignores_replies_to_its_previous_process(follower: Follower) -> None:
     follower.ask(70)
     reported = codec.ForwardedReplies(OTHER_INSTANCE_ID, [envelope.Results(1, 7, 0, b"r").encode()])
-    follower.forwarder.on_answers(reported)
+    follower.forwarder.on_replies(reported)
     follower.forwarder.on_lost(codec.RequestsLost(OTHER_INSTANCE_ID, 1, 1))
     assert follower.node.answers() == []
 
@@ -211,7 +211,7 @@ def test_a_forwarded_request_without_a_reply_ends_with_an_unknown_outcome(
     follower: Follower,
 ) -> None:
     follower.ask(70)
-    follower.tick(ANSWER_TICKS_MAX)
+    follower.tick(REPLY_TICKS_MAX)
     assert errors(follower.node) == []
     follower.tick(1)
     [unknown] = errors(follower.node)
@@ -224,7 +224,7 @@ def test_replies_of_the_previous_leader_are_accepted_for_a_limited_time(follower
     assert follower.ask(72).start == 3
     follower.tick(FORMER_LEADER_TICKS)
     reported = codec.ForwardedReplies(INSTANCE_ID, [envelope.Results(1, 7, 0, b"r").encode()])
-    follower.forwarder.on_answers(reported)
+    follower.forwarder.on_replies(reported)
     assert results(follower.node) == [70]
     follower.tick(1)
     [unknown] = errors(follower.node)
@@ -256,7 +256,7 @@ def test_a_follower_limits_the_size_of_unanswered_forwarded_requests(follower: F
     requests = [row for sent in follower.sent for row in sent.requests]  # type: ignore[union-attr]
     assert len(requests) == 4
     reported = [envelope.Results(number, 7, 0, b"r").encode() for number in range(1, 5)]
-    follower.forwarder.on_answers(codec.ForwardedReplies(INSTANCE_ID, reported))
+    follower.forwarder.on_replies(codec.ForwardedReplies(INSTANCE_ID, reported))
     follower.forwarder.flush()
     assert follower.last().first > 4
 
@@ -273,5 +273,5 @@ def test_a_forwarded_reply_of_an_unexpected_type_is_malformed(follower: Follower
     follower.ask(70)
     greeting = envelope.Welcome(1, 5, 3, 3, []).encode()
     with pytest.raises(MalformedMessage):
-        follower.forwarder.on_answers(codec.ForwardedReplies(INSTANCE_ID, [greeting]))
+        follower.forwarder.on_replies(codec.ForwardedReplies(INSTANCE_ID, [greeting]))
     assert len(follower.forwarder._pending) == 1

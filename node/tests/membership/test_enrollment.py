@@ -1,4 +1,4 @@
-"""Which place a node without data gets: in a new cluster, or in one that runs."""
+"""Which position a node without data gets: in a new cluster, or in one that runs."""
 
 import pytest
 from msgspec import structs
@@ -10,9 +10,9 @@ from metastore.node.membership.enrollment import (
     REQUEST_VALID_S,
     Enrolled,
     InitialMembers,
+    enrolled_or_none,
     id_for,
     list_digest,
-    place_or_none,
 )
 from metastore.node.membership.planning import ChangeDenied, ChangePlan
 from metastore.node.membership.presence import GONE_TIMEOUTS
@@ -37,11 +37,11 @@ EMPTY = 77  # a directory that no member has
 
 
 def applicant(
-    at: int, place: int = 0, *, demands: int = 0, directory_id: int = EMPTY
+    at: int, position: int = 0, *, demands: int = 0, directory_id: int = EMPTY
 ) -> Enrollment:
     """Returns the request of a node at the addresses of node `at`."""
-    digest = list_digest(LISTED) if place else 0
-    return Enrollment(demands, "voter", *places(at), directory_id, place, digest)
+    digest = list_digest(LISTED) if position else 0
+    return Enrollment(demands, "voter", *places(at), directory_id, position, digest)
 
 
 class Waiting:
@@ -54,8 +54,8 @@ class Waiting:
             record(node_id), LISTED, lambda: self.now_s, self.enrolled.append
         )
 
-    def hears(self, place: int, **changes: int) -> str:
-        sender = applicant(place, place, directory_id=directory(place))
+    def hears(self, position: int, **changes: int) -> str:
+        sender = applicant(position, position, directory_id=directory(position))
         return self._initial_members.on_applicant(structs.replace(sender, **changes))
 
 
@@ -97,22 +97,28 @@ def test_the_same_members_with_another_directory_are_another_cluster() -> None:
 
 def test_only_a_directory_of_the_bootstrap_writes_the_beginning_of_the_log() -> None:
     store = three().bootstrap
-    assert place_or_none(LISTED, directory(3), store, DIRECTORIES) == Enrolled(3, INITIAL_MEMBERS)
-    assert place_or_none(LISTED, EMPTY, store, DIRECTORIES | {3: EMPTY}) == Enrolled(3, (), store)
-    assert place_or_none(LISTED, EMPTY, store, DIRECTORIES | {4: EMPTY}) == Enrolled(4, (), store)
-    assert place_or_none(LISTED, EMPTY, store, DIRECTORIES) is None
+    assert enrolled_or_none(LISTED, directory(3), store, DIRECTORIES) == Enrolled(
+        3, INITIAL_MEMBERS
+    )
+    assert enrolled_or_none(LISTED, EMPTY, store, DIRECTORIES | {3: EMPTY}) == Enrolled(
+        3, (), store
+    )
+    assert enrolled_or_none(LISTED, EMPTY, store, DIRECTORIES | {4: EMPTY}) == Enrolled(
+        4, (), store
+    )
+    assert enrolled_or_none(LISTED, EMPTY, store, DIRECTORIES) is None
 
 
 @pytest.mark.parametrize(
     ("sender", "node_id"),
     [
         (applicant(3), 3),  # its earlier self
-        (applicant(3, place=2), 3),  # in a list with another order
+        (applicant(3, position=2), 3),  # in a list with another order
         (applicant(9, demands=3), 3),  # on another machine
         (applicant(9), 4),
-        (applicant(9, place=6), 6),
-        (applicant(9, place=2), 4),
-        (applicant(9, place=5), 4),  # 5 was removed
+        (applicant(9, position=6), 6),
+        (applicant(9, position=2), 4),
+        (applicant(9, position=5), 4),  # 5 was removed
     ],
 )
 def test_the_cluster_chooses_the_id(sender: Enrollment, node_id: int) -> None:
@@ -134,7 +140,7 @@ def test_an_empty_node_loses_the_vote_of_its_earlier_self_and_joins_as_a_learner
     assert list(found.change.changes) == one(ChangeType.REMOVE, 3)
     put, *_ = decode_edits(found.change.context)
     after = three().changed(ConfigurationState(voters=(1, 2)), put=put, index=2)
-    assert "another data directory has taken the place" in refusal(after, join(3))
+    assert "another data directory has taken the position" in refusal(after, join(3))
     assert made(after, join(3, directory_id=EMPTY))[0] == one(ChangeType.ADD_LEARNER, 3)
 
 

@@ -8,7 +8,7 @@ from metastore.node.membership.manager import _Pending
 from metastore.node.membership.promotion import (
     CAUGHT_UP_ENTRIES,
     HANDOVER_ENTRIES,
-    HANDOVER_PAUSE_TIMEOUTS,
+    HANDOVER_INTERVAL_TIMEOUTS,
     Promotion,
 )
 from metastore.node.raft.messages import AppendEntries, AppendEntriesReply, Message, TimeoutNow
@@ -240,7 +240,7 @@ def test_a_leader_pauses_after_a_failed_leadership_transfer() -> None:
         return True
 
     cluster.filter = swallow
-    cluster.run(HANDOVER_PAUSE_TIMEOUTS * ELECTION_TIMEOUT_TICKS)
+    cluster.run(HANDOVER_INTERVAL_TIMEOUTS * ELECTION_TIMEOUT_TICKS)
     assert asked == [2]
     cluster.run(2 * ELECTION_TIMEOUT_TICKS)
     assert asked == [2, 2]

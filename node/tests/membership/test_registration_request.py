@@ -9,7 +9,7 @@ from metastore.node.member_record import MemberRecord
 from metastore.node.membership.registration import (
     TEXT_CHARACTERS_MAX,
     RegistrationRequest,
-    decode_answer_or_none,
+    decode_result_or_none,
     final_error_or_none,
 )
 from metastore.node.storage.identity import JoinRefused
@@ -50,7 +50,7 @@ def test_an_encoded_join_request_decodes_to_the_same_fields() -> None:
 )
 def test_a_malformed_registration_reply_decodes_to_none(results: Any) -> None:
     data = results if isinstance(results, bytes) else msgpack.packb(results)
-    assert decode_answer_or_none(data) is None
+    assert decode_result_or_none(data) is None
 
 
 def test_a_long_refusal_message_is_truncated() -> None:

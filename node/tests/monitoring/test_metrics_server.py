@@ -112,9 +112,9 @@ def test_the_end_of_a_certificate_is_a_metric_and_a_finding(
         text = ask(server, "/metrics")[2].decode()
         (shown,) = re.findall(r'end_timestamp_seconds\{setting="etcd_cert_file"} (\S+)', text)
         assert float(shown) == end.timestamp()
-        assert 'rule="certificate_ends"' in text
+        assert 'rule="certificate_expires"' in text
         Authority(tmp_path).issue(tmp_path, "node")  # ends in the next century
-        assert b'rule="certificate_ends"' not in ask(server, "/metrics")[2]
+        assert b'rule="certificate_expires"' not in ask(server, "/metrics")[2]
 
 
 def test_other_paths_and_methods_are_refused(server: MetricsServer) -> None:

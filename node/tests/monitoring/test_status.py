@@ -94,7 +94,7 @@ def test_the_full_status_shows_for_how_long_the_node_has_done_nothing(settings: 
 
 
 def test_an_unknown_method_gets_an_error_that_repeats_little_of_it(settings: Settings) -> None:
-    with pytest.raises(UnknownMethod, match="raft_status, status and history") as caught:
+    with pytest.raises(UnknownMethod, match="raft_status, status and time_series") as caught:
         StatusBoard(settings, started(1)).answer("x" * 10_000)
     assert len(str(caught.value)) < 200
 
@@ -126,6 +126,6 @@ def test_percentiles_are_of_the_newest_syncs_by_nearest_rank_in_milliseconds() -
 def test_a_status_request_waits_for_details_that_are_newer_than_itself(leader: Runtime) -> None:
     board = leader.status_board
     leader.pass_ticks(4)
-    assert board.fresh_answer("status")["age_s"] > 0  # the loop hangs
+    assert board.fresh_reply("status")["age_s"] > 0  # the loop hangs
     board.wake_loop = lambda: leader.pass_ticks(1)
-    assert board.fresh_answer("status")["age_s"] == 0
+    assert board.fresh_reply("status")["age_s"] == 0

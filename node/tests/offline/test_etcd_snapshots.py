@@ -218,7 +218,7 @@ def test_a_restored_node_continues_above_the_revision_and_log_index_of_etcd(
     make(etcd.write(tmp_path / "etcd", KEYS, lease=LEASES), tmp_path / "new", engine)
     with opened(tmp_path / "new", engine) as store:
         assert store.applied.index == 21
-        assert store.current_history.keeps_revision
+        assert store.timeline.keeps_revision
         data = schema.encode_batch([schema.encode_request([schema.put(b"n", b"")])])
         (applied,) = store.apply([LogRecord(TERM + 2, store.last_applied + 1, 0, data)])
         assert unpack(applied.replies[0])[0][1] == 8

@@ -258,7 +258,7 @@ def test_recover_refuses_a_removed_member_even_if_forced(tmp_path: Path) -> None
 def test_recover_refuses_a_node_that_never_belonged_to_a_cluster(tmp_path: Path) -> None:
     path = tmp_path / "data"
     directory = open_data_directory(path, CLUSTER_ID, NODE_ID, "memory")
-    directory.note_place(NODE_ID, joins=BootstrapId(5, 6))
+    directory.note_enrollment(NODE_ID, joins=BootstrapId(5, 6))
     with opened_engine(path, directory.identity) as (store, log):
         recover(log, store, None)
     directory.close()

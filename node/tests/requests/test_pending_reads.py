@@ -112,9 +112,9 @@ def test_the_total_size_of_waiting_reads_is_limited(
 ) -> None:
     monkeypatch.setattr(read_requests, "READS_BYTES_MAX", 10)
     large = read("a", b"1234567890")
-    assert reads.has_room(large)
+    assert reads.has_capacity(large)
     reads.add(large, 0)
-    assert not reads.has_room(read("a", b"1"))
+    assert not reads.has_capacity(read("a", b"1"))
     if end == "ready":
         barrier.answer(0)
         assert list(reads.take_ready()) == [(0, large)]
@@ -122,5 +122,5 @@ def test_the_total_size_of_waiting_reads_is_limited(
         if end == "expired late":
             barrier.flush()
         assert reads.take_expired(READ_TIMEOUT_TICKS) == [large]
-    assert reads.has_room(large)
-    assert not reads.has_room(read("a", b"12345678901"))
+    assert reads.has_capacity(large)
+    assert not reads.has_capacity(read("a", b"12345678901"))

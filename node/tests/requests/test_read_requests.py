@@ -277,7 +277,7 @@ def test_a_read_reports_the_applied_index_although_more_is_committed(
     assert [frame.log_index for frame in full.answers()] == [applied - 1]
 
 
-@pytest.mark.parametrize("bound", ["ANSWER_FRAME_BYTES_MAX", "ANSWER_KEYS_MAX"])
+@pytest.mark.parametrize("bound", ["REPLY_FRAME_BYTES_MAX", "REPLY_KEYS_MAX"])
 def test_a_read_whose_reply_would_be_too_large_is_refused(
     full: Runtime, monkeypatch: pytest.MonkeyPatch, bound: str
 ) -> None:
@@ -295,7 +295,7 @@ def test_a_read_whose_reply_would_be_too_large_is_refused(
 def test_large_reads_are_refused_while_too_many_bytes_are_unsent(
     full: Runtime, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(read_requests, "LARGE_ANSWER_BYTES", 2 * len(VALUE))
+    monkeypatch.setattr(read_requests, "LARGE_REPLY_BYTES", 2 * len(VALUE))
     full.sockets.unsent = UNSENT_BYTES_MAX
     ask(full, 1, EVERYTHING, ReadLevel.LOCAL)
     [refused] = errors(full)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from metastore.client import ops
-from metastore.metrics.history import STEP_S
+from metastore.metrics.time_series import STEP_S
 from metastore.node.monitoring import status_board
 from metastore.node.runtime import status
 from metastore.node.tests.sole_node import Bench
@@ -47,14 +47,14 @@ def test_a_node_keeps_its_recent_past_and_no_more(
     revision = bench.node.store.revision
     bench.do(*(ops.put(f"key{number}", "value") for number in range(50)))
     idle(bench, 20)
-    history = bench.node.status_board.answer("history")
-    samples = history["samples"]
+    time_series = bench.node.status_board.answer("time_series")
+    samples = time_series["samples"]
     assert len(samples) == 60 // STEP_S
-    assert samples[0].uptime_s == pytest.approx(history["uptime_s"] - 60, abs=2 * STEP_S)
+    assert samples[0].uptime_s == pytest.approx(time_series["uptime_s"] - 60, abs=2 * STEP_S)
     changes = sum(b.changes_per_s * (b.uptime_s - a.uptime_s) for a, b in pairwise(samples))
     assert round(changes) == bench.node.store.revision - revision == 50
-    assert history["situations"][-1].leader_id == 1
-    assert len(history["situations"]) < 5
+    assert time_series["situations"][-1].leader_id == 1
+    assert len(time_series["situations"]) < 5
 
 
 def test_an_idle_sole_node_has_few_turns_and_loses_no_tick(bench: Bench) -> None:
@@ -87,7 +87,7 @@ def test_a_request_for_the_status_ends_the_sleep(
     idle(bench, 5)
     bench.environment.now_s = bench.loop.next_turn_s - 0.5
     monkeypatch.setattr(status_board, "FRESH_WAIT_S", 0)
-    assert bench.node.status_board.fresh_answer("status")["age_s"] > 1
+    assert bench.node.status_board.fresh_reply("status")["age_s"] > 1
     assert bench.node.inbox.fileno() in select.select([bench.node.inbox.fileno()], [], [], 0)[0]
     bench.loop.turn()
     assert bench.node.status_board.answer("status")["age_s"] == 0

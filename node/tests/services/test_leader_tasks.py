@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from metastore.engines.contract import SnapshotMeta
-from metastore.engines.history import History
+from metastore.engines.timeline import Timeline
 from metastore.node.raft.model import ProposalDropped, RaftRole
 from metastore.node.services.leader_tasks import (
     COMPACT_SLICE_CHANGES,
@@ -51,7 +51,7 @@ class Store:
         self.applied = SnapshotMeta(10, TERM)
         self.revision, self.compacted_revision = 1, -1
         self.size_bytes = self.live_bytes = 0
-        self.current_history = History()
+        self.timeline = Timeline()
         self.alarms: list[int] = []
         self.slices: list[int] = []
         self.has_more = False

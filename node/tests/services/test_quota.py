@@ -53,8 +53,8 @@ def test_only_large_writes_are_refused_until_a_history_above_the_quota_is_delete
 def test_the_reserve_of_a_full_store_has_an_end(
     settings: Settings, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Otherwise, any client could ignore the quota with the flag RESERVE."""
-    monkeypatch.setattr(quota, "RESERVE_BYTES", 6_000)
+    """Otherwise, any client could ignore the quota with the flag HEADROOM."""
+    monkeypatch.setattr(quota, "HEADROOM_BYTES", 6_000)
     node = Runtime(replace(settings, quota_bytes=1_000), tmp_path)
     node.lead()
 
@@ -65,7 +65,7 @@ def test_the_reserve_of_a_full_store_has_an_end(
             node.services.leader_tasks.on_tick()
         return isinstance(node.answers()[0], envelope.Results)
 
-    puts = [ExtendedPut(b"%d" % number, bytes(4_000), 0, Flag.RESERVE, 0) for number in range(4)]
+    puts = [ExtendedPut(b"%d" % number, bytes(4_000), 0, Flag.HEADROOM, 0) for number in range(4)]
     assert [is_served(one) for one in puts] == [True, True, True, False]
     assert not is_served(Enqueue(b"q", b"", 0, 0, 0, uses_reserve=True))
     assert is_served(Enqueue(b"q", b"", 0, 0, 0, uses_reserve=False)), (

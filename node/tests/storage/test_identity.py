@@ -302,8 +302,8 @@ def test_a_start_keeps_the_permissions_of_the_identity_file(
 
 def test_a_directory_keeps_the_id_that_the_cluster_gave_it(tmp_path: Path) -> None:
     with closing(open_data_directory(tmp_path, CLUSTER, 0, "memory")) as directory:
-        assert not directory.identity.has_place
-        directory.note_place(4, joins=BootstrapId(5, 6))
+        assert not directory.identity.is_enrolled
+        directory.note_enrollment(4, joins=BootstrapId(5, 6))
     with closing(open_data_directory(tmp_path, CLUSTER, 0, "memory")) as again:
         assert (again.identity.node_id, again.identity.joined) == (4, BootstrapId(5, 6))
     with pytest.raises(DataDirectoryForeign, match="belongs to node_id 4, not 5"):

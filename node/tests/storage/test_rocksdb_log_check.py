@@ -111,7 +111,7 @@ def test_a_joining_node_can_start_with_an_empty_log(
     path = tmp_path / "data"
     settings = replace(settings, join=("tcp://127.0.0.1:1",))
     directory = open_data_directory(path, CLUSTER_ID, NODE_ID, engine)
-    directory.note_place(NODE_ID, joins=BootstrapId(5, 6))
+    directory.note_enrollment(NODE_ID, joins=BootstrapId(5, 6))
     with opened_engine(path, directory.identity) as (store, log):
         recover(log, store, None)
         directory.note_log()

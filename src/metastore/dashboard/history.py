@@ -1,4 +1,4 @@
-"""Joins the records that the nodes keep about the last hour (metrics/history.py).
+"""Joins the records that the nodes keep about the last hour (metrics/time_series.py).
 
 The result contains ages in seconds instead of times, so the clock of the browser can differ. A node
 that restarts loses its records. Those of the other nodes still show what happened to it.
@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from metastore.metrics.history import SPAN_S, STEP_S, Sample, Situation
+from metastore.metrics.time_series import SPAN_S, STEP_S, Sample, Situation
 from metastore.transport.protocol.operations import Alarm
 
 # A new leader needs a moment to notice that a node is still silent.

@@ -177,7 +177,7 @@ class PageServer:
         async with self._history_lock:
             if clock.now() - self._history[0] >= HISTORY_FRESH_S:
                 places = await self._overview.replying()
-                found = await self._link.statuses(places.values(), HISTORY_S, "history")
+                found = await self._link.statuses(places.values(), HISTORY_S, "time_series")
                 replies = {node: found[at] for node, at in places.items() if "samples" in found[at]}
                 self._history = clock.now(), history.join(replies, clock.now())
         return self._history[1]

@@ -178,7 +178,7 @@ class Control:
             self._status.close()
         self._status = StatusServer(
             folder_status(Path()),
-            lambda method: self._board.fresh_answer(method),
+            lambda method: self._board.fresh_reply(method),
             zmq.Context.instance(),
             _on_failed_thread,
             listener=listener.detach(),

@@ -138,7 +138,9 @@ class Host:
         others += map(address_for_client, settings.join)
         node, last = loop.node, self._last
         former, forgotten = last.former, last.forgotten
-        self._is_unaccepted = lambda: node.is_enrolling or bool(node.cluster.split_guard.waits_for)
+        self._is_unaccepted = lambda: (
+            node.is_enrolling or bool(node.cluster.split_brain_guard.waits_for)
+        )
         if last.folder and _only(_OF_CLUSTER, last.settings) != _only(_OF_CLUSTER, self._given):
             former, forgotten = _without_empty(last.settings), None
             Path(files.REFUSAL).unlink(missing_ok=True)

@@ -32,7 +32,7 @@ from metastore.etcd.shared_requests import SharedRequests
 from metastore.transport.limits import DEFAULT_LIMITS, RequestLimits
 from metastore.transport.protocol import auth_ops
 from metastore.transport.protocol.auth_ops import PermissionCheck, UserHeader
-from metastore.transport.protocol.envelope import HistoryId, MemberAddresses, ReadLevel
+from metastore.transport.protocol.envelope import MemberAddresses, ReadLevel, TimelineId
 from metastore.transport.protocol.operations import (
     Compact,
     DeleteRange,
@@ -83,7 +83,7 @@ class NodeClient:
         self._revision = 0  # the highest revision in any reply
         self._compact_revision = 0  # of the last compaction through this gateway
         self._local_reads = LocalReads(self._send)
-        self._last_store: tuple[int, HistoryId | None] = (0, None)  # that sent the replies
+        self._last_store: tuple[int, TimelineId | None] = (0, None)  # that sent the replies
         # Set once, before the first call. If it is None, callers are not checked.
         self.access: Access | None = None
         self.context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
@@ -435,7 +435,7 @@ class NodeClient:
             raise translated(call.error)
         # A node that is behind may reply with an older term. The stored term never decreases.
         if self._discovery.store != self._last_store:
-            if self._last_store[0]:  # this is another history, perhaps with lower numbers
+            if self._last_store[0]:  # this is another timeline, perhaps with lower numbers
                 self._revision = self._compact_revision = self.term = self._local_reads.index = 0
             self._last_store = self._discovery.store
         if call.term > self.term:

@@ -11,7 +11,7 @@ from metastore.client.connections.connection import PendingRequest
 from metastore.client.connections.discovery import Discovery
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.failures import TIMED_OUT
-from metastore.transport.protocol.envelope import HistoryId, MemberAddresses, ReadLevel
+from metastore.transport.protocol.envelope import MemberAddresses, ReadLevel, TimelineId
 from metastore.transport.protocol.operations import Operation
 
 LEADER_WAIT_S = 3.0  # for the leader to serve a read in place of an own node that is behind
@@ -31,9 +31,9 @@ class OwnNode(Discovery):
         self.is_reached = False
 
     @property
-    def store(self) -> tuple[int, HistoryId | None]:
+    def store(self) -> tuple[int, TimelineId | None]:
         """Changes when the revisions and indexes of earlier replies lose their meaning."""
-        return self.cluster_id, self.history
+        return self.cluster_id, self.timeline
 
     def on_welcome(
         self,

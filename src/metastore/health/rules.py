@@ -53,20 +53,20 @@ def _since(cluster: Statuses, seconds: float) -> str:
     return f" since {start:%Y-%m-%d %H:%M:%S} UTC ({duration(seconds)})" if seconds else ""
 
 
-def _places(cluster: Statuses, node_ids: Iterable[int], port: str) -> str:
+def _addresses(cluster: Statuses, node_ids: Iterable[int], port: str) -> str:
     found = {n: cluster.members.get(n, {}).get(port) for n in sorted(node_ids)}
-    return ", ".join(place or f"the {port} port of node {n}" for n, place in found.items())
+    return ", ".join(address or f"the {port} port of node {n}" for n, address in found.items())
 
 
 # Whether a write commits now
 
 
 @_rule
-def no_answer(cluster: Statuses) -> Findings:
+def no_reply(cluster: Statuses) -> Findings:
     if not cluster.running:
         errors = cluster.errors.values()
         reasons = (
-            one["message"] for one in errors if one["code"] not in ("no_answer", "no_address")
+            one["message"] for one in errors if one["code"] not in ("no_reply", "no_address")
         )
         advice = next(reasons, "start them, or check the addresses")
         yield Finding(ERROR, "no node answers", advice, tuple(sorted(cluster.errors)))
@@ -198,10 +198,10 @@ def member_missing(cluster: Statuses) -> Findings:
                 "start it, also if its disk is lost; if it exits, follow the advice in "
                 "the last line of its log; if it runs, check its network and whether it hangs"
             )
-        elif error["code"] == "no_answer" and n in cluster.leader.get("alive", ()):
-            place = cluster.members.get(n, {}).get("status") or "its status port"
+        elif error["code"] == "no_reply" and n in cluster.leader.get("alive", ()):
+            address = cluster.members.get(n, {}).get("status") or "its status port"
             advice += (
-                f"; it still replies to the leader, so check that no firewall blocks {place}, "
+                f"; it still replies to the leader, so check that no firewall blocks {address}, "
             )
             advice += "or give a longer --timeout"
         yield Finding(WARNING, text, advice, (n,))
@@ -223,7 +223,7 @@ def cut_off(cluster: Statuses) -> Findings:
         targets = {link[1] for link in cluster.broken_links("unreached_peers") if n in link}
         advice = _NETWORK
         if targets:
-            advice += f"; connections to {_places(cluster, targets, 'peer')} fail"
+            advice += f"; connections to {_addresses(cluster, targets, 'peer')} fail"
         yield Finding(WARNING, text, advice, (n,))
 
 
@@ -242,7 +242,7 @@ def link_broken(cluster: Statuses) -> Findings:
     )
     mutual = {link for link in peers if link[::-1] in peers}
     for pair in sorted(link for link in mutual if link[0] < link[1]):
-        advice = f"check that no firewall blocks {_places(cluster, pair, 'peer')}"
+        advice = f"check that no firewall blocks {_addresses(cluster, pair, 'peer')}"
         yield Finding(WARNING, f"{names(pair)} cannot connect to each other", advice, pair)
     for port, links in (("peer", peers - mutual), ("snapshot", snapshots - peers)):
         for target in sorted({target for _, target in links}):
@@ -252,7 +252,7 @@ def link_broken(cluster: Statuses) -> Findings:
                 has_leader(status) and status["leader_id"] == target
                 for status in map(cluster.running.__getitem__, sources)
             )
-            address = _places(cluster, [target], port)
+            address = _addresses(cluster, [target], port)
             yield Finding(
                 cluster.severity(sources) if is_cut_off else WARNING,
                 f"{names(sources)} cannot connect to the {port} port of node {target}",
@@ -262,7 +262,7 @@ def link_broken(cluster: Statuses) -> Findings:
 
 
 @_rule
-def no_reserve(cluster: Statuses) -> Findings:
+def no_fault_tolerance(cluster: Statuses) -> Findings:
     """A cluster with one voter has chosen to have no reserve."""
     configuration = cluster.leader.get("configuration", {})
     halves = [set(configuration.get(name, ())) for name in ("voters", "voters_outgoing")]
@@ -464,7 +464,7 @@ def secret_file(cluster: Statuses) -> Findings:
 
 
 @_rule
-def certificate_ends(cluster: Statuses) -> Findings:
+def certificate_expires(cluster: Statuses) -> Findings:
     for n, status in cluster.running.items():
         for name, end_s in status.get("process", {}).get("certificates", {}).items():
             end = datetime.fromtimestamp(end_s, UTC)

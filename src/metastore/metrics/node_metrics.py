@@ -58,7 +58,7 @@ def of_status(status: Mapping[str, Any] | None) -> Iterator[Metric]:
     if status is None:
         yield metric("etcd_server_has_leader", ((), 0))
         yield metric("metastore_available", ((), 0))
-        yield metric("metastore_finding", (("no_answer", "error", ""), 1))
+        yield metric("metastore_finding", (("no_reply", "error", ""), 1))
         return
     yield from _of_raft(status)
     yield from _of_store(status["store"])

@@ -86,7 +86,7 @@ class Program:
         """Must be called just after a fork, when the clients have no connections."""
         for client in self._clients:
             fresh = Discovery(parse_endpoints(cluster.endpoints), is_pinned=False)
-            fresh.on_new_history = client._discovery.on_new_history
+            fresh.on_new_timeline = client._discovery.on_new_timeline
             vars(client._discovery).update(vars(fresh))
 
     def _started_by_test(self) -> list[Dispatcher]:

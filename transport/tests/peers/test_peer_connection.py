@@ -138,7 +138,7 @@ def test_after_the_last_address_of_a_peer_the_first_one_is_tried_again(
     ("taken_by", "why"),
     [
         ({"node_id": 1}, "duplicate node"),
-        ({"node_id": 2, "cluster": 8}, "stranger cluster"),
+        ({"node_id": 2, "cluster": 8}, "foreign cluster"),
         ({"node_id": 3}, "wrong node"),
     ],
 )

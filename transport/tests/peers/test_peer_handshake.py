@@ -2,7 +2,7 @@
 
 import pytest
 
-from metastore.transport.limits import STRANGERS_MAX
+from metastore.transport.limits import REFUSED_SENDERS_MAX
 from metastore.transport.peers.peer_handshake import (
     MAGIC,
     NO_BOOTSTRAP,
@@ -51,7 +51,7 @@ def admission() -> PeerVerifier:
         (of_version(header(), 1), PeerRefusal.OTHER_VERSION),
         (of_version(header(), 4) + b"and longer", PeerRefusal.OTHER_VERSION),
         (header(bootstrap=BOOTSTRAP), PeerRefusal.OTHER_BOOTSTRAP),
-        (header(cluster=8), PeerRefusal.STRANGER_CLUSTER),
+        (header(cluster=8), PeerRefusal.FOREIGN_CLUSTER),
         (header(node=3), PeerRefusal.UNKNOWN_NODE),
         (header(node=ME), PeerRefusal.DUPLICATE_NODE),
         (header(node=GONE), PeerRefusal.REMOVED),
@@ -180,7 +180,7 @@ def test_refusals_of_unknown_senders_are_counted_under_one_id(admission: PeerVer
 def test_the_list_of_refused_senders_is_limited_and_reports_each_sender_once(
     admission: PeerVerifier,
 ) -> None:
-    senders = [header(node=100 + i) for i in range(STRANGERS_MAX + 1)]
+    senders = [header(node=100 + i) for i in range(REFUSED_SENDERS_MAX + 1)]
     for data in senders:
         admission.note_refused(data)
     assert not admission.was_refused(senders[0])

@@ -182,7 +182,7 @@ def speak(raw: Any, address: str, header: bytes, *frames: bytes) -> Any:
 @pytest.mark.parametrize(
     ("header", "reason"),
     [
-        (encode_header(Header(8, 2, 77, 1)), "stranger cluster"),
+        (encode_header(Header(8, 2, 77, 1)), "foreign cluster"),
         (encode_header(Header(CLUSTER, 3, 77, 1)), "unknown node"),
         (encode_header(Header(CLUSTER, 1, 77, 1)), "duplicate node"),
         (of_version(encode_header(Header(CLUSTER, 2, 77, 1)), 7), "other version"),

@@ -25,12 +25,12 @@ from metastore.transport.protocol.envelope import (
     Fetched,
     Frame,
     Hello,
-    HistoryId,
     MemberAddresses,
     ProgressRequest,
     ReadLevel,
     Request,
     Results,
+    TimelineId,
     Watched,
     WatchRequest,
     Welcome,
@@ -66,7 +66,7 @@ FROM_CLIENTS = {
     Fetch(7, LARGEST_ID, 0, BACKUP_PIECE_BYTES_MAX): (8, 7, LARGEST_ID, 0, BACKUP_PIECE_BYTES_MAX),
 }
 FROM_NODES = {
-    Welcome(7, 99, 1, 2, MEMBERS, HistoryId(3, 4), "no"): (
+    Welcome(7, 99, 1, 2, MEMBERS, TimelineId(3, 4), "no"): (
         1,
         7,
         99,

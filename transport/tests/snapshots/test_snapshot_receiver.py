@@ -192,7 +192,7 @@ def test_a_newer_offer_replaces_the_current_transfer_and_its_sender_is_declined(
 @pytest.mark.parametrize(
     ("header", "reason"),
     [
-        (encode_header(Header(8, 2, 77, 5)), "stranger cluster"),
+        (encode_header(Header(8, 2, 77, 5)), "foreign cluster"),
         (encode_header(Header(CLUSTER, 1, 77, 5)), "duplicate node"),
         (encode_header(Header(CLUSTER, 4, 77, 5)), "unknown node"),
         (encode_header(Header(CLUSTER, 2, 77, 5, to=3)), "wrong node"),

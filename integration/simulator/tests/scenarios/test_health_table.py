@@ -18,7 +18,7 @@ from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import QuarantineChange
 
 NOTICED_S = 20.0  # the idle time before the leader's own write, and the grace period of the rules
-MISSING = {"error": {"code": "no_answer", "message": "no answer"}}
+MISSING = {"error": {"code": "no_reply", "message": "no answer"}}
 Fault = Callable[[SimulatedNodes, Sequence[int]], None]
 
 
@@ -128,7 +128,7 @@ def test_the_writes_of_an_idle_leader_change_no_revision_and_do_not_fill_the_log
     assert node.replication.recovered.mirror.newest.index > index
 
 
-def test_followers_that_cannot_reach_each_other_leave_no_reserve() -> None:
+def test_followers_that_cannot_reach_each_other_leave_no_fault_tolerance() -> None:
     cluster = SimulatedNodes(Simulation(3))
     cluster.start()
     cluster.settle()

@@ -63,7 +63,7 @@ def test_a_store_that_grows_pauses_until_its_second_member_votes() -> None:
     assert "(2 of 3); not yet in this store: 10.0.0.2:7001, 10.0.0.3" in first.real.waits_for()
     deployment.start(3)
     assert deployment.simulation.run_until(
-        lambda: not first.real.cluster.split_guard.waits_for, 30.0
+        lambda: not first.real.cluster.split_brain_guard.waits_for, 30.0
     )
     assert first.real.cluster.members.membership.voter_ids == {1, 3}
     assert deployment.write() == [1]

@@ -50,7 +50,7 @@ def test_the_second_successor_campaigns_a_turn_later_if_the_first_is_down() -> N
     network.isolate(1)
     network.isolate(5)
     lose(network, 2, 3, 4)
-    for _ in range(network[4].core.raft.config.turn_ticks):
+    for _ in range(network[4].core.raft.config.campaign_slot_ticks):
         assert not leaders_of_term_2(network)
         for node_id in (2, 3, 4):
             network.tick(node_id)
@@ -79,7 +79,7 @@ def test_a_pre_vote_from_long_ago_is_not_granted_later() -> None:
     network = led_by_1(3, 2)
     network.cut(1, 3)
     lose(network, 3)
-    network.tick(2, network[2].core.raft.config.turn_ticks + 1)
+    network.tick(2, network[2].core.raft.config.campaign_slot_ticks + 1)
     lose(network, 2)
     assert not leaders_of_term_2(network)
 

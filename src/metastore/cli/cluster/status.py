@@ -74,7 +74,7 @@ def view_cluster(ctx: click.Context, previous: ClusterView | None = None) -> Clu
         addresses, answers = _ask(ctx, known)
     except Unavailable as error:
         advice = f"asked at {', '.join(find_endpoints(ctx))}{folder_hint(ctx)}"
-        finding = Finding(ERROR, str(error), advice, rule="no_answer")
+        finding = Finding(ERROR, str(error), advice, rule="no_reply")
         return ClusterView(datetime.now(UTC), {}, {}, Verdict.of([finding]))
     now = datetime.now(UTC)
     return ClusterView(now, addresses, answers, judge(answers, now), endpoint)

@@ -128,7 +128,7 @@ def test_status_keeps_the_known_address_of_a_stopped_member_that_has_registered_
     cluster[1].stop()
     shown = run("--endpoints", cluster[2].address, "--timeout", "0.4", "status")
     row = shown.stdout.splitlines()[1].split()
-    assert (row[1], row[-1]) == ("no_answer", cluster[1].status_address)
+    assert (row[1], row[-1]) == ("no_reply", cluster[1].status_address)
 
 
 def test_status_lists_every_node_and_reports_nodes_that_do_not_answer(
@@ -141,7 +141,7 @@ def test_status_lists_every_node_and_reports_nodes_that_do_not_answer(
     shown = run(*endpoints, "status")
     assert shown.exit_code == 1
     rows = [line.split() for line in shown.stdout.splitlines()]
-    assert rows[1][:2] == ["1", "no_answer"]
+    assert rows[1][:2] == ["1", "no_reply"]
     first, second = (str(NodeAddress(*member[3:7])) for member in cluster.infos)
     assert rows[2] == ["2", "leader", "7", "2", "12", "12", "voter", second]
     assert rows[1][-2:] == ["learner", first]

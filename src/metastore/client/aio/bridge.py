@@ -159,7 +159,7 @@ class Bridge(ForkAware):
         """Sends a call, together with all other calls of this turn of the loop. Returns a future
         that is done when the call has ended."""
         self._thread()
-        if call.is_read or not call.is_harmless:  # a keep-alive must never wait for a watch
+        if call.is_read or not call.is_idempotent:  # a keep-alive must never wait for a watch
             call.follows = self._watches_count
         waiting = self._expect(call)
         if not self._unsent:

@@ -77,7 +77,7 @@ def ask_statuses(
             question.close()
     return {
         question.address: question.answer
-        or _error("no_answer", f"no answer within {round(limit_s, 2):g} s{question.trouble}")
+        or _error("no_reply", f"no answer within {round(limit_s, 2):g} s{question.trouble}")
         for question in questions
     }
 

@@ -5,7 +5,7 @@ routing        numbers the writes, and is the only module that decides about ret
 quorum_reads   collects the confirmations that make a read linearizable in one round trip
 watch_manager  moves a watch to another node if its node fails; watch_state has its position
 pool           the open connections, and the choice of one for a request
-discovery      the members, the leader and the history, as the nodes have reported them
+discovery      the members, the leader and the timeline, as the nodes have reported them
 connection     one connection, and the requests that wait on it
 environment    the interfaces to clocks and sockets, which the simulator replaces
 sockets        the real sockets; client_keys.py has their keys

@@ -77,7 +77,7 @@ class PendingRequest:
         "index",
         "is_done",
         "is_forwarded",
-        "is_harmless",
+        "is_idempotent",
         "is_lost",
         "is_of_members",
         "is_read",
@@ -113,8 +113,8 @@ class PendingRequest:
         self.is_read = is_read_only(operations)
         # For a harmless request, it does not matter whether the cluster applied it twice, once or
         # not at all.
-        self.is_harmless = self.is_read or all(op.is_harmless for op in operations)
-        self.is_repeatable = self.is_harmless or _repeats_itself(operations)
+        self.is_idempotent = self.is_read or all(op.is_idempotent for op in operations)
+        self.is_repeatable = self.is_idempotent or _repeats_itself(operations)
         # The store contains the sessions, and requests about members never reach the store.
         self.is_of_members = isinstance(operations[0], NodeOperation)
         self.wants_session = use_sessions and not self.is_of_members and not self.is_repeatable
@@ -164,7 +164,7 @@ class PendingRequest:
 
     def may_have_happened(self) -> bool:
         """Returns whether the cluster may have applied the request."""
-        return (self.is_sent or self.is_lost) and not self.is_harmless
+        return (self.is_sent or self.is_lost) and not self.is_idempotent
 
     def revision_in(self, results: Sequence[Result]) -> int:
         """Returns the revision of the store in these results, or 0 if the results contain none."""

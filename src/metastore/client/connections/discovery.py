@@ -1,4 +1,4 @@
-"""Records what the nodes report: the members, the leader and the history of the store.
+"""Records what the nodes report: the members, the leader and the timeline of the store.
 
 Discovery sends nothing; pool.py has the connections. Not thread-safe. No method blocks. All times
 are in seconds of the driver's `now()`.
@@ -11,7 +11,7 @@ from metastore.client.errors import MetastoreError, WrongCluster
 from metastore.client.log import LOG
 from metastore.transport.addresses import address_for_client, folder_or_none, folder_status
 from metastore.transport.limits import RequestLimits
-from metastore.transport.protocol.envelope import HistoryId, MemberAddresses
+from metastore.transport.protocol.envelope import MemberAddresses, TimelineId
 
 PAUSE_S_MIN = 0.02  # seconds of the first pause after a failure
 PAUSE_S_MAX = 0.5  # seconds; the pause doubles up to this value
@@ -52,8 +52,8 @@ class Discovery:
         self.given = tuple(dict.fromkeys(endpoints))
         self.is_pinned = is_pinned
         self.cluster_id = 0  # 0: no node has reported it yet
-        self.history: HistoryId | None = None  # of the store; None until a node has reported it
-        self.on_new_history: Callable[[], None] = lambda: None  # must not block
+        self.timeline: TimelineId | None = None  # of the store; None until a node has reported it
+        self.on_new_timeline: Callable[[], None] = lambda: None  # must not block
         self.leader_id = 0  # 0: no leader was reported
         self.known_revision = 0  # the highest revision in any reply so far
         self.members: dict[int, MemberAddresses] = {}
@@ -155,10 +155,10 @@ class Discovery:
         """Removes all information about a cluster that was replaced by another one."""
         LOG.warning(
             "the store was restored, recovered or replaced: this client has lost its locks and "
-            "leases, its watches end, and it continues with the new history"
+            "leases, its watches end, and it continues with the new timeline"
         )
-        self.history = None
-        self.on_new_history()
+        self.timeline = None
+        self.on_new_timeline()
         self.cluster_id = self.leader_id = self._logged_leader_id = self._members_source_id = 0
         self.known_revision = 0
         self.members.clear()

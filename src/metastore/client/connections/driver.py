@@ -222,17 +222,17 @@ class Driver(ForkAware):
         # Give that thread time for its turn.
         if not self.wait(is_done, self.now() + TURN_S_MAX):
             text = "the time limit of the request has passed"
-            raise Unavailable(text) if call.is_harmless else unknown_of(call, text)
+            raise Unavailable(text) if call.is_idempotent else unknown_of(call, text)
 
     @property
     def endpoints(self) -> Sequence[str]:
         """The endpoints that the program has given."""
         return self._router.discovery.given
 
-    # Histories
+    # Timelines
 
-    def on_new_history(self, method: Callable[[], None]) -> None:
-        """Calls the method under the lock, before any reply of a new history. Keeps no reference to
+    def on_new_timeline(self, method: Callable[[], None]) -> None:
+        """Calls the method under the lock, before any reply of a new timeline. Keeps no reference to
         its object, so that a dropped client still closes at once."""
         reference = weakref.WeakMethod(method)
 
@@ -240,7 +240,7 @@ class Driver(ForkAware):
             if (alive := reference()) is not None:
                 alive()
 
-        self._router.discovery.on_new_history = call
+        self._router.discovery.on_new_timeline = call
 
     # Watches
 

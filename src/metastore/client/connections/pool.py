@@ -21,7 +21,7 @@ QUESTION_S_MAX = 3.0  # seconds after which the client repeats a question withou
 NEXT_ENDPOINT_S = 0.1  # seconds for an endpoint to answer before the client tries the next one
 DETOUR_S = 0.3  # seconds for the leader to answer before another node is asked to forward
 DIRECT_AGAIN_S = 5.0  # seconds between two attempts to reach the leader while another node forwards
-OLDER_HISTORY = (
+OLDER_TIMELINE = (
     "this node has the store from before a restore, and this client has used the restored one. "
     "Stop the node; if the restore was undone, restart the program"
 )
@@ -40,7 +40,7 @@ class ConnectionPool:
         self.discovery = discovery
         self.connections: dict[str, Connection] = {}
         self.changes_count = 0  # grows when the set of connections changes
-        # Called with the connection on which the new history was found.
+        # Called with the connection on which the new timeline was found.
         self.on_cluster_replaced: Callable[[Connection], None] = lambda connection: None
         self._environment = environment
         self._security = security
@@ -189,7 +189,7 @@ class ConnectionPool:
 
     def why_not_serving(self, connection: Connection, now: float) -> str:
         """Returns the reason of a node that serves no keys yet, and asks for news. The client sends
-        it no such request, because the reply could come from a history that it does not know."""
+        it no such request, because the reply could come from a timeline that it does not know."""
         self.ask_for_leader(connection, 0, now)
         for endpoint in self.discovery.endpoints():
             self.connection_or_none(endpoint, now)
@@ -229,7 +229,7 @@ class ConnectionPool:
     def on_welcome(self, connection: Connection, welcome: envelope.Welcome) -> None:
         connection.greeting_ids.discard(welcome.request_id)
         if self.discovery.cluster_id in (0, welcome.cluster_id):
-            connection.refusal = self._follow_history(connection, welcome)
+            connection.refusal = self._follow_timeline(connection, welcome)
             if connection.refusal:
                 connection.is_broken, connection.is_ready = True, False
                 return
@@ -254,10 +254,10 @@ class ConnectionPool:
             if welcome.leader_id not in (0, connection.other_than):
                 self.discovery.pause.until = 0.0  # the client has waited for this
 
-    def _follow_history(self, connection: Connection, welcome: envelope.Welcome) -> str:
-        """Moves the client to the history of this node if that has replaced the known one. Returns
+    def _follow_timeline(self, connection: Connection, welcome: envelope.Welcome) -> str:
+        """Moves the client to the timeline of this node if that has replaced the known one. Returns
         why the client must not use the node, or ""."""
-        known, found = self.discovery.history, welcome.history
+        known, found = self.discovery.timeline, welcome.timeline
         if welcome.refusal:
             # The leader of a store that waits must not hide the leader of one that serves.
             is_leader = welcome.leader_id == welcome.node_id
@@ -267,10 +267,10 @@ class ConnectionPool:
                 if not self._has_replaced_all(connection):
                     return OTHER_STORE
             elif found.began_us < known.began_us:
-                return OLDER_HISTORY
+                return OLDER_TIMELINE
             self.discovery.forget_cluster()
             self.on_cluster_replaced(connection)
-        self.discovery.history = found
+        self.discovery.timeline = found
         return ""
 
     def _has_replaced_all(self, connection: Connection) -> bool:

@@ -52,7 +52,7 @@ from metastore.client.errors import (
 from metastore.client.results import ErrorResult, error_of
 from metastore.transport.addresses import address_for_client
 from metastore.transport.errors import Malformed
-from metastore.transport.limits import ANSWER_FRAME_BYTES_MAX
+from metastore.transport.limits import REPLY_FRAME_BYTES_MAX
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
 from metastore.transport.protocol.operations import SessionClose, SessionHeader, SessionOpen
@@ -384,11 +384,11 @@ class Router:
             self._move_reads(former)  # it answers, but may be cut off from the others
 
     def _on_cluster_replaced(self, found_at: Connection) -> None:
-        """Closes the other connections, on which replies of the old history could still arrive."""
+        """Closes the other connections, on which replies of the old timeline could still arrive."""
         self.watching.on_cluster_replaced()
         for connection in list(self.nodes.connections.values()):
             if connection is not found_at and connection.is_ready and not connection.not_serving:
-                self._drop(connection, "it has the history from before a restore", self._now())
+                self._drop(connection, "it has the timeline from before a restore", self._now())
 
     def _move_reads(self, connection: Connection) -> None:
         """Takes the reads away from a leader that has lost its majority. It would refuse a write at
@@ -415,7 +415,7 @@ class Router:
     def _on_malformed(
         self, connection: Connection, frame: bytes, error: Malformed, now: float
     ) -> None:
-        if len(frame) > ANSWER_FRAME_BYTES_MAX:
+        if len(frame) > REPLY_FRAME_BYTES_MAX:
             # The reply to a repeated request would be too large as well. The node is not faulty, so
             # keep the connection.
             call = connection.waiting.pop(envelope.peek_request_id(frame), None)
@@ -442,7 +442,7 @@ class Router:
             call.fail(WrongVersion(text) if call.is_read else unknown_of(call, text))
             return
         first = results[0]
-        is_in_doubt = call.is_lost and not call.is_harmless
+        is_in_doubt = call.is_lost and not call.is_idempotent
         if is_in_doubt and isinstance(first, Failure) and first.code == Code.PERMISSION_DENIED:
             # The earlier attempt may have been applied before the permission was taken away.
             call.fail(unknown_write(first.message))

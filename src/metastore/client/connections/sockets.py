@@ -119,9 +119,9 @@ class SocketChannel:
         try:
             self.messages.send(frames)
         except zmq.Again:
-            self.messages.awaits_room = True
+            self.messages.awaits_capacity = True
             return False
-        self.messages.awaits_room = False
+        self.messages.awaits_capacity = False
         return True
 
     def receive_or_none(self) -> Sequence[bytes] | None:

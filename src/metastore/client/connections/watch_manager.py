@@ -46,7 +46,7 @@ class WatchManager:
         return bool(self._moving or self.unsettled)
 
     def on_cluster_replaced(self) -> None:
-        """Marks all accepted watches as outdated, because their revisions belong to the history of
+        """Marks all accepted watches as outdated, because their revisions belong to the timeline of
         the old cluster."""
         for stream in self.streams:
             stream.is_outdated = stream.is_created

@@ -35,7 +35,7 @@ from metastore.client.leases.background import (
     Work,
     pause,
 )
-from metastore.client.leases.lease_state import CLOSED, ENDED, NEW_HISTORY, LeaseEntry, LeaseState
+from metastore.client.leases.lease_state import CLOSED, ENDED, NEW_TIMELINE, LeaseEntry, LeaseState
 from metastore.client.log import LOG
 from metastore.client.process_bound import ForkAware, abandon
 from metastore.client.results import (
@@ -75,9 +75,9 @@ class Keeper(ForkAware):
         self.timeout_s = timeout_s
         self.now = driver.now
         self.driver = driver
-        self.new_histories = 0  # how often the client has seen its store restored or replaced
+        self.new_timelines = 0  # how often the client has seen its store restored or replaced
         self._start()
-        driver.on_new_history(self._lose_all)
+        driver.on_new_timeline(self._lose_all)
 
     def _start(self) -> None:
         self._lock = threading.RLock()  # reentrant, for `close` in a signal handler
@@ -206,11 +206,11 @@ class Keeper(ForkAware):
         raise LeaseLost(entry.lease.id, entry.lease.lost_reason or "its grant came too late")
 
     def _lose_all(self) -> None:
-        """A new history can have a lease without its newest keys, and give these to others."""
-        self.new_histories += 1
+        """A new timeline can have a lease without its newest keys, and give these to others."""
+        self.new_timelines += 1
         for lease in list(self._leases):
             if lease.is_granted:
-                lease.lose(NEW_HISTORY)
+                lease.lose(NEW_TIMELINE)
 
     # One coroutine for each lease
 
@@ -234,7 +234,7 @@ class Keeper(ForkAware):
         _report_losses(lease)
         if failure is not None:  # only now, because the holders must learn of the loss
             raise failure
-        if lease.is_shared and lease.lost_reason == NEW_HISTORY:
+        if lease.is_shared and lease.lost_reason == NEW_TIMELINE:
             await self._revoke_after(held, lease)
 
     async def _rest(self, lease: LeaseState, until: float) -> None:
@@ -247,7 +247,7 @@ class Keeper(ForkAware):
                 await self._sweep(lease, min(until, self.now() + KEYS_POLL_S))
 
     async def _revoke_after(self, held: Sequence[LeaseEntry], lease: LeaseState) -> None:
-        """Ends a lease that the new history may have, as soon as no work relies on it. Its keys
+        """Ends a lease that the new timeline may have, as soon as no work relies on it. Its keys
         would otherwise keep everybody waiting for a whole time to live."""
         deadline = self.now() + lease.ttl_s
         while any(entry.is_wanted for entry in held):
@@ -307,7 +307,7 @@ class Keeper(ForkAware):
         if listed.ttl_s < 0:
             lease.lose(ENDED)
         elif listed.revision < newest:  # somebody has put back older copies of the disks
-            lease.lose(NEW_HISTORY)
+            lease.lose(NEW_TIMELINE)
         # The key of an ending that has been added meanwhile is no stray: the ending needs it.
         elif (deletions := _compare(lease, listed)) and not lease.endings:
             await self._background.perform([[deletion] for deletion in deletions], deadline)

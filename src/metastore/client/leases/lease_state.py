@@ -24,7 +24,7 @@ from metastore.transport.protocol.operations import Operation
 
 KEEP_ALIVES_PER_TTL = 3
 ENDED = "it expired or was revoked"
-NEW_HISTORY = "the store was restored or replaced"
+NEW_TIMELINE = "the store was restored or replaced"
 CLOSED = "the client was closed"
 
 

@@ -125,7 +125,7 @@ class Exchange(Holder, Generic[AnyMessage]):
     async def reclaim(self, message: BaseMessage) -> None:
         """Claims a message again after the loss of its lease, unless it is gone or another worker
         has it. `message.is_held` tells the result. This counts as no attempt."""
-        if message._new_histories != self._keeper.new_histories:
+        if message._new_timelines != self._keeper.new_timelines:
             return  # its key can belong to another message now
         rules = message._rules
         place, key = rules.prefix + message._place, rules.prefix + TAKEN + message._place

@@ -260,7 +260,7 @@ class MessageDispatcher(Dispatcher):
     async def _confirm(self, exchange: Exchange[BaseMessage], count: int) -> None:
         """Forgets the first `count` endings, which the exchange has sent."""
         for message, entry, ending in exchange.lost:
-            if message._new_histories != self.keeper.new_histories:
+            if message._new_timelines != self.keeper.new_timelines:
                 continue  # its key can belong to another message now
             if ending.ending == Ending.DONE:
                 # The next claim removes a place without a body, so no further attempt begins.

@@ -129,7 +129,7 @@ class BaseMessage(Holder, HasValue):
         self.queue, self.attempts = rules.name, self._history.attempts + 1
         self.fencing_token, self._is_store_full = claimed.revision, claimed.is_full
         self._claimed_ms, self._lease_id = claimed.now_ms, 0
-        self._new_histories = self._keeper.new_histories
+        self._new_timelines = self._keeper.new_timelines
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.id} attempts={self.attempts} {self._state_text}>"

@@ -24,11 +24,11 @@ def from_reserve(operation: Operation) -> Operation:
     """Returns the put so that a full store accepts it, too."""
     match operation:
         case ExtendedPut():
-            return structs.replace(operation, flags=operation.flags | Flag.RESERVE)
+            return structs.replace(operation, flags=operation.flags | Flag.HEADROOM)
         case Enqueue():
             return structs.replace(operation, uses_reserve=True)
         case Put(key=key, value=value, lease=lease, flags=flags):
-            return ExtendedPut(key, value, lease, flags | Flag.RESERVE, ttl_s=0)
+            return ExtendedPut(key, value, lease, flags | Flag.HEADROOM, ttl_s=0)
     raise TypeError(f"a {type(operation).__name__} is no put")
 
 

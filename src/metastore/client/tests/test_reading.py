@@ -54,7 +54,7 @@ def test_a_range_with_a_too_large_reply_fails_but_a_scan_reads_smaller_pages(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for module in (routing, limits):
-        monkeypatch.setattr(module, "ANSWER_FRAME_BYTES_MAX", 1536 * 1024)
+        monkeypatch.setattr(module, "REPLY_FRAME_BYTES_MAX", 1536 * 1024)
     values = [bytes([number]) * 400_000 for number in range(20)]
     with client_of(cluster.leader) as client:
         client.batch([schema.put(b"a%04d" % number, b"small") for number in range(60)])

@@ -3,7 +3,7 @@
 from typing import Any
 
 from metastore.dashboard.history import join
-from metastore.metrics.history import Sample
+from metastore.metrics.time_series import Sample
 
 VOTERS = [1, 2, 3]
 

@@ -203,8 +203,8 @@ async def test_a_read_fails_with_data_loss_if_all_replicas_are_corrupt(
 async def test_a_too_large_reply_raises_answer_too_large(
     link: NodeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("metastore.transport.limits.ANSWER_FRAME_BYTES_MAX", 1000)
-    monkeypatch.setattr(routing, "ANSWER_FRAME_BYTES_MAX", 1000)
+    monkeypatch.setattr("metastore.transport.limits.REPLY_FRAME_BYTES_MAX", 1000)
+    monkeypatch.setattr(routing, "REPLY_FRAME_BYTES_MAX", 1000)
     await link.ask(CALLER, schema.put(b"k", bytes(2000)))
     with pytest.raises(ResultTooLarge):
         await link.ask(CALLER, READ)

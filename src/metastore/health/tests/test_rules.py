@@ -10,7 +10,7 @@ from metastore.health.rules import RULES
 from metastore.health.verdict import Health, judge, judge_node, why_not_alive
 
 NOW = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
-NO_ANSWER = {"error": {"code": "no_answer", "message": "no answer within 0.5 s"}}
+NO_ANSWER = {"error": {"code": "no_reply", "message": "no answer within 0.5 s"}}
 
 
 def cluster(**changes: Any) -> dict[int, dict[str, Any]]:
@@ -264,7 +264,7 @@ def test_the_voters_whose_failure_would_stop_all_writes_are_named(
     }
     links = {f"n{n}": {"symptoms": {"unreached_peers": [[to, 9.0]]}} for n, to in broken}
     verdict = judge(cluster(n1=leader, **links), NOW)
-    found = [one.nodes for one in verdict.findings if one.rule == "no_reserve"]
+    found = [one.nodes for one in verdict.findings if one.rule == "no_fault_tolerance"]
     assert found == ([needed] if needed else [])
     assert verdict.health is not Health.UNAVAILABLE
 
@@ -312,10 +312,13 @@ def test_a_node_that_is_cut_off_gives_one_finding_and_the_lost_reserve(
     alone = {"state": "pre-candidate", "leader_id": 0, "leaderless_s": 9.0}
     answers = cluster(n1=leader | unreached(3), n2=unreached(3), n3=alone | unreached(*own_links))
     verdict = judge(answers, NOW)
-    assert [one.rule for one in verdict.findings] == ["cut_off", "no_reserve"]
+    assert [one.rule for one in verdict.findings] == ["cut_off", "no_fault_tolerance"]
     assert "the peer port of node 3 fail" in verdict.findings[0].advice
     assert verdict.summary.endswith("if node 1 or 2 fails, nothing can be written")
-    assert [one.rule for one in judge_node(answers[1]).findings] == ["member_missing", "no_reserve"]
+    assert [one.rule for one in judge_node(answers[1]).findings] == [
+        "member_missing",
+        "no_fault_tolerance",
+    ]
 
 
 def test_a_missing_leader_makes_the_cluster_unavailable_and_is_reported_first() -> None:

@@ -178,7 +178,7 @@ def test_an_unencrypted_status_request_suggests_that_the_node_may_use_keys(
     context: Any, keyed: FakeCluster
 ) -> None:
     for answer in ask(context, keyed, None):
-        assert answer["error"]["code"] == "no_answer"
+        assert answer["error"]["code"] == "no_reply"
         assert NO_HANDSHAKE in answer["error"]["message"]
 
 
@@ -193,7 +193,7 @@ def test_a_handshake_that_takes_too_long_is_not_blamed_on_the_secret(
         thread.start()
         (answer,) = ask_statuses(context, [address], 0.5, ClientSecurity(token(OLD))).values()
         thread.join()
-    assert answer["error"]["code"] == "no_answer"
+    assert answer["error"]["code"] == "no_reply"
     assert "secret" not in answer["error"]["message"]
 
 

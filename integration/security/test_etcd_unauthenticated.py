@@ -13,7 +13,7 @@ from integration.etcd.etcd_starts import METASTORE, EtcdLike, members, post
 from integration.support.etcd_tools import run
 from metastore import Client
 from metastore.client.errors import PermissionDenied
-from metastore.node.access.strangers import NOT_ADDED
+from metastore.node.access.unauthenticated import NOT_ADDED
 from metastore.testing.waiting import eventually
 
 KEY = {"key": "YQ=="}
@@ -47,7 +47,7 @@ def test_the_native_commands_show_the_status_but_no_keys(etcds: EtcdLike) -> Non
                     call()
     shown = run("metastore", "--endpoints", etcds.sockets("a"), "status").stdout
     assert shown.count(" voter  127.0.0.1:") == 2
-    assert "no_answer" not in shown
+    assert "no_reply" not in shown
 
 
 def test_a_node_joins_only_after_member_add(etcds: EtcdLike) -> None:

@@ -6,7 +6,7 @@ have the same one. So a node serves clients only under three conditions:
 * A majority of the setting `members` has been members in its log. Only one store can have that
   majority, because an empty node commits itself to one store (enrollment.py).
 * If the node has moved to a new address, it is no copy of a node that still runs.
-* After a restore, the new history has begun (engines/history.py).
+* After a restore, the new timeline has begun (engines/timeline.py).
 
 While it waits, the node sends probes to find out who is at the other addresses. Silence never
 counts for the majority. docs/decisions/0029 has the argument.
@@ -25,13 +25,13 @@ from metastore.node.settings.values import ListedMember
 from metastore.node.storage.identity import CopiedDirectory, Identity, JoinRefused, OtherBootstrap
 from metastore.transport.addresses import address_for_client
 from metastore.transport.peers.peer_handshake import NO_BOOTSTRAP, BootstrapId
-from metastore.transport.protocol.envelope import HistoryId
-from metastore.transport.protocol.member_ops import MemberState, Probe, ProbeAnswer, Relation
+from metastore.transport.protocol.envelope import TimelineId
+from metastore.transport.protocol.member_ops import MemberState, Probe, ProbeReply, Relation
 
-PROBE_PAUSE_MS = 500  # between two rounds of probes
+PROBE_INTERVAL_MS = 500  # between two rounds of probes
 LAST_MESSAGES_MS = 3_000  # for which messages of a process can still arrive after its end
-NEW_HISTORY = "a leader, which begins the new history after the restore"
-FIRST_ANSWERS = "the answer whether another store runs at the addresses in its settings"
+NEW_TIMELINE = "a leader, which begins the new timeline after the restore"
+FIRST_REPLIES = "the answer whether another store runs at the addresses in its settings"
 CHECK_OF_MOVE = (
     "another member, to make sure that this node has moved and is no copy of one that still runs"
 )
@@ -49,7 +49,7 @@ def check_join(settings: Settings, identity: Identity, book: AddressBook) -> Non
         )
 
 
-class SplitGuard:
+class SplitBrainGuard:
     """`waits_for` says why this node must not serve clients, or is "".
 
     The node calls `on_tick` once per tick, and `update` at its start, after `on_probed`, and after
@@ -85,7 +85,7 @@ class SplitGuard:
         has_list = bool(self._others or settings.join)
         self._is_confirmed = not has_list or identity.confirmed_list == _own_digest(settings)
         self._former_address = self._find_former_address()
-        self._answers: Mapping[str, ProbeAnswer] = {}  # of the last round, by client address
+        self._answers: Mapping[str, ProbeReply] = {}  # of the last round, by client address
         self._must_probe = self._has_probed = False
         self._was_asked = False  # by a probe of another member
         self._uptime_ms = self._probed_ms = 0
@@ -98,9 +98,9 @@ class SplitGuard:
         return self.waits_for and f"this node waits for {self.waits_for}"
 
     @property
-    def history(self) -> HistoryId:
-        history = self._store.current_history
-        return HistoryId(history.lineage or self._book.newest.bootstrap.origin, history.began_us)
+    def timeline(self) -> TimelineId:
+        timeline = self._store.timeline
+        return TimelineId(timeline.lineage or self._book.newest.bootstrap.origin, timeline.began_us)
 
     @property
     def may_be_copy(self) -> bool:
@@ -153,9 +153,9 @@ class SplitGuard:
             addresses = [self._former_address, *self._book.client_addresses(), *self._settings.join]
         self._send_probe(probe, list(dict.fromkeys(addresses)))
 
-    def on_probed(self, probe: Probe, answers: Mapping[str, ProbeAnswer]) -> None:
+    def on_probed(self, probe: Probe, answers: Mapping[str, ProbeReply]) -> None:
         """Raises CopiedDirectory or OtherBootstrap if this node must stop."""
-        self._next_probe_ms = self._uptime_ms + PROBE_PAUSE_MS
+        self._next_probe_ms = self._uptime_ms + PROBE_INTERVAL_MS
         if probe.bootstrap != self._book.store:
             return  # the store has grown meanwhile, and its new member took it for another one
         self._answers, self._has_probed = answers, True
@@ -166,19 +166,19 @@ class SplitGuard:
         elif self._is_recovered_minority:
             self._check_other_recoveries()
 
-    def answer(self, probe: Probe) -> ProbeAnswer:
+    def answer(self, probe: Probe) -> ProbeReply:
         """Returns the answer to the probe of another node."""
         membership, silent_ticks = self._book.newest, self._presence.ticks_since(probe.node_id)
         # The remains of a store that has lost its quorum must not stop its successor.
         active = membership.active_ids if self._core.hears_leader else ()
         relation = self._relation_to(probe)
         self._was_asked |= relation is Relation.SAME_STORE
-        return ProbeAnswer(
+        return ProbeReply(
             relation=relation,
             node_id=self._settings.node_id,
             peers=tuple(member.peer for member in membership.members if member.node_id in active),
             has_confirmed=self._is_confirmed and probe.list_digest == self._list_digest,
-            began_us=self.history.began_us,
+            began_us=self.timeline.began_us,
             heard_ms=None if silent_ticks is None else silent_ticks * self._settings.tick_ms,
         )
 
@@ -203,7 +203,7 @@ class SplitGuard:
         fellows = self._book.newest.active_ids - {self._settings.node_id}
         return any(
             answer.has_confirmed and answer.node_id in fellows
-            for answer in self._answers_of(Relation.SAME_STORE).values()
+            for answer in self._replies_of(Relation.SAME_STORE).values()
         )
 
     def _counted_ids(self) -> set[int]:
@@ -216,11 +216,11 @@ class SplitGuard:
     def _id_at(self, listed: ListedMember) -> int:
         """Returns the id of the member at a listed address, or 0. The answer to a probe also finds
         a member that the log knows by another name of its machine."""
-        if answer := self._answers_of(Relation.SAME_STORE).get(listed.client):
+        if answer := self._replies_of(Relation.SAME_STORE).get(listed.client):
             return answer.node_id
         return next((m.node_id for m in self._book.newest.members if m.peer == listed.peer), 0)
 
-    def _answers_of(self, *relations: Relation) -> dict[str, ProbeAnswer]:
+    def _replies_of(self, *relations: Relation) -> dict[str, ProbeReply]:
         return {at: one for at, one in self._answers.items() if one.relation in relations}
 
     def why_not_admit(self) -> str:
@@ -228,8 +228,8 @@ class SplitGuard:
         by chance which of two stores continues. Only a restore is a person's choice already."""
         if self._is_confirmed:
             return ""
-        rivals = self._answers_of(Relation.OTHER_STORE, Relation.COPY).values()
-        if not self._has_probed or any(one.began_us >= self.history.began_us for one in rivals):
+        rivals = self._replies_of(Relation.OTHER_STORE, Relation.COPY).values()
+        if not self._has_probed or any(one.began_us >= self.timeline.began_us for one in rivals):
             return f"a store waits for {self.waits_for}; it answers"
         return ""
 
@@ -238,7 +238,7 @@ class SplitGuard:
         return len(listed.intersection(peers)) >= self._majority
 
     def _check_other_stores(self) -> None:
-        for address, answer in self._answers_of(Relation.OTHER_STORE).items():
+        for address, answer in self._replies_of(Relation.OTHER_STORE).items():
             if self._is_majority(answer.peers):
                 raise OtherBootstrap(
                     f"this node has data of its own, but the store at {_shown(address)} has the "
@@ -251,16 +251,16 @@ class SplitGuard:
         if self.may_be_copy:
             return CHECK_OF_MOVE
         if self._is_confirmed or not self._book.newest.index:
-            if self._store.current_history.is_pending:
-                return NEW_HISTORY
-            return FIRST_ANSWERS if self._is_recovered_minority and not self._has_probed else ""
+            if self._store.timeline.is_pending:
+                return NEW_TIMELINE
+            return FIRST_REPLIES if self._is_recovered_minority and not self._has_probed else ""
         fellows = self._counted_ids() - {self._settings.node_id}
         missing = [member for member in self._others if self._id_at(member) not in fellows]
         text = f"a majority of the setting `members` ({self._majority} of {len(self._others) + 1})"
         if not missing:
             return text
         text += f"; not yet in this store: {_addresses(missing)}. "
-        answered = self._answers_of(Relation.OTHER_STORE, Relation.COPY)
+        answered = self._replies_of(Relation.OTHER_STORE, Relation.COPY)
         if with_data := [member for member in missing if member.client in answered]:
             return text + (
                 f"There is a separate store at each of "
@@ -273,15 +273,15 @@ class SplitGuard:
 
     @property
     def _is_recovered_minority(self) -> bool:
-        if self._book.newest.recovered_from is None or self._store.current_history.is_pending:
+        if self._book.newest.recovered_from is None or self._store.timeline.is_pending:
             return False
         return len(self._counted_ids()) < (2 if self._settings.join else self._majority)
 
     def _check_other_recoveries(self) -> None:
         """The larger store continues, or else the later one, as it does for clients. The cluster
         from before the recovery still lists this node, and stops when it reaches this node."""
-        own_count, began_us = len(self._book.newest.active_ids), self.history.began_us
-        for address, answer in self._answers_of(Relation.OTHER_STORE).items():
+        own_count, began_us = len(self._book.newest.active_ids), self.timeline.began_us
+        for address, answer in self._replies_of(Relation.OTHER_STORE).items():
             lists_this_node = self._settings.own_member.peer in answer.peers
             if not answer.has_confirmed or (lists_this_node and answer.began_us < began_us):
                 continue
@@ -295,10 +295,10 @@ class SplitGuard:
     # A move or a copy
 
     def _check_move(self) -> None:
-        if copies := self._answers_of(Relation.COPY):
+        if copies := self._replies_of(Relation.COPY):
             raise CopiedDirectory(self._settings.node_id, _shown(next(iter(copies))))
         # The other members may reach an original that this node cannot reach.
-        answers = self._answers_of(Relation.SAME_STORE).values()
+        answers = self._replies_of(Relation.SAME_STORE).values()
         heard_ms = [answer.heard_ms for answer in answers if answer.heard_ms is not None]
         if heard_ms and self._probed_ms - min(heard_ms) > LAST_MESSAGES_MS:
             raise CopiedDirectory(self._settings.node_id, _shown(self._former_address))

@@ -122,7 +122,7 @@ def test_a_client_that_disconnects_before_the_reply_leaves_no_watch(bench: Bench
 def test_the_watches_of_a_client_that_sends_requests_but_never_reads_are_removed(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(watch_service, "ANSWERS_WAITING_MAX", 10)
+    monkeypatch.setattr(watch_service, "REPLIES_WAITING_MAX", 10)
     bench.wire.slow.add(b"A")
     bench.watch(1)
     for number in range(20):

@@ -1,6 +1,6 @@
 """The records that a node keeps about its last hour, and that the dashboard shows.
 
-The method `history` of the status socket returns {"uptime_s", "samples", "situations"}, with each
+The method `time_series` of the status socket returns {"uptime_s", "samples", "situations"}, with each
 record as an array, the oldest first. All times are seconds since the start of the node, so the
 clocks of the machines can differ.
 """

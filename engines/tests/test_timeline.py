@@ -1,8 +1,8 @@
-"""The first revision of a new history."""
+"""The first revision of a new timeline."""
 
 import pytest
 
-from metastore.engines.history import BLIND_JUMP, TIME_US_MAX, History
+from metastore.engines.timeline import BLIND_JUMP, TIME_US_MAX, Timeline
 
 
 @pytest.mark.parametrize(
@@ -15,8 +15,8 @@ from metastore.engines.history import BLIND_JUMP, TIME_US_MAX, History
     ],
     ids=["right clock", "snapshot of etcd", "clock behind", "clock far ahead"],
 )
-def test_a_new_history_never_goes_back(wall_ms: int, keeps_revision: bool, first: int) -> None:
-    pending = History(7, 4000, is_pending=True, keeps_revision=keeps_revision)
+def test_a_new_timeline_never_goes_back(wall_ms: int, keeps_revision: bool, first: int) -> None:
+    pending = Timeline(7, 4000, is_pending=True, keeps_revision=keeps_revision)
     begun, revision = pending.begin(wall_ms, 5000)
     assert (revision, begun.lineage, begun.is_pending) == (first, 7, False)
     assert begun.began_us > pending.began_us

@@ -1,9 +1,9 @@
-"""Registrations at a node that serves only its gateway (node/access/strangers.py)."""
+"""Registrations at a node that serves only its gateway (node/access/unauthenticated.py)."""
 
 import pytest
 from msgspec.structs import replace
 
-from metastore.node.access.strangers import (
+from metastore.node.access.unauthenticated import (
     NOT_ADDED,
     ONLY_THE_GATEWAY,
     admitted_or_refusal,
