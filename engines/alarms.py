@@ -1,8 +1,8 @@
 """The alarms of the cluster and the operations that they forbid.
 
 There are two alarms: the space quota is exceeded, or replicas differ. Only log entries set and
-clear alarms, so every replica refuses the same operations. This module never decides whether the
-quota is exceeded or which replica differs.
+clear alarms, so every replica refuses the same operations. The leader, not this module, decides
+when to raise an alarm.
 
 A replica whose state differs from the others is *quarantined*: its node no longer serves clients.
 The quarantined replica still applies all entries, like the others.

@@ -93,8 +93,8 @@ class EntryUnreadable(StorageDamaged):
 
     def __init__(self, entry: LogEntry, why: object) -> None:
         super().__init__(
-            f"entry {entry.index} of term {entry.term} was written by a later release, this one "
-            f"cannot read it ({why}); nothing is lost: upgrade this node and start it again"
+            f"entry {entry.index} of term {entry.term} was written by a later release and cannot "
+            f"be read ({why}); no data is lost: upgrade this node and restart it"
         )
 
 

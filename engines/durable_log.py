@@ -1,7 +1,7 @@
 """The durable Raft log: the rules that are the same for all engines.
 
-Recovery refuses a log in a wrong order, so entries are checked before they are written. A failed
-write or sync is never retried, because the content of the disk is then unknown.
+Entries are validated before they are written, because recovery would refuse a log that is out of
+order. A failed write or sync is never retried, because the content of the disk is then unknown.
 """
 
 from abc import ABC, abstractmethod
@@ -23,17 +23,17 @@ ENTRY_BYTES_MAX = 255 << 20
 class DurableLog(ABC):
     """`append` writes, and `sync` makes the written data durable.
 
-    After recovery, only the disk thread may use the log. A method that fails raises StorageFailed,
-    and so does every later call."""
+    After recovery, only the disk thread may use the log. Once a method has failed with
+    StorageFailed, every later call raises it too."""
 
     def __init__(self) -> None:
         self._snapshot = SnapshotMeta()
         self._terms = TermRuns(0, 0)
-        self._failure: str | None = "the log is not recovered yet"
+        self._failure: str | None = "the log has not been recovered yet"
 
     @abstractmethod
     def recover(self) -> RecoveredLog:
-        """Repairs what a crash has left, and returns the content, which is then durable. Must be
+        """Repairs the effects of a crash, and returns the content, which is then durable. Must be
         called once, before other methods. Raises StorageDamaged if the log is damaged."""
 
     def append(
@@ -119,7 +119,9 @@ def recovered_log(
     term, voted_for, commit = hard_state
     last_index = snapshot.index + len(entries)
     if commit > last_index:
-        warnings += (f"commit index {commit} is past the log, and was lowered to {last_index}",)
+        warnings += (
+            f"commit index {commit} is past the end of the log and was lowered to {last_index}",
+        )
     # All entries in a snapshot are committed, even if the stored commit index is lower.
     clamped = max(min(commit, last_index), snapshot.index)
     return RecoveredLog((term, voted_for, clamped), snapshot, tuple(entries), warnings, commit)
@@ -176,7 +178,9 @@ def check_order(
         term = snapshot.term
     for entry in entries:
         if not base < entry.index <= last + 1:
-            raise ValueError(f"entry {entry.index} does not fit a log of {base + 1} to {last}")
+            raise ValueError(
+                f"cannot append entry {entry.index} to a log that spans {base + 1} to {last}"
+            )
         term = term or terms.term_or_none(entry.index - 1) or 0
         if entry.term < term:
             raise ValueError(f"entry {entry.index} has term {entry.term} after {term}")

@@ -1,7 +1,7 @@
 """The file operations that durability depends on, as methods of one class.
 
-The log and the snapshot files access the disk only through this class. So a test can replace it by
-a file system that fails, is full, or loses data that was not synced.
+The log and the snapshot files access the disk only through this class, so that a test can
+substitute a file system that fails, is full, or loses data that was not synced.
 """
 
 import errno

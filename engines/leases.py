@@ -71,8 +71,8 @@ class StoredLease(Struct):
     `renewed_at` is the index of the log entry that granted the lease or last renewed it. This index
     also distinguishes the lease from an earlier lease with the same id. `remaining_s` is the last
     checkpoint of the remaining time, or 0 if the whole `ttl_s` is left. The object was created at
-    the moment `moment` of its table, see Leases. A lease with `is_own` was made for a key with a
-    TTL, and ends when it has no key any more.
+    the moment `moment` of its table, see Leases. A lease with `is_own` was created for a key with a
+    TTL, and is removed once it has no key.
 
     `owner` is the user whose token has granted the lease, or ADMINISTRATOR. A lease of the etcd API
     has no owner.
@@ -318,7 +318,7 @@ class Leases:
             for name in sorted(leased):
                 self._leases[_ID.unpack_from(name)[0]].keys.append(name[_ID.size :])
         except (KeyError, struct.error, ValueError):
-            raise StorageDamaged(f"an invalid row of a lease: {name!r}") from None
+            raise StorageDamaged(f"invalid lease row: {name!r}") from None
         self.changes = {lease: kept.to_live_s for lease, kept in sorted(self._leases.items())}
         self.emptied = [lease for lease in self.changes if self._leases[lease].is_emptied]
 
@@ -400,7 +400,8 @@ class LeaseOperations:
     # Operations that only the leader itself proposes
 
     def expire(self, operation: LeaseExpire) -> Sliced[None]:
-        """Ends an expired lease, unless it was renewed or granted again after the leader's check.
+        """Revokes an expired lease, unless it was renewed or granted again after the leader's
+        check.
 
         In that case, the client has already received a successful reply, so the lease must stay."""
         found = self._leases.get(operation.lease)
@@ -414,7 +415,7 @@ class LeaseOperations:
         self._leases.stamp_new(operation.stamp)
 
     def resume(self, operation: LeaseResume) -> Sliced[None]:
-        """Ends the leases whose time has run out since their stamp, and shortens the others."""
+        """Revokes the leases whose time has run out since their stamp, and shortens the others."""
         now = operation.stamp
         for lease in self._leases.ids():
             if not self._leases.count_time(lease, now):
@@ -428,8 +429,7 @@ class LeaseOperations:
 
 
 def leased_row(lease: int, key: bytes) -> bytes:
-    """Returns the name of the meta row that the key is attached to the lease. Its value is
-    empty."""
+    """Returns the name of the meta row that attaches the key to the lease. Its value is empty."""
     return LEASED_ROW + _ID.pack(lease) + key
 
 

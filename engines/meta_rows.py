@@ -52,7 +52,7 @@ def encode_owner(owner: str | None) -> bytes:
 
 
 def decode_owner(data: bytes) -> str | None:
-    """Raises ValueError if `encode_owner` has not made the data."""
+    """Returns the owner. Raises ValueError if the data was not produced by `encode_owner`."""
     if data[:1] not in (b"", b"@"):
         raise ValueError(data)
     return data[1:].decode() if data else None

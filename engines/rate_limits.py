@@ -1,15 +1,16 @@
-"""The operation Hit, which counts the hits of a rate limit by the time of the leader.
+"""The Hit operation, which counts hits against a rate limit using the leader's clock.
 
     <prefix><name>            a counter: "start_ms window_ms expires_ms previous current"
-    <prefix>~<time><name>     an entry of the index, from whose time on the counter may have expired
+    <prefix>~<time><name>     an index key; the counter may have expired from this time on
     <prefix>~                 the summary of the index: "entries first_ms latest_ms offset_ms"
 
-A hit on an existing counter writes only this counter. Each hit also visits a few entries that are
-due. It deletes their counters, or moves the entry if the counter is still in use. So counters need
-no leases, and no request deletes many keys. A value of another form counts as missing.
+A hit on an existing counter writes only that counter. Each hit also visits a few index keys that
+are due, and either deletes their counters or, if a counter is still in use, moves its index key. As
+a result, counters need no leases and no request has to delete many keys. A malformed value is
+treated as missing.
 
-The times in the index are the leader's time plus `offset_ms`. When the leader's clock goes back,
-the offset grows by the same amount, so that the entries still become due on schedule.
+Times in the index are the leader's time plus `offset_ms`. When the leader's clock jumps backwards,
+the offset grows by the same amount, so that index keys still become due on schedule.
 """
 
 import re
@@ -31,10 +32,10 @@ from metastore.transport.protocol.results import Code, Failure, HitOk, Result
 VISITS_MAX = 8  # of one hit, which adds at most one entry
 COUNT_MAX = (1 << 63) - 1
 NEVER_MS = 10**16 - 1
-NO_NAME = invalid("a rate limit needs a prefix, and a name that does not begin with '~'")
+NO_NAME = invalid("a rate limit requires a prefix and a name that does not start with '~'")
 TOO_MANY_COUNTERS = Failure(
     Code.RESOURCE_EXHAUSTED,
-    "metastore: too many counters of rate limits; wait until some expire, or raise counters_max",
+    "metastore: too many rate limit counters; wait for some to expire, or raise counters_max",
 )
 
 _COUNTER = re.compile(rb"(\d{1,16}) ([1-9]\d{0,15}) (\d{1,16}) (\d{1,19}) (\d{1,19})")
@@ -121,8 +122,9 @@ class Index:
         self._now_ms = keys.now_ms + self._offset_ms
 
     def is_full(self, counters_max: int) -> bool:
-        """At the maximum, a hit may add a counter only if it will delete one. The entry of a
-        counter in use can be due, too, but is only moved."""
+        """Returns whether a new counter must be refused. At the maximum, a hit may add a counter
+        only if it also deletes one. A due index key does not count if its counter is still in use.
+        """
         if self._entries < counters_max:
             return False
         if self._first_ms > self._now_ms:
@@ -136,7 +138,7 @@ class Index:
         return bool(due) and all(one and one.expires_ms > keys.now_ms for one in counters)
 
     def add(self, name: bytes, expires_ms: int) -> None:
-        """Adds an entry. `expires_ms` is a time of the leader, after the current one."""
+        """Adds an index key. `expires_ms` is a future time on the leader's clock."""
         due_ms = expires_ms + self._offset_ms
         key = b"%s%016d%s" % (self._key, due_ms, name)
         if self._keys.examine(key) is None:  # a deleted counter can have left it

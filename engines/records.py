@@ -102,7 +102,8 @@ class Records(Protocol):
         ...
 
     def __len__(self) -> int:
-        """Returns the number of live keys. A key is live if its newest version is no tombstone."""
+        """Returns the number of live keys. A key is live if its newest version is not a
+        tombstone."""
         ...
 
     def put(self, record: KeyValue, previous: KeyValue | None) -> None:
@@ -135,8 +136,8 @@ class Records(Protocol):
         """Returns how many live keys the changes from `first` on have added to the range. The
         number is negative if more keys were deleted than created.
 
-        Examines at most `changes_max` changes; 0 means no limit. Also returns the position from which
-        the next call must continue, or None if no change is left."""
+        Examines at most `changes_max` changes; 0 means no limit. Also returns the position from
+        which the next call must continue, or None if no change is left."""
         ...
 
     def select(self, start: bytes, end: bytes | None, limit: int) -> list[KeyValue]:

@@ -1,4 +1,4 @@
-"""Client sessions: a repeated command gets its first reply again and is not applied a second time.
+"""Client sessions: a retried command is deduplicated and receives its original reply.
 
 See §6.3 of the Raft dissertation. Sessions are part of the replicated state: they are opened,
 closed and evicted in the order of the log, never by a clock. If a limit is exceeded, old sessions
@@ -178,7 +178,7 @@ class SessionTable:
                 session_id, sequence = _REPLY_NAME.unpack(name[len(REPLY_ROW) :])
                 self._put(sessions[session_id], sequence, value)
         except (KeyError, StructError, ValueError):
-            raise StorageDamaged(f"an invalid row of a session: {name!r}") from None
+            raise StorageDamaged(f"invalid session row: {name!r}") from None
         self._sessions = OrderedDict(sorted(sessions.items(), key=lambda item: item[1].used))
 
     def _to_change_or_none(self, session_id: int) -> StoredSession | None:

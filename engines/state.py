@@ -87,8 +87,8 @@ from metastore.transport.protocol.schema import (
 # may need several slices.
 _Table: TypeAlias = dict[type[Operation], Callable[[Any], Any]]
 
-HASH_ELSEWHERE = "metastore: a hash must be the only operation of its request"
-NOT_A_READ = "only reads are answered without the log"
+HASH_ELSEWHERE = "metastore: a hash must be the only operation in its request"
+NOT_A_READ = "only reads can be served without going through the log"
 
 _READS_TOO_MUCH = Failure(Code.INVALID_ARGUMENT, f"metastore: {READS_TOO_MUCH}")
 
@@ -126,8 +126,8 @@ class State:
         self.authorizer = Authorizer(self.auth, self.leases, self.sessions)
         self._changed: dict[bytes, bytes | None] = {}
         self._stored_scalars = self._scalars()
-        # The position in the log: (index of the entry, counter within the entry). _next_position never
-        # returns the same position twice.
+        # The position in the log: (index of the entry, counter within the entry). _next_position
+        # never returns the same position twice.
         self._index = 0
         self._position = 0
         self.entry_cost = 0.0  # of the last entry so far; see write_costs.py
@@ -455,7 +455,9 @@ def load_tables(meta_rows: Iterable[MetaRow]) -> Tables:
         elif name == SCALARS_ROW:
             scalars = decode_scalars(value)
         else:
-            raise StorageDamaged(f"unknown meta row {name!r}: written by a later release?")
+            raise StorageDamaged(
+                f"unknown meta row {name!r}; it may have been written by a later release"
+            )
     leases.load(of_leases)
     sessions.load(of_sessions)
     auth.load(of_auth)

@@ -1,6 +1,6 @@
 """The interface through which a node uses its state, and the part of it that all engines share.
 
-Store answers calls from the current state. Each engine adds the code that makes this state durable.
+Store serves calls from the current state. Each engine adds the code that makes this state durable.
 """
 
 import math
@@ -276,7 +276,7 @@ class Store(ABC):
         return 0 if found is None else found.renewed_at
 
     def granted_ttl_s(self, lease: int) -> int:
-        """Returns the TTL of a lease that only LeaseRevoke or LeaseExpire can end. Returns 0 for
+        """Returns the TTL of a lease that only LeaseRevoke or LeaseExpire can remove. Returns 0 for
         an unknown lease, and for the lease of a key with a TTL."""
         found = self._state.leases.get(lease)
         return 0 if found is None or found.is_own else found.ttl_s
@@ -479,7 +479,7 @@ class Store(ABC):
     def _check_next(self, index: int, before: int) -> None:
         self._refuse_if_busy()
         if index != before + 1:
-            raise StorageFailed(f"entry {index} is not the one after {before}")
+            raise StorageFailed(f"entry {index} does not follow entry {before}")
 
     def _become(self, applied: SnapshotMeta, state: State) -> None:
         """Replaces the state. The new state continues with the lease clock and the event collection

@@ -1,8 +1,9 @@
-"""Which timeline a state belongs to. A restore or a recovery ends one timeline and begins the next.
+"""Timelines. A restore or a recovery ends the store's current timeline and starts a new one.
 
-The old timeline may have continued after the backup, and so may an earlier restore of the same
-backup. The backup cannot know how far. Only the clock can, so the revision jumps to the time in
-microseconds: no store makes a million revisions per second (docs/decisions/0030).
+The old timeline may have continued after the backup was taken, and the same backup may have been
+restored before, so the backup cannot tell which revisions are already in use. The revision
+therefore jumps to the current time in microseconds, which is higher than all of them because no
+store creates a million revisions per second (docs/decisions/0030).
 """
 
 from typing import NamedTuple
@@ -14,7 +15,8 @@ BLIND_JUMP = 1_000_000  # if the clock is behind the revision, and thus of no us
 
 
 class Timeline(NamedTuple):
-    """The defaults describe a store that was never restored."""
+    """The timeline that a state belongs to. The defaults describe a store that was never
+    restored."""
 
     lineage: Unsigned = 0  # the origin of the first bootstrap, which all later timelines keep
     began_us: Unsigned = 0  # since 1970
@@ -22,7 +24,7 @@ class Timeline(NamedTuple):
     keeps_revision: bool = False  # as after `etcdutl snapshot restore`
 
     def begin(self, wall_ms: int, revision: int) -> tuple["Timeline", int]:
-        """Returns the timeline that begins at this time, and its first revision."""
+        """Returns the timeline that starts at this time, and its first revision."""
         now_us = min(wall_ms * 1000, TIME_US_MAX)
         begun = Timeline(self.lineage, max(now_us, self.began_us + 1))
         if self.keeps_revision:

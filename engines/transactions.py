@@ -11,7 +11,8 @@ Used by mvcc.py. A transaction is executed in three steps, as in etcd:
 After these steps, no write can fail.
 
 The *atomic operations* ExtendedPut, Add and Enqueue read and write in one step. Without them, a
-client would have to repeat a transaction until no other client comes between its read and write.
+client would have to retry a transaction until no other client writes between its read and its
+write.
 """
 
 import re
@@ -106,7 +107,7 @@ _NO_REVISION = 0  # in the result of a nested transaction, because etcd leaves i
 
 class Resolved(NamedTuple):
     """The effect of one operation. `result` gets its revision when the puts are applied. With
-    `ttl_s`, the key gets a lease of its own."""
+    `ttl_s`, the key gets its own lease."""
 
     puts: Sequence[Put]
     result: StoreOk

@@ -49,8 +49,8 @@ NO_SUCH_KEY = invalid(schema.KEY_NOT_FOUND)
 NEEDLESS_VALUE = invalid(schema.VALUE_PROVIDED)
 NEEDLESS_LEASE = invalid(schema.LEASE_PROVIDED)
 KEY_TWICE = invalid(schema.DUPLICATE_KEY)
-NOT_A_NUMBER = invalid("the value of the key is no whole number")
-NUMBER_TOO_LARGE = invalid("the sum does not fit into 64 bits")
+NOT_A_NUMBER = invalid("value is not an integer")
+NUMBER_TOO_LARGE = invalid("the result would overflow a 64-bit integer")
 
 
 def put_refusal(operation: Put) -> Failure | None:

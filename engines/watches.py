@@ -6,7 +6,7 @@ revision that it needs. No events are queued for a watch, so a slow client costs
 A *synced* watch has received all published events and gets new events when they are published. All
 other watches catch up from the history, in slices. A slice starts at the position of the first
 ready watch. Every other ready watch with a position inside the slice gets its part of the slice,
-too. Afterwards these watches move to the end of the queue, so that every watch gets its turn.
+too. Afterwards these watches move to the end of the queue, so that no watch starves.
 
 Watches with the same range, view and position share the encoded events.
 
@@ -124,7 +124,7 @@ def _prefix(watched: Range) -> bytes:
     start, range_end = watched[0][:PREFIX_BYTES_MAX], watched[1]
     if range_end == NO_END:
         return b""
-    differences = (place for place, byte in enumerate(start) if range_end[place] != byte)
+    differences = (index for index, byte in enumerate(start) if range_end[index] != byte)
     return start[: next(differences, len(start))]
 
 
@@ -350,7 +350,7 @@ class _EventIndex:
         self._events = events
         keys = [record[KEY] for record, _ in events]
         self._order = sorted(range(len(keys)), key=keys.__getitem__)
-        self._keys = [keys[place] for place in self._order]
+        self._keys = [keys[index] for index in self._order]
 
     def span(self, watched: Range) -> range:
         """Returns the positions of the range's events among the sorted keys."""
@@ -362,7 +362,7 @@ class _EventIndex:
     def select(self, watched_range: WatchedRange) -> list[Event]:
         """Returns the events of the range in their original order."""
         span = self.span(watched_range.watched)
-        return [self._events[place] for place in sorted(self._order[span.start : span.stop])]
+        return [self._events[index] for index in sorted(self._order[span.start : span.stop])]
 
 
 def _is_within(position: Position, start: Position, end: Position) -> bool:

@@ -1,6 +1,6 @@
 """One node of a MetaStore cluster: `python -m metastore.node` runs it as a process.
 
-    process                    the start and the end of the process, its signals and its exit code
+    process                    startup and shutdown, its signals and its exit code
     opening                    opens the data directory, the engine, the sockets and the gateway
     runtime/                   creates the components of the node, and runs its loop
     raft/                      the Raft core, which only computes and never waits

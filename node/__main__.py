@@ -1,4 +1,4 @@
-"""`python -m metastore.node`: runs one node. Everything is in process.py."""
+"""The entry point of `python -m metastore.node`. See process.py."""
 
 import sys
 

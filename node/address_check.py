@@ -1,9 +1,10 @@
-"""Notices that the address of this machine has changed while the node runs.
+"""Detects that this machine's address has changed while the node is running.
 
-A socket keeps the IP address to which it was bound. After a change, the node could still send, but
-would receive nothing. So the node stops, and listens at the new address after its restart. If a
-restart would not help, the node continues, because the old address can return. All nodes ask the
-same DNS server, so a wrong conclusion stops all of them. Any doubt keeps the node running.
+A socket stays bound to its original IP address, so after a change the node could still send but
+would receive nothing. The node therefore exits, and listens on the new address once it is
+restarted. If a restart would not help, the node keeps running, because the old address may come
+back. It also keeps running whenever there is any doubt: all nodes query the same DNS server, so a
+false positive would stop all of them.
 """
 
 import threading
@@ -19,7 +20,7 @@ STEADY_CHECKS = 4  # in a row that must find the same change
 
 
 class AddressChanged(Exception):
-    """Raised if the node must start again in order to be reachable."""
+    """Raised if the node must be restarted in order to be reachable."""
 
 
 class AddressCheck:
@@ -29,8 +30,8 @@ class AddressCheck:
     restart, but is never missed."""
 
     def __init__(self, settings: Settings) -> None:
-        places = (one for one in settings.listening_addresses if not socket_path_or_none(one))
-        names = {at.host for at in map(parse_bind_address, places) if _is_public_name(at)}
+        addresses = (one for one in settings.listening_addresses if not socket_path_or_none(one))
+        names = {at.host for at in map(parse_bind_address, addresses) if _is_public_name(at)}
         self._bound = {name: ips[0] for name in names if (ips := this_machine.bindable(name))}
         self._joined = [parse_bind_address(text) for text in settings.join]
         own = parse_bind_address(settings.own_member.peer) if settings.is_address_routed else None
@@ -50,7 +51,9 @@ class AddressCheck:
     def check(self) -> None:
         """Raises AddressChanged if the thread has found a change."""
         if self._change:
-            raise AddressChanged(f"{self._change}; start the node again, so that it listens there")
+            raise AddressChanged(
+                f"{self._change}; restart the node so that it listens on the new address"
+            )
 
     def changes(self) -> Iterator[str]:
         """Looks up the addresses, and yields a description of each change."""
@@ -67,7 +70,7 @@ class AddressCheck:
                 yield f"the address of this machine has changed from {self._routed_ip} to {new}"
 
     def look(self) -> None:
-        """Looks up the addresses once. A change counts when it has been steady."""
+        """Looks up the addresses once. A change counts only once it is stable."""
         self._findings.append(change := next(self.changes(), ""))
         if self._findings.count(change) == STEADY_CHECKS:
             self._change = change

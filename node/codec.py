@@ -37,7 +37,7 @@ ENTRIES_MAX = 1 << 17  # in one message; this many empty entries have more than 
 MEMBERS_MAX = 1024  # in one list of a configuration
 CONTEXT_BYTES_MAX = 4096
 _INTEGER_MAX = (1 << 63) - 1
-_NO_INTEGER = "a field is not a whole number from 0 to 2^63-1"
+_NO_INTEGER = "field is not an integer between 0 and 2^63-1"
 _ID_MAX = (1 << 64) - 3  # the two higher ids belong to the core's storage threads
 
 
@@ -62,7 +62,7 @@ class HasWatches(NamedTuple):
 
 
 class CaughtUp(NamedTuple):
-    """The sender has caught up after its start, and answers every ComputeDigest from now on."""
+    """The sender has caught up after its start, and responds to every ComputeDigest from now on."""
 
     wants_check: bool
 
@@ -132,7 +132,7 @@ def encode_notice(notice: Notice) -> bytes:
 def decode_notice(data: bytes) -> Notice:
     """Decodes a payload whose kind is not RAFT. Raises MalformedMessage."""
     if data[:1] not in _NOTICES:
-        raise MalformedMessage("a payload of an unknown kind")
+        raise MalformedMessage("unknown payload kind")
     notice: Notice = decoding.checked(_NOTICES[data[:1]], _unpack(data), MalformedMessage)
     if isinstance(notice, ForwardedRequests):
         _check_forwarded(notice)
@@ -152,7 +152,7 @@ def decode_messages(data: bytes, sender: int) -> list[m.Message]:
     `sender` is the node id that the transport has verified."""
     rows = _unpack(data)
     if data[:1] != RAFT or type(rows) is not list or len(rows) > MESSAGES_MAX:
-        raise MalformedMessage(f"a payload is an array of at most {MESSAGES_MAX} messages")
+        raise MalformedMessage(f"payload must be an array of at most {MESSAGES_MAX} messages")
     return [_unpack_message(row, sender) for row in rows]
 
 
@@ -168,20 +168,22 @@ def unpack_snapshot_facts(facts: Mapping[str, Any], sender: int, to: int) -> m.I
         snapshot = Snapshot(_integer(facts["index"]), _integer(facts["term"]), state, packed)
         term = _integer(facts["message_term"])
     except Exception as error:
-        raise MalformedMessage(f"snapshot facts: {type(error).__name__}: {error}") from None
+        raise MalformedMessage(
+            f"invalid snapshot metadata: {type(error).__name__}: {error}"
+        ) from None
     for ids in (state.voters, state.voters_outgoing, state.learners, state.learners_next):
         if any(low >= high for low, high in pairwise(_node_ids(list(ids)))):
-            raise MalformedMessage("a list of members is not ascending")
+            raise MalformedMessage("member list is not sorted")
     if not snapshot.index or not 0 < snapshot.term <= term:
-        raise MalformedMessage(f"a snapshot at index {snapshot.index} of term {snapshot.term}")
+        raise MalformedMessage(f"invalid snapshot index {snapshot.index} or term {snapshot.term}")
     if not state.voters:
-        raise MalformedMessage("a snapshot without voters")
+        raise MalformedMessage("snapshot has no voters")
     return m.InstallSnapshot(sender=sender, to=to, term=term, snapshot=snapshot)
 
 
 def _unpack(data: bytes) -> Any:
     if len(data) > PAYLOAD_BYTES_MAX:
-        raise MalformedMessage(f"{len(data)} bytes, at most {PAYLOAD_BYTES_MAX}")
+        raise MalformedMessage(f"payload has {len(data)} bytes, the limit is {PAYLOAD_BYTES_MAX}")
     try:
         # Decode arrays as lists. A tuple uses all the memory for the length in its header, even if
         # the elements are missing. With nested headers, a few bytes could demand gigabytes.
@@ -193,7 +195,7 @@ def _unpack(data: bytes) -> Any:
 def _pack_message(message: m.Message) -> list[Any]:
     shape = _SHAPES.get(type(message))
     if shape is None:
-        raise RaftFailed(f"{message.name} never leaves its node")
+        raise RaftFailed(f"{message.name} is a local message and cannot be sent")
     row = [shape.tag, message.to, message.term]
     for name, pack, _ in shape.fields:
         value = getattr(message, name)
@@ -203,7 +205,7 @@ def _pack_message(message: m.Message) -> list[Any]:
 
 def _unpack_message(row: Any, sender: int) -> m.Message:
     if type(row) is not list or len(row) < 3 or type(row[0]) is not int:
-        raise MalformedMessage("a message is an array of tag, to, term and its fields")
+        raise MalformedMessage("message must be an array of tag, to, term and fields")
     found = _BY_TAG.get(row[0])
     if found is None:
         raise MalformedMessage(f"unknown tag {row[0]}")
@@ -238,25 +240,25 @@ def _integer(value: Any) -> int:
 
 def _node_id(value: Any) -> int:
     if type(value) is not int or not 1 <= value <= _ID_MAX:
-        raise MalformedMessage("a field is not a node id")
+        raise MalformedMessage("field is not a node id")
     return value
 
 
 def _flag(value: Any) -> bool:
     if type(value) is not bool:
-        raise MalformedMessage("a field is neither true nor false")
+        raise MalformedMessage("field is not a boolean")
     return value
 
 
 def _bytes(value: Any) -> bytes:
     if type(value) is not bytes:
-        raise MalformedMessage("a field is not bytes")
+        raise MalformedMessage("field is not bytes")
     return value
 
 
 def _context(value: Any) -> bytes:
     if len(_bytes(value)) > CONTEXT_BYTES_MAX:
-        raise MalformedMessage(f"a context of {len(value)} bytes, at most {CONTEXT_BYTES_MAX}")
+        raise MalformedMessage(f"context has {len(value)} bytes, the limit is {CONTEXT_BYTES_MAX}")
     return value  # type: ignore[no-any-return]
 
 
@@ -272,16 +274,16 @@ def _unpack_entries(value: Any) -> tuple[Entry, ...]:
 
 def _unpack_entry(row: Any) -> Entry:
     if type(row) is not list or len(row) != 4:
-        raise MalformedMessage("an entry is not an array of four fields")
+        raise MalformedMessage("entry is not an array of four fields")
     index, term, kind, data = row
     if type(kind) is not int or not 0 <= kind < len(_ENTRY_TYPES):
-        raise MalformedMessage("an entry of unknown type")
+        raise MalformedMessage("unknown entry type")
     return Entry(_integer(term), _integer(index), _ENTRY_TYPES[kind], _bytes(data))
 
 
 def _node_ids(value: Any) -> tuple[int, ...]:
     if type(value) is not list or len(value) > MEMBERS_MAX:
-        raise MalformedMessage(f"a list of members is not an array of at most {MEMBERS_MAX}")
+        raise MalformedMessage(f"member list is not an array of at most {MEMBERS_MAX} ids")
     return tuple(map(_node_id, value))
 
 
@@ -290,7 +292,7 @@ def _node_ids(value: Any) -> tuple[int, ...]:
 
 def _check_forwarded(notice: ForwardedRequests) -> None:
     if notice.start > notice.first:
-        raise MalformedMessage("a forwarded request from before its start")
+        raise MalformedMessage("the first forwarded request precedes the sender's start")
     for row in notice.requests:
         if type(row) is not list or list(map(type, row)) != [bytes, str, bytes]:
             raise MalformedMessage("a forwarded request must be [client, user, request]")
@@ -305,7 +307,7 @@ def _check_append(message: m.AppendEntries) -> None:
     for entry in message.entries:
         index += 1
         if entry.index != index:
-            raise MalformedMessage(f"entry {entry.index} where {index} belongs")
+            raise MalformedMessage(f"expected entry {index}, got entry {entry.index}")
         if not term <= entry.term <= message.term or not entry.term:
             raise MalformedMessage(f"entry {index} of term {entry.term} after term {term}")
         term = entry.term

@@ -1,12 +1,12 @@
 """The etcd gateway of a node: a separate process that the node starts and keeps running.
 
 The gateway gets its configuration as arguments, which contain file names but no secrets. The
-gateway exits when its standard input is closed. So no gateway outlives its node, even if the node
+gateway exits when its standard input is closed, so it never outlives its node, even if the node
 was killed.
 
-If a gateway exits, the node starts it again after a backoff, which doubles each time. The event loop
-of the gateway writes to a pipe every second. The node kills a gateway that has stopped doing so.
-The node itself is not affected.
+If a gateway exits, the node restarts it with exponential backoff. The event
+loop of the gateway writes to a pipe every second. The node kills a gateway that has stopped doing
+so. The node itself is not affected.
 """
 
 import os
@@ -154,8 +154,8 @@ class GatewayProcess:
                 return
             if self._clock() - started >= HEALTHY_S:
                 backoff_s = BACKOFF_S_MIN
-            self.problem = f"has ended ({outcome})"
-            self._logger.error("the etcd gateway ended", how=outcome, started_again_in_s=backoff_s)
+            self.problem = f"has exited ({outcome})"
+            self._logger.error("the etcd gateway exited", reason=outcome, restart_in_s=backoff_s)
             self._stopping.wait(backoff_s)
             backoff_s = min(backoff_s * 2, BACKOFF_S_MAX)
 
@@ -174,7 +174,7 @@ class GatewayProcess:
             if process is None:
                 return ""
             if self._is_silent(ready):
-                self._logger.error("the etcd gateway hangs and is killed")
+                self._logger.error("the etcd gateway is unresponsive and will be killed")
                 process.kill()
         code = process.wait()
         return f"signal {-code}" if code < 0 else f"exit code {code}"
@@ -188,7 +188,7 @@ class GatewayProcess:
                 if not selector.select(SILENT_STEP_S):
                     silent_steps += 1
                     if silent_steps >= SILENT_STEPS_REPORTED and is_ready:
-                        self.problem = "hangs, and is restarted unless it continues"
+                        self.problem = "is unresponsive and will be restarted unless it recovers"
                     continue
                 silent_steps, data = 0, pipe.read(1024)
                 if not data:

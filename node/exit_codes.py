@@ -90,7 +90,7 @@ def describe(error: BaseException) -> tuple[NodeExitCode, str]:
     """Returns the exit code of a failure and a description in one line."""
     text = " ".join(str(error).split()) or type(error).__name__
     if any(reason in text for reason in _NO_DESCRIPTORS):
-        return NodeExitCode.DESCRIPTORS, f"{text}; raise the limit of open files (ulimit -n)"
+        return NodeExitCode.DESCRIPTORS, f"{text}; raise the open file limit (ulimit -n)"
     for code, kinds in _EXITS:
         if not isinstance(error, kinds):
             continue
@@ -98,10 +98,10 @@ def describe(error: BaseException) -> tuple[NodeExitCode, str]:
         if code is NodeExitCode.STORAGE and any(full in text for full in _DISK_IS_FULL):
             return (
                 NodeExitCode.DISK_FULL,
-                f"{text}; free space on this disk, then start the node again",
+                f"{text}; free space on this disk, then restart the node",
             )
         # A port below 1024 also needs a permission, but has no owner.
         if code is not NodeExitCode.NETWORK and os.strerror(errno.EACCES) in text:
-            text += "; give the file to the user that runs the node (chown)"
+            text += "; change the file's owner to the user that runs the node (chown)"
         return code, text
     return NodeExitCode.INTERNAL, f"{type(error).__name__}: {text}"

@@ -30,7 +30,7 @@ class Logger:
             self._logger.log(level, message, exc_info=has_traceback)
 
     def administration(self, /, **fields: Any) -> None:
-        """Logs an act of administration, whatever the setting `log_level` is."""
+        """Logs an administrative action, regardless of the `log_level` setting."""
         message = LogEvent({**self._fields, **fields, "event": EVENT})
         logging.getLogger(ADMINISTRATION_LOGGER).info(message)
 

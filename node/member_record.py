@@ -156,7 +156,7 @@ class Membership(Struct, frozen=True, array_like=True):
 
         If a member still votes in the old half of a joint configuration, it stays in the list until
         the joint configuration ends. If a member leaves the configuration without being removed, it
-        becomes awaited, with the data directory that `put` reserves its place for."""
+        becomes awaited, and its ID is reserved for the data directory given in `put`."""
         put = tuple(put)
         bootstrap = self.bootstrap._replace(seal=seal) if seal else _sealed(self.bootstrap, put)
         after = replace(self, configuration=configuration, bootstrap=bootstrap)

@@ -128,8 +128,8 @@ def open_loops(
 ) -> Iterator[NodeLoop]:
     """Opens the node and yields its loop, which the caller must run or end.
 
-    The first loop of a node without data only asks for its place in a cluster. Its id and the
-    beginning of its log follow from the answer, so the node is then opened a second time."""
+    The first loop of an empty node only requests a member ID. The node's ID and the start of its
+    log follow from the reply, so the node is then opened a second time."""
     check_secret(settings, directory.identity)
     if settings.secret_file is not None:
         directory.note_secret(has_secret=True)
@@ -148,13 +148,13 @@ def open_loops(
 
 
 def check_secret(settings: Settings, identity: Identity) -> None:
-    """Raises NodeSettingsInvalid if the node has lost the setting for its secret. The other nodes
-    would refuse it, but it would serve its data to every client."""
+    """Raises NodeSettingsInvalid if the node last ran with a secret but is now configured without
+    one. The other nodes would refuse it, but it would serve its data to every client."""
     is_allowed = settings.secret_file is not None or settings.insecure or not settings.has_network
     if identity.has_secret and identity.is_enrolled and not is_allowed:
         expected = (
-            f"the file of the secret with which the data in {settings.data_dir} were last served, "
-            "or insecure = true in order to serve its data to everybody"
+            f"the secret file that was last used with the data in {settings.data_dir}, or "
+            "insecure = true to serve this data without authentication"
         )
         raise NodeSettingsInvalid("settings", "secret_file", None, expected)
 
@@ -234,7 +234,8 @@ def make_gateway(
 
 
 def note_start(settings: Settings, directory: DataDirectory, logger: Logger) -> None:
-    """Records a start that has succeeded. Only such a start ends the demand for a secret."""
+    """Records a successful start. Only a successful start without a secret lifts the requirement
+    for one."""
     directory.note_secret(has_secret=settings.secret_file is not None)
     if directory.identity.incarnation == 1:
         logger.info("data directory created", path=str(settings.data_dir))

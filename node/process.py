@@ -2,7 +2,7 @@
 
 `python -m metastore.node` calls `main`, and `metastore serve` calls `run`. After every failure, the
 last line on standard error describes the failure, and the exit code shows its class. This module
-does not retry anything, because retries are the task of the supervisor.
+does not retry anything, because retries are the supervisor's job.
 """
 
 import faulthandler
@@ -97,7 +97,7 @@ class ServiceState:
 
 
 def _describe(leader_id: int) -> str:
-    return f"Node {leader_id} leads." if leader_id else "No leader is known."
+    return f"Node {leader_id} is the leader." if leader_id else "No leader is known."
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -150,7 +150,7 @@ def run_node(
     log_lines.configure(settings.log_level, settings.log_format)
     logger = logs.get_logger(node_id=settings.node_id)
     if ignored := unknown_variables(variables):
-        logger.warning("variables ignored, no setting has their names", names=list(ignored))
+        logger.warning("ignoring variables that match no setting", names=list(ignored))
     security = opening.check_start(settings)
     # Without a free descriptor, a listening socket would try to accept in a busy loop.
     system.allow_descriptors()
@@ -191,7 +191,8 @@ def _on_turn(
 class StopSignals:
     """Handles SIGTERM and SIGINT inside a `with` block.
 
-    The first signal requests an orderly stop. The second signal ends the process at once."""
+    The first signal requests an orderly stop. The second signal terminates the process immediately.
+    """
 
     def __init__(self) -> None:
         self._stop_functions: list[Callable[[], None]] = []

@@ -1,7 +1,7 @@
-"""Finds out when this node has applied all that its cluster had committed at some moment (§6.4).
+"""Determines when this node has applied everything that was committed at a given moment (§6.4).
 
-Linearizable reads wait at this barrier. So do the checks that a node is ready, that its watches are
-current, and that it knows the newest permissions. They all share the requests for a read index.
+Linearizable reads wait at this barrier, as do the checks that a node is ready, that its watches are
+current, and that its permissions are up to date. All of them share read index requests.
 """
 
 from collections import deque
@@ -19,7 +19,7 @@ OPEN_TICKETS_MAX = 256
 
 
 class Ticket(Struct):
-    """The place at the barrier of all callers that entered between two requests."""
+    """A ticket shared by all callers that entered the barrier between two read index requests."""
 
     first_request: int  # the number of the first request that was made after they entered
     read_index: int | None = None

@@ -136,8 +136,8 @@ class Replies:
         The clients can safely repeat these requests, because they were not applied and will not be
         applied."""
         leader_id = self._core.leader_id
-        where = f"node {leader_id} leads" if leader_id != NO_NODE else "no leader is known"
-        self.refuse(waiters, ErrorCode.NOT_LEADER, f"this node does not lead; {where}")
+        where = f"node {leader_id} is the leader" if leader_id != NO_NODE else "no leader is known"
+        self.refuse(waiters, ErrorCode.NOT_LEADER, f"this node is not the leader; {where}")
 
     def flush(self) -> None:
         """Sends one message with all its frames to each connection."""

@@ -6,7 +6,7 @@
     request_client           a blocking connection to that socket, for short exchanges
     peers/                   messages between nodes
     snapshots/               sends snapshot files between nodes
-    status_socket            answers status requests, in its own thread (socket_thread.py)
+    status_socket            serves status requests, in its own thread (socket_thread.py)
     sockets                  creates all ZeroMQ sockets; dialing.py connects them
     free_ports               finds free ports for local nodes
     poller                   waits until a socket has messages

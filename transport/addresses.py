@@ -127,8 +127,8 @@ def parse_node_address(text: str) -> NodeAddress:
     """Returns the sockets of the node to connect to. Raises BadAddress.
 
     The text is HOST or HOST:PORT, with or without "tcp://". The peer, client, status and snapshot
-    sockets are at PORT to PORT + 3. Other ports are spelled out in this order: HOST:P1+P2+P3+P4.
-    A socket on another host has HOST:PORT in place of its port."""
+    sockets are at PORT to PORT + 3. Other ports are spelled out in this order: HOST:P1+P2+P3+P4. A
+    socket on another host has HOST:PORT instead of its port."""
     address = parse_listen_address(text)
     if any(part.host == "*" or part.port == 0 for part in map(_parse, address)):
         raise BadAddress(f"address {text!r}: needs a host and a port, not a wildcard")
@@ -139,7 +139,7 @@ def parse_listen_address(text: str, ports: Sequence[int] = ()) -> NodeAddress:
     """Like parse_node_address, but port 0 means any free port, and host "*" every interface. A text
     without a port gets the four `ports`, or else the default ones."""
     if not isinstance(text, str):
-        raise BadAddress(f"address {text!r}: must be a text like HOST or HOST:PORT")
+        raise BadAddress(f"address {text!r}: must be a string like HOST or HOST:PORT")
     first, *others = text.removeprefix(_SCHEME).split("+")
     if not others and (":" not in first or first.endswith("]")):
         return NodeAddress.at(_parse_host(text, first), ports or _ports_from(DEFAULT_PORT))
@@ -155,7 +155,9 @@ def parse_listen_address(text: str, ports: Sequence[int] = ()) -> NodeAddress:
         )
         return NodeAddress(str(peer), *map(str, rest))
     if peer.port > _PORT_MAX - 3:
-        raise BadAddress(f"address {text!r}: a node needs four ports, up to {_PORT_MAX} at most")
+        raise BadAddress(
+            f"address {text!r}: a node needs four ports, none of them above {_PORT_MAX}"
+        )
     return NodeAddress.at(peer.host, _ports_from(peer.port))
 
 
@@ -237,8 +239,10 @@ def _parse_host(text: str, host: str) -> str:
             raise BadAddress(f"address {text!r}: {host!r} is not an IPv6 address")
     elif ":" in host:
         if _is_ipv6(host.partition("%")[0]):
-            raise BadAddress(f"address {text!r}: an IPv6 address belongs in [brackets]")
-        raise BadAddress(f"address {text!r}: is not one address; separate several with commas")
+            raise BadAddress(f"address {text!r}: an IPv6 address must be enclosed in [brackets]")
+        raise BadAddress(
+            f"address {text!r}: is not a single address; separate addresses with commas"
+        )
     is_legal = all(c.isalnum() or c in "-._*:" for c in host)
     # The resolver would read a forgotten host, as in "7001", as the IP address 0.0.27.89.
     if not 0 < len(host) <= _HOST_CHARACTERS_MAX or not is_legal or host.isdigit():

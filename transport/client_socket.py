@@ -1,6 +1,6 @@
 """The ROUTER socket for clients. Each message carries many frames, in both directions.
 
-Only one thread uses the socket: the loop. No call blocks. This module counts and answers malformed
+Only one thread uses the socket: the loop. No call blocks. This module counts and rejects malformed
 frames, so that the loop gets only frames that follow the protocol.
 """
 
@@ -143,7 +143,7 @@ class ClientSocket:
         identity = parts[0]
         if not 2 <= len(parts) <= limits.CLIENT_FRAMES_MAX + 1:
             count = limits.CLIENT_FRAMES_MAX
-            self._refuse(identity, Malformed(f"a message has 1 to {count} frames"))
+            self._refuse(identity, Malformed(f"a message must have 1 to {count} frames"))
             return
         is_reserved = identity.startswith(_ASSIGNED_IDS)
         # The node uses longer ids of this form for the clients of other nodes (forwarded.py).

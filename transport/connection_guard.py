@@ -1,8 +1,8 @@
-"""Closes new connections before they use up the descriptors or the memory of the process.
+"""Closes new connections before they exhaust the file descriptors or the memory of the process.
 
-libzmq accepts every connection, and offers no way to refuse one. So handshakes.py reports
+libzmq accepts every connection, and offers no way to refuse one. Instead, handshakes.py reports
 each accepted connection, and the guard shuts down those above a limit. libzmq then closes them. A
-flood can be ahead of the guard for a moment, so storage also waits for a descriptor.
+flood can outrun the guard for a moment, so storage also waits for a descriptor.
 """
 
 import os
@@ -17,7 +17,9 @@ from contextlib import contextmanager, suppress
 
 from metastore.transport import limits
 
-NO_DESCRIPTORS = "the last file descriptors are reserved for storage; raise the limit (ulimit -n)"
+NO_DESCRIPTORS = (
+    "the remaining file descriptors are reserved for storage; raise the limit (ulimit -n)"
+)
 TOO_MANY_HANDSHAKES = "too many connections have not finished their handshake"
 UNKNOWN_ADDRESS = "unknown address"
 _OLDEST_SHARE = 0.125
@@ -71,9 +73,10 @@ class ConnectionGuard:
     def limit_handshakes(self) -> None:
         """Closes the unfinished connections above the limit. Call this after each batch of events.
 
-        The addresses with the most connections lose them, so a flood does not displace other hosts.
-        Usually the newest are closed, so that the others can finish in a burst of real clients.
-        Sometimes the oldest are closed, or a few idle ones would keep out all later ones."""
+        Connections are closed from the addresses that have the most, so a flood does not displace
+        other hosts. Usually the newest are closed, so that the others can finish in a burst of real
+        clients. Sometimes the oldest are closed instead, because otherwise a few idle connections
+        would keep out all later ones."""
         if len(self._unfinished) <= self._handshakes_max:
             return
         oldest = self._clock() - limits.HANDSHAKE_TIMEOUT_MS / 1000  # older ones have succeeded
@@ -122,8 +125,8 @@ class ConnectionGuard:
 def is_reserved(descriptor: int) -> bool:
     """Returns whether the descriptor is one of the last that the process can open.
 
-    The system always assigns the lowest free number. So this check needs no count, and includes
-    the descriptors of a program that embeds the node."""
+    The system always assigns the lowest free number, so this check needs no count, and includes the
+    descriptors of an application that embeds the node."""
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     first_reserved = max(limit - limits.DESCRIPTORS_RESERVED, limit // 2)
     return limit != resource.RLIM_INFINITY and descriptor >= first_reserved

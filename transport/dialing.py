@@ -124,7 +124,8 @@ os.register_at_fork(after_in_child=names.forget)
 class Dialing:
     """Connects one socket in the background. Only the thread of the socket may use it.
 
-    If the endpoint contains a host name, the owner must call `proceed` until `is_under_way`."""
+    If the endpoint contains a host name, the owner must keep calling `proceed` until `is_under_way`
+    becomes true."""
 
     def __init__(
         self, socket: "zmq.Socket[bytes]", endpoint: str, curve: CurveClient | None = None

@@ -10,7 +10,7 @@ InvariantViolated               a bug in MetaStore: stop the process
 
 
 class BadAddress(ValueError):
-    """A text is not a valid address. The message contains the text and the reason."""
+    """Raised if a string is not a valid address. The message contains the string and the reason."""
 
 
 class SecretFileInvalid(Exception):
@@ -23,7 +23,7 @@ class SecretFileInvalid(Exception):
 
 
 class UrlInvalid(ValueError):
-    """A text is not a valid URL of a cluster. The message never contains the text."""
+    """Raised if a string is not a valid URL of a cluster. The message never contains the string."""
 
 
 class ListenFailed(Exception):

@@ -24,8 +24,7 @@ def is_free(port: int) -> bool:
 
 
 def random_ports(count: int, free: Callable[[int], bool] = is_free) -> list[int]:
-    """Returns free ports. Each four of them are consecutive, so that the address of a node is
-    short."""
+    """Returns free ports in runs of four consecutive ports, so that node addresses stay short."""
     chosen: list[int] = []
     for _ in range(_PICK_ATTEMPTS_MAX):
         if len(chosen) >= count:
@@ -34,4 +33,4 @@ def random_ports(count: int, free: Callable[[int], bool] = is_free) -> list[int]
         ports = range(first, first + PORTS_PER_NODE)
         if first not in chosen and all(map(free, ports)):
             chosen += ports
-    raise OSError(f"found no {count} free ports between {_PORT_LOW} and {_PORT_HIGH}")
+    raise OSError(f"could not find {count} free ports between {_PORT_LOW} and {_PORT_HIGH}")

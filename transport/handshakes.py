@@ -1,7 +1,7 @@
 """Checks the key of each new connection, and counts and logs the connections that are refused.
 
 ZapHandler answers the requests of libzmq (RFC 27) on its own thread, because every handshake waits
-for the answer. Each ZeroMQ context has one handler.
+for the reply. Each ZeroMQ context has one handler.
 
     request  [connection, "", "1.0", request id, domain, address, routing id, "CURVE", key]
     reply    [connection, "", "1.0", request id, status, text, user id, metadata]
@@ -42,9 +42,9 @@ _log = logging.getLogger("metastore.transport.handshakes")
 # Both cases have one reason, because a race decides which of them the node sees. A plaintext client
 # that reads this node's greeting first closes the connection before the node has read the client's
 # greeting. Such a connection looks like a probe that only checks whether the port is open.
-PLAINTEXT = "it does not use a key (plaintext), or left before it could show one"
-OTHER_SERVER_KEY = "it expects another server key than this node's"
-BROKEN_HANDSHAKE = "its handshake breaks the protocol"
+PLAINTEXT = "it does not use a key (plaintext), or disconnected before presenting one"
+OTHER_SERVER_KEY = "it expects a different server key"
+BROKEN_HANDSHAKE = "its handshake violates the protocol"
 NOT_ZMTP = "it uses another protocol, or an old plaintext version of ZMTP"
 SILENT = "it did not finish its handshake in time"
 
@@ -67,7 +67,7 @@ _MECHANISM_MISMATCH = 0x11000002
 ZAP_ENDPOINT = "inproc://zeromq.zap.01"
 VERSION = b"1.0"
 
-BROKEN = "the check of keys failed"
+BROKEN = "the key check failed"
 NOT_CURVE = "it does not use a key"
 MALFORMED = "malformed"
 
@@ -119,14 +119,17 @@ class Refusals:
         """Returns whether another refusal may be logged.
 
         A client with a new key for each attempt fills the set of logged refusals. Then nothing is
-        logged for REFUSED_SENDERS_FORGOTTEN_SECONDS. After that time the set is cleared, so that real
-        configuration mistakes appear in the log again.
+        logged for REFUSED_SENDERS_FORGOTTEN_SECONDS. After that time the set is cleared, so that
+        real configuration mistakes appear in the log again.
         """
         if len(self._logged) < REFUSED_SENDERS_MAX:
             return True
         if self._full_since is None:
             self._full_since = self._clock()
-            _log.warning("many connections were refused; further ones are only counted for an hour")
+            _log.warning(
+                "many connections were refused; for the next hour, refusals are counted but not "
+                "logged"
+            )
         elif self._clock() - self._full_since >= REFUSED_SENDERS_FORGOTTEN_SECONDS:
             self._logged.clear()
             self._full_since = None
@@ -373,7 +376,7 @@ class ZapHandler:
         try:
             reason = self._allow(domain, key)
         except Exception:  # if the check fails, the key is refused, and the thread continues
-            _log.exception("the check of a key for the %s socket failed", domain)
+            _log.exception("the key check for the %s socket failed", domain)
             reason = BROKEN
         if reason:
             self._refusals.note(domain, f"key {key}", reason, address)

@@ -126,20 +126,21 @@ class RequestLimits(NamedTuple):
     def too_large(self, size_bytes: int) -> str:
         """Returns the error text for a request of this size."""
         return (
-            f"the request has {size_bytes} bytes, and the node accepts {self.size_bytes}; store a "
-            "large value in several keys, or raise the setting request_bytes_max on all nodes"
+            f"the request has {size_bytes} bytes, but the node accepts at most {self.size_bytes}; "
+            "split a large value across several keys, or raise the request_bytes_max setting on "
+            "all nodes"
         )
 
     def too_many_steps(self) -> str:
         return (
-            f"a transaction has too many operations; the node accepts {self.txn_operations} "
-            "(setting txn_operations_max)"
+            "a transaction has too many operations; the node accepts at most "
+            f"{self.txn_operations} (setting txn_operations_max)"
         )
 
 
 DEFAULT_LIMITS = RequestLimits()
 
-invariant(APPEND_BYTES_MAX * 2 <= PEER_PAYLOAD_BYTES_MAX, "an append fits with room to spare")
+invariant(APPEND_BYTES_MAX * 2 <= PEER_PAYLOAD_BYTES_MAX, "a peer message can hold two appends")
 invariant(
     REQUEST_BYTES_MAX + (256 << 10) <= PEER_PAYLOAD_BYTES_MAX,
     "a request always fits a peer message, together with the small messages of its turn",
@@ -150,7 +151,7 @@ invariant(
     CLIENT_FRAMES_MAX <= REQUESTS_IN_FLIGHT_MAX, "one full message is not too much for a connection"
 )
 invariant(RECONNECT_MS <= RECONNECT_MS_MAX, "the first reconnect is the fastest")
-invariant(DEFAULT_LIMITS.encoded_bytes < LARGE_REPLY_BYTES, "by default, one key is a small answer")
+invariant(DEFAULT_LIMITS.encoded_bytes < LARGE_REPLY_BYTES, "by default, one key is a small reply")
 invariant(REQUEST_BYTES_MAX * 3 < REPLY_FRAME_BYTES_MAX, "an event with its previous value fits")
 invariant(
     SNAPSHOT_SILENCE_MS * 3 <= SNAPSHOT_STALL_MS, "a transfer is offered again before it fails"
@@ -158,6 +159,4 @@ invariant(
 invariant(
     SNAPSHOT_META_BYTES_MAX < SNAPSHOT_CHUNK_BYTES, "the frame limit of a chunk covers an offer"
 )
-invariant(
-    BACKUP_PIECE_BYTES_MAX < REPLY_FRAME_BYTES_MAX, "a piece of a backup fits what a client takes"
-)
+invariant(BACKUP_PIECE_BYTES_MAX < REPLY_FRAME_BYTES_MAX, "a backup chunk fits in a reply frame")

@@ -182,7 +182,7 @@ class LocalClients:
                 continue
             if identity in self._refused:
                 self._dropped[TOO_MANY] += 1
-                text = f"this node serves {self._connections_max} connections at most"
+                text = f"this node accepts at most {self._connections_max} connections"
                 text += " (setting connections_max)"
                 errors.append(Error(frame.request_id, ErrorCode.UNAVAILABLE, text).encode())
             else:

@@ -29,8 +29,8 @@ _EVENTS, _POLLIN, _POLLOUT = int(zmq.EVENTS), int(zmq.POLLIN), int(zmq.POLLOUT)
 class PolledSocket:
     """A socket that a Poller waits for. Only one thread at a time may use it.
 
-    A caller that uses `socket` directly must set `was_used`. If `awaits_capacity` is set, the wait also
-    ends when the socket can send."""
+    A caller that uses `socket` directly must set `was_used`. If `awaits_capacity` is set, the wait
+    also ends when the socket can send."""
 
     __slots__ = ("awaits_capacity", "descriptor", "socket", "was_used")
 
@@ -46,7 +46,8 @@ class PolledSocket:
         send_frames(self.socket, frames)
 
     def is_ready(self) -> bool:
-        """Returns whether a message is waiting, or whether the awaited room is available."""
+        """Returns whether a message is waiting, or whether the socket can send again if
+        `awaits_capacity` is set."""
         events = cast("int", self.socket.getsockopt(_EVENTS))
         self.was_used = bool(events & _POLLIN) or self.awaits_capacity
         return bool(events & (_POLLIN | _POLLOUT if self.awaits_capacity else _POLLIN))

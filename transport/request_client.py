@@ -1,7 +1,7 @@
 """A blocking connection to the client socket of one node, for short exchanges.
 
 The registration of a node, the offline tools and the download of a backup use this module. Unlike
-the client library, it never changes to another node and never repeats a request. Any process may
+the client library, it never fails over to another node and never retries a request. Any process may
 answer at an address, so the replies are not trusted.
 """
 

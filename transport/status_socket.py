@@ -1,4 +1,4 @@
-"""The status socket of a node: answers status requests in its own thread.
+"""The status socket of a node: serves status requests in its own thread.
 
 The thread never waits for the node's loop, because `answer` reads the state that the loop has
 published. The socket is a ROUTER and accepts requests of any REQ socket. A REP socket is not used,
@@ -29,7 +29,7 @@ MALFORMED = "malformed"
 UNKNOWN_METHOD = "unknown_method"
 INTERNAL = "internal"
 PERMISSION_DENIED = "permission_denied"
-NO_LONGER_KNOWN = "metastore: the key of this connection is not allowed any more"
+NO_LONGER_KNOWN = "metastore: the key of this connection is no longer allowed"
 
 _log = logging.getLogger("metastore.transport.status_socket")
 
@@ -83,7 +83,7 @@ class StatusServer:
         self._thread.start()
 
     def change_key(self, keys: Keys) -> None:
-        """Listens with other keys in a moment, and closes all connections."""
+        """Switches to other keys asynchronously, and closes all connections."""
         self._thread.call(lambda: change_server_key(self._router, keys))
 
     def close(self) -> None:
@@ -112,7 +112,7 @@ class StatusServer:
         except UnknownMethod as error:
             return self._error(UNKNOWN_METHOD, f"unknown method {error}")
         except Exception as error:  # the status must stay available when other parts fail
-            _log.exception("status: the answer failed")
+            _log.exception("status: the request failed")
             return self._error(INTERNAL, f"{type(error).__name__}: {error}")
 
     def _error(self, code: str, message: str) -> bytes:
@@ -123,7 +123,7 @@ def decode_method(body: list[bytes]) -> str:
     """Returns the method that the frames of a request name. Raises Malformed if the frames are not
     a valid request, and no other exception."""
     if len(body) != 1:
-        raise Malformed("a request is one frame")
+        raise Malformed("a request must be one frame")
     try:
         request = msgpack.unpackb(body[0], object_pairs_hook=_refuse_duplicates)
     except Malformed:
@@ -131,10 +131,10 @@ def decode_method(body: list[bytes]) -> str:
     except Exception as error:  # the decoder's own errors have no common base
         raise Malformed(f"not msgpack: {type(error).__name__}") from None
     if not isinstance(request, dict) or set(request) != {"method"}:
-        raise Malformed('a request is the map {"method": name}')
+        raise Malformed('a request must be the map {"method": name}')
     method = request["method"]
     if type(method) is not str:
-        raise Malformed("the method is a string")
+        raise Malformed("the method must be a string")
     return method
 
 

@@ -1,8 +1,8 @@
-"""Decides for each operation of a request whether its user may carry it out.
+"""Checks whether a user is allowed to perform each operation of a request.
 
-Each operation declares what it needs (`missing_permission` in protocol/operations.py), and
-this module decides what a user has. An operation that declares nothing needs the role root. The
-checks are stricter than those of etcd 3.5, which does not check:
+Each operation declares what it needs (`missing_permission` in protocol/operations.py), and this
+module decides what a user has. An operation that declares nothing needs the role root. The checks
+are stricter than in etcd 3.5, which does not check:
 
 * operations in nested transactions
 * the lease and the previous value of a put in a transaction
@@ -10,7 +10,7 @@ checks are stricter than those of etcd 3.5, which does not check:
 
 In a cluster with a secret, the users of the etcd API need the same permissions as tokens.
 
-A check returns what the user may not do, such as "write 'a/k'", or "" if the user may.
+A check returns what the user may not do, such as "write 'a/k'", or "" if the operation is allowed.
 """
 
 from bisect import bisect_left, bisect_right
@@ -49,11 +49,11 @@ NO_TOKEN: Final = Failure(Code.PERMISSION_DENIED, auth_ops.UNKNOWN_TOKEN)
 CALLERS_MAX = 10_000  # the number of cached callers; the cache is cleared when it is full
 SHOWN_BYTES_MAX = 100  # of a key in an error message
 
-_ONLY_ROOT = "do this; it needs the cluster secret or the role root"
+_ONLY_ROOT = "perform this operation, which requires the cluster secret or the root role"
 
 
 class KeySet:
-    """The union of several ranges (key, range_end). `range_end` is that of a Range.
+    """The union of several ranges (key, range_end). `range_end` has the same meaning as in a Range.
 
     As in etcd, adjacent and overlapping ranges are merged, so several can together cover one."""
 
@@ -115,9 +115,9 @@ def _end(key: bytes, range_end: bytes) -> bytes | None:
 
 
 class UserRights:
-    """The permissions of a user without the role root. The user has shown a token, or has logged
-    in at the gateway as in etcd. Without `is_strict`, it may do what etcd allows to each user.
-    Implements Rights."""
+    """The permissions of a user without the root role, who has presented a token or logged in at
+    the gateway as in etcd. Without `is_strict`, the user may also do whatever etcd allows every
+    user to do. Implements Rights."""
 
     def __init__(
         self,
@@ -148,8 +148,8 @@ class UserRights:
         return "" if self.writes.covers(key, range_end) else f"write {_shown(key, range_end)}"
 
     def owns(self, owner: str | None) -> bool:
-        """Returns whether a lease or a session is open to this user. The users of the etcd API
-        share those without an owner, as in etcd."""
+        """Returns whether this user may use a lease or a session. As in etcd, users of the etcd API
+        share the leases and sessions that have no owner."""
         return not self.has_token if owner is None else bool(owner) and owner == self.name
 
     def use_lease(self, lease_id: int, *, is_renewal: bool = False) -> str:
@@ -158,37 +158,42 @@ class UserRights:
         if lease is None:
             return ""  # the operation will fail, unless its own request grants the lease
         if lease.owner is None and self.grant_lease():
-            return "write, so it may not use a lease"
+            return "write any key, which is required to use a lease"
         # Without an owner, the keys decide, because they are deleted with the lease.
         needs_keys = lease.owner is None and not is_renewal
         if self.owns(lease.owner) and (not needs_keys or self.writes.covers_all(lease.keys)):
             return ""
-        return f"use the lease {lease_id:x}, which is not its own"
+        return f"use lease {lease_id:x}, which belongs to another user"
 
     def revoke_lease(self, lease_id: int) -> str:
         """Owning the lease is not enough, because the administrator can attach any key to it."""
         may_delete = self.writes.covers_all(self.leases.keys_of(lease_id))
-        missing = "" if may_delete else f"delete all keys of the lease {lease_id:x}"
+        missing = "" if may_delete else f"delete all keys attached to lease {lease_id:x}"
         return self.use_lease(lease_id) or missing
 
     def grant_lease(self) -> str:
-        return "" if self.writes or not self.is_strict else "write, so it may not grant a lease"
+        return (
+            ""
+            if self.writes or not self.is_strict
+            else "write any key, which is required to grant a lease"
+        )
 
     def see_lease(self, lease_id: int, *, with_keys: bool) -> str:
         # The lease 0 never exists. The dashboard asks for it in order to check a login.
         if lease_id and self.is_strict and not self.roles:
-            return "see leases without a role"
+            return "view leases without a role"
         if not with_keys:
             return ""
         may_see = self.is_known and self.reads.covers_all(self.leases.keys_of(lease_id))
-        return "" if may_see else f"read all keys of the lease {lease_id:x}"
+        return "" if may_see else f"read all keys attached to lease {lease_id:x}"
 
     def list_leases(self) -> str:
         may_list = self.reads.covers(b"\0", b"\0") if self.is_strict else self.is_known
-        return "" if may_list else "read all keys, so it may not list all leases"
+        return "" if may_list else "read all keys, which is required to list all leases"
 
     def compact(self) -> str:
-        """A compaction takes the history from all users. etcd allows it to each of them."""
+        """Checks whether the user may compact. Compaction removes the history for all users, but
+        etcd allows any user to do it."""
         return "" if self.is_known and not self.is_strict else _ONLY_ROOT
 
     def use_session(self, session_id: int) -> str:
@@ -281,7 +286,7 @@ def _shape_refusal(operation: Operation) -> Failure | None:
 def _shown(key: bytes, range_end: bytes) -> str:
     first, end = (repr(part[:SHOWN_BYTES_MAX])[1:] for part in (key, range_end))
     if range_end == b"\0":
-        return f"the keys from {first} on" if key > b"\0" else "all keys"
+        return f"the keys starting at {first}" if key > b"\0" else "all keys"
     if range_end == prefix_end(key):
         return f"the keys with the prefix {first}"
     return f"the keys from {first} to {end}" if range_end else first

@@ -1,4 +1,4 @@
-"""Carries out the operations on users, roles and tokens. Those of etcd have the results of etcd.
+"""Executes the operations on users, roles and tokens, with the same results as etcd.
 
 authorizer.py has already checked the permissions of the
 caller. The error texts, the codes and the changes that create a new auth revision were compared
@@ -245,9 +245,9 @@ class AuthOperations:
         if not name:
             return invalid(auth_ops.USER_EMPTY)
         if key in tables.tokens:
-            return _failed("a token with this key exists; create another one")
+            return _failed("a token with this key already exists; create another token")
         if not grants and name not in tables.users:
-            return _failed(f"there is no user {name!r}; name the prefixes that it may use")
+            return _failed(f"user {name!r} does not exist; specify the prefixes that it may access")
         token = StoredToken(name, tables.revision + 1, operation.fingerprints)
         changes: list[Any] = [(TOKEN_ROW, key, token)]
         if grants:
@@ -255,7 +255,7 @@ class AuthOperations:
             role = tuple((by_range[keys], *keys) for keys in sorted(by_range))
             user = tables.users.get(name, User(b"", tables.revision + 1))
             if problem := self._why_not_own_role(name, user, role):
-                return _failed(f"{problem}; choose another name, or give no prefixes")
+                return _failed(f"{problem}; choose another name, or omit the prefixes")
             changes += (ROLE_ROW, name, role), (USER_ROW, name, user._replace(roles=(name,)))
         if not tables.change(*changes):
             return _FULL
@@ -266,7 +266,7 @@ class AuthOperations:
         """Returns why a token would get more than `role`, or why other users would be affected."""
         tables = self._tables
         if name == ROOT:
-            return "the role root allows everything"
+            return "the root role already grants full access"
         if set(user.roles) - {name}:
             return f"the user {name!r} has other roles"
         is_shared = any(name in one.roles for other, one in tables.users.items() if other != name)

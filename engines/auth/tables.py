@@ -138,7 +138,7 @@ class AuthTables:
             try:
                 self._load(name, value)
             except ValueError:
-                raise StorageDamaged(f"an invalid row of a user or role: {name!r}") from None
+                raise StorageDamaged(f"invalid user or role row: {name!r}") from None
             # Count the size exactly as at run time. Otherwise, the same change could exceed the
             # limit on some replicas only, after their restart.
             if name != SCALARS_ROW:

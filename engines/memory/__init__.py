@@ -4,5 +4,5 @@ store           the Store of this engine
 records         all versions of all keys
 wal             the durable Raft log, in segments
 segments        the byte format of a segment
-recovery        opens the log at a start and repairs a torn tail
+recovery        opens the log at startup and repairs a torn tail
 """

@@ -33,8 +33,8 @@ _NAME = re.compile(r"log-([0-9]{16})\.segment")
 
 
 class InvalidLog(Exception):
-    """The checksums of the records are correct, but this program never writes such records. The
-    message contains the broken rule."""
+    """Raised for records that have valid checksums but that MetaStore never writes. The message
+    names the violated rule."""
 
 
 class Replay:
@@ -76,7 +76,9 @@ class Replay:
         if entry.index > self.last_index + 1:
             raise InvalidLog(f"entry {entry.index} follows entry {self.last_index}")
         if entry.index <= self.snapshot.index:
-            raise InvalidLog(f"entry {entry.index} lies under the snapshot {self.snapshot.index}")
+            raise InvalidLog(
+                f"entry {entry.index} is already covered by snapshot {self.snapshot.index}"
+            )
         if entry.index <= self.last_index:
             self._truncate_from(entry.index)
         if entry.term < self.last_term:
@@ -105,7 +107,7 @@ class Replay:
 
     def _take_segment(self, start: SegmentStart, position: int) -> None:
         if position != 0:
-            raise InvalidLog("a segment begins inside a segment")
+            raise InvalidLog("unexpected segment header inside a segment")
         if self.sequence == 0:
             self.hard_state, self.snapshot = start.hard_state, start.snapshot
             self.first_index, self._base_term = start.last_index + 1, start.last_term
@@ -114,7 +116,7 @@ class Replay:
                 start.sequence, self.hard_state, self.snapshot, self.last_index, self.last_term
             )
             if start != ours:
-                raise InvalidLog("a segment does not begin where the one before it ends")
+                raise InvalidLog("the segment does not start where the previous segment ends")
         self.sequence = start.sequence
         self.highest_index = 0
 
@@ -123,12 +125,13 @@ class Replay:
         if entries between the snapshot and the log are missing."""
         if self.first_index > self.snapshot.index + 1:
             missing = f"{self.snapshot.index + 1} to {self.first_index - 1}"
-            raise InvalidLog(f"entries {missing} are in no segment and in no snapshot")
+            raise InvalidLog(f"entries {missing} are missing from both the log and the snapshot")
         return recovered_log(self.hard_state, self.snapshot, self.entries, *warnings)
 
 
 class Segment(Struct):
-    """One segment file. `highest_index` is that of all its entries, overwritten ones included."""
+    """One segment file. `highest_index` is the highest index among all its entries, overwritten
+    ones included."""
 
     path: Path
     sequence: int
@@ -184,7 +187,7 @@ def _find(directory: Path, files: Files) -> list[tuple[Path, int]]:
             found.append((directory / name, int(match[1])))
     for (_, sequence), (path, following) in pairwise(found):
         if following != sequence + 1:
-            raise StorageDamaged(f"{path}: segment {sequence + 1} before it is missing")
+            raise StorageDamaged(f"{path}: the preceding segment {sequence + 1} is missing")
     return found
 
 
@@ -201,7 +204,7 @@ def _read_segment(
     end = synced = 0
     for record in records(data, sequence):
         if record.start == 0 and record.kind != RecordKind.SEGMENT:
-            raise StorageDamaged(f"{path}: byte 0: not the start of a segment")
+            raise StorageDamaged(f"{path}: byte 0: missing segment header")
         try:
             replay.take(record)
         except (InvalidLog, ValueError, struct.error) as problem:
@@ -213,7 +216,7 @@ def _read_segment(
         if end == 0 or not is_last or not is_torn(data, end, sequence):
             after = f"after entry {replay.last_index}"
             raise StorageDamaged(f"{path}: byte {end}: damaged record {after}")
-        warnings.append(f"cut a torn record of {len(data) - end} bytes at {path}: byte {end}")
+        warnings.append(f"truncated a torn record of {len(data) - end} bytes at {path}: byte {end}")
     if is_last:
         _settle(path, data, synced, end, files)
     return Segment(path, sequence, end, replay.highest_index)

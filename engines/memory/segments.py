@@ -9,7 +9,7 @@ sizes in bytes:
 
 The checksum covers the fields of the record, its position and the sequence number of the segment. A
 copy of a record inside a value is therefore never accepted as a record. The same is true for a
-block that the disk wrote to a wrong place.
+block that the disk wrote to the wrong location.
 
 `synced` is the number of bytes of the segment that were durable when the record was written. If a
 later record counts an invalid record as durable, durable data was damaged. Otherwise, the invalid
@@ -139,7 +139,9 @@ def decode_segment_start(payload: bytes) -> SegmentStart:
     if magic != SEGMENT_MAGIC:
         raise ValueError("not a log segment")
     if version != FORMAT_VERSION:
-        raise ValueError(f"log format {version}, this program reads {FORMAT_VERSION}")
+        raise ValueError(
+            f"unsupported log format {version} (this release reads format {FORMAT_VERSION})"
+        )
     snapshot = SnapshotMeta(index, snapshot_term, payload[_SEGMENT.size :])
     return SegmentStart(sequence, (term, voted_for, commit), snapshot, last, last_term)
 

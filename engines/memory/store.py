@@ -126,7 +126,7 @@ class MemoryStore(Store):
 
         def pause(seconds: float = PAUSE_S) -> None:
             if self._work.is_closing():
-                raise WritingStopped("saving a snapshot was stopped")
+                raise WritingStopped("saving the snapshot was canceled")
             self._work.pause(SLOW_PAUSE_S if may_be_slow() else seconds)
 
         def check(path: Path) -> None:
@@ -191,7 +191,7 @@ class MemoryStore(Store):
         if found := self._snapshots.open():
             loaded = load_state(found[-1], self._files)
             if snapshot_name(loaded.meta) != found[-1].name:
-                raise StorageDamaged(f"{found[-1]}: holds {loaded.meta}")
+                raise StorageDamaged(f"{found[-1]}: contains {loaded.meta}")
             self._snapshots.latest = loaded.meta
             self._replace(loaded)
 
@@ -202,7 +202,7 @@ class MemoryStore(Store):
         except OSError as error:
             raise StorageFailed(f"preparing the snapshot {received}: {error}") from error
         if loaded.meta != meta:
-            raise StorageDamaged(f"{received}: holds {loaded.meta}, not {meta}")
+            raise StorageDamaged(f"{received}: contains {loaded.meta}, expected {meta}")
         return loaded
 
     def _replace(self, loaded: Loaded) -> None:

@@ -1,6 +1,6 @@
 """The durable Raft log of the memory engine: segments of checksummed records, written in order.
 
-segments.py defines the bytes, and recovery.py reads them at a start. This module never rewrites a
+segments.py defines the bytes, and recovery.py reads them at startup. This module never rewrites a
 byte, and never removes data that recovery still needs.
 """
 

@@ -32,8 +32,8 @@ class RangeCounts:
 
     def __init__(self) -> None:
         self._counts: dict[tuple[bytes, bytes | None], int] = {}  # oldest count first
-        # {start: (position, count)}: the keys from the start to the position are counted. The count that
-        # was continued last is the last one.
+        # {start: (position, count)}: the keys from the start to the position are counted. The count
+        # that was continued last is the last one.
         self._unfinished: dict[bytes, tuple[bytes, int]] = {}
 
     def add(self, start: bytes, end: bytes | None, count: int) -> None:

@@ -61,14 +61,14 @@ _FIELD = {
 
 
 class EncodedRecords(list[bytes]):
-    """Takes the place of the `rows` of a RangeOk.
+    """Replaces the `rows` of a RangeOk with records that are already encoded.
 
     RocksDB stores each record in the encoding of a reply. Decoding and encoding a long range again
     would take several times as long as reading it."""
 
     def add(self, records: Sequence[bytes]) -> None:
         """Raises StorageDamaged if one of `records` does not begin like an encoded record. RocksDB
-        verifies the checksums of its data, so this check finds data of another program."""
+        verifies the checksums of its data, so this check finds data written by other software."""
         if records and set(map(itemgetter(0), records)) != _RECORD_START:
             raise StorageDamaged("the database contains an invalid record")
         self += records
@@ -174,9 +174,9 @@ def _count_old(
     known: OldCounts,
     at_once: int,
 ) -> int:
-    place = (revision, key, end)
-    if place not in known.unfinished:
-        nearest = known.nearest_or_none(*place)
+    count_key = (revision, key, end)
+    if count_key not in known.unfinished:
+        nearest = known.nearest_or_none(*count_key)
         if nearest is not None and nearest[0] == key:
             return nearest[1]
         added, rest = records.added_keys(key, end, (revision + 1, 0), FEW_CHANGES)
@@ -186,15 +186,15 @@ def _count_old(
         unknown = (key, end) if nearest is None else (nearest[0], key)
         if (found := _count_few_or_none(records, *unknown, revision)) is not None:
             return found if nearest is None else nearest[1] - found
-    first, before = known.unfinished.get(place, ((revision + 1, 0), 0))
+    first, before = known.unfinished.get(count_key, ((revision + 1, 0), 0))
     added, rest = records.added_keys(key, end, first, at_once)
     if rest is not None:
-        known.interrupt(*place, rest, before + added)
+        known.interrupt(*count_key, rest, before + added)
     try:
         total = records.count(key, end, at_once=at_once) - before - added
     except ReadUnfinished:
-        known.interrupt(*place, (newest + 1, 0), before + added)
-    known.unfinished.pop(place, None)
+        known.interrupt(*count_key, (newest + 1, 0), before + added)
+    known.unfinished.pop(count_key, None)
     return total
 
 

@@ -1,7 +1,7 @@
-"""Limits how much a request in the log reads, so that no entry can use up the memory of the nodes
-or stall them.
+"""Limits how much a request in the log reads, so that no entry can exhaust a node's memory or stall
+it.
 
-Each operation is counted before it is carried out. So an operation that exceeds the limit has no
+Each operation is counted before it is executed, so an operation that exceeds the limit has no
 effect. The limits and the way of counting are rules of the replicated state: they depend neither on
 the engine nor on the progress of the compaction, and a change needs a new cluster version.
 """
@@ -34,9 +34,9 @@ SEARCH_VISITS = 48  # a search takes as long as visiting this many keys
 # A cost of 1 is the limit of one request. A leader fills an entry up to an estimated cost of 1.
 ENTRY_COST_MAX = 2.0
 READS_TOO_MUCH = (
-    f"the request writes, and would also read or return more than {READ_KEYS_MAX} keys or "
-    f"{READ_BYTES_MAX >> 20} MiB, or compare or count too much; read in a request of its own, "
-    "split the request, or delete without prev_kv"
+    f"this write request would also read or return more than {READ_KEYS_MAX} keys or "
+    f"{READ_BYTES_MAX >> 20} MiB, or compare or count too many keys; move the reads to a separate "
+    "request, split the request, or delete without prev_kv"
 )
 
 PlainOperation: TypeAlias = Put | DeleteRange | Range
@@ -49,7 +49,7 @@ class WriteBudget(ResponseBudget):
     __slots__ = ("work_left",)
 
     def __init__(self, is_overdue: Callable[[], bool] | None = None) -> None:
-        """Only the leader's estimate may have `is_overdue`."""
+        """Creates a budget. `is_overdue` is allowed only for the leader's estimate."""
         super().__init__(READ_BYTES_MAX, READ_KEYS_MAX, None, is_overdue)
         self.work_left = WORK_MAX
 

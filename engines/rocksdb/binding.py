@@ -42,8 +42,9 @@ INFO_LOGS_KEPT = 2
 BYTES_PER_SYNC = 1 << 20  # a file is synced in steps of this size, so its final sync is short
 # RocksDB's log does not record how much of it was synced.
 WAL_LIMITS = (
-    "damage to the last write in RocksDB's log looks like an interrupted write",
-    "the loss of a whole log file of RocksDB is not detected",
+    "corruption of the last write in the RocksDB WAL cannot be distinguished from an interrupted "
+    "write",
+    "the loss of an entire RocksDB WAL file is not detected",
 )
 ITERATOR_WAIT_S = 0.001
 DEFAULT_FAMILY = "default"  # exists in every RocksDB database; the engine keeps no data in it
@@ -170,8 +171,8 @@ class Binding(Protocol):
 
 
 def translated(doing: str, error: Exception) -> StorageDamaged | StorageFailed:
-    """Returns the exception to raise in place of a binding's exception. Only RocksDB's message
-    shows whether data is damaged, because the exception types of the bindings do not."""
+    """Returns the exception to raise instead of a binding's exception. Only RocksDB's message shows
+    whether data is damaged, because the exception types of the bindings do not."""
     text = f"{doing}: {error}"
     return StorageDamaged(text) if "Corruption" in str(error) else StorageFailed(text)
 
@@ -204,7 +205,7 @@ def _check_current_file(path: Path) -> None:
     if not (path / "CURRENT").exists():
         left = sorted(file.name for file in path.iterdir() if file.suffix in (".sst", ".log"))
         if left:
-            raise StorageDamaged(f"{path}: CURRENT is missing, but {left[0]} is there")
+            raise StorageDamaged(f"{path}: CURRENT is missing, but {left[0]} exists")
 
 
 def _check_wals(path: Path) -> None:
@@ -216,7 +217,9 @@ def _check_wals(path: Path) -> None:
         except OSError as error:
             raise StorageFailed(f"reading {wal}: {error}") from error
         if lost is not None:
-            raise StorageDamaged(f"{wal} is damaged at byte {lost[0]}: a record is at {lost[1]}")
+            raise StorageDamaged(
+                f"{wal} is damaged at byte {lost[0]}: a valid record follows at byte {lost[1]}"
+            )
 
 
 class FailStop(Binding):

@@ -81,7 +81,7 @@ def decode_changes(data: bytes) -> Sequence[Change]:
     """Raises StorageDamaged if `data` is not an encoded list of changes."""
     changes: Sequence[Change] = unpack(data, _foreign)
     if type(changes) is not tuple or any(type(c) is not tuple or len(c) != 6 for c in changes):
-        raise _foreign(f"no changes in {data[:64]!r}")
+        raise _foreign(f"cannot decode changes from {data[:64]!r}")
     return changes
 
 
@@ -93,7 +93,7 @@ def decode_record(data: bytes) -> KeyValue:
     try:
         return _unpack_record(data)
     except msgspec.DecodeError:
-        raise _foreign(f"no record in {data[:64]!r}") from None
+        raise _foreign(f"cannot decode a record from {data[:64]!r}") from None
 
 
 def encode_store_meta(meta: StoreMeta) -> bytes:

@@ -1,4 +1,4 @@
-"""Loads a state: from the database at a start, or from a received snapshot file.
+"""Loads a state: from the database at startup, or from a received snapshot file.
 
 A file is loaded into new column families, next to the data in use. The file is read as a stream, so
 neither the file nor its content is ever completely in memory. The rows are written without the
@@ -104,7 +104,7 @@ def load_snapshot(
     names = family_names(generation)
     with SnapshotReader(received, files) as reader:
         if reader.header.meta != meta:
-            raise StorageDamaged(f"{received}: holds {reader.header.meta}, not {meta}")
+            raise StorageDamaged(f"{received}: contains {reader.header.meta}, expected {meta}")
         for name in names:
             binding.create_family(name)
         loader = _Loader(binding, names, reader.header.compacted_revision, stopped)
@@ -120,7 +120,8 @@ def load_snapshot(
         keys, header = state.keys, reader.header
         if (keys.revision, keys.compacted_revision) != (header.revision, header.compacted_revision):
             raise StorageDamaged(
-                f"{received}: its meta rows are of revision {keys.revision}: {header}"
+                f"{received}: meta rows at revision {keys.revision} do not match the header: "
+                f"{header}"
             )
         # The size in the meta rows includes versions that were compacted but not yet deleted. The
         # file does not contain these versions, so the size in its footer is used.
@@ -170,7 +171,7 @@ class _Loader:
 
     def _write_out(self) -> None:
         if self._stopped():
-            raise WritingStopped("loading a snapshot was stopped")
+            raise WritingStopped("loading the snapshot was canceled")
         self._binding.write(self._writes, wal=False)
         self._writes = []
         self._writes_bytes = 0
@@ -205,7 +206,7 @@ class Generations:
             binding.sync()
         elif missing := set(names) - families:
             raise StorageDamaged(
-                f"the database lacks the column families {', '.join(sorted(missing))}"
+                f"the database is missing the column families {', '.join(sorted(missing))}"
             )
 
     @property

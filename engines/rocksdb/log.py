@@ -105,7 +105,8 @@ class RocksLog(DurableLog):
             self._terms.start_at(snapshot.index, snapshot.term)
         else:
             # The log does not contain the snapshot's last entry, so all later entries belong to a
-            # different timeline. The same batch deletes them, so that no crash can leave them there.
+            # different timeline. The same batch deletes them, so that no crash can leave them
+            # there.
             self._delete_after(snapshot.index, batch)
             self._sizes, self._size_bytes = array("Q"), 0
             self._terms = TermRuns(snapshot.index, snapshot.term)
@@ -189,5 +190,5 @@ def _checked(key: bytes, payload: bytes) -> bytes:
 def _verified(key: bytes, value: bytes, bytes_min: int, what: str) -> bytes:
     payload = value[_CRC.size :]
     if len(payload) < bytes_min or value != _checked(key, payload):
-        raise StorageDamaged(f"the checksum of {what} is wrong")
+        raise StorageDamaged(f"checksum mismatch in {what}")
     return payload

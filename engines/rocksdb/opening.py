@@ -37,7 +37,7 @@ def _installed_binding() -> str:
     for name in BINDINGS:
         if find_spec(name) is not None:
             return name
-    raise EngineMissing("no binding to RocksDB is installed: pip install metastore-raft[rocksdb]")
+    raise EngineMissing("no RocksDB binding is installed: pip install metastore-raft[rocksdb]")
 
 
 def _opener(name: str) -> Opener:
@@ -54,4 +54,4 @@ def _opener(name: str) -> Opener:
             return RocksdbModuleBinding
     except ImportError as error:
         raise EngineMissing(f"{error}: pip install metastore-raft[rocksdb]") from error
-    raise EngineMissing(f"{name} is not a known binding of RocksDB: {', '.join(BINDINGS)}")
+    raise EngineMissing(f"unknown RocksDB binding {name}; choose from {', '.join(BINDINGS)}")

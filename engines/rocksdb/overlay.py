@@ -208,7 +208,7 @@ class Gaps:
         """Updates the gaps after rows were written at `keys`, which must be in ascending order.
 
         Each gap is cut once, from its first new row to its last. A cut for each row would take
-        longer than the write, and leave many tiny gaps in the place of useful ones."""
+        longer than the write, and leave many tiny gaps instead of useful ones."""
         if not keys:
             return
         ends = self.ends

@@ -58,8 +58,8 @@ class ChangeList:
     """The changes of one generation. The caller appends new changes to `added`, in order.
 
     Each row costs much more than its bytes do, so the changes of a batch share their rows. The key
-    of a row is the position of its last change. The first row at or after a position therefore contains
-    the first change at or after this position."""
+    of a row is the position of its last change. The first row at or after a position therefore
+    contains the first change at or after this position."""
 
     def __init__(self, binding: Binding, name: str) -> None:
         self._family = OverlaidFamily(binding, name)
@@ -71,8 +71,8 @@ class ChangeList:
         return self._family.take()
 
     def between(self, first: ChangePosition, last_revision: int) -> Iterator[Change]:
-        """Returns the changes from the position `first` to the end of `last_revision`, as they are at
-        this call."""
+        """Returns the changes from the position `first` to the end of `last_revision`, as they are
+        at this call."""
         changes = (change for _, row in self._rows(first) for change in decode_changes(row))
         wanted = (change for change in changes if position_of(change) >= first)
         return takewhile(lambda change: position_of(change) < (last_revision + 1, 0), wanted)
@@ -376,7 +376,7 @@ class RocksRecords:
         data = self._past.get(past_key(key, revision))
         record = self.get(key) if data is None else decode_record(data)
         if record is None or record[MOD] != revision:
-            raise StorageDamaged(f"the database lacks version {revision} of the key {key!r}")
+            raise StorageDamaged(f"version {revision} of key {key!r} is missing from the database")
         return record
 
     def _aim_compaction(self, revision: int) -> None:

@@ -29,16 +29,16 @@ from metastore.engines.rocksdb.binding import (
 )
 
 if not hasattr(rocksdb, "DB"):
-    raise ImportError(f"{rocksdb.__file__} is another module than python-rocksdb's")
+    raise ImportError(f"{rocksdb.__file__} is not the python-rocksdb module")
 
 LIMITS = (
     *WAL_LIMITS,
-    "damage in the middle of RocksDB's log ends the log there, without an error",
-    "a sync is a small write of its own, since there is no other way to sync",
-    "loading a snapshot goes through RocksDB's log",
-    "scans visit every deleted row again until RocksDB has merged its files",
+    "corruption in the middle of the RocksDB WAL silently truncates it",
+    "each sync requires an extra write, because the module has no sync call",
+    "loading a snapshot writes through the RocksDB WAL",
+    "scans revisit deleted rows until RocksDB has compacted its files",
 )
-NO_CHECKPOINT = "this module has no checkpoints: no snapshots can be made"
+NO_CHECKPOINT = "this module does not support checkpoints, so snapshots cannot be created"
 DELETED_AT_ONCE = 10_000
 SYNC_KEY = b"synced"  # in the default family
 
@@ -147,12 +147,12 @@ class RocksdbModuleBinding(FailStop):
         return sorted(self._handles)
 
     def create_family(self, name: str) -> None:
-        with self._changing(f"making the family {name} of"), self._call():
+        with self._changing(f"creating column family {name} of"), self._call():
             made = self._database.create_column_family(name.encode(), self._family_options())
             self._handles[name] = made
 
     def drop_family(self, name: str) -> None:
-        with self._changing(f"dropping the family {name} of"), self._call():
+        with self._changing(f"dropping column family {name} of"), self._call():
             self._database.drop_column_family(self._handles.pop(name))
 
     def checkpoint(self, path: Path) -> None:
@@ -163,7 +163,7 @@ class RocksdbModuleBinding(FailStop):
             try:
                 rocksdb.Checkpoint(self._database).create_checkpoint(str(path))
             except Exception as error:
-                raise translated(f"making the checkpoint {path}", error) from error
+                raise translated(f"creating the checkpoint {path}", error) from error
 
     def close(self) -> None:
         with self._no_calls:

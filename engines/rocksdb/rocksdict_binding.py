@@ -1,6 +1,6 @@
 """The default binding, for the package rocksdict, which the extra `rocksdb` installs.
 
-The package has several unexpected behaviours, which are the reason for the unusual code here.
+The unusual code in this module works around several quirks of that package.
 """
 
 from collections import deque
@@ -42,7 +42,7 @@ from metastore.engines.rocksdb.binding import (
     translated,
 )
 
-WEAK_FSYNC = "a power loss while RocksDB merges its files can damage the database on macOS"
+WEAK_FSYNC = "a power loss during a RocksDB compaction can damage the database on macOS"
 FEW_ROWS = 8  # read one by one; for more rows, a second and faster iterator is worth its creation
 SKIPPED_MAX = 250  # deleted rows that a scan visits at one position before it reports a gap
 LAST_SKIPPED_MAX = 100  # deleted rows that `last` visits before it scans from `start` instead
@@ -193,12 +193,12 @@ class RocksdictBinding(FailStop):
         return sorted(self._tables)
 
     def create_family(self, name: str) -> None:
-        with self._changing(f"making the family {name} of"):
+        with self._changing(f"creating column family {name} of"):
             self._tables[name] = self._database.create_column_family(name, self._options)
             self._handles[name] = self._database.get_column_family_handle(name)
 
     def drop_family(self, name: str) -> None:
-        with self._changing(f"dropping the family {name} of"):
+        with self._changing(f"dropping column family {name} of"):
             # RocksDB deletes the files as soon as no reference to the family remains.
             del self._tables[name], self._handles[name]
             self._database.drop_column_family(name)
@@ -214,7 +214,7 @@ class RocksdictBinding(FailStop):
             Checkpoint(self._database).create_checkpoint(str(path))
             self._complete_syncs()
         except Exception as error:
-            raise translated(f"making the checkpoint {path}", error) from error
+            raise translated(f"creating the checkpoint {path}", error) from error
 
     def close(self) -> None:
         if self._is_closed:

@@ -53,7 +53,7 @@ class Checkpoints(SnapshotDirectory):
             with SnapshotReader(path if path.suffix else path / _FROZEN, self._files) as reader:
                 self.latest = reader.header.meta
             if path.stem != self.file_of(self.latest).stem:
-                raise StorageDamaged(f"{path}: holds {self.latest}")
+                raise StorageDamaged(f"{path}: contains {self.latest}")
 
     def save(
         self, header: SnapshotHeader, meta_rows: Iterator[Row], outdated: Callable[[], bool]
@@ -69,7 +69,9 @@ class Checkpoints(SnapshotDirectory):
             if not self._files.is_directory(path):
                 self._fill(aside, header, meta_rows)
                 if self._stopped() or outdated():
-                    raise WritingStopped(f"{aside.name} was overtaken by an install or a close")
+                    raise WritingStopped(
+                        f"{aside.name} was superseded by another snapshot, or the store was closed"
+                    )
                 self._files.rename(aside, path)
             # Also for a folder that is there: the sync after its rename may have failed.
             self._files.sync_directory(self._directory)
@@ -125,7 +127,7 @@ class Checkpoints(SnapshotDirectory):
     def _write_file(self, folder: Path, checkpoint: Binding, path: Path) -> None:
         generation = stored_generation(checkpoint)
         if generation is None:
-            raise StorageDamaged(f"{folder} contains no checkpoint of a store")
+            raise StorageDamaged(f"{folder} does not contain a store checkpoint")
         records = RocksRecords(checkpoint, family_names(generation))
         with SnapshotReader(folder / _FROZEN, self._files) as reader:
             header = reader.header

@@ -226,7 +226,9 @@ class RocksStore(Store):
             self.prepare_snapshot(meta, received)
             prepared = self._prepared
         if prepared is None:
-            raise StorageFailed(f"{received} was prepared and replaced by another one at once")
+            raise StorageFailed(
+                f"{received} was prepared, but immediately superseded by another snapshot"
+            )
         self._installs += 1
         replaced = self._generations.current
         try:

@@ -1,4 +1,4 @@
-"""Runs long work on a frozen state while the loop continues. Each piece of work has its own thread.
+"""Runs long work on a frozen state while the loop continues. Each task has its own thread.
 
 The work itself (snapshots, hashes, digests) is defined elsewhere. A work function must not raise an
 exception, and must check `is_closing` from time to time.
@@ -11,14 +11,14 @@ from threading import Event, Lock, Thread
 from typing import Protocol, TypeVar
 
 PAUSE_S = 0.001
-"""The pause between two steps of background work, which take about as long. Without the pauses, the
-work would hold Python's lock most of the time, and requests would take twice as long."""
+"""The pause between two steps of background work, which each take about as long. Without it, the
+work would hold the GIL most of the time and double the latency of requests."""
 
 T = TypeVar("T")
 
 
 class Work(Protocol):
-    """The interface of BackgroundWork. Tests and the simulator have implementations of their own.
+    """The interface of BackgroundWork. Tests and the simulator have their own implementations.
 
     See BackgroundWork for the methods without a docstring."""
 

@@ -148,6 +148,6 @@ def _in_turns(
     for position, record in enumerate(versions):
         if position % PARTS_AT_ONCE == 0:
             if stopped():
-                raise StorageFailed("metastore: the store was closed meanwhile")
+                raise StorageFailed("metastore: the store was closed during the operation")
             pause(PAUSE_S)
         yield record

@@ -2,7 +2,7 @@
 
 This module depends on no engine and on no directory layout. A file is written and read block by
 block, so neither side needs a second copy of the state in memory. Each block is verified when it is
-read. A caller that must not act on half a file first uses verification.py.
+read. A caller that must not act on a partially valid file checks it with verification.py first.
 
     HEADER    [index, term, configuration, revision, compacted revision]
     VERSIONS  [record, ...]                in key order, per key by ascending mod_revision
@@ -17,7 +17,7 @@ META blocks. Nothing follows the footer. The file contains only versions that ca
     magic 8 | version 2 | block... ; block = length 4 | crc32 4 | kind 1 | msgpack
 
 The sizes are in bytes. Each checksum also covers the checksum of the previous block, so lost,
-repeated or exchanged blocks are detected.
+repeated or reordered blocks are detected.
 """
 
 import os
@@ -106,7 +106,7 @@ class BlockReader:
         while self._next is not None and self._next[0] == kind:
             content = self._next[1]
             if set(map(type, content)) != {tuple} or not all(content):
-                raise self.damaged(f"a block of kind {kind} that is no list of arrays")
+                raise self.damaged(f"block of kind {kind} is not a list of arrays")
             self._next = None
             yield content
             self._next = self._block()
@@ -115,13 +115,13 @@ class BlockReader:
         """Returns the content of the next block. Raises StorageDamaged unless the block has this
         kind, and its content is an array with these types."""
         if self._next is None or self._next[0] != kind:
-            raise self.damaged(f"no block of kind {kind} where it belongs")
+            raise self.damaged(f"expected a block of kind {kind}")
         content: Sequence[Any] = self._next[1]
         if tuple(map(type, content)) != tuple(types):
-            raise self.damaged(f"a block of kind {kind} with other fields")
+            raise self.damaged(f"block of kind {kind} has unexpected fields")
         self._next = None if kind == _FOOTER else self._block()
         if kind == _FOOTER and self._stream.read(1):
-            raise self.damaged("something follows the footer")
+            raise self.damaged("unexpected data after the footer")
         return content
 
     def damaged(self, problem: str) -> StorageDamaged:
@@ -132,7 +132,9 @@ class BlockReader:
         if magic != _MAGIC:
             raise self.damaged("not a snapshot file")
         if version != FORMAT_VERSION:
-            raise self.damaged(f"format {version}, this program reads {FORMAT_VERSION}")
+            raise self.damaged(
+                f"unsupported format {version} (this release reads format {FORMAT_VERSION})"
+            )
 
     def _checked(self) -> tuple[int, bytes]:
         length, crc, kind = _BLOCK.unpack(self._read(_BLOCK.size))
@@ -147,13 +149,13 @@ class BlockReader:
         # The checksum is correct, but another version of this program may have written the content.
         content = unpack(payload, self.damaged)
         if type(content) is not tuple:
-            raise self.damaged("a block that is no array")
+            raise self.damaged("block is not an array")
         return kind, content
 
     def _read(self, length: int) -> bytes:
         # A damaged length can be huge, so it is checked before memory of this size is allocated.
         if length > self._size_bytes - self._position:
-            raise self.damaged(f"the file ends too early, at byte {self._size_bytes}")
+            raise self.damaged(f"unexpected end of file at byte {self._size_bytes}")
         data = self._stream.read(length)
         self._position += length
         return data
@@ -210,7 +212,7 @@ def write_snapshot(
     def pieces() -> Iterator[bytes]:
         for piece in encode_blocks(_contents(header, versions, order, meta_rows)):
             if stopped():
-                raise WritingStopped(f"writing {path.name} was stopped")
+                raise WritingStopped(f"writing {path.name} was canceled")
             yield piece
             pause(PAUSE_S)
 
@@ -229,7 +231,7 @@ def check_bytes(path: Path, files: Files) -> None:
     file is damaged."""
     with closing(BlockReader(path, files.open_read(path))) as blocks:
         if blocks.skim() != _FOOTER:
-            raise blocks.damaged("the file ends without its footer")
+            raise blocks.damaged("the footer is missing")
 
 
 class SnapshotReader:
@@ -262,7 +264,7 @@ class SnapshotReader:
         for content in self._blocks.of_kind(_VERSIONS):
             for record in content:
                 if tuple(map(type, record)) != _RECORD_TYPES:
-                    raise self._blocks.damaged("not a record")
+                    raise self._blocks.damaged("invalid record")
                 if record[KEY] != key:
                     if record[KEY] < key:
                         raise self._blocks.damaged("keys are not in order")
@@ -283,7 +285,7 @@ class SnapshotReader:
             for part in content:
                 # A long list of keys is split into several items with the same revision.
                 if type(part[0]) is not int or set(map(type, part[1:])) != {bytes}:
-                    raise self._blocks.damaged("not the keys of a revision")
+                    raise self._blocks.damaged("invalid key list for a revision")
                 if part[0] < revision:
                     raise self._blocks.damaged("revisions are not in order")
                 if part[0] > revision and keys:
@@ -301,7 +303,7 @@ class SnapshotReader:
         for content in self._blocks.of_kind(_META):
             for row in content:
                 if tuple(map(type, row)) != _ROW_TYPES:
-                    raise self._blocks.damaged("not a meta row")
+                    raise self._blocks.damaged("invalid meta row")
                 if row[0] <= last:
                     raise self._blocks.damaged("meta rows are not in order")
                 last = row[0]
@@ -309,7 +311,9 @@ class SnapshotReader:
         promised = SnapshotFooter(*self._blocks.one(_FOOTER, _FOOTER_TYPES))
         found = self.footer
         if (promised.key_count, promised.version_count) != (found.key_count, found.version_count):
-            raise self._blocks.damaged(f"{promised} promised, {found} found")
+            raise self._blocks.damaged(
+                f"the footer declares {promised}, but the file contains {found}"
+            )
         self.footer = promised
 
 

@@ -35,16 +35,16 @@ def verify(path: Path, files: Files, pause: Callable[[], None] = lambda: None) -
                 sums[revision] = sums.get(revision, 0) + hash(record[KEY])
         for revision, keys in _with_pauses(reader.order(), pause):
             if revision in sums and sums[revision] != sum(map(hash, keys)):
-                raise ValueError(f"the order of revision {revision} does not list its changes")
+                raise ValueError(f"the key order of revision {revision} does not match its changes")
         scalars = load_tables(_with_pauses(reader.meta_rows(), pause)).scalars
         check_revisions(header, scalars.revision, scalars.compacted_revision)
     return header
 
 
 def check_revisions(header: SnapshotHeader, revision: int, compacted_revision: int) -> None:
-    """Raises ValueError unless these revisions of the meta rows are those of the header."""
+    """Raises ValueError unless these revisions of the meta rows match the header."""
     if (revision, compacted_revision) != (header.revision, header.compacted_revision):
-        raise ValueError(f"{header} disagrees with the meta rows: revision {revision}")
+        raise ValueError(f"{header} does not match the meta rows: revision {revision}")
 
 
 @contextmanager

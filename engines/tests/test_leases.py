@@ -268,7 +268,7 @@ def test_stored_leases_and_their_keys_can_be_loaded_in_any_order(machine: Machin
     ],
 )
 def test_loading_a_malformed_lease_raises_storage_damaged(row: tuple[bytes, bytes]) -> None:
-    with pytest.raises(StorageDamaged, match="row of a lease"):
+    with pytest.raises(StorageDamaged, match="lease row"):
         State(MemoryRecords(), [row])
 
 

@@ -255,5 +255,5 @@ def test_session_replies_and_their_size_are_kept_after_a_reload(machine: Machine
     ],
 )
 def test_loading_a_malformed_session_raises_storage_damaged(row: tuple[bytes, bytes]) -> None:
-    with pytest.raises(StorageDamaged, match="row of a session"):
+    with pytest.raises(StorageDamaged, match="session row"):
         State(MemoryRecords(), [row])

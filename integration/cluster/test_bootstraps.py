@@ -28,11 +28,11 @@ def voters(client: Client) -> dict[int, int]:
 def test_a_new_cluster_waits_for_its_last_member_and_says_so(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(3)
     cluster.start(1, 2)
-    reason = f"a new cluster would need {cluster.endpoint(3)}"
+    reason = f"a new cluster requires {cluster.endpoint(3)}"
     eventually("node 2 says why", lambda: reason in details(cluster, 2).get("waits_for", ""))
     shown = CliRunner().invoke(cli, ["--endpoints", cluster.endpoint(1), "status"])
-    assert "a new cluster begins when all its members run" in shown.output
-    assert "node 3 does not answer" in shown.output
+    assert "a new cluster starts once" in shown.output
+    assert "node 3 is not responding" in shown.output
     cluster.start(3)
     cluster.leader()
 
@@ -79,9 +79,9 @@ def test_a_node_that_began_alone_reports_its_list_until_it_names_the_others(
     cluster = make_cluster(1)
     cluster.start()
     cluster.join(2)
-    alarm = "the setting `members` of node 1 names 1 of the 2 voters"
+    alarm = "node 1 lists only 1 of the 2 voters"
     eventually("it is reported", lambda: alarm in findings_of(cluster, 1))
     cluster.initial_members = [1, 2]
     cluster.start(1)
     cluster.leader()
-    assert "the setting `members`" not in findings_of(cluster, 1)
+    assert "`members` setting" not in findings_of(cluster, 1)

@@ -92,5 +92,5 @@ def test_a_stopped_leader_transfers_the_leadership_and_exits_within_two_seconds(
     cluster.signal(signal.SIGTERM, first)
     assert cluster.wait_until_gone(first, STOP_DEADLINE_S) == 0
     agreed(cluster, *cluster.others(first))
-    assert "handing over the leadership" in cluster.logs(first)
+    assert "transferring the leadership" in cluster.logs(first)
     assert "node stopped" in cluster.logs(first)

@@ -216,12 +216,12 @@ def test_a_refused_node_stays_out_until_its_folder_is_emptied(
     assert lock is not None
     second = open_member(1)
     eventually("the lock of the refused store is lost", lambda: not lock.is_held)
-    eventually("calls raise the cause", lambda: "has data of its own" in error_of(second))
-    with pytest.raises(metastore.NodeStopped, match="has data of its own"):
+    eventually("calls raise the cause", lambda: "has its own data" in error_of(second))
+    with pytest.raises(metastore.NodeStopped, match="has its own data"):
         open_member(1)
     with programs.open("m1") as alone:
         assert alone.get("owner").text == "m1"
-        assert "has data of its own" in error_of(second)
+        assert "has its own data" in error_of(second)
     stop_node(programs.root / "m1")
     shutil.rmtree(programs.root / "m1" / files.DATA)
     assert second.get("owner").text == "m0"
@@ -232,7 +232,7 @@ def test_a_store_that_cannot_join_keeps_its_settings(
 ) -> None:
     store = programs.open(address=members[0])
     store.put("key", "value")
-    with pytest.raises(metastore.SettingsInvalid, match="has a store of its own"):
+    with pytest.raises(metastore.SettingsInvalid, match="has its own store"):
         programs.open(join=members[1])
     assert store.get("key") == programs.open().get("key")
 

@@ -120,7 +120,7 @@ def test_metastore_can_restore_and_serve_a_snapshot_of_a_real_etcd(
     fill(other)
     file = tmp_path / "snapshot"
     done("etcdctl", "--endpoints", other, "snapshot", "save", file)
-    assert "of an etcd" in done("metastore", "inspect", "--verify", file)
+    assert "from etcd" in done("metastore", "inspect", "--verify", file)
     cluster = make_gateways(1)
     done(
         "metastore", "restore", file, "--data-dir", cluster.data_dir(1), "--node-id", 1,

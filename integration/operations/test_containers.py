@@ -169,7 +169,7 @@ def check_cluster(containers: Sequence[Container]) -> None:
         url = f"http://{container.machine.address}:{exposed_ports()[-1]}/metrics"
         assert "etcd_server_has_leader 1" in first.run(["python", "-c", SCRAPE, url]).stdout
         assert container.stop() == 0
-        assert "variables ignored" not in container.log
+        assert "ignoring variables" not in container.log
 
 
 @pytest.mark.long

@@ -220,7 +220,7 @@ def test_followers_that_cannot_reach_each_other_leave_no_fault_tolerance(
     for pair, relay in lab.links.items():
         if leader not in pair:
             lab.relays.block(relay)
-    text = f"if node {leader} fails, nothing can be written"
+    text = f"if node {leader} fails, the cluster cannot accept writes"
     eventually("it is reported", lambda: text in lab.run("doctor").stdout, NOTICED_S)
     assert lab.run("status").returncode == 1
     assert [ask(url, "/health")[0] for url in lab.metrics.values()] == [200] * 3
@@ -235,7 +235,9 @@ def test_a_frozen_gateway_is_reported_and_restarted(make_lab: Callable[[int], La
     frozen = lab.gateway_pid(1)
     os.kill(frozen, signal.SIGSTOP)
     try:
-        eventually("it is reported", lambda: "gateway hangs" in findings_of(lab, 1), NOTICED_S)
+        eventually(
+            "it is reported", lambda: "gateway is unresponsive" in findings_of(lab, 1), NOTICED_S
+        )
         assert not lab.is_ready(1)
         eventually("it is replaced", lambda: lab.gateway_pid(1) not in (0, frozen), NOTICED_S)
     except (AssertionError, TimeoutError):

@@ -110,7 +110,7 @@ def test_a_member_moves_with_member_update_and_needs_member_add_after_a_lost_dis
     etcds.start("c")
     etcds.wait_healthy("c")
     status = ("metastore", "--endpoints", etcds.sockets("a"), "status")
-    eventually("all members answer", lambda: "all 3 members answer" in run(*status).stdout)
+    eventually("all members answer", lambda: "all 3 members are reachable" in run(*status).stdout)
     etcds.stop("c")
     shutil.rmtree(etcds.folder / "c")
     etcds.start("c", "--initial-cluster-state", "existing")

@@ -222,7 +222,7 @@ def test_the_dashboard_command_has_only_the_rights_of_its_token(
 def test_status_doctor_and_dashboard_show_a_gateway_that_serves_everybody() -> None:
     settings = {"etcd_insecure_anonymous": True}
     with LocalCluster(1, etcd=True, secret=True, settings=settings) as opened:
-        url, text = opened.etcd_endpoints[0], "serves callers without a credential"
+        url, text = opened.etcd_endpoints[0], "serves unauthenticated clients"
         assert "header" in post(url, "/v3/kv/put", {"key": "YQ=="})
         reader = token_for(opened, "reader", read="a")
         assert post(url, "/v3/kv/put", {"key": "YQ=="}, reader)["code"] == 7

@@ -89,7 +89,7 @@ def test_clients_without_the_secret_or_a_token_are_refused_with_the_reason(
         with client, pytest.raises(Unavailable, match="not served in time") as refused:
             client.get("k", timeout_s=REFUSED_S)
         assert reason in str(refused.value)
-    for reason in ("it does not use a key", "it expects another server key"):
+    for reason in ("it does not use a key", "it expects a different server key"):
         ring.wait_counted(f"keys.client.{reason}")
 
 

@@ -257,7 +257,7 @@ def test_a_token_reads_the_status_until_it_is_revoked_and_appears_in_no_log(
 
         eventually("all nodes answer", lambda: errors() == 0)
         operator.admin.token_revoke("monitor")
-        eventually("no node answers", lambda: errors() == 3)
+        eventually("no node is reachable", lambda: errors() == 3)
     with client_of(cluster, keys) as client, pytest.raises(PermissionDenied) as refused:
         client.get("none/k", timeout_s=WAIT_S)
     with client_of(cluster, keys) as client, pytest.raises(PermissionDenied, match="revoked"):
@@ -270,7 +270,7 @@ def test_only_a_token_of_root_may_administer_the_cluster(
 ) -> None:
     with client_of(cluster, add_token(operator, "all", write="")) as client:
         assert client.admin.leases() is not None
-        with pytest.raises(PermissionDenied, match="needs the cluster secret or the role root"):
+        with pytest.raises(PermissionDenied, match="the cluster secret or the root role"):
             client.admin.tokens()
         operator.batch([UserGrant("all", "root")])
         assert client.admin.tokens() == operator.admin.tokens()

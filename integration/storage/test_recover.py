@@ -46,7 +46,7 @@ def test_a_cluster_can_be_recovered_from_one_of_three_nodes_with_all_acknowledge
     cluster.leader([2, 3])
     refused = recover(cluster, 1)
     assert refused.returncode == 1
-    assert "knows a leader" in refused.stdout, "the others work"
+    assert "has a leader" in refused.stdout, "the others work"
     cluster.kill(2, 3)
     shutil.rmtree(cluster.data_dir(2))
     done = recover(cluster, 1)
@@ -87,6 +87,6 @@ def test_a_node_that_has_the_only_copy_of_a_write_says_so_when_it_is_refused(
     for node_id in (2, 3):
         assert cluster.wait_gone(node_id) == NodeExitCode.REMOVED
         last = cluster.log(node_id).splitlines()[-1]
-        assert "holds committed entries that the cluster lacks" in last
+        assert "contains committed entries that the cluster lacks" in last
         assert "empty" not in last
     eventually("the recovered node continues", partial(is_ready, cluster, 1))

@@ -92,7 +92,7 @@ class OperatedCluster:
         self.check("a", guide_block("secret create") + "scp -rp /etc/metastore ops:/etc/")
         for name in "abc":
             self.check(name, guide_block("--no-block"))
-        self.wait_for("healthy: node . leads, all 3 members")
+        self.wait_for("healthy: node . is the leader, all 3 members")
 
     def run(self, machine: str, command: str, user: str = "root") -> list[str]:
         """Runs a command of a page and returns what it prints. A last line shows an exit code other

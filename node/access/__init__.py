@@ -1,9 +1,9 @@
 """Access control: which connections a node accepts, and what each client may do.
 
-    node_keys     the secret of this node, its rotation, and the check of new connections
-    admission     checks every frame of a client on the loop, and counts and logs refusals
-    audit         logs each act of administration with its user
-    strangers     what other callers may do if the node serves only its own gateway
+    node_keys        the secret of this node, its rotation, and the check of new connections
+    admission        checks every frame of a client on the loop, and counts and logs refusals
+    audit            logs each administrative action and its user
+    unauthenticated  what other callers may do if the node serves only its own gateway
 
 admission.py also limits the number of connections and of pending requests.
 """

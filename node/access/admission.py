@@ -1,11 +1,11 @@
-"""Decides whether a frame of a client is passed on or refused with an error.
+"""Admission control: decides whether a client's frame is passed on or refused with an error.
 
-The loop uses this module for every frame, so the common case must be fast. It limits the
-connections in use and the pending requests of each. It also counts and logs refusals.
+The loop calls this module for every frame, so the common case must be fast. The module limits the
+number of active connections and the pending requests per connection, and counts and logs refusals.
 
-For a token, the authorizer (engines/auth/authorizer.py) decides when the frame arrives, so that a
-refused request never reaches the log. An allowed request gets the token's header. The store then
-checks it again, at its place in the log or when it is read.
+A request made with a token is authorized on arrival (engines/auth/authorizer.py), so that a refused
+request never reaches the log. An allowed request is given the token's header, and the store checks
+it again when it is applied or read.
 """
 
 from collections.abc import Callable, Sequence
@@ -50,8 +50,8 @@ IDLE_MS_MAX: Final = 60_000  # a connection without frames for this long is no l
 IDLE_CHECKS_MIN: Final = 256  # minimum number of connections that one tick checks for idleness
 REFUSED_MAX: Final = 256  # users with their own counters; the rest count as OTHERS
 OTHERS: Final = "(others)"
-FOREIGN_KEY: Final = "another key already uses the id of this connection"
-UNCONFIRMED: Final = "this node cannot confirm that its users and tokens are current; try again"
+FOREIGN_KEY: Final = "this connection id is already in use with another key"
+UNCONFIRMED: Final = "this node cannot confirm that its users and tokens are up to date; try again"
 # Trusted without a secret. The socket of a folder limits its connections itself.
 _OWN = (OWN_GATEWAY, FOLDER_USER)
 # The reason of a refusal, as a short word for the counters, and the code of its error.
@@ -64,7 +64,7 @@ _CODES = {
     "connections": ErrorCode.UNAVAILABLE,
     "in_flight": ErrorCode.UNAVAILABLE,
 }
-# The watch service answers these frames directly. All other frames get exactly one answer through
+# The watch service replies to these frames directly. All other frames get exactly one reply through
 # the replies of the loop.
 _WATCH_FRAMES = frozenset((WatchRequest, Credit, Cancel, ProgressRequest))
 
@@ -90,7 +90,7 @@ class HeldFrames:
         self._ticks_left = 0
 
     def hold(self, message: ClientMessage) -> bool:
-        """Returns False if there is no room, or if this node cannot confirm its state now."""
+        """Returns False if the buffer is full, or if this node cannot confirm its state now."""
         frame, size_bytes = message.frame, self._size_bytes + FRAME_BYTES
         if isinstance(frame, Request):
             size_bytes += len(frame.request)
@@ -119,7 +119,7 @@ class HeldFrames:
 
     @property
     def is_due(self) -> bool:
-        """Whether the state is confirmed, or the time for that is over."""
+        """Whether the state is confirmed, or the wait has timed out."""
         return self._ticket is not None and (self._is_confirmed or self._ticks_left <= 0)
 
     def take(self) -> tuple[list[ClientMessage], bool, list[ClientMessage]]:
@@ -132,7 +132,7 @@ class HeldFrames:
 
 
 class TokenRequest(NamedTuple):
-    """An allowed request of a token, with its header. The check has already decoded it."""
+    """An allowed request made with a token, with its header. The check has already decoded it."""
 
     request_id: int
     read_level: ReadLevel
@@ -220,7 +220,7 @@ class RequestAdmission:
         if connection is None:
             is_limited = is_token or (self._is_node is None and key not in _OWN)
             if is_limited and len(self._connections) >= self._connections_max:
-                text = f"this node serves {self._connections_max} connections at most"
+                text = f"this node accepts at most {self._connections_max} connections"
                 self._refuse(message, "connections", f"{text} (setting connections_max)")
                 return None
             connection = self._connections[identity] = _Connection(key)
@@ -231,7 +231,7 @@ class RequestAdmission:
         if type(frame) not in _WATCH_FRAMES:
             in_flight = self._replies.expected.get(identity, 0)
             if in_flight >= REQUESTS_IN_FLIGHT_MAX:
-                text = f"{REQUESTS_IN_FLIGHT_MAX} requests of this connection are pending"
+                text = f"this connection already has {REQUESTS_IN_FLIGHT_MAX} pending requests"
                 self._refuse(message, "in_flight", f"{text}; wait for some replies")
                 return None
             self._replies.expected[identity] = in_flight + 1
@@ -244,7 +244,7 @@ class RequestAdmission:
         identity, frame, key = message
         denial = UNKNOWN_TOKEN
         if is_confirmed is None and identity in self.held.identities:
-            denial = "an earlier request waits"  # the frames of a connection must stay in order
+            denial = "an earlier request is waiting"  # a connection's frames must stay in order
         elif self._store.user_of_token(key) is not None:
             operations: Sequence[Operation] = ()
             if isinstance(frame, Request):
@@ -255,7 +255,11 @@ class RequestAdmission:
         if is_confirmed and not (denial == UNKNOWN_TOKEN and identity.startswith(FORWARDED)):
             self._refuse(message, "permission", denial)
         elif is_confirmed is not None or not self.held.hold(message):
-            doubt = "it may not know this token yet" if denial == UNKNOWN_TOKEN else denial
+            doubt = (
+                "the token may not have reached this node yet"
+                if denial == UNKNOWN_TOKEN
+                else denial
+            )
             self._refuse(message, "unconfirmed", f"{UNCONFIRMED} ({doubt})")
         return None
 

@@ -1,8 +1,8 @@
-"""Logs each act of administration, with the user who has done it.
+"""The audit log: records each administrative action and the user who performed it.
 
-Every request passes the request handler, which calls `watch`. The line is written with the reply,
-so a request that was redirected or has failed leaves none. The commands that change the directory
-of a stopped node leave a note there, which the node logs at its next start.
+The request handler calls `watch` for every request. The line is written together with the reply, so
+redirected and failed requests are not logged. Commands that modify the directory of a stopped node
+leave a note there, which the node logs at its next start.
 """
 
 import json
@@ -102,7 +102,7 @@ class AuditLog:
 
 
 def user_name(user_id: int) -> str:
-    """Returns the name of a user of this machine. In a container, it often has only a number."""
+    """Returns the name of an operating system user. In a container, it often has only a number."""
     try:
         return pwd.getpwuid(user_id).pw_name
     except KeyError:
@@ -110,7 +110,7 @@ def user_name(user_id: int) -> str:
 
 
 def leave_note(data_dir: Path, action: str, **fields: str) -> None:
-    """Records an act of this process for the log of the node. Raises OSError."""
+    """Records an administrative action of this process for the node's audit log. Raises OSError."""
     who, at = user_name(os.getuid()), datetime.now(UTC).isoformat(timespec="seconds")
     if sudo_user := os.environ.get("SUDO_USER"):
         fields["sudo_user"] = sudo_user
@@ -129,4 +129,4 @@ def log_notes(data_dir: Path, logger: Logger) -> None:
     except FileNotFoundError:
         pass
     except (OSError, ValueError, TypeError) as error:
-        logger.warning("a note for the log cannot be read", file=str(file), error=str(error))
+        logger.warning("cannot read a pending audit record", file=str(file), error=str(error))

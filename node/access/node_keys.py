@@ -1,12 +1,12 @@
-"""The secret of a node: which keys it accepts, and how it follows a rotation.
+"""A node's secret: which keys the node accepts, and how it follows a secret rotation.
 
-A CURVE server has only one key. So a node listens with the old secret until the rotation is
-finished, and dials with both. A node with a finished file can no longer dial the others. Therefore
-a node also finishes when it finds a peer that listens with the next secret. The files can then
-arrive in any order.
+A CURVE server has only one key, so during a rotation a node listens with the old secret and dials
+with both. A node that has finished the rotation can no longer dial nodes that have not. For this
+reason, a node also finishes the rotation as soon as it finds a peer listening with the next secret,
+which lets the updated files arrive in any order.
 
-Without the setting `secret_file` there is no encryption. Then only loopback addresses can be bound,
-unless `insecure` or `insecure_plaintext` is set.
+Without the `secret_file` setting, nothing is encrypted, and the node binds only to loopback
+addresses unless `insecure` or `insecure_plaintext` is set.
 """
 
 from collections.abc import Callable, Sequence
@@ -31,7 +31,7 @@ from metastore.transport.handshakes import HandshakeMonitor, ZapHandler
 from metastore.transport.sockets import MonitorHook
 
 _NODES_ONLY = frozenset((PEER_DOMAIN, SNAPSHOT_DOMAIN))
-NOT_A_NODE = "its key does not come from the secret of this cluster"
+NOT_A_NODE = "its key was not derived from this cluster's secret"
 
 
 class KeyedSockets(Protocol):
@@ -42,7 +42,7 @@ class KeyedSockets(Protocol):
 
 
 class NodeSecurity:
-    """`secrets` contains the secret in force, and the next one during a rotation. Only the loop's
+    """`secrets` contains the current secret, and the next one during a rotation. Only the loop's
     thread may call `reload` and `on_tick`. Any thread may call the other methods."""
 
     def __init__(self, file: SecretFile) -> None:
@@ -52,7 +52,7 @@ class NodeSecurity:
         self._log = logs.get_logger()
 
     def is_node(self, key: str) -> bool:
-        """Returns whether the public key is that of the nodes and the administrator. Whoever can
+        """Returns whether the public key belongs to the nodes and the administrator. Whoever can
         connect to the socket of a folder is an administrator, too."""
         return key in (self.secrets[0].client.keys.public, FOLDER_USER)
 
@@ -69,7 +69,7 @@ class NodeSecurity:
     @property
     def problem(self) -> str:
         """Returns the problem with the secret file and its remedy, or ""."""
-        return self.file.problem and f"{self.file.problem}; the previous secret stays in force"
+        return self.file.problem and f"{self.file.problem}; the previous secret remains in use"
 
     def reload(self) -> None:
         """Reads the file again, and uses its secrets. Raises ListenFailed."""
@@ -98,7 +98,7 @@ class NodeSecurity:
             who = "(unknown)"
             with suppress(OSError):
                 who = user_name(self.file.path.stat().st_uid)
-        action = "secret replaced" if replaced else "secret file read again"
+        action = "secret replaced" if replaced else "secret file reloaded"
         fingerprints = [secret.fingerprint for secret in secrets]
         self._log.administration(
             action=action, who=who, via=via, outcome="done", fingerprints=fingerprints

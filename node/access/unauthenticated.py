@@ -1,11 +1,13 @@
-"""Checks the frames of strangers at a client socket that serves only the node's own gateway.
+"""Checks frames from unauthenticated clients on a node that serves only its own gateway.
 
-Such a node runs in the place of an etcd with http peer URLs (setting `insecure_plaintext`). It has
-no secret, so the other nodes are strangers, too. They must be able to register, as far as etcd
-allows that: a new node needs `member add` first, and no member can move or replace another one.
+Such a node replaces an etcd with http peer URLs (the `insecure_plaintext` setting). It has no
+secret, so the other nodes are unauthenticated too. They must still be able to register, to the
+extent that etcd allows it: a new node needs `member add` first, and no member can move or replace
+another member.
 
-A member proves itself by the random id of its data directory. So the node shows this id to no
-stranger. Only between `member add` and the first start can anybody claim a member, as in etcd.
+A member proves its identity with the random ID of its data directory, so the node never reveals
+this ID to an unauthenticated client. As in etcd, anyone can claim a member between `member add` and
+the member's first start, but not afterwards.
 """
 
 from msgspec import structs
@@ -25,25 +27,25 @@ from metastore.transport.protocol.member_ops import (
 )
 
 ONLY_THE_GATEWAY = (
-    "this node serves clients only through its etcd API; for this protocol, give all members a "
-    "secret (METASTORE_SECRET_FILE)"
+    "this node serves clients only through its etcd API; to use the native protocol, configure a "
+    "secret on all members (METASTORE_SECRET_FILE)"
 )
 NOT_ADDED = (
-    "no added member waits at this address; run `etcdctl member add` first. If a member has lost "
-    "its data, run `etcdctl member remove` before that"
+    "no member has been added with this address; run `etcdctl member add` first. If an existing "
+    "member has lost its data, run `etcdctl member remove` before adding it again"
 )
 
 
 def with_own_directory(membership: Membership, node_id: int, directory_id: int) -> Membership:
-    """Returns the member list for `admitted_or_refusal`. A sole member that was restored knows its
-    directory before it has registered. So it can move, and no stranger can take its place."""
+    """Returns the member list for `admitted_or_refusal`. A restored sole member knows its directory
+    before it has registered, so it can move and no unauthenticated client can impersonate it."""
     if [(member.node_id, member.directory_id) for member in membership.members] != [(node_id, 0)]:
         return membership
     return replace(membership, members=(replace(membership.members[0], directory_id=directory_id),))
 
 
 def admitted_or_refusal(frame: ClientFrame, membership: Membership) -> ClientFrame | str:
-    """Returns the frame that the node carries out, or why it is refused."""
+    """Returns the frame that the node should execute, or why it is refused."""
     if isinstance(frame, Hello):  # etcd's peer port also shows the members
         return frame
     if not isinstance(frame, Request):
@@ -53,7 +55,7 @@ def admitted_or_refusal(frame: ClientFrame, membership: Membership) -> ClientFra
     except schema.MalformedRequest:
         return ONLY_THE_GATEWAY
     changes = operation.changes if isinstance(operation, ChangeMembers) else ()
-    if len(changes) == 1 and isinstance(changes[0], Probe):  # the answer names no directory
+    if len(changes) == 1 and isinstance(changes[0], Probe):  # the reply names no directory
         return frame
     if len(changes) != 1 or not isinstance(changes[0], Enrollment | JoinRequest):
         return ONLY_THE_GATEWAY

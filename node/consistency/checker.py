@@ -2,9 +2,9 @@
 
 This module runs on the loop. The leader proposes a ComputeDigest through the log, so each replica
 computes the digest of its state as of the same entry. Each node then sends its digest to the
-leader. This message may be lost, so a replica without an answer is not judged. The leader also
-proposes the results through the log, again and again until the state contains them. The leader
-treats itself like any other replica.
+leader. This message may be lost, so a replica that does not report is not judged. The leader also
+proposes the results through the log, repeatedly until the state contains them. The leader treats
+itself like any other replica.
 """
 
 from collections.abc import Callable, Collection
@@ -36,7 +36,7 @@ from metastore.transport.protocol.operations import (
     QuarantineChange,
 )
 
-TIMEOUT_MS = 60_000  # for the answers of the replicas; longer if this node's own digest takes long
+TIMEOUT_MS = 60_000  # for the replies of the replicas; longer if this node's own digest takes long
 OWN_DURATIONS = 3  # multiple of the own digest's duration that is added to TIMEOUT_MS
 REQUESTED_INTERVAL_MS = (
     10_000  # between a check and the next one that only starting nodes requested
@@ -106,8 +106,8 @@ class ConsistencyChecker:
         return dict(self._counts)
 
     def request(self, waiter: Waiter) -> None:
-        """Requests a comparison for a client. The client gets an answer when all running replicas
-        have answered."""
+        """Requests a comparison on behalf of a client, which receives its reply once all running
+        replicas have reported."""
         if self._core.role is not RaftRole.LEADER:
             self._replies.refuse_not_leader([waiter])
         elif len(self._waiters) + len(self._next_waiters) >= WAITING_MAX:
@@ -117,8 +117,8 @@ class ConsistencyChecker:
             self._next_waiters.append(waiter)
 
     def give_up(self) -> None:
-        """Ends the comparison because this node no longer leads or is stopping. Waiting clients are
-        refused and can send their request to the next leader."""
+        """Aborts the comparison because this node is no longer the leader or is stopping. Waiting
+        clients are refused and can send their request to the next leader."""
         self._comparison, self._is_settled = None, True
         self._to_quarantine.clear()
         self._must_raise_alarm = self._is_requested = False
@@ -225,7 +225,7 @@ class ConsistencyChecker:
         self._counts["compared"] += 1
 
     def _evaluate_digests(self) -> None:
-        """Handles the answers to the current comparison. Answers that arrive after its end are also
+        """Handles the replies to the current comparison. Replies that arrive after its end are also
         compared, because the data of a slow replica can be wrong, too."""
         comparison = self._comparison
         if comparison is None:

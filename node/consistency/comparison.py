@@ -1,7 +1,7 @@
-"""Decides from the digests which replicas have the right data.
+"""Decides from the digests which replicas have the correct data.
 
-This is the lowest module of node/consistency, without side effects. A digest is right if more than
-half of the voters have it. Learners are compared, but do not count for the majority.
+This is the lowest module of node/consistency, without side effects. A digest is considered correct
+if more than half of the voters have it. Learners are compared, but do not count for the majority.
 Digests of different formats cannot be compared. A replica that cannot read its own state is always
 wrong.
 """
@@ -51,15 +51,15 @@ class ReplicaComparison:
         self._answers: dict[int, ReplicaDigest] = {}
 
     def add(self, node_id: int, answer: ReplicaDigest) -> bool:
-        """Adds an answer. Returns False if the node is not one of the replicas or has already
-        answered."""
+        """Adds a digest. Returns False if the node is not one of the replicas or has already
+        reported."""
         if node_id not in self.replicas or node_id in self._answers:
             return False
         self._answers[node_id] = answer
         return True
 
     def has_all(self, node_ids: Collection[int]) -> bool:
-        """Returns whether all replicas among `node_ids` have answered."""
+        """Returns whether all replicas among `node_ids` have reported."""
         return all(node_id in self._answers for node_id in self.replicas if node_id in node_ids)
 
     @property
@@ -67,7 +67,7 @@ class ReplicaComparison:
         return self.has_all(self.replicas)
 
     def right_or_none(self) -> ReplicaDigest | None:
-        """Returns the answer that more than half of the voters sent, or None if there is none."""
+        """Returns the digest that more than half of the voters sent, or None if there is none."""
         counted = Counter(
             self._answers[node_id] for node_id in sorted(self._voters & self._answers.keys())
         )
@@ -82,7 +82,7 @@ class ReplicaComparison:
 
     @property
     def is_split(self) -> bool:
-        """Returns whether voters differ and no answer has a majority (yet). At least one voter is
+        """Returns whether voters differ and no digest has a majority (yet). At least one voter is
         wrong then."""
         if self.right_or_none() is not None:
             return False
@@ -90,7 +90,7 @@ class ReplicaComparison:
 
     @property
     def has_no_majority(self) -> bool:
-        """Returns whether voters differ and the missing answers cannot produce a majority."""
+        """Returns whether voters differ and the missing digests cannot produce a majority."""
         missing = len(self._voters - self._answers.keys())
         values = self._values_by_format().values()
         best = max((max(counted.values()) for counted in values), default=0)

@@ -1,7 +1,7 @@
 """Handles the clients of other nodes on the leader, as if they were connected to the leader.
 
-This module runs on the loop and converts each forwarded request into a message of a client. The
-message then passes the same admission and the same request handler as any other message.
+This module runs on the loop and converts each forwarded request into an ordinary client message.
+The message then passes the same admission and the same request handler as any other message.
 """
 
 import struct
@@ -24,7 +24,7 @@ from metastore.transport.protocol.envelope import (
 )
 
 _IDENTITY = struct.Struct(f">10sQ{codec.INSTANCE_ID_BYTES}s")
-FRAME_OVERHEAD_BYTES = 256  # maximum size of a payload without the answer in it
+FRAME_OVERHEAD_BYTES = 256  # maximum size of a payload without the reply in it
 
 
 class _Sender(Struct):
@@ -39,7 +39,7 @@ class _Sender(Struct):
 
 
 class ForwardedClients:
-    """The caller calls `accept` for each payload with requests. `reply` stores the answers, and
+    """The caller calls `accept` for each payload with requests. `reply` stores the replies, and
     `flush` sends them."""
 
     def __init__(self, core: RaftCore, send: Callable[[int, bytes], bool]) -> None:
@@ -95,7 +95,7 @@ class ForwardedClients:
         self._answers.setdefault((node_id, instance_id), []).extend(frames)
 
     def flush(self) -> None:
-        """Sends the stored answers, in as few payloads as possible."""
+        """Sends the stored replies, in as few payloads as possible."""
         kept, self._answers = self._answers, {}
         for (node_id, instance_id), answers in kept.items():
             group: list[bytes] = []
@@ -113,9 +113,9 @@ class ForwardedClients:
 
 
 def _answer_or_error(answer: bytes) -> bytes:
-    """Returns the answer, or an error if the answer is too large for a payload."""
+    """Returns the reply, or an error if the reply is too large for a payload."""
     if len(answer) <= PEER_PAYLOAD_BYTES_MAX - FRAME_OVERHEAD_BYTES:
         return answer
     request_id = peek_request_id(answer)
-    text = f"the answer of {len(answer)} bytes is too large to be forwarded"
+    text = f"the reply of {len(answer)} bytes is too large to be forwarded"
     return Error(request_id, ErrorCode.OUTCOME_UNKNOWN, text).encode()

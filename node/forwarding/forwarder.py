@@ -1,8 +1,8 @@
-"""Forwards requests of clients from a follower to the leader, and sends the answers to the clients.
+"""Forwards client requests from a follower to the leader, and relays the replies.
 
 This module runs on the loop. Every request has a number, and the leader accepts each number once. A
-request ends with the answer of the leader, or as refused if the leader certainly did not accept it.
-Otherwise, the outcome is reported as unknown.
+request completes with the leader's reply, or is refused if the leader certainly did not accept it.
+In all other cases, its outcome is reported as unknown.
 """
 
 from collections import deque
@@ -21,13 +21,13 @@ from metastore.transport.errors import Malformed
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import ErrorCode, Request
 
-WAITING_BYTES_MAX = 64 << 20  # total size of the requests without an answer
+WAITING_BYTES_MAX = 64 << 20  # total size of the requests without a reply
 # Heartbeats use the same connection, so the amount of forwarded data in transit is limited.
 UNANSWERED_BYTES_MAX = 2 << 20
 HEARTBEATS_MISSED_MAX = 3  # after more missed heartbeats, the leader may be down
 ASK_TICKS = 5  # between two queries whether all requests have arrived
 REPLY_TICKS_MAX = 50  # same as READ_TIMEOUT_TICKS in read_requests.py
-FORMER_LEADER_TICKS = 5  # time for the answers of a former leader
+FORMER_LEADER_TICKS = 5  # time for the replies of a former leader
 
 
 class ForwardedRequest(NamedTuple):
@@ -77,10 +77,10 @@ class Forwarder:
         waiter = (identity, request.request_id)
         size_bytes = len(request.request)
         if not self._core.has_heard_leader(self._leader_silence_ticks_max):
-            text = "this node does not lead, and has no contact with a leader"
+            text = "this node is not the leader and has no contact with a leader"
             self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, text)
         elif self._queued_bytes + self._unanswered_bytes + size_bytes > WAITING_BYTES_MAX:
-            text = "too many requests wait for the leader; slow down"
+            text = "too many requests are waiting for the leader; slow down"
             self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, text)
         else:
             self._queue.append((waiter, ForwardedRequest(identity, user, request.request)))
@@ -93,7 +93,7 @@ class Forwarder:
         self._follow_leader()
         while self._queue and self._unanswered_bytes < UNANSWERED_BYTES_MAX:
             if not self._send_some():
-                self._refuse_queue("the connection to the leader is down or full")
+                self._refuse_queue("the connection to the leader is down or congested")
 
     def _follow_leader(self) -> None:
         leader = (self._core.leader_id, self._core.term)
@@ -103,7 +103,7 @@ class Forwarder:
         if leader == (NO_NODE, self._leader[1]):
             self._lost_term = leader[1]
         elif leader[0] and leader[1] > self._lost_term > 0:
-            self._lost_term = 0  # the others have lost it, too, so its answers will hardly come
+            self._lost_term = 0  # the others have lost it, too, so its replies will hardly come
             self._refuse_unanswered(list(self._pending))
         elif leader[0]:
             self._lost_term = 0
@@ -144,7 +144,7 @@ class Forwarder:
         return self._send(leader_id, codec.encode_notice(payload))
 
     def on_tick(self) -> None:
-        """Ends requests that have waited too long. Queries the leader whether requests were lost in
+        """Fails requests that have waited too long. Asks the leader whether requests were lost in
         transit."""
         self._tick += 1
         if not self._pending:
@@ -159,16 +159,16 @@ class Forwarder:
             self._send_requests([])
 
     def on_replies(self, answers: codec.ForwardedReplies) -> None:
-        """Sends the leader's answers to the clients. Raises MalformedMessage."""
+        """Sends the leader's replies to the clients. Raises MalformedMessage."""
         if answers.instance_id != self._instance_id:
             return  # for an earlier process of this node
         for data in answers.frames:
             try:
                 frame = envelope.decode_node_frame(data)
             except Malformed as error:
-                raise MalformedMessage(f"a forwarded answer: {error}") from None
+                raise MalformedMessage(f"invalid forwarded reply: {error}") from None
             if not isinstance(frame, envelope.Results | envelope.Error):
-                raise MalformedMessage(f"a {type(frame).__name__} as a forwarded answer")
+                raise MalformedMessage(f"unexpected {type(frame).__name__} in a forwarded reply")
             for identity, request_id in self._pop_waiters([frame.request_id]):
                 self._replies.add(identity, replace(frame, request_id=request_id).encode())
 
@@ -183,7 +183,7 @@ class Forwarder:
         self._replies.refuse(self._pop_waiters(numbers), ErrorCode.UNAVAILABLE, text)
 
     def give_up(self, reason: str) -> None:
-        """Ends all requests because this node is stopping."""
+        """Fails all requests because this node is stopping."""
         self._refuse_queue(reason)
         unknown = self._pop_waiters(list(self._pending))
         self._replies.refuse(unknown, ErrorCode.OUTCOME_UNKNOWN, reason)

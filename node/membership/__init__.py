@@ -7,9 +7,9 @@
     leadership_transfer   transfers the leadership
     follower_reports      reports which nodes must not lead yet, and which have watches
     address_book          the addresses of all members
-    enrollment            gives a node without data its place, in a new cluster or in one that runs
+    enrollment            assigns a member ID to an empty node, in a new or a running cluster
     registration          registers this node with the leader, in its own thread
-    split_brain_guard           refuses clients while this node may be part of a second store, or a copy
+    split_brain_guard     refuses clients while this node may be a copy or cause a split brain
 
 The member list is stored only in the replicated log
 and its snapshots. The settings define the members only at the first start of a cluster.

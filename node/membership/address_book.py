@@ -108,7 +108,7 @@ class AddressBook:
     @property
     def is_before_own_entry(self) -> bool:
         """Returns whether this node has joined a cluster, but its log does not reach that point
-        yet. Its id then stands for a lost directory, which may have been the only voter."""
+        yet. Until then, its ID refers to a lost directory, which may have been the only voter."""
         if self._identity is None or self._identity.joined is None:
             return False
         own = self.newest.get(self._own_id)
@@ -121,7 +121,7 @@ class AddressBook:
     @property
     def store(self) -> BootstrapId | None:
         """Returns the bootstrap of the store to which this node belongs, also without a log, or
-        None if the node has no place yet."""
+        None if the node is not enrolled yet."""
         if self._identity is not None and self.is_before_own_entry:
             return self._identity.joined  # the beginning of the log can have an earlier seal
         return self.newest.bootstrap if self.newest.index else None
@@ -150,7 +150,7 @@ class AddressBook:
         hint, move = self._hints.get(member.node_id), self._moves.get(member.node_id)
         has_moved = move is not None and move.before == member.peer
         moved_to = move.after if move is not None and has_moved else ""
-        # A place in `members` can differ from the id, so a hint can be another member's address.
+        # A position in `members` can differ from the id, so a hint can be another member's address.
         taken = {other.peer for other in self._members}
         hinted = hint.peer if hint is not None and hint.peer not in taken else ""
         return _distinct(moved_to, member.peer, hinted)
@@ -184,8 +184,7 @@ class AddressBook:
         return {member.node_id: member.snapshot for member in others if member.snapshot}
 
     def client_addresses(self) -> list[str]:
-        """Returns the client addresses of the other members. The node asks there when it
-        registers."""
+        """Returns the client addresses of the other members. The node contacts them to register."""
         addresses = [m.client for m in self._members if m.node_id != self._own_id]
         addresses += [hint.client for hint in self._hints.values() if hint.node_id != self._own_id]
         return _distinct(*addresses)

@@ -1,14 +1,15 @@
-"""Gives a node without data its place in a cluster: as a member of a new one, or of one that runs.
+"""Assigns a member ID to an empty node, either in a new cluster or in a running one.
 
-Such a node sends an Enrollment to the addresses in its settings (registration.py), until a member
-list contains its data directory. This module answers these requests on the loop.
+An empty node sends an Enrollment to the addresses in its settings (registration.py) until a member
+list contains its data directory. This module handles these requests on the loop.
 
-* A leader enters the directory in its member list (planning.py). The node then joins as a learner.
-* The first of the listed members collects the directories of all of them, and bootstraps a cluster
-  with exactly these. A node that has data never sends an Enrollment, so it prevents a bootstrap.
+* A leader adds the directory to its member list (planning.py), and the node joins as a learner.
+* The first of the listed members collects the directories of all listed members, and bootstraps a
+  cluster with exactly those. A node that has data never sends an Enrollment, which prevents the
+  bootstrap.
 
-Only one node decides, and it does so once. Two nodes that decided for themselves could see
-different directories at the same address. docs/decisions/0019 has the argument.
+A single node makes this decision, and only once, because two nodes deciding independently could see
+different directories at the same address. See docs/decisions/0019.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -28,14 +29,15 @@ from metastore.transport.protocol.member_ops import Enrollment
 
 # An applicant asks several times in this time. After it, the applicant may have joined a cluster.
 REQUEST_VALID_S = 10.0
-HAS_NO_DATA = "a node without data answers"
-OTHER_LIST = "a node without data and with another setting `members` answers"
+HAS_NO_DATA = "the node at this address has no data"
+OTHER_LIST = "the node at this address has no data and a different `members` setting"
 
 
 class Enrolled(Struct, frozen=True):
-    """The place of this node. `initial_members` contains the members of the new cluster, with their
-    directories. It is empty if the node joins a cluster that exists. `joins` then identifies this
-    cluster. Several may have offered a place, but the node never registers with another one."""
+    """The result of enrolling this node. For a new cluster, `initial_members` contains the members
+    and their directories. If the node joins an existing cluster, `initial_members` is empty and
+    `joins` identifies that cluster. Several clusters may have offered a member ID, but the node
+    only ever registers with this one."""
 
     node_id: int
     initial_members: tuple[MemberRecord, ...] = ()
@@ -43,7 +45,8 @@ class Enrolled(Struct, frozen=True):
 
 
 def alone_or_none(settings: Settings, identity: Identity) -> Enrolled | None:
-    """Returns the place of a node without data that has nobody to ask, and None for other nodes."""
+    """Returns the enrollment of an empty node that has no other node to contact, or None for any
+    other node."""
     if identity.is_enrolled or len(settings.initial_members) != 1:
         return None
     own = replace(to_record(settings.initial_members[0]), directory_id=identity.directory_id)
@@ -67,10 +70,10 @@ def enrolled_or_none(
     bootstrap: BootstrapId,
     directories: Mapping[int, int],
 ) -> Enrolled | None:
-    """Returns the place of a directory in the cluster with this bootstrap and these directories by
-    node id, or None if it has no place there.
+    """Returns the enrollment of a directory in the cluster with this bootstrap and these
+    directories (by node ID), or None if the directory is not a member.
 
-    An initial member writes the beginning of the log itself. So it can vote even if the node that
+    An initial member writes the start of the log itself, so it can vote even if the node that
     collected the directories fails before there is a leader."""
     node_id = next((n for n, known in directories.items() if known == directory_id), 0)
     if not node_id:
@@ -134,6 +137,9 @@ class InitialMembers:
         initial_members = with_directories(self._listed, directories)
         if missing := [member for member in initial_members if not member.directory_id]:
             addresses = ", ".join(str(NodeAddress(*member.addresses)) for member in missing)
-            return f"a new cluster would need {addresses} without data, reports the first member"
+            return (
+                f"bootstrapping a new cluster requires {addresses} to be running without data, "
+                "according to the first member"
+            )
         self._on_complete(Enrolled(own.node_id, initial_members))
-        return "the first member bootstraps the cluster"
+        return "the first member is bootstrapping the cluster"

@@ -1,8 +1,8 @@
-"""Reports of the followers to the leader, which are no Raft messages.
+"""Reports that followers send to the leader outside of the Raft protocol.
 
 A BACKLOG report says that the node still has many committed entries to apply. After a restart, a
-node with the memory engine applies its log again, which can take seconds. Its log soon matches that
-of the leader, so the leader cannot see the backlog. If such a node became the leader, all reads and
+node with the memory engine applies its log again, which can take seconds. Its log soon matches the
+leader's log, so the leader cannot see the backlog. If such a node became the leader, all reads and
 writes would wait for it.
 
 A WATCHES report says that clients watch keys on this node, so the node needs each new commit index

@@ -1,4 +1,4 @@
-"""Transfers the leadership to another member, and answers the clients that wait for the transfer.
+"""Transfers the leadership to another member, and replies to the waiting clients.
 
 promotion.py chooses the successor, and manager.py calls this module. Raft does not guarantee the
 result: the successor may be too slow, or a third node may win the election.
@@ -56,8 +56,8 @@ class LeadershipTransfer:
         self._core.transfer_leadership(target)
 
     def on_tick(self, tick: int) -> None:
-        """Ends the transfer and answers the clients when the new leader is known or the transfer
-        has failed."""
+        """Finishes the transfer and replies to the clients when the new leader is known or the
+        transfer has failed."""
         if not self.is_running:
             return
         leader = self._core.leader_id
@@ -84,14 +84,14 @@ class LeadershipTransfer:
             f"node {self._target} did not take over the leadership within an election timeout"
         )
         movers, requesters = self._end()
-        message = f"metastore: {sentence}; check that it runs and can be reached, then try again"
+        message = f"metastore: {sentence}; check that it is running and reachable, then try again"
         self._replies.answer(movers, [ChangeDenied(message).encode()] * len(movers))
         self._replies.refuse(requesters, ErrorCode.UNAVAILABLE, sentence)
 
     def _on_new_leader(self, leader: int) -> None:
         movers, requesters = self._end()
         self._replies.answer(movers, [moved_reply(leader)] * len(movers))
-        self._replies.refuse(requesters, ErrorCode.NOT_LEADER, f"node {leader} leads now")
+        self._replies.refuse(requesters, ErrorCode.NOT_LEADER, f"node {leader} is now the leader")
 
     def _on_no_leader(self) -> None:
         accepts_any = self._requested_target == NO_NODE
@@ -112,9 +112,9 @@ def check_successor(node_id: int, membership: Membership, alive: Collection[int]
     if member is None:
         raise ChangeDenied(f"{NO_SUCH_MEMBER}: {node_id}; see `member list`", Code.NOT_FOUND)
     if node_id not in membership.configuration.voters:
-        raise ChangeDenied(f"{node} does not vote and so cannot lead; promote it first")
+        raise ChangeDenied(f"{node} is a learner and cannot become the leader; promote it first")
     if node_id not in alive:
         raise ChangeDenied(
-            f"{node} does not answer the leader; check that it runs and can be reached",
+            f"{node} is not responding to the leader; check that it is running and reachable",
             is_temporary=True,
         )

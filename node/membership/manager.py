@@ -3,8 +3,8 @@
 This module runs on the loop. planning.py, promotion.py and leadership_transfer.py make the
 decisions about members. The leader makes one change at a time.
 
-All requests are idempotent. So if the leadership is lost, waiting clients are redirected to the
-next leader. No request ends with an unknown outcome.
+All requests are idempotent, so if the leadership is lost, waiting clients are simply redirected to
+the next leader and never see an unknown outcome.
 """
 
 from collections.abc import Callable, Collection, Sequence
@@ -47,16 +47,18 @@ from metastore.transport.protocol.member_ops import (
     Promote,
 )
 
-BUSY = "another change of the members is under way, or this leader has only just been elected"
-TOO_EARLY = "this leader has only just been elected and does not know yet which members run"
-ENROLLING = "the leader is entering this node in the member list"
+BUSY = "another membership change is in progress, or this leader has only just been elected"
+TOO_EARLY = "this leader has only just been elected and does not yet know which members are running"
+ENROLLING = "the leader is adding this node to the member list"
 NO_NETWORK = (
-    "metastore: this store has no network address, so no other node could reach it; open its "
-    "folder with the setting `address` or `members` first"
+    "metastore: this store has no network address, so other nodes cannot reach it; open its "
+    "folder with the `address` or `members` setting first"
 )
-IS_ORIGINAL = "a node with the same data directory leads"
+IS_ORIGINAL = "a node with the same data directory is the leader"
 SEAL_MAX = (1 << 64) - 1
-_TWO_BOOTSTRAPS = "one of the two is a mistake; keep the one that has the majority of the members"
+_TWO_BOOTSTRAPS = (
+    "one of the two was created by mistake; keep the cluster that has a majority of the members"
+)
 
 
 class Connections(Protocol):
@@ -79,7 +81,7 @@ class MembershipManager:
     """`membership` is the member list after the last applied entry. `cluster_version` is the
     version of this list, which every write needs.
 
-    A request is answered when its change is applied and no joint configuration is in force."""
+    A request gets its reply when its change is applied and no joint configuration is in force."""
 
     def __init__(
         self,
@@ -157,7 +159,7 @@ class MembershipManager:
         if led_term != self._term_led:
             self._term_led, self._led_since = led_term, self._tick
         if self._pending is not None and led_term != self._pending.term:
-            self._refuse_pending(ErrorCode.NOT_LEADER, "this node no longer leads")
+            self._refuse_pending(ErrorCode.NOT_LEADER, "this node is no longer the leader")
         self.on_applied(self._core.last_applied)
         if not led_term or self._transfer.is_running:
             return
@@ -171,8 +173,8 @@ class MembershipManager:
             self._maybe_transfer()
 
     def give_up(self, reason: str, *, is_final: bool = False) -> None:
-        """Refuses pending changes because this node no longer leads or, if `is_final`, because it
-        stops.
+        """Refuses pending changes because this node is no longer the leader or, if `is_final`,
+        because it stops.
 
         Clients that requested a transfer of the leadership continue to wait, unless the node stops.
         For these clients, the loss of the leadership is the requested result."""
@@ -184,7 +186,7 @@ class MembershipManager:
     # Requests
 
     def request(self, waiter: Waiter, operation: ChangeMembers | MoveLeader) -> None:
-        """Handles ChangeMembers or MoveLeader. The client gets an answer or a refusal, possibly
+        """Handles ChangeMembers or MoveLeader. The client gets a result or a refusal, possibly
         later."""
         try:
             self._carry_out(waiter, operation)
@@ -274,8 +276,8 @@ class MembershipManager:
             self._replies.refuse([waiter], ErrorCode.UNAVAILABLE, ENROLLING)
 
     def _maybe_reserve(self, applicant: Enrollment) -> None:
-        """Reserves a place, unless it was just reserved. A delayed request of an earlier directory
-        would otherwise take the place from the node that is about to join."""
+        """Reserves a member ID, unless it was just reserved. A delayed request of an earlier
+        directory would otherwise take the ID from the node that is about to join."""
         if self._tick < self._reserved_until.get(applicant.node_id, 0):
             return
         if planned := self._plan([applicant]):
@@ -324,7 +326,9 @@ class MembershipManager:
             self._core.propose_change(planned.change)
         except ProposalDropped:
             self._replies.refuse(
-                waiters, ErrorCode.UNAVAILABLE, "the leader accepts no proposals now"
+                waiters,
+                ErrorCode.UNAVAILABLE,
+                "the leader is not accepting proposals at the moment",
             )
         else:
             self._pending = _Pending(self._core.last_index, self._core.term, waiters)
@@ -333,8 +337,8 @@ class MembershipManager:
         successor = self.successor_or_none(leaves)
         if successor is None:
             raise ChangeDenied(
-                f"metastore: node {self._node_id} leads and no other voter that "
-                "stays a member answers; start or promote one first",
+                f"metastore: node {self._node_id} is the leader, and none of the remaining voters "
+                "is responding; start or promote another voter first",
                 is_temporary=True,
             )
         return successor
@@ -373,7 +377,7 @@ class MembershipManager:
         try:
             configuration = self._core.apply_change(change)
         except ChangeRefused as error:
-            refused = f"metastore: the change could not be made: {error}"
+            refused = f"metastore: the membership change failed: {error}"
         else:
             changed = self.membership.changed(
                 configuration, put=put, removed=removed, seal=seal, index=entry.index
@@ -429,7 +433,9 @@ class MembershipManager:
         if pending is None or entry.index < pending.index:
             return
         if not pending.is_applied and (entry.index, entry.term) != (pending.index, pending.term):
-            self._refuse_pending(ErrorCode.NOT_LEADER, "another leader's change took its place")
+            self._refuse_pending(
+                ErrorCode.NOT_LEADER, "the change was superseded by another leader's change"
+            )
             return
         pending.is_applied = True
         if refused or not self.membership.configuration.voters_outgoing:

@@ -1,4 +1,4 @@
-"""Plans a requested change of the members: a change for the log, a refusal, or nothing to do.
+"""Plans a membership change. The result is a change to propose, a refusal, or nothing to do.
 
 This module has the rules for each kind of change, and no side effects. Its input is the member list
 and what the leader knows about the other members.
@@ -99,7 +99,7 @@ class Draft:
         found = self.membership.get(node_id)
         if found is None:
             is_removed = node_id in self.membership.removed
-            advice = "it was removed and cannot come back" if is_removed else "see `member list`"
+            advice = "it was removed and cannot rejoin" if is_removed else "see `member list`"
             raise ChangeDenied(f"{NO_SUCH_MEMBER}: {node_id}; {advice}", Code.NOT_FOUND)
         return found
 
@@ -155,11 +155,11 @@ def plan(
     """Plans all `changes` as one change, or raises ChangeDenied. Returns None if they are
     already in effect.
 
-    schema.py decodes the `changes`. The current configuration must not be joint. `own_id` is
-    the id of this leader. `alive` contains the members that sent a message within an election
-    timeout, and `gone` those that have been silent for so long that another directory may take
-    their place. `is_forced` allows changes that are risky while members are down. A change after
-    which no cluster could work is always refused. `draw_seal` returns a random number above 0."""
+    schema.py decodes the `changes`. The current configuration must not be joint. `own_id` is the id
+    of this leader. `alive` contains the members that sent a message within an election timeout, and
+    `gone` those that have been silent for so long that another directory may replace them.
+    `is_forced` allows changes that are risky while members are down. A change after which no
+    cluster could work is always refused. `draw_seal` returns a random number above 0."""
     draft = Draft(membership, is_caught_up, gone)
     _check_ids(changes)
     for change in changes:
@@ -173,11 +173,11 @@ def _check_ids(changes: Sequence[MemberChange]) -> None:
     ids = [change.node_id for change in changes]
     for node_id in ids:
         if not 1 <= node_id <= NODE_ID_MAX:
-            raise invalid_change(f"{node_id} is not a node id; choose one from 1 to {NODE_ID_MAX}")
-        if ids.count(node_id) > 1:
             raise invalid_change(
-                f"node {node_id} is listed twice; make its changes one after the other"
+                f"{node_id} is not a valid node id; choose an id from 1 to {NODE_ID_MAX}"
             )
+        if ids.count(node_id) > 1:
+            raise invalid_change(f"node {node_id} is listed twice; apply its changes one at a time")
 
 
 def _add(draft: Draft, change: Announcement) -> None:
@@ -190,13 +190,13 @@ def _add(draft: Draft, change: Announcement) -> None:
         if (listed.role, listed.addresses, listed.priority) == (change.role, addresses, priority):
             return
         raise ChangeDenied(
-            f"metastore: node {node_id} is already a member with another role, address or "
+            f"metastore: node {node_id} is already a member with a different role, address or "
             f"priority; change it with `metastore member update {node_id}`"
         )
     if node_id in draft.membership.removed:
         raise ChangeDenied(
-            f"metastore: node {node_id} was removed from the cluster, and its id cannot come back; "
-            "add it with a new node_id"
+            f"metastore: node {node_id} was removed from the cluster, and its id cannot be "
+            "reused; add it with a new node_id"
         )
     draft.put[node_id] = _moved(
         MemberRecord(node_id, change.role, priority=priority), addresses, change.peer_urls
@@ -215,7 +215,7 @@ def _moved(member: MemberRecord, addresses: Iterable[str], *peer_urls: str) -> M
 
 
 def _enroll(draft: Draft, change: Enrollment) -> None:
-    """Reserves a place for an empty data directory. The node joins afterwards, as a learner.
+    """Reserves a member ID for an empty data directory. The node joins afterwards, as a learner.
 
     The earlier directory of the member leaves the configuration first. Its votes and its
     acknowledgements must not be counted for the new one."""
@@ -224,8 +224,8 @@ def _enroll(draft: Draft, change: Enrollment) -> None:
     if draft.is_active(node_id):
         if node_id not in draft.gone:
             raise ChangeDenied(
-                f"metastore: node {node_id} has another data directory, and has answered recently. "
-                "This node takes its place if it stays silent"
+                f"metastore: node {node_id} is registered with another data directory and was "
+                "recently active. This node will replace it if it remains unreachable"
             )
         draft.do(ChangeType.REMOVE, node_id)
     listed = draft.membership.get(node_id) or MemberRecord(node_id, change.role)
@@ -236,13 +236,13 @@ def _enroll(draft: Draft, change: Enrollment) -> None:
 def _check_applicant(membership: Membership, change: Enrollment | JoinRequest) -> None:
     node_id = change.node_id
     if change.directory_id == 0:
-        raise invalid_change("0 is not the id of a data directory")
+        raise invalid_change("0 is not a valid data directory id")
     # The sole node of a folder has no address until a setting asks for the network.
     if any(addresses_in(change)) or membership.active_ids != {node_id}:
         check_addresses(node_id, addresses_in(change))
     if node_id in membership.removed:
         raise ChangeDenied(
-            f"{REMOVED}; the id {node_id} cannot come back: start it with an empty data_dir and "
+            f"{REMOVED}; the id {node_id} cannot be reused: start it with an empty data_dir and "
             "without node_id"
         )
 
@@ -256,8 +256,8 @@ def _join(draft: Draft, change: JoinRequest) -> None:
     listed = draft.membership.get(node_id) or MemberRecord(node_id, change.role)
     if listed.directory_id not in (0, change.directory_id):
         raise ChangeDenied(
-            f"{LOST_DATA}: another data directory has taken the place of node {node_id}. Check "
-            "the setting data_dir of this node. If that directory is lost, start this node with an "
+            f"{LOST_DATA}: node {node_id} is now registered with another data directory. Check "
+            "this node's data_dir setting. If that directory is lost, start this node with an "
             "empty data_dir"
         )
     if listed.directory_id and draft.is_active(node_id):
@@ -285,13 +285,13 @@ def _check_version(draft: Draft, member: MemberRecord) -> None:
     """Refuses a new member of an earlier release, which would stop the writes of clients that
     already use later operations. An existing member may return to an earlier release."""
     if member.version_max < FIRST_VERSION:
-        raise invalid_change("0 is no cluster version")
+        raise invalid_change("0 is not a valid cluster version")
     version = draft.membership.cluster_version
     if member.version_max < version and not draft.is_active(member.node_id):
         raise ChangeDenied(
-            f"metastore: the cluster has version {version}, but the release of node "
-            f"{member.node_id} supports only version {member.version_max}; install the release of "
-            "the other nodes, and start the node again"
+            f"metastore: the cluster is at version {version}, but node {member.node_id} runs a "
+            f"release that supports only version {member.version_max}; install the same release "
+            "as on the other nodes, and restart the node"
         )
 
 
@@ -311,11 +311,12 @@ def _check_bootstrap(membership: Membership, node_id: int, bootstrap: BootstrapI
             raise ChangeDenied(RECOVERED_AT.format(0, 0))
     if not is_removed and not fits:
         raise ChangeDenied(
-            f"{OTHER_BOOTSTRAP}: its first start was without the other members, or its settings "
-            "listed other ones. The two logs cannot be joined. To keep the data of the cluster "
-            f"that answers, start node {node_id} with an empty data_dir. To keep the data of node "
-            f"{node_id}, do so with the other nodes. If the nodes were restored with different "
-            "members, restore all of them again with the same members"
+            f"{OTHER_BOOTSTRAP}: it was first started without the other members, or with a "
+            "different member list. The two logs cannot be merged. To keep the data of the "
+            f"running cluster, start node {node_id} with an empty data_dir. To keep the data of "
+            f"node {node_id}, start the other nodes with an empty data_dir instead. If the nodes "
+            "were restored with different member lists, restore all of them again with the same "
+            "list"
         )
 
 
@@ -331,8 +332,8 @@ def _promote(draft: Draft, change: Promote) -> None:
         )
     if not draft.is_caught_up(node_id):
         raise ChangeDenied(
-            f"metastore: node {node_id} has not caught up with the log yet; check that it runs and "
-            "is reachable, and promote it again later",
+            f"metastore: node {node_id} has not caught up with the log yet; check that it is "
+            "running and reachable, and try again later",
             is_temporary=True,
         )
     draft.do(ChangeType.ADD_VOTER, node_id)
@@ -380,7 +381,7 @@ def check_addresses(node_id: int, addresses: Iterable[str]) -> None:
     for address in addresses:
         try:
             if parse_connect_address(address).is_wildcard:
-                raise BadAddress(f"address {address!r} means all interfaces")
+                raise BadAddress(f"address {address!r} is a wildcard for all interfaces")
         except BadAddress as error:
             advice = "use an address that the other nodes can reach"
             raise invalid_change(f"node {node_id}: {error}; {advice}") from None
@@ -397,7 +398,9 @@ def check_client_urls(node_id: int, text: str) -> None:
 
 def check_priority(priority: int) -> None:
     if not 0 <= priority <= PRIORITY_MAX:
-        raise invalid_change(f"{priority} is not a priority; choose one from 0 to {PRIORITY_MAX}")
+        raise invalid_change(
+            f"{priority} is not a valid priority; choose a value from 0 to {PRIORITY_MAX}"
+        )
 
 
 def check_places(draft: Draft) -> None:
@@ -406,13 +409,14 @@ def check_places(draft: Draft) -> None:
     members = draft.members_after()
     if len(members) > MEMBERS_MAX:
         raise ChangeDenied(
-            f"metastore: a cluster has at most {MEMBERS_MAX} members; remove one first",
+            f"metastore: a cluster can have at most {MEMBERS_MAX} members; remove one first",
             Code.RESOURCE_EXHAUSTED,
         )
     for record in draft.put.values():
         if any(record.addresses) and len(set(record.addresses)) < len(record.addresses):
             raise invalid_change(
-                f"node {record.node_id} has one address for two sockets; give each socket its own"
+                f"node {record.node_id} uses the same address for two sockets; give each socket "
+                "its own address"
             )
         if record.node_id not in draft.verified:
             _check_addresses_of(record, members.values())
@@ -426,7 +430,8 @@ def _check_addresses_of(record: MemberRecord, members: Iterable[MemberRecord]) -
             if address in other.addresses:
                 raise ChangeDenied(
                     f"metastore: {address} is an address of node {other.node_id}; give node "
-                    f"{record.node_id} another one, or update or remove node {other.node_id} first"
+                    f"{record.node_id} another address, or update or remove node {other.node_id} "
+                    "first"
                 )
 
 
@@ -442,7 +447,7 @@ def check_voters(draft: Draft, alive: Collection[int], *, is_forced: bool) -> No
     if not voters:
         raise ChangeDenied(
             "metastore: no voter would be left in the cluster; add another node and wait until it "
-            "votes, or stop the nodes to end the cluster"
+            "is a voter, or stop the nodes to shut the cluster down"
         )
     if is_forced:
         return
@@ -455,10 +460,12 @@ def check_voters(draft: Draft, alive: Collection[int], *, is_forced: bool) -> No
 
 def _lost_quorum(voters: Collection[int], missing: Collection[int]) -> str:
     count = len(voters) - len(missing)
-    answers = {0: "none answers", 1: "only one answers"}.get(count, f"only {count} nodes answer")
+    answers = {0: "none is reachable", 1: "only one is reachable"}.get(
+        count, f"only {count} are reachable"
+    )
     return (
-        f"{WOULD_LOSE_QUORUM}: of the voters {_id_list(voters)} {answers}; missing: "
-        f"{_id_list(missing)}. Start them first, or repeat with --force"
+        f"{WOULD_LOSE_QUORUM}: of the voters {_id_list(voters)}, {answers}; missing: "
+        f"{_id_list(missing)}. Start them first, or retry with --force"
     )
 
 

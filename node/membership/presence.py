@@ -1,7 +1,7 @@
-"""Records which members take part in the work of the cluster, as far as this node can see.
+"""Tracks which members are participating in the cluster, as far as this node can tell.
 
-A node that receives nothing can still send. It then asks for votes again and again, but stores no
-entry. So a leader does not count such requests as a sign that a member works.
+A node that receives nothing may still be able to send. It then keeps requesting votes but stores no
+entries, so a leader does not count vote requests as a sign that a member is working.
 """
 
 from metastore.node.member_record import Membership

@@ -1,13 +1,13 @@
 """Registers a node with the cluster: sends its identity and its addresses to the leader.
 
-A node registers at each start, and again if it has had no leader for some time. A node without data
-first asks for its place in the same way (enrollment.py). The registration has its own thread,
-because the node must also receive messages while it waits. The thread reports to the loop only
-through `report`. It also sends the probes of split_brain_guard.py.
+A node registers at each start, and again if it has had no leader for some time. An empty node first
+requests a member ID in the same way (enrollment.py). The registration has its own thread, because
+the node must also receive messages while it waits. The thread reports to the loop only through
+`report`. It also sends the probes of split_brain_guard.py.
 
 The thread sends requests like a client and follows redirects, until the leader has accepted the
 node or refused it permanently. Any process may listen at a former address of the cluster, so the
-answers are not trusted.
+replies are not trusted.
 """
 
 import errno
@@ -79,11 +79,11 @@ class Registered(Struct, frozen=True):
 
 
 class RegistrationRequest:
-    """Encodes the request of a node to the cluster, and interprets the answers.
+    """Encodes a node's request to the cluster and interprets the replies.
 
-    `listed` is None for a node that has its place. Otherwise, the node asks for a place, and
-    `listed` contains the members with which it may bootstrap a cluster. `own.node_id` is then the
-    id that the node demands, or 0, and `position` is its id in the setting `members`."""
+    `listed` is None for an enrolled node. Otherwise, the node requests a member ID, and `listed`
+    contains the members with which it may bootstrap a cluster. `own.node_id` is then the ID that
+    the node requires, or 0, and `position` is its ID according to the `members` setting."""
 
     def __init__(
         self, own: MemberRecord, listed: Sequence[MemberRecord] | None = None, position: int = 0
@@ -110,8 +110,8 @@ class RegistrationRequest:
         return schema.encode_request([member_change([change])])
 
     def understand(self, data: bytes) -> Registered | Enrolled | Exception | str:
-        """Returns the success, the error for which the node must stop, or the reason why it must
-        ask again."""
+        """Returns the successful result, the error that must stop the node, or the reason to
+        retry."""
         answer = decode_result_or_none(data)
         if isinstance(answer, Failure):
             is_temporary = self.is_enrollment and not _is_final_for_applicant(answer)
@@ -122,7 +122,7 @@ class RegistrationRequest:
             )
             return error or shortened(answer.message.removeprefix(_PREFIX))
         success = answer if self._listed is None else self._enrolled_or_none(self._listed, data)
-        return success or "its response could not be decoded"
+        return success or "its reply could not be decoded"
 
     def _enrolled_or_none(self, listed: Sequence[MemberRecord], data: bytes) -> Enrolled | None:
         found = _result_or_none(EnrollmentOk, data)
@@ -140,7 +140,7 @@ def _is_final_for_applicant(failure: Failure) -> bool:
 
 
 def decode_result_or_none(data: bytes) -> Registered | Failure | None:
-    """Returns None if `data` is no answer to a registration."""
+    """Returns the result of a registration, or None if `data` is not such a result."""
     found = _result_or_none(MembersOk, data)
     if isinstance(found, MembersOk):
         return Registered(found.members, found.leader_id, found.index)
@@ -167,7 +167,7 @@ def final_error_or_none(code: int, message: str, node_id: int) -> Exception | No
     """Returns the error for which the node must stop, or None if the same request may succeed
     later.
 
-    OtherBootstrap is valid only for the node that answered. A single such answer must not stop this
+    OtherBootstrap is valid only for the node that replied. A single such reply must not stop this
     node, because either of the two bootstraps may be the mistake."""
     text = shortened(message.removeprefix(_PREFIX))
     if found := re.fullmatch(RECOVERED_AT.format(*[r"(\d{1,20})"] * 2), message):
@@ -188,30 +188,31 @@ def shortened(text: str) -> str:
 BACKOFF_S = 0.025  # after the first round; doubled after each further round
 BACKOFF_S_MAX = 1.0
 ENROLLMENT_BACKOFF_S_MAX = 0.1  # the start of a new cluster waits for this backoff
-TIMEOUT_S = 0.25  # for an answer from one address in the first round; doubled likewise
+TIMEOUT_S = 0.25  # for a reply from one address in the first round; doubled likewise
 TIMEOUT_S_MAX = 2.0
 DECISION_S_MAX = 3.0  # for the leader to commit the registration
-PROBE_S = 1.0  # for the answer of one address to a probe
+PROBE_S = 1.0  # for the reply of one address to a probe
 QUIET_S = 5.0  # without a warning, because members start one after the other, and then elect
-ADDRESSES_MAX = 64  # addresses per round, and members used from one answer
+ADDRESSES_MAX = 64  # addresses per round, and members used from one reply
 REASONS_MAX = 16  # stored reasons, so that each is logged only once
 CLOSE_S = 2.0
 
-NO_NODE_REPLIES = "no node answers"
-KEY_REFUSED = "the key of this node is refused"
-HANDSHAKE_FAILS = "the handshake fails"
+NO_NODE_REPLIES = "no node is reachable"
+KEY_REFUSED = "this node's key was refused"
+HANDSHAKE_FAILS = "the handshake failed"
 _ADVICE = {
-    NO_NODE_REPLIES: "check that the nodes run, and that these are their addresses",
+    NO_NODE_REPLIES: "check that the nodes are running and that the addresses are correct",
     HANDSHAKE_FAILS: "check that all nodes have the same secret_file",
     KEY_REFUSED: "copy the secret file of a running node to this one",
 }
 NEW_DIRECTORY = (
-    "this data_dir is empty or restored. A new cluster waits for all members. If a majority has "
-    "lost its data, see docs/operations/runbooks/lost-quorum.md. If the data is elsewhere, "
-    "correct data_dir"
+    "this data_dir is empty or was restored. A new cluster waits until all of its members are "
+    "running. If a majority has lost its data, see docs/operations/runbooks/lost-quorum.md. If "
+    "the data is in another directory, correct data_dir"
 )
 ONLY_FOREIGN = (
-    "no node of this cluster answers; correct join, or cluster_id and use an empty data_dir"
+    "no node of this cluster is reachable; correct the join setting, or correct cluster_id and "
+    "use an empty data_dir"
 )
 
 # Errors from a node of another cluster, which do not concern this cluster.
@@ -231,7 +232,7 @@ class Asked(Struct, frozen=True):
 
 
 class Probed(Struct, frozen=True):
-    """The answers to a probe, by client address. Addresses that stayed silent are missing."""
+    """The replies to a probe, by client address. Addresses that stayed silent are missing."""
 
     probe: Probe
     answers: Mapping[str, ProbeReply]
@@ -252,12 +253,12 @@ class _NotAccepted(Struct, frozen=True):
     """This address did not accept the registration. A later attempt may succeed."""
 
     reason: str
-    is_foreign: bool = False  # whether the answer came from another cluster
+    is_foreign: bool = False  # whether the reply came from another cluster
     apart: OtherBootstrap | None = None  # set if that node leads a cluster of another bootstrap
 
 
 class _OwnAddress:
-    """This node itself listens at the address, so the answer contains no new information."""
+    """This node itself listens at the address, so the reply contains no new information."""
 
 
 Passed: TypeAlias = _Redirect | _NotAccepted | _OwnAddress
@@ -318,8 +319,9 @@ class Registrar:
         self._thread = threading.Thread(target=self._run, name="registration", daemon=True)
 
     def ask(self, bootstrap: BootstrapId | None = None) -> None:
-        """Starts a registration. One that already runs continues with the new `bootstrap`, which
-        identifies the store of this node, or is None if the node has no place yet."""
+        """Starts a registration. A registration that is already running continues with the new
+        `bootstrap`, which identifies the store of this node, or is None if the node is not enrolled
+        yet."""
         self._request = self._registration.encode(bootstrap)
         # The seal comes with the first registration.
         self._was_member = bootstrap is not None and bool(bootstrap.seal)
@@ -426,7 +428,7 @@ class Registrar:
             # The settings of a node that was never registered are wrong. A member continues. Its
             # cluster may have left all addresses that the node knows.
             if not self._was_member:
-                return PermanentRefusal(JoinRefused(f"{ONLY_FOREIGN} (answers: {reasons})"))
+                return PermanentRefusal(JoinRefused(f"{ONLY_FOREIGN} (replies: {reasons})"))
         return reasons
 
     def _candidates(self) -> list[str]:
@@ -465,7 +467,9 @@ class Registrar:
 
     def _on_welcome(self, welcome: Welcome, client: RequestClient) -> Outcome:
         if welcome.cluster_id != self._cluster_id:
-            return _NotAccepted(f"a node of cluster {welcome.cluster_id} answers", is_foreign=True)
+            return _NotAccepted(
+                f"the node belongs to cluster {welcome.cluster_id}", is_foreign=True
+            )
         known = {m.node_id: m.client for m in welcome.members[:ADDRESSES_MAX] if m.client}
         if not welcome.leader_id:  # the node may have no data, and know less than an earlier one
             known = dict(islice((self._clients | known).items(), ADDRESSES_MAX))
@@ -478,7 +482,7 @@ class Registrar:
             return _OwnAddress()
         answer = client.request(self._request, DECISION_S_MAX)
         if answer is None:
-            return _NotAccepted("it did not answer the registration")
+            return _NotAccepted("it did not reply to the registration")
         return self._on_error(answer) if isinstance(answer, Error) else self._on_results(answer)
 
     def _on_error(self, error: Error) -> Outcome:
@@ -491,7 +495,7 @@ class Registrar:
 
     def _redirect(self, leader_id: int) -> Outcome:
         self._leader_id = leader_id
-        reason = f"node {leader_id} leads" if leader_id else "no node leads"
+        reason = f"node {leader_id} is the leader" if leader_id else "there is no leader"
         return _Redirect(self._clients.get(leader_id, ""), reason)
 
     def _on_results(self, results: Results) -> Outcome:
@@ -545,7 +549,7 @@ def _failure_or_none(found: HandshakeEvent | None) -> str | None:
 
 
 def _is_foreign(outcome: Passed, outcomes: Mapping[str, Passed]) -> bool:
-    """Returns whether the answer came from another cluster, or from a node that follows a foreign
+    """Returns whether the reply came from another cluster, or from a node that follows a foreign
     leader."""
     if isinstance(outcome, _Redirect):
         outcome = outcomes.get(outcome.address, outcome)
@@ -556,7 +560,7 @@ def _summary(reasons: Mapping[str, str]) -> str:
     """Returns each reason with its addresses, for example "no node answers at A, B; no node leads
     at C"."""
     if not reasons:
-        return "this node does not lead yet, and there is no other one"
+        return "this node is not the leader yet, and there are no other members"
     by_reason: dict[str, list[str]] = {}
     for address, reason in reasons.items():
         by_reason.setdefault(reason, []).append(address_for_client(address) or address)

@@ -1,15 +1,16 @@
-"""Keeps a store from splitting when people copy data directories or change the setting `members`.
+"""Prevents split brain when data directories are copied or the `members` setting is changed.
 
-Raft protects one log. It cannot see that a listed machine has another log, or that two machines
-have the same one. So a node serves clients only under three conditions:
+Raft protects a single log. It cannot detect that a listed machine has a different log, or that two
+machines have copies of the same one. A node therefore serves clients only if all of these
+conditions hold:
 
-* A majority of the setting `members` has been members in its log. Only one store can have that
-  majority, because an empty node commits itself to one store (enrollment.py).
-* If the node has moved to a new address, it is no copy of a node that still runs.
-* After a restore, the new timeline has begun (engines/timeline.py).
+* A majority of the nodes in `members` have been members in its log. Only one store can have that
+  majority, because an empty node commits to a single store (enrollment.py).
+* If the node has moved to a new address, it is not a copy of a node that is still running.
+* After a restore, the new timeline has started (engines/timeline.py).
 
-While it waits, the node sends probes to find out who is at the other addresses. Silence never
-counts for the majority. docs/decisions/0029 has the argument.
+While it waits, the node probes the other addresses to find out what is running there. An address
+that does not reply never counts towards the majority. See docs/decisions/0029.
 """
 
 import hashlib
@@ -30,10 +31,10 @@ from metastore.transport.protocol.member_ops import MemberState, Probe, ProbeRep
 
 PROBE_INTERVAL_MS = 500  # between two rounds of probes
 LAST_MESSAGES_MS = 3_000  # for which messages of a process can still arrive after its end
-NEW_TIMELINE = "a leader, which begins the new timeline after the restore"
-FIRST_REPLIES = "the answer whether another store runs at the addresses in its settings"
+NEW_TIMELINE = "a leader to start the new timeline after the restore"
+FIRST_REPLIES = "confirmation that no other store is running at the configured addresses"
 CHECK_OF_MOVE = (
-    "another member, to make sure that this node has moved and is no copy of one that still runs"
+    "another member to confirm that this node has moved and is not a copy of a running node"
 )
 
 
@@ -44,8 +45,8 @@ def check_join(settings: Settings, identity: Identity, book: AddressBook) -> Non
         return
     if book.is_sole_member and identity.confirmed_list != _own_digest(settings):
         raise JoinRefused(
-            "this node has a store of its own, so it cannot join another one. To keep its data, "
-            "remove the setting `join`. To join, start it with an empty data_dir"
+            "this node already has its own store, so it cannot join another one. To keep its "
+            "data, remove the `join` setting. To join, start it with an empty data_dir"
         )
 
 
@@ -95,7 +96,7 @@ class SplitBrainGuard:
     @property
     def refusal(self) -> str:
         """The error for clients, or "" if this node may serve them."""
-        return self.waits_for and f"this node waits for {self.waits_for}"
+        return self.waits_for and f"this node is waiting for {self.waits_for}"
 
     @property
     def timeline(self) -> TimelineId:
@@ -104,8 +105,8 @@ class SplitBrainGuard:
 
     @property
     def may_be_copy(self) -> bool:
-        """Whether this node must neither register nor talk to its peers yet. They would take it
-        for a restart of the original, and refuse the original from then on."""
+        """Whether this node must not register or contact its peers yet. They would mistake it for a
+        restart of the original, and refuse the original from then on."""
         return bool(self._former_address)
 
     def _find_former_address(self) -> str:
@@ -121,7 +122,7 @@ class SplitBrainGuard:
         return "" if own.peer == self._settings.own_member.peer else own.client
 
     def update(self) -> None:
-        """Raises DataDirectoryUnusable."""
+        """Updates `waits_for`. Raises DataDirectoryUnusable."""
         if not self._is_confirmed and not self.may_be_copy and self._has_majority():
             self._note_confirmed(_own_digest(self._settings))
             self._is_confirmed = True
@@ -167,7 +168,7 @@ class SplitBrainGuard:
             self._check_other_recoveries()
 
     def answer(self, probe: Probe) -> ProbeReply:
-        """Returns the answer to the probe of another node."""
+        """Returns the reply to another node's probe."""
         membership, silent_ticks = self._book.newest, self._presence.ticks_since(probe.node_id)
         # The remains of a store that has lost its quorum must not stop its successor.
         active = membership.active_ids if self._core.hears_leader else ()
@@ -214,7 +215,7 @@ class SplitBrainGuard:
         return {m.node_id for m in members if membership.state_of(m) is MemberState.MEMBER}
 
     def _id_at(self, listed: ListedMember) -> int:
-        """Returns the id of the member at a listed address, or 0. The answer to a probe also finds
+        """Returns the id of the member at a listed address, or 0. The reply to a probe also finds
         a member that the log knows by another name of its machine."""
         if answer := self._replies_of(Relation.SAME_STORE).get(listed.client):
             return answer.node_id
@@ -224,13 +225,14 @@ class SplitBrainGuard:
         return {at: one for at, one in self._answers.items() if one.relation in relations}
 
     def why_not_admit(self) -> str:
-        """Returns why an empty node must not get a place here now, or "". That node would decide
-        by chance which of two stores continues. Only a restore is a person's choice already."""
+        """Returns why an empty node must not be enrolled here yet, or "". Enrolling it would let
+        chance decide which of two stores continues. A restore is the exception, because an operator
+        has already made that choice."""
         if self._is_confirmed:
             return ""
         rivals = self._replies_of(Relation.OTHER_STORE, Relation.COPY).values()
         if not self._has_probed or any(one.began_us >= self.timeline.began_us for one in rivals):
-            return f"a store waits for {self.waits_for}; it answers"
+            return f"the store at this address is waiting for {self.waits_for}"
         return ""
 
     def _is_majority(self, peers: Iterable[str]) -> bool:
@@ -241,10 +243,10 @@ class SplitBrainGuard:
         for address, answer in self._replies_of(Relation.OTHER_STORE).items():
             if self._is_majority(answer.peers):
                 raise OtherBootstrap(
-                    f"this node has data of its own, but the store at {_shown(address)} has the "
-                    "majority of the setting `members`, and two stores cannot be joined. To become "
-                    "a member of that store, start this node with an empty data_dir. To read its "
-                    "data first, start it at another address and without `members`"
+                    f"this node has its own data, but the store at {_shown(address)} has a "
+                    "majority of the nodes in `members`, and two stores cannot be merged. To "
+                    "join that store, start this node with an empty data_dir. To read its data "
+                    "first, start it at another address and without `members`"
                 )
 
     def _describe_wait(self) -> str:
@@ -256,7 +258,7 @@ class SplitBrainGuard:
             return FIRST_REPLIES if self._is_recovered_minority and not self._has_probed else ""
         fellows = self._counted_ids() - {self._settings.node_id}
         missing = [member for member in self._others if self._id_at(member) not in fellows]
-        text = f"a majority of the setting `members` ({self._majority} of {len(self._others) + 1})"
+        text = f"a majority of the nodes in `members` ({self._majority} of {len(self._others) + 1})"
         if not missing:
             return text
         text += f"; not yet in this store: {_addresses(missing)}. "
@@ -288,8 +290,8 @@ class SplitBrainGuard:
             if (len(answer.peers), answer.began_us) >= (own_count, began_us):
                 raise OtherBootstrap(
                     f"this node was recovered, but another store at {_shown(address)} serves the "
-                    "same members. Choose one, and start the nodes of the other with an empty "
-                    "data_dir"
+                    "same members (split brain). Choose the store to keep, and start the nodes "
+                    "of the other store with an empty data_dir"
                 )
 
     # A move or a copy
@@ -310,8 +312,8 @@ class SplitBrainGuard:
 
 
 def _own_digest(settings: Settings) -> int:
-    """Identifies the list of this node, and its place in it. So the copy of a directory at
-    another place does not inherit the majority of the original."""
+    """Identifies the list of this node, and its position in it, so that a copy of the directory at
+    another position does not inherit the majority of the original."""
     if settings.join:
         return _digest(["join", settings.own_member.peer, *sorted(settings.join)])
     own = [member.peer for member in settings.members if member.node_id == settings.node_id]

@@ -1,8 +1,8 @@
 """Counts the findings about jobs and queues for the metrics (metastore/activity/findings.py).
 
 The survey is a coroutine that reads the node's own store. The loop runs a short slice of it in each
-turn. A survey begins only after somebody has read the status, so an idle node stays idle. The
-result contains no names, because the status and the metrics need no permission.
+turn. A survey starts only after someone has read the status, so an idle node stays idle. The result
+contains no names, because the status and the metrics need no permission.
 
 Any token can write the keys that the survey reads. The reader therefore limits the size of each key
 and value, so that the work between two pauses is short whatever they contain.
@@ -164,7 +164,7 @@ class _SlicedReader:
             item = item._replace(value=item.value[:VALUE_BYTES_MAX])
         self._bytes_left -= len(item.key) + len(item.value) + ITEM_BYTES
         if self._bytes_left < 0:
-            raise ValueError(f"their keys and values have more than {SURVEY_BYTES_MAX} bytes")
+            raise ValueError(f"their keys and values exceed {SURVEY_BYTES_MAX} bytes")
         return item
 
     async def pause(self) -> None:

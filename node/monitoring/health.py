@@ -371,12 +371,12 @@ def alarm_name(alarm: int) -> str:
 
 
 class WriteProbe:
-    """Measures for how long entries have waited, and gives an idle leader an entry to wait for.
+    """Measures how long entries have been waiting, and gives an idle leader an entry to wait for.
 
     Heartbeats do not touch the disks, so an idle cluster would not notice that they hang. The entry
-    is empty and changes no revision.
+    is empty and does not change the revision.
 
-    The node calls `on_check` regularly. The probe adds up the times between these calls, so a
+    The node calls `on_check` regularly. The probe adds up the intervals between these calls, so a
     pause of the whole process does not count."""
 
     def __init__(self, core: RaftCore, store: Store, disk: Disk, board: StatusBoard) -> None:
@@ -394,7 +394,8 @@ class WriteProbe:
         return self._stalled_s if self._store.last_applied == self._applied else 0.0
 
     def is_disk_hanging(self) -> bool:
-        """Returns whether a sync does not end, or committed entries wait for the own disk."""
+        """Returns whether a sync is stuck, or committed entries are waiting for this node's
+        disk."""
         is_waited_for = (
             self.stalled_s >= STALLED_SYNC_S
             and self._disk.outstanding > 0

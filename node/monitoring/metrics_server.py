@@ -1,8 +1,8 @@
-"""Serves the metrics and the health of a node over HTTP, in a thread of its own.
+"""Serves the metrics and the health of a node over HTTP, on a dedicated thread.
 
-The thread reads only the status board. So it never waits for the loop for long, and the loop never
+The thread reads only the status board, so it never waits long for the loop, and the loop never
 waits for the thread. Each connection gets one response and is then closed. The time limit includes
-the handshake, the request and the response, so a slow client cannot keep a connection.
+the handshake, the request and the response, so a slow client cannot hold a connection open.
 """
 
 import asyncio
@@ -77,7 +77,7 @@ class MetricsServer:
             with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
                 runner.run(self._serve())
         except Exception:  # the node itself is not affected
-            self._logger.exception("the metrics are no longer served")
+            self._logger.exception("the metrics server has stopped")
 
     async def _serve(self) -> None:
         async with AsyncExitStack() as stack:

@@ -1,8 +1,8 @@
 """Determines when a node has caught up with its cluster after its start.
 
-A node knows the leader soon after its start, but may still lack entries. If another node stops in
-this moment, the cluster has no quorum for new entries until this node has received all old ones. So
-a rolling restart must wait until the node is ready.
+A node knows the leader soon after its start, but may still lack entries. If another node stops at
+that moment, the cluster has no quorum for new entries until this node has received all old ones. A
+rolling restart must therefore wait until the node is ready.
 """
 
 from metastore.node.membership.manager import MembershipManager
@@ -10,10 +10,10 @@ from metastore.node.raft.node import RaftCore
 from metastore.node.read_barrier import ReadBarrier, Ticket
 from metastore.transport.protocol.member_ops import MemberState
 
-NO_MEMBER_ID = "its place in a cluster"
-NO_LEADER = "a leader: is a majority running?"
-NO_VOTE = "its vote, which it gets when it has received the data"
-BEHIND = "the entries that it lacks"
+NO_MEMBER_ID = "a member id"
+NO_LEADER = "a leader (is a majority of the nodes running?)"
+NO_VOTE = "promotion to voter, which follows once it has received the data"
+BEHIND = "replication to catch up"
 NOT_REGISTERED = "its registration with the leader"
 
 

@@ -31,7 +31,7 @@ _SIZES = ("size_bytes", "used_bytes", "quota_bytes", "key_count", "leases", "wat
 _LISTS = ("bootstrap", "alive", "silent", "progress", "secrets", "quarantined", "alarms")
 # The details until the loop runs. runtime/status.py describes the fields.
 STARTING: Mapping[str, Any] = {
-    "waits_for": "the end of its start",
+    "waits_for": "startup to finish",
     "cluster_version": FIRST_VERSION,
     "configuration": {"voters": [], "voters_outgoing": [], "learners": []},
     "leaderless_s": 0.0,
@@ -47,9 +47,9 @@ STARTING: Mapping[str, Any] = {
 
 
 def process_facts(settings: Settings) -> dict[str, Any]:
-    """Returns the time of this machine, the ends of the certificates by setting, and the open file
-    descriptors of this process with their limit. Times are in seconds since 1970. The number of
-    descriptors is -1 if the system does not report it."""
+    """Returns the time of this machine, the expiry times of the certificates by setting, and the
+    open file descriptors of this process with their limit. Times are in seconds since 1970. The
+    number of descriptors is -1 if the system does not report it."""
     certificates = {}
     for name in ("etcd_cert_file", "metrics_cert_file"):
         if (file := getattr(settings, name)) is not None:
@@ -89,7 +89,8 @@ class StatusBoard:
         self.histograms: Callable[[], dict[str, Any]] = dict  # see runtime/status.py
         self.time_series: Callable[[], dict[str, Any]] = dict  # see runtime/status.py
         self.wake_loop: Callable[[], None] = lambda: None
-        # Strangers can read the status, and the ids prove who is a member (access/unauthenticated.py).
+        # Anyone can read the status, and the ids prove who is a member
+        # (access/unauthenticated.py).
         self._hides_directories = settings.serves_only_gateway
         self._constant_fields: dict[str, Any] = {
             "version": __version__,
@@ -127,8 +128,8 @@ class StatusBoard:
 
     def fresh_reply(self, method: str) -> dict[str, Any]:
         """Does the same as `answer`, but first waits a moment for new details. For the thread of
-        the status socket: an idle loop publishes details only once per second. The answer also
-        contains facts about the process, which the simulator could not repeat."""
+        the status socket: an idle loop publishes details only once per second. The reply also
+        contains facts about the process, which the simulator could not reproduce."""
         if method == "status" and self._clock() - self._detailed_s > FRESH_S:
             self._has_new_details.clear()
             self.was_read = True  # the loop then publishes new details at its next tick
@@ -138,7 +139,7 @@ class StatusBoard:
         return answer | {"process": process_facts(self._settings)} if method == "status" else answer
 
     def answer(self, method: str) -> dict[str, Any]:
-        """Returns the answer to a status request. Raises UnknownMethod if there is no such method.
+        """Returns the reply to a status request. Raises UnknownMethod if there is no such method.
         The status socket sends this error to the client."""
         if method == "raft_status":
             return self.status().as_dict()
@@ -149,7 +150,9 @@ class StatusBoard:
         if method == "time_series":
             return self.time_series()
         method_start = method[:METHOD_SHOWN_MAX]
-        raise UnknownMethod(f"{method_start!r}; there are raft_status, status and time_series")
+        raise UnknownMethod(
+            f"{method_start!r}; the methods are raft_status, status and time_series"
+        )
 
     def status(self) -> RaftStatus:
         return self._published[0]

@@ -1,7 +1,8 @@
 """Reads the log, the snapshots and the state of a stopped node, without changing a file.
 
 The recovery code of the engines does the reading, so an offline tool finds the same problems as the
-start of a node. That code also repairs files, so it gets `ReadingFiles` in place of the disk.
+start of a node. That code also repairs files, so it gets `ReadingFiles` instead of the real file
+system.
 """
 
 import io
@@ -87,7 +88,7 @@ class ReadingFiles(Files):
         return io.BufferedReader(_ProgressFile(path, self._progress), _READ_BYTES)
 
     def write(self, descriptor: int, data: bytes) -> None:
-        raise WouldWrite("nothing is written here")
+        raise WouldWrite("this file system is read-only")
 
     def rewrite(self, path: Path, start: int, data: bytes) -> None:
         pass
@@ -102,7 +103,7 @@ class ReadingFiles(Files):
         pass
 
     def rename(self, source: Path, target: Path) -> None:
-        raise WouldWrite(f"{source} stays where it is")
+        raise WouldWrite(f"cannot move {source}: this file system is read-only")
 
     def remove(self, path: Path) -> None:
         pass
@@ -179,5 +180,5 @@ def _check(path: Path, files: ReadingFiles) -> SnapshotHeader:
     header = verify(path, files)
     if path.name != snapshot_name(header.meta):
         index = header.meta.index
-        raise StorageDamaged(f"{path}: holds the snapshot {index} of term {header.meta.term}")
+        raise StorageDamaged(f"{path}: contains snapshot {index} of term {header.meta.term}")
     return header

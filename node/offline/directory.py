@@ -51,9 +51,8 @@ def held(path: Path, *, alone: bool = False) -> Iterator[None]:
         if not file_locks.try_lock(descriptor, shared=not alone):
             holder = os.pread(descriptor, 32, 0).decode(errors="replace").strip() or "unknown"
             raise DataDirectoryLocked(
-                f"{path} is in use by process {holder}, so its files can change at any time; "
-                "stop that node first (for a copy of a running node's data there is `metastore "
-                "backup`)"
+                f"{path} is in use by process {holder}, so its files can change at any time; stop "
+                "that node first, or use `metastore backup` to copy the data of a running node"
             )
         yield
     finally:
@@ -77,7 +76,8 @@ def identity_of(path: Path) -> Identity:
     for engine, folder in LOG_FOLDERS.items():
         if engine != identity.engine and (path / folder).exists():
             raise DataDirectoryForeign(
-                f"{file} names engine {identity.engine}, but {path / folder} is of engine {engine}"
+                f"{file} specifies engine {identity.engine}, but {path / folder} belongs to "
+                f"engine {engine}"
             )
     log = log_of(path, identity)
     if identity.has_log and not (log.is_dir() and any(log.iterdir())):
@@ -109,7 +109,7 @@ def check_protobuf() -> None:
         import google.protobuf  # noqa: F401
     except ImportError:
         raise ProtobufMissing(
-            "etcd snapshots need the package protobuf: run pip install 'metastore-raft[etcd]'"
+            "etcd snapshots require the protobuf package: run pip install 'metastore-raft[etcd]'"
         ) from None
 
 

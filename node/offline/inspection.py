@@ -256,7 +256,7 @@ def requests_of(entry: LogRecord) -> list[list[str]]:
         batch = decode_batch(entry.data)
         internal = decode_internal_or_none(batch)
     except Exception as error:
-        return [[f"{len(entry.data)} bytes that are no batch of requests ({error})"]]
+        return [[f"{len(entry.data)} bytes that are not a batch of requests ({error})"]]
     if internal is not None:
         term, operations = internal
         return [[f"the leader of term {term}: " + "; ".join(map(in_words, operations))]]
@@ -267,14 +267,14 @@ def _request(data: Any) -> list[str]:
     try:
         return [in_words(operation) for operation in decode_request(data)]
     except Exception as error:
-        return [f"a request that is refused ({error})"]
+        return [f"an invalid request ({error})"]
 
 
 def configuration_change(data: bytes) -> str:
     try:
         change = ConfigurationChange.decode(data)
     except ValueError as error:
-        return f"a change of members that cannot be read ({error})"
+        return f"a membership change that cannot be read ({error})"
     if change.is_leave_joint:
         return "leave the joint configuration" + _edits(change.context)
     words = [
@@ -391,7 +391,7 @@ def _other(operation: Operation) -> str:
         case TokenHeader(key=key):
             return f"as the token with the public key {key}"
         case NewTimeline(wall_ms=wall_ms):
-            return f"begin a new timeline at {wall_ms} ms since 1970"
+            return f"start a new timeline at {wall_ms} ms since 1970"
         case AlarmChange(alarm=alarm, is_on=is_on):
             return f"{'raise' if is_on else 'clear'} the alarm {Alarm(alarm).name}"
         case QuarantineChange(node_id=node_id, directory_id=directory_id, is_on=is_on):
@@ -400,7 +400,7 @@ def _other(operation: Operation) -> str:
         case Unquarantine(node_id=node_id):
             return f"unquarantine node {node_id}"
         case ComputeDigest():
-            return "compare the replicas as of here"
+            return "compare the replicas at this index"
     fields = [
         f"{name}={shown(value) if isinstance(value, bytes) else value}"
         for name, value in asdict(operation).items()
@@ -414,16 +414,16 @@ def _name_of(operation: Operation) -> str:
 
 
 def _put(put: Put) -> str:
-    stored = "the value it has" if put.flags & Flag.IGNORE_VALUE else shown(put.value)
+    stored = "its current value" if put.flags & Flag.IGNORE_VALUE else shown(put.value)
     lease_text = f" under lease {put.lease:x}" if put.lease else ""
-    lease_text = " under the lease it has" if put.flags & Flag.IGNORE_LEASE else lease_text
+    lease_text = " under its current lease" if put.flags & Flag.IGNORE_LEASE else lease_text
     return f"put {shown(put.key)} = {stored}{lease_text}"
 
 
 def _extended_put(put: ExtendedPut) -> str:
     words = _put(Put(put.key, put.value, put.lease, flags=0))
     if put.flags & Flag.SEQUENTIAL:
-        words += " with the next number"
+        words += " with the next sequence number"
     if put.ttl_s:
         words += f" for {put.ttl_s} s"
     if put.flags & Flag.IF_ABSENT:

@@ -24,13 +24,13 @@ TIMEOUT_S = 1.0  # for all greetings together, and once more for all connection 
 
 
 class Liveness(Enum):
-    """The state of a member, as far as its client address shows it."""
+    """The state of a member, as observed at its client address."""
 
-    NONE = "does not answer"
-    ALONE = "answers, but knows no leader"
-    LED = "answers and knows a leader: the cluster works without this node"
-    UNCLEAR = "cannot be understood, but something listens at its address"
-    NOT_ASKED = "could not be asked, its address is not known"
+    NONE = "is not responding"
+    ALONE = "is running, but has no leader"
+    LED = "is running and has a leader: the cluster works without this node"
+    UNCLEAR = "sent an unreadable reply, so something is listening at its address"
+    NOT_ASKED = "could not be contacted because its address is unknown"
 
 
 class ProbedMember(NamedTuple):
@@ -50,7 +50,7 @@ def still_running(answers: Sequence[ProbedMember], voters_count: int) -> list[in
 
 
 def ask(members: Sequence[MemberRecord], cluster_id: int, timeout_s: float) -> list[ProbedMember]:
-    """Checks each member, and returns one answer for each of them in the same order.
+    """Checks each member, and returns one result for each of them in the same order.
 
     `timeout_s` limits the greetings of all members together. Members that do not reply to the
     greeting share the same time once more for a plain TCP connection."""

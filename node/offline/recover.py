@@ -1,9 +1,9 @@
 """Recovers from a lost quorum: makes one stopped node with an intact disk the only member.
 
-This is a restore (restore.py) whose source is that disk, with all entries of its log applied.
-The new state is computed on a copy of the directory. Only one step changes the directory itself: it
-installs the new state like a snapshot from a leader. After a crash, the directory therefore has
-either the old state or the new one.
+This is a restore (restore.py) whose source is that disk, with all entries of its log applied. The
+new state is computed on a copy of the directory. Only one step changes the directory itself: it
+installs the new state like a snapshot received from a leader. After a crash, the directory
+therefore has either the old state or the new one.
 """
 
 import os
@@ -53,8 +53,7 @@ class RecoveryPlan:
     `before` is the member list at the last index that is certainly committed. `others` are all
     other voters. `gone` is the highest commit index that this node ever stored if its log ends
     before that index, else 0. `is_quarantined` is true if the other replicas found that the data of
-    this node differ from theirs.
-    """
+    this node differs from theirs."""
 
     identity: Identity
     before: Membership
@@ -75,35 +74,36 @@ class RecoveryPlan:
         voters = ", ".join(map(str, sorted(self.before.voter_ids)))
         others = ", ".join(str(member.node_id) for member in self.others)
         sentences = [
-            f"node {self.identity.node_id} of cluster {self.identity.cluster_id}; voters so far: "
+            f"node {self.identity.node_id} of cluster {self.identity.cluster_id}; current voters: "
             f"{voters}",
-            f"its log goes to index {self.last_index} of term {self.last_term}; committed for "
-            f"certain: up to index {self.commit_index}",
+            f"its log ends at index {self.last_index} of term {self.last_term}; entries up to "
+            f"index {self.commit_index} are known to be committed",
         ]
         if self.is_quarantined:
             sentences.append(
-                f"WARNING: node {self.identity.node_id} is quarantined: its data differ from "
-                "those of the other replicas, and would be the only ones from now on; rather use "
-                "another voter's disk if one is left"
+                f"WARNING: node {self.identity.node_id} is quarantined: its data differs from the "
+                "other replicas and would become the only copy; use another voter's disk if one "
+                "is left"
             )
         if beyond := self.last_index - self.commit_index:
             sentences.append(
-                f"kept: the {beyond} entries after that as well, whether or not they were ever "
-                "committed; a client may see a write happen that it never got an answer to"
+                f"kept: the {beyond} entries after that as well, whether or not they were "
+                "committed; a write for which a client never received a reply may take effect"
             )
         if self.gone:
             sentences.append(
-                f"lost: entries {self.last_index + 1} to {self.gone}, which were committed once "
-                "and are missing on this disk"
+                f"lost: entries {self.last_index + 1} to {self.gone}, which were committed but "
+                "are missing from this disk"
             )
         sentences.append(
-            f"lost: whatever {others} acknowledged and this node does not have, at least all after "
-            f"index {self.last_index}, if anything; this cannot be determined"
+            f"lost: any writes that {others} acknowledged and this node does not have, including "
+            f"everything after index {self.last_index}; whether there are such writes cannot be "
+            "determined"
         )
         ids = ", ".join(map(str, self.removed))
         sentences.append(
-            f"afterwards node {self.identity.node_id} is the only member; removed permanently: "
-            f"{ids}. Never start their directories again"
+            f"afterwards node {self.identity.node_id} will be the only member; removed "
+            f"permanently: {ids}. Never start their directories again"
         )
         return sentences
 
@@ -162,16 +162,18 @@ def _membership(start: SnapshotMeta, entries: list[LogRecord]) -> Membership:
 
 def _check(node_id: int, before: Membership, latest: Membership, *, is_forced: bool) -> None:
     if node_id in before.removed:
-        raise RecoveryRefused(f"node {node_id} was removed from the cluster and must not come back")
+        raise RecoveryRefused(
+            f"node {node_id} was removed from the cluster and cannot be recovered"
+        )
     if before.voter_ids == latest.voter_ids == {node_id}:
         raise RecoveryRefused(
-            f"node {node_id} is the only voter already, so no quorum is lost: just start it"
+            f"node {node_id} is already the only voter, so no quorum is lost; start it normally"
         )
     votes = node_id in before.voter_ids | latest.voter_ids
     if not votes and not is_forced:
         raise RecoveryRefused(
-            f"node {node_id} is not a voter, so it may lack acknowledged writes; use a "
-            "voter, or repeat with --force if no voter's disk is left"
+            f"node {node_id} is not a voter, so it may be missing acknowledged writes; use a "
+            "voter, or retry with --force if no voter's disk is left"
         )
 
 
@@ -263,7 +265,7 @@ class Recovery:
         except BaseException as error:
             if self._is_installing and (state := self._new_state_or_empty()):
                 reason = str(error) or type(error).__name__
-                text = f"{state}; the directory as it was: {kept}; what failed: {reason}"
+                text = f"{state}; the original directory: {kept}; cause: {reason}"
                 raise RecoveryUnfinished(text) from error
             # The copy has the size of the directory, and a full disk may have caused the error.
             with suppress(OSError):
@@ -279,8 +281,8 @@ class Recovery:
                 is_new = contents.stored().applied == self.plan.after
         except Exception as error:
             advice = "run `metastore inspect --verify`"
-            return f"whether {node} is recovered cannot be read ({error}): {advice}"
-        return f"{node} IS recovered, it is the only member now: start it" if is_new else ""
+            return f"cannot determine whether {node} was recovered ({error}): {advice}"
+        return f"{node} WAS recovered and is now the only member: start it" if is_new else ""
 
     def _remove_leftovers(self, kept: Path) -> None:
         """Removes the files of a recovery that was interrupted before it changed the directory."""

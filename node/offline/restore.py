@@ -1,8 +1,8 @@
 """Restores a backup or an etcd snapshot to the data directory of one member of a new cluster.
 
-Every member is restored from the same file and gets the same state. The result is another
-bootstrap, which refuses the old nodes. Its first leader begins a new timeline (engines/timeline.py).
-recover.py takes the same steps, with a surviving disk as the source.
+Every member is restored from the same file and gets the same state. The result is a new bootstrap
+of the cluster, which refuses the old nodes. Its first leader starts a new timeline
+(engines/timeline.py). recover.py takes the same steps, with a surviving disk as the source.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -55,7 +55,8 @@ class RestoreRefused(Exception):
 
 
 class TimelineStart(NamedTuple):
-    """How a new timeline begins. `meta` has its first index, term and member list."""
+    """Describes the start of a new timeline. `meta` contains its first index, term and member
+    list."""
 
     meta: SnapshotMeta
     bump_revision: int = 0
@@ -163,8 +164,8 @@ def _removed(old_membership: Membership, members: Sequence[MemberRecord]) -> tup
     for member in members:
         if member.node_id in (*old_membership.removed, *old_membership.leaving):
             raise RestoreRefused(
-                f"node {member.node_id} was removed from the cluster of the backup, and its disk "
-                "may still be somewhere; use another id"
+                f"node {member.node_id} was removed from the backed-up cluster, and its disk may "
+                "still exist; use another id"
             )
     return tuple(sorted({*old_membership.removed, *old_membership.leaving}))
 
@@ -174,9 +175,9 @@ def _new_start(
 ) -> TimelineStart:
     """Raises RestoreRefused if the members or numbers are not valid."""
     if max(old.meta.index, old.revision) > START_MAX:
-        raise RestoreRefused("the log index or the revision does not fit 64 bits for long")
+        raise RestoreRefused("the log index or the revision is too close to the 64-bit limit")
     if bump_revision and old.revision + bump_revision > TIME_US_MAX:
-        raise RestoreRefused(f"revision {old.revision} + {bump_revision} does not fit 53 bits")
+        raise RestoreRefused(f"revision {old.revision} + {bump_revision} does not fit in 53 bits")
     # All members must be restored from the same file. Otherwise their states would differ
     # unnoticed, so the digest of the file becomes part of the identity of the new cluster.
     source = b"%d/%s" % (bump_revision, digest_of(backup, lambda: False)[1])

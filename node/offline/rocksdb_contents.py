@@ -77,7 +77,7 @@ class ReadOnlyBinding(Binding):
                     yield row
 
     def write(self, batch: Sequence[Write], *, wal: bool = True) -> None:
-        raise StorageFailed("nothing is written here")
+        raise StorageFailed("this file system is read-only")
 
     def delete_range(self, family: str, start: bytes, end: bytes) -> None:
         self._hidden.append((family, start, end))
@@ -98,7 +98,7 @@ class ReadOnlyBinding(Binding):
         pass
 
     def checkpoint(self, path: Path) -> None:
-        raise StorageFailed("nothing is written here")
+        raise StorageFailed("this file system is read-only")
 
     def open_checkpoint(self, path: Path) -> Binding:
         return self._binding.open_checkpoint(path)
@@ -142,7 +142,7 @@ class RocksContents:
         header = verify(path / "frozen" if is_folder else path, self._files)
         if path.with_suffix(".state").name != snapshot_name(header.meta):
             index = header.meta.index
-            raise StorageDamaged(f"{path}: holds the snapshot {index} of term {header.meta.term}")
+            raise StorageDamaged(f"{path}: contains snapshot {index} of term {header.meta.term}")
         if is_folder:
             with _open_copy(path / "database") as binding:
                 for _ in _read_state(binding).state.keys.records.versions():

@@ -64,8 +64,8 @@ def verify_directory(
     is_quick: bool = False,
 ) -> Iterator[CheckedPart]:
     """Yields the findings for a data directory. `cluster_id` and `node_id` are the expected ids, or
-    None if every id is right. With `is_quick`, only the identity and the log are checked, and not
-    the snapshots and the state, which can be much larger.
+    None to accept any id. With `is_quick`, only the identity and the log are checked, and not the
+    snapshots and the state, which can be much larger.
 
     Raises DataDirectoryLocked, DataDirectoryUnusable, EngineMissing or OSError if nothing could be
     verified."""
@@ -77,7 +77,7 @@ def verify_directory(
             return
         yield from _check_identity(identity, cluster_id, node_id)
         if not identity.has_log and not log_of(path, identity).exists():
-            yield CheckedPart(Integrity.SOUND, "log", "nothing was ever written here")
+            yield CheckedPart(Integrity.SOUND, "log", "nothing has been written yet")
             return
         try:
             with open_contents(path, identity.engine, progress) as contents:
@@ -97,7 +97,7 @@ def verify_file(path: Path, progress: Progress) -> Iterator[CheckedPart]:
             from metastore.node.offline.etcd.adoption import check_snapshot
 
             check_hash(path, progress)
-            origin, header = "of an etcd, ", check_snapshot(path, progress)
+            origin, header = "from etcd, ", check_snapshot(path, progress)
         else:
             origin, header = "", verify_snapshot(path, ReadingFiles(progress))
     except BAD as error:
@@ -160,11 +160,13 @@ def _check_log(log: RecoveredLog) -> Iterator[CheckedPart]:
         # _check_together reports a wrong commit index in more detail.
         if not warning.startswith("commit index"):
             yield CheckedPart(
-                Integrity.WARNING, "log", warning.replace("cut a", "a start will cut a")
+                Integrity.WARNING,
+                "log",
+                warning.replace("truncated a", "the next start will truncate a"),
             )
     for entry in log.entries:
         if entry.type not in tuple(EntryType):
-            raise StorageDamaged(f"entry {entry.index} is of the unknown type {entry.type}")
+            raise StorageDamaged(f"entry {entry.index} has unknown type {entry.type}")
         if entry.type != EntryType.NORMAL:
             try:
                 ConfigurationChange.decode(entry.data)
@@ -200,7 +202,7 @@ def _check_together(
     # The log of an initial member is never empty after its first start. A joining node gets its log
     # from the leader.
     if is_empty and (identity.joined or not identity.has_log):
-        yield CheckedPart(Integrity.SOUND, "together", "nothing was ever written here")
+        yield CheckedPart(Integrity.SOUND, "together", "nothing has been written yet")
         return
     initial_members: tuple[MemberRecord, ...] | None = None if identity.joined else ()
     store = _StoreStandIn(state.applied, saved if saved.index else None)
@@ -219,7 +221,7 @@ def _check_together(
         sentence = f"entries {last_index + 1} to {committed} were committed and are missing"
         yield CheckedPart(Integrity.DAMAGED, "log", sentence)
     yield from _check_members(result.membership, identity.node_id)
-    sentence = f"log and state fit: state at {result.last_applied}, log to {last_index}"
+    sentence = f"log and state are consistent: state at {result.last_applied}, log to {last_index}"
     yield CheckedPart(Integrity.SOUND, "together", sentence)
 
 
@@ -234,7 +236,7 @@ def _check_members(membership: Membership, node_id: int) -> Iterator[CheckedPart
         f"{member.node_id} ({member.role}, {membership.state_of(member)})"
         for member in membership.members
     )
-    sentence = f"as of index {membership.index}: {', '.join(members) or 'none is known'}"
+    sentence = f"as of index {membership.index}: {', '.join(members) or 'none known'}"
     yield CheckedPart(Integrity.SOUND, "members", sentence)
 
 
@@ -334,18 +336,18 @@ class _Walk:
         keys = self._state.keys
         expected = len(keys.records)
         if self.live_count != expected:
-            raise StorageDamaged(f"{expected} keys are expected, {self.live_count} exist")
+            raise StorageDamaged(f"expected {expected} keys, found {self.live_count}")
         leases = self._state.leases
         attached = sum(len(found.keys) for lease in leases.ids() if (found := leases.get(lease)))
         if attached != self._leased_count:
             raise StorageDamaged(
-                f"the leases claim {attached} keys, {self._leased_count} keys name a lease"
+                f"the leases list {attached} keys, but {self._leased_count} keys refer to a lease"
             )
         changes = sum(1 for _ in keys.records.changes(keys.compacted_revision + 1, keys.revision))
         if changes != self._change_count:
             raise StorageDamaged(
-                f"the history has {changes} changes after revision {keys.compacted_revision}, the "
-                f"keys have {self._change_count} versions"
+                f"the history has {changes} changes after revision {keys.compacted_revision}, but "
+                f"the keys have {self._change_count} versions"
             )
 
     def _check_live(self, record: KeyValue) -> None:
@@ -353,6 +355,7 @@ class _Walk:
         if record[LEASE]:
             if not self._state.leases.is_attached(record[LEASE], record[KEY]):
                 raise StorageDamaged(
-                    f"the key {record[KEY]!r} names lease {record[LEASE]:x}, which lacks this key"
+                    f"the key {record[KEY]!r} refers to lease {record[LEASE]:x}, which does not "
+                    "list it"
                 )
             self._leased_count += 1

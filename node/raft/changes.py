@@ -55,9 +55,13 @@ def check_configuration(configuration: Configuration, progress: dict[int, Progre
     members = voters | configuration.learners | configuration.learners_next
     invariant(members <= progress.keys(), "a member is not tracked")
     for node_id in configuration.learners_next:
-        invariant(node_id in configuration.voters_outgoing, "a future learner is no outgoing voter")
-        invariant(not progress[node_id].is_learner, "a future learner is tracked as one already")
-    invariant(voters.isdisjoint(configuration.learners), "a voter is a learner too")
+        invariant(
+            node_id in configuration.voters_outgoing, "a future learner is not an outgoing voter"
+        )
+        invariant(
+            not progress[node_id].is_learner, "a future learner is already tracked as a learner"
+        )
+    invariant(voters.isdisjoint(configuration.learners), "a voter is also a learner")
     for node_id in configuration.learners:
         invariant(progress[node_id].is_learner, f"learner {node_id:x} is not tracked as one")
     if not configuration.is_joint:

@@ -28,13 +28,15 @@ def check_invariants(raft: RaftState) -> None:
 
 def _check_log(raft: RaftState) -> None:
     log = raft.log
-    invariant(log.last_applied <= log.applying_index, "applied what was never handed out")
-    invariant(log.applying_index <= log.commit_index, "handed out what is not committed")
-    invariant(log.commit_index <= log.last_index, "committed what the log does not hold")
-    invariant(log.first_index <= log.commit_index + 1, "compacted what is not committed")
+    invariant(log.last_applied <= log.applying_index, "applied an entry that was never handed out")
+    invariant(log.applying_index <= log.commit_index, "handed out an uncommitted entry")
+    invariant(log.commit_index <= log.last_index, "committed an entry that is not in the log")
+    invariant(log.first_index <= log.commit_index + 1, "compacted an uncommitted entry")
     unstable = log.unstable
     end = unstable.offset + len(unstable.entries)
-    invariant(unstable.offset <= unstable.offset_in_progress, "in progress, but stable before")
+    invariant(
+        unstable.offset <= unstable.offset_in_progress, "a stable entry is marked as in progress"
+    )
     invariant(unstable.offset_in_progress <= end, "in progress beyond the end of the log")
 
 
@@ -44,16 +46,16 @@ def _check_role(raft: RaftState) -> None:
     if raft.role in (RaftRole.CANDIDATE, RaftRole.PRE_CANDIDATE):
         invariant(raft.leader_id == NO_NODE, "a candidate knows a leader")
     if raft.role is RaftRole.FOLLOWER:
-        invariant(raft.leader_id != raft.id, "a follower takes itself for the leader")
+        invariant(raft.leader_id != raft.id, "a follower considers itself the leader")
     ticks = raft.config.election_timeout_ticks
-    invariant(raft.randomized_election_timeout >= 1, "an election timeout of no ticks")
-    invariant(raft.heartbeat_elapsed <= ticks, "the heartbeat timer runs away")
-    invariant(raft.uncommitted_bytes >= 0, "less than nothing is uncommitted")
+    invariant(raft.randomized_election_timeout >= 1, "the election timeout is zero")
+    invariant(raft.heartbeat_elapsed <= ticks, "the heartbeat timer is out of range")
+    invariant(raft.uncommitted_bytes >= 0, "the uncommitted size is negative")
 
 
 def _check_leader(raft: RaftState) -> None:
-    invariant(raft.leader_id == raft.id, "a leader takes another node for the leader")
-    invariant(raft.term > 0, "a leader of no term")
+    invariant(raft.leader_id == raft.id, "a leader considers another node the leader")
+    invariant(raft.term > 0, "a leader has term 0")
     invariant(raft.log.last_term == raft.term, "a leader's log does not end in its own term")
     for node, progress in raft.tracker.progress.items():
         _check_progress(raft, node, progress)
@@ -65,10 +67,19 @@ def _check_leader(raft: RaftState) -> None:
 
 def _check_progress(raft: RaftState, node: int, progress: Progress) -> None:
     name = f"the progress of {node:x}"
-    invariant(progress.match_index <= raft.log.last_index, f"{name} matches what we do not hold")
-    invariant(progress.match_index < progress.next_index, f"{name} repeats what is known")
+    invariant(
+        progress.match_index <= raft.log.last_index,
+        f"{name} has a match index past the end of the log",
+    )
+    invariant(
+        progress.match_index < progress.next_index,
+        f"{name} has a next index at or below its match index",
+    )
     if progress.state is not ProgressState.SNAPSHOT and node != raft.id:
-        invariant(progress.next_index <= raft.log.last_index + 1, f"{name} is past our end")
+        invariant(
+            progress.next_index <= raft.log.last_index + 1,
+            f"{name} has a next index past the end of the log",
+        )
     if progress.state is not ProgressState.REPLICATE:
         invariant(progress.inflights.count == 0, f"{name} has appends in flight")
     invariant(

@@ -74,14 +74,14 @@ class RaftLog:
         if position >= 0:
             if position < len(unstable.entries):
                 return unstable.entries[position].term
-            raise LogUnavailable(f"entry {index} is beyond the last, {self.last_index}")
+            raise LogUnavailable(f"entry {index} is beyond the last entry, {self.last_index}")
         snapshot = unstable.snapshot
         if snapshot is None:
             return self._storage.term(index)
         # Storage may still contain entries that the pending snapshot has removed from the log.
         if index == snapshot.index:
             return snapshot.term
-        raise LogCompacted(f"entry {index} is below the first, {self.first_index}")
+        raise LogCompacted(f"entry {index} is below the first entry, {self.first_index}")
 
     def term_or_zero(self, index: int) -> int:
         """Returns the term at `index`, or 0 if the log does not contain this index."""
@@ -112,7 +112,7 @@ class RaftLog:
             )
         offset = self.unstable.offset
         if low < offset and low < self.first_index:
-            raise LogCompacted(f"entry {low} is below the first, {self.first_index}")
+            raise LogCompacted(f"entry {low} is below the first entry, {self.first_index}")
         if low == high:
             return ()
         if low >= offset:
@@ -279,10 +279,12 @@ class RaftLog:
         limit. Entries that may not be durable yet are included only if `allow_unstable` is true."""
         if self.applying_index >= self.commit_index or not self.has_next_committed(allow_unstable):
             return ()
-        room = self._committed_bytes_max - self._applying_bytes
-        if room <= 0:
+        capacity = self._committed_bytes_max - self._applying_bytes
+        if capacity <= 0:
             raise RaftFailed("the byte limit of applying is used up, yet applying is not paused")
-        return self.slice(self.applying_index + 1, self._appliable_index(allow_unstable) + 1, room)
+        return self.slice(
+            self.applying_index + 1, self._appliable_index(allow_unstable) + 1, capacity
+        )
 
     def accept_applying(self, index: int, size_bytes: int, allow_unstable: bool) -> None:
         """Records that the entries up to and including `index` were handed out for applying.
@@ -425,5 +427,5 @@ class Unstable:
         """Returns the entries [low, high). Raises RaftFailed if the unstable log does not contain
         all of them."""
         if not self.offset <= low <= high <= self.offset + len(self.entries):
-            raise RaftFailed("entries outside the unstable log were asked for")
+            raise RaftFailed("requested entries are outside the unstable log")
         return self.entries[low - self.offset : high - self.offset]

@@ -56,24 +56,25 @@ class LogLost(RaftFailed):
 
     def __init__(self) -> None:
         super().__init__(
-            "a commit index beyond the last entry: this node lost entries that it had acknowledged "
-            "(was its data directory emptied, or put back from an older copy?). If another process "
-            "runs with this node_id, never start this one again. Otherwise, start it with an empty "
-            "data_dir"
+            "received a commit index beyond the last entry: this node has lost entries that it "
+            "had acknowledged (was its data directory emptied or restored from an older copy?). "
+            "If another process is running with this node_id, never start this one again. "
+            "Otherwise, start it with an empty data_dir"
         )
 
 
 class LeaderLacksEntries(RaftFailed):
-    """Raised if the leader's log differs from entries that this node knows as committed. This is
+    """Raised if the leader's log differs from entries that this node knows to be committed. This is
     impossible unless a majority has lost acknowledged entries before."""
 
     def __init__(self, leader_id: int, index: int) -> None:
         super().__init__(
-            f"the leader, node {leader_id}, does not have entry {index}, which this node knows as "
-            "committed: acknowledged writes are missing there (was the data_dir of a node put back "
-            "from an older copy, or was the power lost without syncs?). This node has stopped to "
-            "keep them. To continue with its data, stop the other nodes and run `metastore "
-            "recover` for its data_dir. To give them up, start it with an empty data_dir"
+            f"the leader, node {leader_id}, does not have entry {index}, which this node knows to "
+            "be committed, so the leader is missing acknowledged writes (was a node's data_dir "
+            "restored from an older copy, or was there a power loss with syncing disabled?). "
+            "This node has stopped to preserve these writes. To continue with its data, stop the "
+            "other nodes and run `metastore recover` on its data_dir. To discard the writes, "
+            "start it with an empty data_dir"
         )
 
 
@@ -208,7 +209,7 @@ class ConfigurationChange(Struct, frozen=True):
         if not data:
             return cls()
         if len(data) < 2 or len(data) < 2 + 9 * data[1]:
-            raise ValueError(f"a configuration change is cut short at {len(data)} bytes")
+            raise ValueError(f"a configuration change is truncated at {len(data)} bytes")
         end = 2 + 9 * data[1]
         changes = tuple(
             Change(ChangeType(data[i]), int.from_bytes(data[i + 1 : i + 9], "big"))

@@ -104,7 +104,7 @@ class RaftCore:
     def propose_change(self, change: ConfigurationChange, v1: bool = False) -> None:
         """Proposes a configuration change. `v1` is only for etcd's scenario files.
 
-        If the change is not possible now, the leader appends an empty entry in its place. Raises
+        If the change is not possible now, the leader appends an empty entry instead. Raises
         ProposalDropped if the entry is neither appended nor forwarded. Raises ValueError if `v1` is
         set and `change` is not exactly one change with automatic transition."""
         if v1 and (len(change.changes) != 1 or change.transition):
@@ -127,9 +127,9 @@ class RaftCore:
 
     def lose_leader(self) -> bool:
         """Reports that the leader is probably down. This follower forgets the leader, and campaigns
-        when its turn has come.
+        when its campaign slot arrives.
 
-        Returns False, and changes nothing, if this node knows no order of successors."""
+        Returns False, and changes nothing, if this node knows no succession order."""
         return succession.lose_leader(self.raft)
 
     def set_successors(self, node_ids: tuple[int, ...]) -> None:
@@ -176,7 +176,7 @@ class RaftCore:
 
     def advance(self) -> None:
         """Reports that the driver has carried out the last Ready. Only for sync mode."""
-        invariant(not self.raft.config.async_storage_writes, "advance() belongs to sync mode")
+        invariant(not self.raft.config.async_storage_writes, "advance() is only valid in sync mode")
         for message in self._ready_maker.advance():
             self.raft.step(message)
 

@@ -115,7 +115,7 @@ class MemoryStorage:
                 return self._before_term
             raise LogCompacted(f"entry {index} is compacted through {self._before}")
         if position >= len(self._entries):
-            raise LogUnavailable(f"entry {index} is beyond the last, {self.last_index()}")
+            raise LogUnavailable(f"entry {index} is beyond the last entry, {self.last_index()}")
         return self._entries[position].term
 
     def entries(self, low: int, high: int, bytes_max: int) -> Sequence[Entry]:
@@ -123,7 +123,7 @@ class MemoryStorage:
             raise LogCompacted(f"entry {low} is compacted through {self._before}")
         start = self._before + 1
         if high > start + len(self._entries):
-            raise RaftFailed("entries beyond the last stable one were asked for")
+            raise RaftFailed("requested entries are beyond the last stable entry")
         return limit_size(self._entries[low - start : high - start], bytes_max)
 
     def snapshot(self) -> Snapshot:
@@ -164,7 +164,7 @@ class MemoryStorage:
         `snapshot`."""
         is_first = not snapshot.index and not self.last_index()
         if not is_first and snapshot.index <= max(self._snapshot.index, self._before - 1):
-            raise SnapshotOutOfDate(f"snapshot {snapshot.index} is older than what is held")
+            raise SnapshotOutOfDate(f"snapshot {snapshot.index} is older than the stored snapshot")
         self._snapshot = snapshot
         self._configuration = snapshot.configuration
         self._before, self._before_term = snapshot.index, snapshot.term

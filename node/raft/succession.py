@@ -1,9 +1,10 @@
-"""Quick failover: followers that have lost their leader campaign in turns (decision 0027).
+"""Fast failover: followers that have lost their leader campaign in succession order.
 
-In plain Raft, each follower waits for a random time, so that the votes rarely split. Here, the
-leader announces an order of successors in its heartbeats. The first one campaigns as soon as the
-leader is lost, and each other one a little later. The order affects only the time of a campaign,
-never its result. Without an announced order, nothing in this module has an effect.
+In plain Raft, each follower waits for a random time so that split votes are rare. Here, the leader
+announces a succession order in its heartbeats. The first successor campaigns as soon as the leader
+is lost, and each of the others in a later campaign slot. The order affects only when a node
+campaigns, never the result. Without an announced order, this module has no effect. See
+docs/decisions/0027.
 """
 
 from metastore.node.raft import elections
@@ -14,7 +15,8 @@ from metastore.node.raft.state import RaftState
 
 
 def on_tick(raft: RaftState) -> None:
-    """Gives up a leader that has been silent for an election timeout, or takes this node's turn."""
+    """Forgets a leader that has been silent for an election timeout, or campaigns once this node's
+    slot has arrived."""
     if raft.leader_id == NO_NODE:
         _maybe_campaign(raft)
     elif raft.election_elapsed >= raft.config.election_timeout_ticks:
@@ -27,7 +29,7 @@ def lose_leader(raft: RaftState) -> bool:
         return False
     raft.emit(EventKind.LEADER_FORGOTTEN, leader=raft.leader_id, term=raft.term)
     raft.leader_id = NO_NODE
-    raft.election_elapsed = 0  # the random timeout must not end among the turns
+    raft.election_elapsed = 0  # the random timeout must not end during the campaign slots
     order = raft.successors
     position = order.index(raft.id) if raft.id in order else len(order)
     raft.campaign_tick = raft.ticks + position * raft.config.campaign_slot_ticks
@@ -42,7 +44,7 @@ def lose_leader(raft: RaftState) -> bool:
 
 
 def on_pre_vote_request(raft: RaftState, request: RequestPreVote) -> None:
-    """Answers the request, and decides whether this node or the sender campaigns."""
+    """Replies to the request, and decides whether this node or the sender campaigns."""
     elections.on_vote_request(raft, request)
     if not raft.successors:
         return
@@ -50,13 +52,13 @@ def on_pre_vote_request(raft: RaftState, request: RequestPreVote) -> None:
     other = (request.last_log_term, request.last_log_index)
     is_rival = raft.role is RaftRole.PRE_CANDIDATE and request.term > raft.term
     if is_rival and (other, raft.id) > (own, request.sender):
-        # Two turns overlap, for example because the order had just changed. If both nodes won their
+        # Two slots overlap, for example because the order had just changed. If both nodes won their
         # pre-votes, the votes would split.
         raft.become_follower(raft.term, NO_NODE)
     elif other < own and raft.campaign_tick != NO_LIMIT:
         raft.campaign_tick -= (
             raft.config.campaign_slot_ticks
-        )  # the sender cannot win, so its turn is over
+        )  # the sender cannot win, so its slot is over
         _maybe_campaign(raft)
 
 

@@ -207,11 +207,11 @@ class Backups:
         name = (identity, fetch.backup_id)
         backup = self._backups.get(name)
         if backup is None or backup.exported is None or backup.is_dropped:
-            text = f"there is no backup {fetch.backup_id} of this connection; start a new one"
+            text = f"this connection has no backup {fetch.backup_id}; start a new backup"
             self._refuse(identity, fetch.request_id, ErrorCode.INVALID, text)
             return
         if len(backup.reading) >= PIECES_MAX or fetch.request_id in backup.reading:
-            text = f"{PIECES_MAX} pieces are already being read; wait for a reply"
+            text = f"{PIECES_MAX} chunks are already being read; wait for a reply"
             self._refuse(identity, fetch.request_id, ErrorCode.UNAVAILABLE, text)
             return
         backup.idle_ticks = 0

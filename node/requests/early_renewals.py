@@ -1,9 +1,9 @@
-"""Replies to keep-alives that are committed, but wait behind a large delete.
+"""Replies to keep-alives that are committed but are waiting behind a large delete.
 
-The holder of a lock gives it up if it gets no reply within the TTL, and a delete can take longer.
-The result of a committed keep-alive is known before it is applied: the lease is renewed, unless an
-earlier entry ends it or changes a user. So the leader reads the committed entries ahead of the
-store.
+A lock holder gives up its lock if it gets no reply within the TTL, and a delete can take longer
+than that. The result of a committed keep-alive is known before it is applied: the lease is renewed
+unless an earlier entry removes it or changes a user. The leader therefore reads the committed
+entries ahead of the store.
 """
 
 from collections.abc import Callable, Sequence
@@ -26,7 +26,8 @@ READ_BYTES_MAX = 64 << 10  # of entries between two slices, or one larger entry
 
 
 class EarlyRenewals:
-    """`reply(entry, position, reply)` sends the reply to the request at this position of the entry."""
+    """`reply(entry, position, reply)` sends the reply to the request at this position of the
+    entry."""
 
     def __init__(
         self, core: RaftCore, store: Store, reply: Callable[[Entry, int, bytes], None]

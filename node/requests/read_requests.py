@@ -4,9 +4,9 @@ A read at the level LOCAL needs no read index. A read at the level PROVISIONAL i
 leader in the turn of its arrival if possible, and its client collects the quorum
 (read_quorum.py).
 
-While the loop reads, it sends no heartbeats. So the size of a reply and the reading time per turn
-are limited. Otherwise, fifty clients that read all data at once would make the leader lose its
-leadership, and then its successor (etcd#12342). Another thread computes a Hash.
+While the loop reads, it sends no heartbeats, so the size of a reply and the reading time per turn
+are limited. Otherwise, fifty clients that read all data at once would bring down the leader, and
+then its successor (etcd#12342). Another thread computes a Hash.
 """
 
 import math
@@ -58,15 +58,15 @@ READING_S_PER_TURN: Final = 0.01
 # A read of many ranges or values is refused after this much CPU time in one turn. An election
 # timeout above one second raises the limit in proportion.
 READ_CPU_S_MAX: Final = 0.4
-TOO_SLOW: Final = "the read takes too long; read with a limit, or send fewer ranges in one request"
+TOO_SLOW: Final = "the read took too long; read with a limit, or send fewer ranges per request"
 ENVELOPE_BYTES: Final = 256  # the maximum size of a reply without its records
 TOO_LARGE: Final = (
-    f"the answer would have more than {REPLY_FRAME_BYTES_MAX} bytes or {REPLY_KEYS_MAX} keys; "
-    "read with a limit, or scan"
+    f"the reply would exceed {REPLY_FRAME_BYTES_MAX} bytes or {REPLY_KEYS_MAX} keys; read with a "
+    "limit, or scan"
 )
 TOO_MANY: Final = (
-    f"large answers of more than {UNSENT_BYTES_MAX} bytes wait for their clients; slow down, "
-    "or read with a limit"
+    f"more than {UNSENT_BYTES_MAX} bytes of large replies are waiting to be sent; slow down, or "
+    "read with a limit"
 )
 
 
@@ -86,7 +86,7 @@ class ReadBatch(Struct, frozen=True):
 
 
 class Hashed(Struct, frozen=True):
-    """A report to the loop with the reply to all Hash requests that have this question."""
+    """A report to the loop with the reply to all Hash requests with these parameters."""
 
     question: Question
     reply: bytes
@@ -317,7 +317,8 @@ class ReadRequests:
             self._replies.refuse(
                 expired,
                 ErrorCode.UNAVAILABLE,
-                "the read was not served in time: no quorum confirmed it, or others took too long",
+                "the read was not served in time: no quorum confirmed it, or other reads took too "
+                "long",
             )
 
     def _serve(self, request: DecodedRequest, tick: int) -> None:
@@ -367,7 +368,7 @@ class ReadRequests:
         if question in self._hashing:
             self._hashing[question].append(request.waiter)
         elif len(self._hashing) >= HASHES_MAX:
-            text = f"{HASHES_MAX} hashes are being computed; try again later"
+            text = f"{HASHES_MAX} hashes are already being computed; try again later"
             self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, text)
         else:
             self._store.hash_at(revision, lambda reply: self._report(Hashed(question, reply)))

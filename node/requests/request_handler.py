@@ -41,7 +41,7 @@ from metastore.transport.protocol.member_ops import (
 from metastore.transport.protocol.operations import ListAlarms, Operation, is_read_only
 from metastore.transport.protocol.schema import UnknownOperation
 
-NO_DATA = "this node has not received the data of its cluster yet"
+NO_DATA = "this node has not received the cluster's data yet"
 QUESTION_TIMEOUTS = 2  # election timeouts for which a HELLO can wait for a new leader
 
 
@@ -86,8 +86,8 @@ class RequestHandler:
         cluster_id = self._members.cluster_id
         if hello.cluster_id not in (0, cluster_id):
             message = (
-                f"the node that answers belongs to cluster {cluster_id}, not {hello.cluster_id}; "
-                "check the addresses and cluster_id"
+                f"the node at this address belongs to cluster {cluster_id}, not "
+                f"{hello.cluster_id}; check the addresses and cluster_id"
             )
             self._replies.refuse([(identity, hello.request_id)], ErrorCode.WRONG_CLUSTER, message)
             return
@@ -119,13 +119,13 @@ class RequestHandler:
         self._replies.add(identity, frame)
 
     def on_new_leader(self) -> None:
-        """Answers the clients that wait for a new leader."""
+        """Replies to the clients that are waiting for a new leader."""
         questions, self._questions = self._questions, {}
         for identity, (hello, _) in questions.items():
             self._welcome(identity, hello)
 
     def on_tick(self) -> None:
-        """Answers the clients that have waited in vain for a new leader."""
+        """Replies to the clients whose wait for a new leader has timed out."""
         self._tick += 1
         oldest = self._tick - QUESTION_TIMEOUTS * self._core.config.election_timeout_ticks
         for identity, (hello, tick) in list(self._questions.items()):
@@ -184,8 +184,8 @@ class RequestHandler:
 class Quarantine:
     """Refuses clients while the replicated state lists this replica as differing from the others.
 
-    Raft continues on a quarantined node, because its log is as good as that of any other member,
-    and its vote may be needed. The caller must call `update` after every change of the state."""
+    Raft continues on a quarantined node, because its log is as valid as any other member's, and its
+    vote may be needed. The caller must call `update` after every change of the state."""
 
     def __init__(
         self,
@@ -224,8 +224,8 @@ class Quarantine:
             return ""
         node_id = self._own_replica[0]
         return (
-            f"the data of node {node_id} differ from those of the other replicas; it serves no "
-            "clients until it is started with an empty data_dir"
+            f"the data of node {node_id} differs from the other replicas; it will not serve "
+            "clients until it is restarted with an empty data_dir"
         )
 
     def refuses(self, identity: bytes, frame: ClientFrame | TokenRequest) -> bool:

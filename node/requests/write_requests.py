@@ -37,12 +37,14 @@ WAITING_BYTES_MAX = 64 << 20
 ENTRY_BYTES_MAX = 1 << 20  # an append with one entry stays well below the limit of a peer message
 # Smaller writes continue while the history is too large, so that locks and leases are not affected.
 LARGE_WRITE_BYTES = 1 << 10
-OVERFLOWING = "the history grows faster than it can be compacted; slow down, or raise quota_bytes"
+OVERFLOWING = (
+    "the history is growing faster than it can be compacted; slow down, or raise quota_bytes"
+)
 NO_HEADROOM = (
-    "the store is full, and so is its reserve for locks; delete keys, or raise quota_bytes"
+    "the store is full, including its headroom for locks; delete keys, or raise quota_bytes"
 )
 NO_PROPOSALS = "the leader cannot accept writes now; try again"
-ENTRY_FULL = "other writes have read too much at the same moment; try again"
+ENTRY_FULL = "concurrent writes have used up the read limit of their log entry; try again"
 
 
 class Proposal(NamedTuple):
@@ -133,7 +135,7 @@ class WriteRequests:
             return ""
         node_ids = ", ".join(map(str, self._members.membership.ids_below(needed)))
         return (
-            f"the request needs cluster version {needed}, but the cluster has version "
+            f"the request requires cluster version {needed}, but the cluster is at version "
             f"{self._members.cluster_version}; if the nodes have just started, try again; "
             f"otherwise, first upgrade and start these nodes: {node_ids}"
         )

@@ -239,7 +239,9 @@ class Effects:
             message, self._candidacy = replace(message, responses=responses), []
         meta: SnapshotMeta | None = None
         if message.snapshot is not None:
-            invariant(not self._unapplied, "entries are applied before a snapshot is received")
+            invariant(
+                not self._unapplied, "cannot apply entries before the snapshot has been received"
+            )
             # Install the state before the log refers to the snapshot. After a crash between the two
             # steps, the snapshot is ahead of the log, and recovery.py handles this case. In the
             # reverse order, the log could refer to a state that does not exist.
@@ -346,7 +348,7 @@ class Effects:
         start = self._applied_count
         first, last_applied = entries[start], self._store.last_applied
         if first.index != last_applied + 1:
-            raise RaftFailed(f"entry {first.index} to apply after {last_applied}")
+            raise RaftFailed(f"cannot apply entry {first.index} after entry {last_applied}")
         if first.type is not EntryType.NORMAL:
             self._change_configuration(first)
             self._applied_count += 1

@@ -1,7 +1,7 @@
-"""Makes the registrar of a node, and registers the node again after a long time without a leader.
+"""Creates a node's registrar, and registers the node again after a long time without a leader.
 
-The node may have been removed, or its data about the leader may be outdated. The answer must come
-from the cluster's leader, because the data of a single peer may be outdated, too.
+The node may have been removed, or its information about the leader may be outdated. Only the
+cluster's leader can tell, because a single peer's information may be outdated too.
 
 This module also starts the first election of a new cluster.
 """
@@ -32,7 +32,7 @@ LEADERLESS_TIMEOUTS = 2  # election timeouts without a leader before a node regi
 
 
 def is_enrolling(identity: Identity, book: AddressBook) -> bool:
-    """Returns whether the node has neither a log nor a place in a cluster."""
+    """Returns whether the node has neither a log nor a member ID."""
     return not (identity.joined or book.membership.index)
 
 
@@ -45,7 +45,7 @@ def _own_record(resources: Resources, sockets: AllSockets) -> MemberRecord:
 def make_applicant_handler(
     resources: Resources, book: AddressBook, sockets: AllSockets
 ) -> Callable[[Enrollment], str]:
-    """Returns the function that answers other nodes without data, while this node has no log."""
+    """Returns the function that replies to other empty nodes, while this node has no log."""
     if not is_enrolling(resources.identity, book):
         return lambda applicant: HAS_NO_DATA
     own = _own_record(resources, sockets)
@@ -56,7 +56,8 @@ def make_applicant_handler(
 
 
 def make_registrar(resources: Resources, book: AddressBook, sockets: AllSockets) -> Registrations:
-    """Returns the registrar of a node. Without a place in a cluster, it asks for one."""
+    """Returns the registrar of a node. If the node is not enrolled, the registrar requests a member
+    ID."""
     settings, identity = resources.settings, resources.identity
     own = _own_record(resources, sockets)
     registration = RegistrationRequest(own)
@@ -175,10 +176,10 @@ class LeaderSearch:
         is_empty = not self._store.key_count and self._store.revision <= FIRST_REVISION
         if self._core.is_sole_voter and is_empty and _is_of_leader(payload, sender):
             raise OtherBootstrap(
-                f"this node has bootstrapped a cluster of its own, but node {sender} leads another "
-                "cluster with the same cluster_id, and sends messages to it. If this node belongs "
-                "to that cluster, list all its members in the setting `members`, and start this "
-                "node with an empty data_dir. Otherwise, choose another cluster_id"
+                "this node has bootstrapped its own cluster, but is receiving messages from node "
+                f"{sender}, the leader of another cluster with the same cluster_id. If this node "
+                "belongs to that cluster, list all of its members in the `members` setting, and "
+                "start this node with an empty data_dir. Otherwise, choose another cluster_id"
             )
 
 

@@ -62,8 +62,8 @@ class NodeLoop:
     `run` returns when the node has stopped, and `request_stop` requests the stop. The simulator
     calls `begin`, `turn` and `end` instead of `run`.
 
-    A node without data also stops when it has its place in a cluster. `enrolled` then contains this
-    place, and the caller must open the node again."""
+    An empty node also stops once it is enrolled. `enrolled` then contains the result, and the
+    caller must reopen the node."""
 
     def __init__(self, node: Node) -> None:
         self.node = node
@@ -168,7 +168,7 @@ class NodeLoop:
         try:
             node.serving.requests.give_up("the node stopped before the outcome was known")
             node.services.checker.give_up()
-            node.serving.forwarder.give_up("the node stopped before the leader answered")
+            node.serving.forwarder.give_up("the node stopped before the leader replied")
             node.serving.reads.give_up(STOPPING)
             node.replies.flush()
             node.forwarded.flush()
@@ -340,7 +340,7 @@ class NodeLoop:
             case DetailsWanted():
                 pass  # the item only ends a long sleep
             case _:
-                raise TypeError(f"an unknown item in the inbox: {item!r}")
+                raise TypeError(f"unknown item in the inbox: {item!r}")
 
     def _on_saved(self, saved: Saved) -> None:
         node = self.node
@@ -363,7 +363,9 @@ class NodeLoop:
         node = self.node
         message = node.replication.snapshots.to_message(received)
         if message is None:
-            self._log.warning("snapshot refused", sender=received.sender, reason="malformed facts")
+            self._log.warning(
+                "snapshot refused", sender=received.sender, reason="malformed metadata"
+            )
             return
         # The core uses the member list of the snapshot as soon as it receives the message. A
         # membership change that was committed before must not be applied after that.
@@ -540,7 +542,7 @@ class NodeLoop:
         if node.core.role is RaftRole.LEADER and (
             successor := node.cluster.members.successor_or_none()
         ):
-            self._log.info("handing over the leadership", to=successor)
+            self._log.info("transferring the leadership", to=successor)
             node.core.transfer_leadership(successor)
 
     def _has_handed_over(self) -> bool:

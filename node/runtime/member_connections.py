@@ -73,7 +73,7 @@ class MemberConnections:
 class Links:
     """Measures for how long this node has had no connection to the ports of other members.
 
-    Two followers exchange no messages, and snapshots are rare. So a blocked link would otherwise be
+    Two followers exchange no messages, and snapshots are rare, so a blocked link would otherwise be
     noticed only when it is needed, after the failure of a node.
 
     The node calls `on_check` regularly. `unreached_peers` and `unreached_snapshots` contain the

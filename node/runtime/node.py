@@ -1,7 +1,7 @@
 """One running node: creates its groups of components (parts/), and owns them.
 
-loop.py calls the components in the order of a turn. This module contains what concerns several
-groups: the work after a change of the applied state, and the end of the node.
+loop.py calls the components in the order of a turn. This module contains the logic that spans
+several groups: the work after the applied state changes, and shutdown.
 """
 
 from collections.abc import Callable, Sequence
@@ -285,8 +285,8 @@ def _make_address_book(settings: Settings, identity: Identity, recovered: Recove
     )
     if not (settings.has_network or address_book.is_sole_member):
         raise JoinRefused(
-            "this store has other members, so its node needs an address; give the setting "
-            "`members` or `address` again"
+            "this store has other members, so its node needs an address; set `members` or "
+            "`address` again"
         )
     check_join(settings, identity, address_book)
     return address_book

@@ -1,8 +1,8 @@
 """Collects the status of a node, and decides when the loop publishes it on the status board.
 
-The Raft status is published after each turn that has changed it. The details take a third of the
-time of an idle node. So they are collected at the next tick if somebody has read them or the Raft
-status has changed, and otherwise once per second.
+The Raft status is published after each turn that has changed it. Collecting the details would take
+a third of an idle node's CPU time, so they are collected at the next tick only if someone has read
+them or the Raft status has changed, and otherwise once per second.
 """
 
 from collections import deque
@@ -39,7 +39,7 @@ class _Totals(NamedTuple):
 
 
 class TimeSeries:
-    """Keeps the last hour of a node for the dashboard. It never wakes an idle node.
+    """Keeps a node's metrics of the last hour for the dashboard. It never wakes an idle node.
 
     The loop calls `add` with each set of details. Any thread can call `as_dict`."""
 
@@ -329,7 +329,7 @@ class StatusPublisher:
         self._time_series.add(raft, details)
 
     def on_tick(self) -> None:
-        """Publishes the complete status if it may interest somebody."""
+        """Publishes the complete status if someone may be interested in it."""
         unread_ticks = self._node.ticks.count - self._published_tick
         if (
             self._node.status_board.was_read

@@ -61,7 +61,7 @@ class ThreadDied(Struct, frozen=True):
         because it would look like a normal end of the process."""
         if isinstance(self.error, Exception):
             return self.error
-        return RuntimeError(f"the thread {self.name!r} ended with {self.error!r}")
+        return RuntimeError(f"the thread {self.name!r} failed with {self.error!r}")
 
 
 class Sockets(Struct, frozen=True):
@@ -91,7 +91,7 @@ class Sockets(Struct, frozen=True):
         return NodeAddress(*(str(Address(at.host, at.port or port)) for at, port in pairs))
 
     def set_secrets(self, secrets: Sequence[Secret], replaced: Secret | None) -> None:
-        """Uses other secrets. If the one in force is `replaced`, all connections are closed,
+        """Uses other secrets. If the current secret is `replaced`, all connections are closed,
         because they belong to it. Raises ListenFailed."""
         self.peers.set_secrets(secrets)
         if replaced is not None:

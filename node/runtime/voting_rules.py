@@ -86,7 +86,7 @@ class MessageFilter:
                 # id before, and that may have acknowledged entries which the candidate lacks.
                 return "a node without a log does not vote"
             if self._lost_tail.refuses(message):
-                return "committed entries are missing in the log"
+                return "committed entries are missing from the log"
         return ""
 
     def count_malformed(self, sender: int, reason: str) -> None:
@@ -98,9 +98,9 @@ class MessageFilter:
 
 
 class Failover:
-    """Decides whether the end of the connection to the leader means that the leader is down.
+    """Decides whether a closed connection to the leader means that the leader is down.
 
-    When a process ends, the kernel closes its connections at once. But a firewall or a proxy can
+    When a process exits, the kernel closes its connections at once. But a firewall or a proxy can
     also close one. So the core only holds a pre-vote, which the other followers ignore while they
     receive heartbeats (decision 0027). `clock` returns seconds."""
 
@@ -112,7 +112,7 @@ class Failover:
         self._lost_s = 0.0
 
     def on_closed(self, peers: Collection[int]) -> None:
-        """Gives up the leader if it is among the `peers` whose connection has ended."""
+        """Forgets the leader if it is among the `peers` whose connection was closed."""
         core = self._core
         leader_id = core.leader_id
         if leader_id not in peers:
@@ -126,7 +126,7 @@ class Failover:
             self.lost_id, self._lost_s = leader_id, self._clock()
 
     def on_restarted(self, peer: int) -> None:
-        """Records that the connection to this peer had ended for a good reason."""
+        """Records that the connection to this peer was closed because the peer restarted."""
         self._flapping_until.pop(peer, None)
 
     def ignores_lost_leader(self) -> bool:

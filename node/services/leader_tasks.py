@@ -1,4 +1,4 @@
-"""Proposes what a leader does without a client: lease expiry, the quota alarm and compaction.
+"""Proposes the leader's own operations: lease expiry, the quota alarm and compaction.
 
 On every node, this module also deletes compacted revisions physically. Read lease_clock.py and
 quota.py first. If another leader was elected in the meantime, the store
@@ -43,7 +43,7 @@ class LeaderProposals:
 
         An entry of the current term must be applied first. Until then, the state may still lack
         changes from the time of an earlier leader, such as the renewal of a lease. In the middle of
-        a delete, the state is no basis for a decision either."""
+        a delete, the state cannot be used for decisions either."""
         core, applied = self._core, self._store.applied
         if core.role is not RaftRole.LEADER or applied.term != core.term or self._store.is_busy:
             return False

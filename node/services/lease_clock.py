@@ -7,7 +7,7 @@ Every node runs this clock, so a new leader has the remaining time of each lease
 measured from the moment when this node applied the grant or the renewal. This moment is never
 before the client's request.
 
-The clock stands still during a large delete, because no renewal is applied meanwhile.
+The clock is stopped during a large delete, because no renewal is applied meanwhile.
 """
 
 import math
@@ -197,9 +197,9 @@ class LeaseClock:
 class Downtime:
     """Counts the time in which a sole voter was stopped against the leases (decision 0009).
 
-    After each entry that grants or renews a lease, the node proposes a LeaseStamp with the
-    readings of its clocks. Both entries reach the disk with the same sync. At its start, the node
-    proposes a LeaseResume. The store compares the readings, and ends or shortens the leases."""
+    After each entry that grants or renews a lease, the node proposes a LeaseStamp with the readings
+    of its clocks. Both entries reach the disk with the same sync. At its start, the node proposes a
+    LeaseResume. The store compares the readings, and revokes or shortens the leases."""
 
     def __init__(self, core: RaftCore, store: Store, stamp: Callable[[], Stamp]) -> None:
         self._core = core

@@ -1,9 +1,9 @@
-"""The rules for the space of the store: when the history is compacted, and when the store is full.
+"""The storage quota: decides when to compact the history and when the store is full.
 
-With automatic compaction, only the live data count against the quota. The history uses the *room*
-that the live data leave, and is compacted before it needs more. Without automatic compaction, the
-history counts, too, as in etcd. The same holds if it is compacted only by its age. leader_tasks.py
-proposes what these rules decide.
+With automatic compaction, only live data counts against the quota. The history may use the
+remaining *capacity*, and is compacted before it exceeds it. Without automatic compaction, or with
+compaction only by age, the history counts against the quota too, as in etcd. leader_tasks.py
+proposes the resulting operations.
 """
 
 import math
@@ -18,8 +18,8 @@ QUOTA_CLEAR_SHARE = 0.9  # of the quota; the gap prevents the alarm from changin
 HISTORY_CAPACITY_SHARE_MIN = 0.1  # of the quota
 # A full store accepts the writes of locks and consumers until they have added so many bytes.
 HEADROOM_BYTES = 64 << 20
-OLD_HISTORY_SHARE = 1 / 8  # of the room; a larger history loses all that is older than AGE_MIN_S
-HISTORY_SHARE = 1 / 2  # of the room; a larger history loses newer revisions, too
+OLD_HISTORY_SHARE = 1 / 8  # of the capacity; a larger history loses everything older than AGE_MIN_S
+HISTORY_SHARE = 1 / 2  # of the capacity; a larger history loses newer revisions, too
 AGE_MIN_S = 300
 AGE_STEPS = 20  # the age of a revision is known to this part of the limit
 
@@ -46,7 +46,8 @@ class _Aging:
 
 
 class Quota:
-    """Every node calls `on_tick`, so that a new leader knows the age of the history."""
+    """Applies the quota rules. Every node calls `on_tick`, so that a new leader knows the age of
+    the history."""
 
     def __init__(
         self,
@@ -115,7 +116,8 @@ class Quota:
         return [Compact(revision, False)] if revision > compacted else []
 
     def is_overflowing(self, *, is_deleting: bool) -> bool:
-        """Returns whether the history has outgrown its room, and a compaction will shrink it."""
+        """Returns whether the history has outgrown its capacity, and a compaction will shrink
+        it."""
         store = self._store
         if self._history_share() <= 1 or store.alarms:
             return False
@@ -133,7 +135,8 @@ class Quota:
         return old
 
     def _history_share(self) -> float:
-        """Returns the share of its room that the history uses, or 0 if its size has no limit."""
+        """Returns the share of its capacity that the history uses, or 0 if its size has no
+        limit."""
         quota = self.quota_bytes
         if not quota or not self.is_compacted_automatically:
             return 0.0

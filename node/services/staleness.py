@@ -1,8 +1,9 @@
-"""Detects that this node no longer gets the changes of its cluster, so that its watches can move.
+"""Detects that this node no longer receives its cluster's changes, so that watches can move.
 
-The usual cause is a missing leader. But heartbeats prove too little: the leader may not receive the
-replies, or the disk of this node may hang. So a node with watches enters the read barrier once per
-election timeout, as a linearizable read does, and must pass it in time.
+The usual cause is a missing leader. Heartbeats alone are not sufficient evidence, because the
+leader may not be receiving the replies, or this node's disk may hang. A node with watches therefore
+enters the read barrier once per election timeout, like a linearizable read, and must pass it in
+time.
 """
 
 from metastore.engines.store import Store
@@ -11,14 +12,14 @@ from metastore.node.read_barrier import ReadBarrier, Ticket
 from metastore.node.services.watch_service import WatchService
 
 NO_LEADER = "this node has no leader; is a majority of the nodes running and connected?"
-BEHIND = "this node does not keep up with its leader; check its network and its disk"
+BEHIND = "this node is not keeping up with its leader; check its network and its disk"
 # Election timeouts for which a ticket that has passed is valid. The node takes the next ticket
 # after the first one, so a normal election fits into the rest.
 VALID_TIMEOUTS = 3
 
 
 class Staleness:
-    """The loop calls `on_tick` once per tick."""
+    """Detects a stale node. The loop calls `on_tick` once per tick."""
 
     def __init__(
         self, core: RaftCore, store: Store, barrier: ReadBarrier, watches: WatchService

@@ -51,7 +51,7 @@ SLICE_EVENTS_MAX: Final = 512
 WATCHES_PER_EVENT: Final = 32  # each slice checks all ready watches; this many cost one event
 EMPTY_RANGE = "mvcc: watcher range is empty"
 TOO_MANY = "metastore: too many watches"
-DUPLICATE_ID = "another watch of this connection already has this id"
+DUPLICATE_ID = "another watch on this connection already has this id"
 Frame: TypeAlias = WatchRequest | Credit | Cancel | ProgressRequest
 
 
@@ -140,8 +140,8 @@ class WatchClients:
             self._drop(client)
 
     def try_again(self, client: WatchClient) -> bool:
-        """Sends the stored replies to a client without capacity. Returns whether the client has capacity
-        now."""
+        """Sends the stored replies to a client without capacity. Returns whether the client has
+        capacity now."""
         client.has_capacity = True
         if client.replies and not self.send(client, client.replies):
             return False
@@ -367,8 +367,9 @@ class WatchService:
         return not all(client.has_capacity for client in self._clients)
 
     def tick(self) -> None:
-        """Tries again to send to clients without capacity. Every `progress_ticks` ticks, sends progress
-        notifications to all clients. Such a send also detects clients that have disconnected."""
+        """Tries again to send to clients without capacity. Every `progress_ticks` ticks, sends
+        progress notifications to all clients. Such a send also detects clients that have
+        disconnected."""
         self._ticks += 1
         for client in self._clients:
             if not client.has_capacity and self._clients.try_again(client):
@@ -415,8 +416,8 @@ class WatchService:
         self._clients.forget_if_idle(owned.client)
 
     def cancel_denied(self, why_not: Callable[[bytes, bytes, bytes], str]) -> None:
-        """Ends all watches that are no longer allowed. `why_not(identity, key, range_end)` returns
-        the reason, or "" if the watch is still allowed."""
+        """Cancels all watches that are no longer allowed. `why_not(identity, key, range_end)`
+        returns the reason, or "" if the watch is still allowed."""
         for client in self._clients:
             for owned in list(client.watches.values()):
                 reason = why_not(client.identity, *owned.watch.watched_range.watched)
@@ -424,14 +425,14 @@ class WatchService:
                     self._cancel(owned, reason=reason)
 
     def refuse_all(self, reason: str) -> None:
-        """Ends all watches and refuses new ones, with this reason. A call with "" allows new
+        """Cancels all watches and refuses new ones, with this reason. A call with "" allows new
         watches again."""
         self._refusal_reason = reason
         if reason:
             self.cancel_denied(lambda identity, key, range_end: reason)
 
     def set_stale(self, reason: str) -> None:
-        """Ends the watches with the flag CURRENT and refuses new ones, with this reason. A call
+        """Cancels the watches with the flag CURRENT and refuses new ones, with this reason. A call
         with "" allows them again."""
         was_stale, self._stale_reason = bool(self._stale_reason), reason
         if reason and not was_stale:
@@ -452,8 +453,8 @@ class WatchService:
             self._store.collect_events(False)
 
     def close(self, reason: str) -> None:
-        """Ends all watches with a reason that clients may show to their users. Clients can continue
-        the watches on another node."""
+        """Cancels all watches with a reason that clients may show to their users. Clients can
+        continue the watches on another node."""
         for client in self._clients:
             canceled = [Canceled(request_id, 0, reason).encode() for request_id in client.watches]
             if canceled:

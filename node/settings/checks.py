@@ -76,10 +76,10 @@ def _check_gateway(settings: Settings, origins: Origins) -> None:
     Otherwise the gateway would exit again and again, and the reason would only be in the log."""
     for url in () if settings.insecure or settings.insecure_plaintext else settings.etcd:
         if url.lower().startswith("http:") and not is_loopback(f"tcp://{urlsplit(url).netloc}"):
-            expected = "https, or an address of this machine alone, or insecure_plaintext = true"
+            expected = "https, or a loopback address, or insecure_plaintext = true"
             raise invalid(origins, "etcd", url, expected)
     if len(",".join(settings.etcd_peer_urls)) > TEXT_CHARACTERS_MAX:
-        expected = f"URLs of at most {TEXT_CHARACTERS_MAX} characters together"
+        expected = f"URLs of at most {TEXT_CHARACTERS_MAX} characters in total"
         raise invalid(origins, "etcd_peer_urls", settings.etcd_peer_urls, expected)
     if settings.etcd_tls_min_version > settings.etcd_tls_max_version:
         expected = "at most etcd_tls_max_version"
@@ -120,7 +120,9 @@ def _with_role(settings: Settings, own_member: ListedMember | None, origins: Ori
             if own_member
             else ("role", settings.role)
         )
-        expected = "at least one voter in a new cluster, or join = the address of one there is"
+        expected = (
+            "at least one voter in a new cluster, or join = the address of an existing cluster"
+        )
         raise invalid(origins, key, value, expected)
     return settings
 
@@ -142,7 +144,7 @@ def _with_client_urls(settings: Settings, origins: Origins) -> Settings:
         key = "etcd_advertise" if "etcd_advertise" in origins else "etcd"
         raise invalid(origins, key, getattr(settings, key), f"URLs ({error})") from None
     if len(",".join(urls)) > TEXT_CHARACTERS_MAX:
-        expected = f"URLs of at most {TEXT_CHARACTERS_MAX} characters together"
+        expected = f"URLs of at most {TEXT_CHARACTERS_MAX} characters in total"
         raise invalid(origins, "etcd_advertise", urls, expected)
     return replace(settings, etcd_advertise=urls)
 
@@ -166,8 +168,8 @@ def _check_binds(settings: Settings, origins: Origins) -> None:
     allows_remote = settings.insecure or settings.insecure_plaintext or settings.secret_file
     if not allows_remote and not all(map(is_loopback, settings.binds)):
         expected = (
-            "a loopback address, or secret_file (`metastore secret create` makes one), or "
-            "insecure = true (nothing is encrypted then)"
+            "a loopback address, or secret_file (create one with `metastore secret create`), or "
+            "insecure = true (disables encryption)"
         )
         raise invalid(origins, key, shown, expected)
 
@@ -241,7 +243,7 @@ def without_network(settings: Settings) -> Settings:
 def with_node_id(settings: Settings, node_id: int) -> Settings:
     """Returns complete settings with the id from the data directory, unless that id is 0.
 
-    The cluster numbers later members, so their ids can differ from their places in `members`."""
+    The cluster numbers later members, so their ids can differ from their positions in `members`."""
     if node_id in (0, settings.node_id):
         return settings
     swapped = {settings.node_id: node_id, node_id: settings.node_id}
@@ -288,7 +290,7 @@ def _member_on_this_machine(members: Sequence[ListedMember], origins: Origins) -
     if len(found) == 1:
         return found[0]
     reason = f"{_of(found)} all match" if found else "no member has the name or an address of"
-    expected = f"one member on this machine, but {reason} this machine; name it with --address"
+    expected = f"one member on this machine, but {reason} this machine; specify it with --address"
     error = NodeSettingsInvalid if found else NotAMember
     raise error(origins.get("members", "default"), "members", _of(members), expected)
 

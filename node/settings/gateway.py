@@ -57,8 +57,8 @@ def parse_advertised_urls(value: object) -> tuple[str, ...]:
 
 
 def parse_urls(value: object, parse: Callable[[str], object] = parse_url) -> tuple[str, ...]:
-    """Parses a text with commas, or a list of such texts. HOST:PORT means http://HOST:PORT. Raises
-    ValueError."""
+    """Parses a comma-separated string, or a list of such strings. HOST:PORT means http://HOST:PORT.
+    Raises ValueError."""
     texts = [value] if isinstance(value, str) else value
     if not isinstance(texts, list | tuple) or not all(isinstance(text, str) for text in texts):
         raise ValueError("URLs like http://HOST:PORT")
@@ -81,7 +81,7 @@ def _parse_one(text: str, parse: Callable[[str], object]) -> str:
 
 def parse_text(value: object) -> str:
     if not isinstance(value, str) or not value:
-        raise ValueError("a text")
+        raise ValueError("a string")
     return value
 
 
@@ -106,141 +106,148 @@ def parse_cipher_suites(value: object) -> str:
 
 @dataclass(frozen=True, kw_only=True)
 class EtcdSettings:
-    """The gateway runs only if `etcd` is not empty."""
+    """The settings of the etcd gateway, which runs only if `etcd` is not empty."""
 
     etcd: tuple[str, ...] = setting(
         parse_gateway_urls,
-        "The URLs at which this node serves etcd clients, each as http://HOST:PORT, "
-        "https://HOST:PORT, unix://PATH or unixs://PATH (with TLS). The node starts a gateway "
-        "process for them and keeps it running. This needs the extra `[etcd]`.",
-        "If a port is in use, the node does not start (exit code 5), and names the address.",
+        "The URLs on which this node serves etcd clients, each as http://HOST:PORT, "
+        "https://HOST:PORT, unix://PATH or unixs://PATH (with TLS). The node starts and "
+        "supervises a gateway process for them. Requires the `[etcd]` extra.",
+        "If a port is in use, the node fails to start (exit code 5) and reports the address.",
         (),
         item="URL",
     )
     etcd_advertise: tuple[str, ...] = setting(
         parse_advertised_urls,
-        "The URLs that etcd clients receive in the member list. Default: `etcd`, with the host of "
-        "the node's address if `etcd` listens on all interfaces.",
+        "The client URLs advertised to etcd clients in the member list. Defaults to `etcd`, using "
+        "the host of the node's address if `etcd` listens on all interfaces.",
         "With wrong URLs, clients that use the member list cannot connect.",
         (),
         item="URL",
     )
     etcd_peer_urls: tuple[str, ...] = setting(
         parse_urls,
-        "The peer URLs that etcd clients receive in the member list, unless `etcdctl member add` "
-        "or `member update` gave others. One of them has the host and the port of `address`. "
-        "Default: that address with http. `metastore etcd` sets this.",
-        "If no URL fits the address, the default applies. kubeadm finds its member by this URL.",
+        "The peer URLs advertised to etcd clients in the member list, unless `etcdctl member add` "
+        "or `member update` specified others. One of them must have the host and port of "
+        "`address`. Defaults to that address with http. Set by `metastore etcd`.",
+        "If no URL matches the address, the default applies. kubeadm identifies its member by "
+        "this URL.",
         (),
         item="URL",
     )
     etcd_metrics: tuple[str, ...] = setting(
         parse_gateway_urls,
-        "Additional URLs at which the gateway serves /metrics and /health.",
+        "Additional URLs on which the gateway serves /metrics and /health.",
         "See `etcd`.",
         (),
         item="URL",
     )
     etcd_cert_file: Path | None = setting(  # noqa: RUF009 - returns a field
         parse_path_or_nothing,
-        "The certificate of the gateway for https. The gateway reads it again when it changes.",
+        "The gateway's TLS certificate for https. It is reloaded when the file changes.",
         "Clients that do not trust the certificate cannot connect.",
         None,
     )
     etcd_key_file: Path | None = setting(  # noqa: RUF009 - returns a field
-        parse_path_or_nothing, "The private key of this certificate.", "See `etcd_cert_file`.", None
+        parse_path_or_nothing,
+        "The private key for `etcd_cert_file`.",
+        "See `etcd_cert_file`.",
+        None,
     )
     etcd_trusted_ca_file: Path | None = setting(  # noqa: RUF009 - returns a field
         parse_path_or_nothing,
-        "The certificates of the authorities that sign client certificates.",
+        "The CA certificates used to verify client certificates.",
         "With the wrong file, all clients are rejected, or unintended ones accepted.",
         None,
     )
     etcd_client_cert_auth: bool = setting(
         parse_flag,
-        "Accepts only clients with a certificate that `etcd_trusted_ca_file` covers. The common "
-        "name of the certificate is the user.",
+        "Requires clients to present a certificate signed by a CA in `etcd_trusted_ca_file`. The "
+        "certificate's common name is used as the user name.",
         "If it is false, clients need a token or a password, unless the cluster has no secret.",
         False,
     )
     etcd_tls_min_version: str = setting(
         Choice(*etcd_options.TLS_VERSIONS),
-        "The lowest version of TLS that the gateway accepts: `TLS1.2` or `TLS1.3`.",
-        "Clients without an accepted version cannot connect.",
+        "The minimum TLS version that the gateway accepts: `TLS1.2` or `TLS1.3`.",
+        "Clients that do not support an accepted version cannot connect.",
         etcd_options.TLS_VERSIONS[0],
     )
     etcd_tls_max_version: str = setting(
         Choice(*etcd_options.TLS_VERSIONS),
-        "The highest version of TLS that the gateway accepts.",
+        "The maximum TLS version that the gateway accepts.",
         "See `etcd_tls_min_version`.",
         etcd_options.TLS_VERSIONS[-1],
     )
     etcd_cipher_suites: str = setting(
         parse_cipher_suites,
-        "The cipher suites that the gateway accepts with TLS 1.2, by their standard names and "
-        "separated by commas. Default: those that Python considers secure.",
+        "A comma-separated list of the cipher suites that the gateway accepts for TLS 1.2, by "
+        "their standard names. Defaults to the suites that Python considers secure.",
         "Clients without one of these suites cannot connect.",
         "",
     )
     etcd_insecure_anonymous: bool = setting(
         parse_flag,
-        "Lets the gateway serve callers without a token, a password or a certificate, as etcd "
-        "does, although the cluster has a secret.",
-        "Until `etcdctl auth enable`, everybody who reaches the gateway is an administrator. "
-        "`status`, `doctor` and the dashboard show this setting.",
+        "Allows the gateway to serve clients without a token, password or certificate, as etcd "
+        "does, even though the cluster has a secret.",
+        "Until you run `etcdctl auth enable`, anyone who can reach the gateway is an "
+        "administrator. `status`, `doctor` and the dashboard report this setting.",
         False,
     )
     etcd_auth_token: str = setting(
         parse_auth_token,
-        "The kind of tokens for users of the etcd API: `simple`, or `jwt,pub-key=FILE,priv-"
-        "key=FILE,sign-method=NAME`.",
+        "The type of authentication token for users of the etcd API: `simple`, or "
+        "`jwt,pub-key=FILE,priv-key=FILE,sign-method=NAME`.",
         "If the nodes have different values, they refuse each other's tokens.",
         "simple",
     )
     etcd_auth_token_ttl_s: int = setting(
         number_from(1, 1 << 31),
-        "The seconds after which a simple token ends if it is not used.",
-        "With a short time, idle clients must log in again. With a long one, a stolen token is "
-        "valid for longer.",
+        "The number of seconds after which an unused simple token expires.",
+        "A short TTL forces idle clients to log in again. A long TTL keeps a stolen token valid "
+        "for longer.",
         etcd_options.TOKEN_TTL_S,
     )
     etcd_bcrypt_cost: int = setting(
         number_from(etcd_options.BCRYPT_COST_MIN, etcd_options.BCRYPT_COST_MAX),
-        "The cost of the hashes of new passwords. Each step doubles the time of a login.",
-        "With a low cost, passwords are easier to guess from a backup.",
+        "The bcrypt cost for hashing new passwords. Each increment doubles the time that a login "
+        "takes.",
+        "With a low cost, passwords are easier to crack from a backup.",
         etcd_options.BCRYPT_COST,
     )
     etcd_version: str = setting(
         etcd_options.parse_version,
-        "The version of etcd that the gateway reports. It does not change what the gateway serves.",
-        "Programs such as kubeadm refuse a version that is too old for them, and others leave "
-        "features unused.",
+        "The etcd version that the gateway reports. This does not affect which features the "
+        "gateway provides.",
+        "If the version is too old, tools such as kubeadm refuse to work, and others disable "
+        "features.",
         etcd_options.ETCD_VERSION,
     )
     etcd_watch_progress_ms: int = setting(
         number_from(1, 1 << 40),
-        "The interval of the progress notifications for watches that request them and have no "
-        "events. Use 5000 for Kubernetes.",
-        "With a long interval, a quiet watch that reconnects can find its revision compacted. "
-        "With a short one, many quiet watches cost processor time.",
+        "The interval between progress notifications for idle watches that request them. Use 5000 "
+        "for Kubernetes.",
+        "With a long interval, an idle watch may find its revision compacted when it reconnects. "
+        "With a short interval, many idle watches cost CPU time.",
         etcd_options.PROGRESS_MS,
     )
     etcd_learners_max: int = setting(
         number_from(0, MEMBERS_MAX),
-        "The number of learners above which `etcdctl member add --learner` is refused.",
-        "Many learners that catch up at the same time load the leader.",
+        "The maximum number of learners that `etcdctl member add --learner` allows.",
+        "Many learners catching up at the same time put load on the leader.",
         etcd_options.LEARNERS_MAX,
     )
     etcd_force_member_changes: bool = setting(
         parse_flag,
-        "Lets etcd clients change the members although some are down or have not started, like "
-        "`--strict-reconfig-check=false` of etcd.",
-        "After such a change, the running voters may be no majority, and the cluster stops.",
+        "Allows etcd clients to change the membership while some members are down or have not "
+        "started, like etcd's `--strict-reconfig-check=false`.",
+        "After such a change, the running voters may no longer form a majority, which makes the "
+        "cluster unavailable.",
         False,
     )
     etcd_streams_max: int = setting(
         number_from(1, etcd_options.STREAMS_SETTING_MAX),
-        "The number of calls that one HTTP/2 connection can have open at a time.",
-        "With a small value, the calls of a client wait until its watches and other calls end.",
+        "The maximum number of concurrent calls on one HTTP/2 connection.",
+        "With a small value, a client's calls block until its watches and other calls finish.",
         etcd_options.STREAMS_MAX,
     )

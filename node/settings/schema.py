@@ -67,12 +67,12 @@ class NodeSettingsInvalid(Exception):
 
 
 class NetworkMissing(NodeSettingsInvalid):
-    """A setting does not fit the present addresses, routes or names of this machine. They may be
-    missing only for now, as after a reboot, so a later start can succeed."""
+    """A setting does not match the current addresses, routes or names of this machine. They may be
+    missing only temporarily, as after a reboot, so a later start can succeed."""
 
 
 class NotAMember(NetworkMissing):
-    """No entry of `members` has a name or an address of this machine. `value` lists them."""
+    """No item in `members` has a name or an address of this machine. `value` lists them."""
 
 
 class PackageMissing(NodeSettingsInvalid):
@@ -80,9 +80,9 @@ class PackageMissing(NodeSettingsInvalid):
     the package."""
 
     def __init__(self, key: str, value: str, package: str, extra: str) -> None:
-        super().__init__("settings", key, value, f"the package {package}")
+        super().__init__("settings", key, value, f"the {package} package")
         self.args = (
-            f"{key} needs the package {package}: run pip install 'metastore-raft[{extra}]', or "
+            f"{key} requires the {package} package: run pip install 'metastore-raft[{extra}]', or "
             f"pip install '.[{extra}]' in a checkout",
         )
 
@@ -102,183 +102,186 @@ class Settings(EtcdSettings):
 
     node_id: int = setting(
         number_from(1, NODE_ID_MAX),
-        "The id of this node. It is rarely needed: the first members have their places in "
-        "`members` as ids, the cluster numbers later ones, and the data directory keeps the id. "
-        "With it, an empty node can replace a member that had another address.",
-        "An empty node with the id of a member that is down takes the place of that member. A data "
-        "directory accepts only its own id.",
+        "The ID of this node. You rarely need to set it: the initial members use their position "
+        "in `members`, the cluster assigns IDs to later members, and the data directory stores "
+        "the ID. Set it to let an empty node replace a member that had a different address.",
+        "An empty node with the ID of a member that is down replaces that member. A data "
+        "directory can only be used with the ID it was created for.",
         0,
     )
     name: str = setting(
         parse_name,
-        "A name for people. `metastore member list` and etcd clients show it.",
-        "Duplicate names do no harm to the cluster, but confuse operators.",
+        "A human-readable name, shown by `metastore member list` and etcd clients.",
+        "Duplicate names do not affect the cluster, but confuse operators.",
         "",
     )
     data_dir: Path = setting(  # noqa: RUF009 - returns a field
         parse_path,
-        "The directory for the log, the snapshots and the identity of this node. The node creates "
-        "it if it is missing.",
-        "With an empty directory, the node treats its data as lost, and gets it again from the "
-        "others. Never put back an older copy of the directory, which lacks acknowledged writes. "
-        "A directory that another node uses is locked.",
+        "The directory that holds this node's log, snapshots and identity. It is created if it "
+        "does not exist.",
+        "If the directory is empty, the node assumes that it has lost its data and fetches it "
+        "from the other members. Never restore an older copy of the directory, because it lacks "
+        "acknowledged writes. A directory that is in use by another node is locked.",
     )
     cluster_id: int = setting(
         parse_cluster_id,
-        "The name or number of the cluster. It is the same on every node.",
-        "Nodes with different cluster ids refuse each other. A data directory accepts only its own"
-        " cluster id.",
+        "The name or number of the cluster. It must be the same on every node.",
+        "Nodes with different cluster IDs refuse each other. A data directory can only be used "
+        "with the cluster ID it was created for.",
         parse_cluster_id(DEFAULT_CLUSTER),
     )
     cluster_name: str = setting(
         parse_name,
-        "The name under which the dashboard shows the cluster, such as `production`. If it is "
-        "empty, a name in `cluster_id` is used. You can change it at any time.",
+        "The display name of the cluster in the dashboard, such as `production`. Defaults to "
+        "`cluster_id` if that is a name. You can change it at any time.",
         "If the nodes have different names, the dashboard shows only one of them.",
         "",
     )
     engine: str = setting(
         Choice("memory", "rocksdb"),
         "The storage engine: `memory` (write-ahead log and snapshots) or `rocksdb`.",
-        "A node does not start with a data directory of the other engine. `memory` needs memory "
-        "for all data.",
+        "A node does not start with a data directory created by the other engine. The `memory` "
+        "engine keeps all data in RAM.",
         "memory",
     )
     members: tuple[ListedMember, ...] = setting(
         parse_members,
-        "The addresses of the first members, separated by commas: `a,b,c`. The list is the same on "
-        "every node, and each node finds itself in it by the name and the addresses of its "
-        "machine. The id of a member is its place in the list, unless it is written `ID=ADDRESS`. "
-        "`/learner` after an address gives the member that role. If the list is "
-        "empty, the node bootstraps a cluster of its own. A node without data joins the cluster "
-        "that it finds at these addresses. It bootstraps a new one only if all of them have no "
-        "data. Afterwards, the cluster stores the member list.",
-        "If the lists of a new cluster differ, the nodes wait, and say why. A list with too few "
-        "of the voters could begin a second cluster, and `metastore status` reports it.",
+        "A comma-separated list of the initial members' addresses: `a,b,c`. Use the same list on "
+        "every node; each node finds its own address by matching the name and addresses of its "
+        "machine. A member's ID is its position in the list, unless you write `ID=ADDRESS`. "
+        "Append `/learner` to an address to make that member a learner. If the list is empty, the "
+        "node bootstraps a single-node cluster. A node without data joins the cluster that it "
+        "finds at these addresses, and bootstraps a new cluster only if none of the listed nodes "
+        "has data. From then on, the cluster itself stores the member list.",
+        "If the nodes of a new cluster have different lists, they wait and log the reason. A list "
+        "that contains too few of the voters could bootstrap a second cluster; `metastore status` "
+        "reports this.",
         (),
         item="ADDRESS,...",
     )
     join: tuple[str, ...] = setting(  # the client sockets of these nodes
         parse_join,
-        "Addresses of nodes of the cluster to join, separated by commas. With this setting, the "
-        "node never bootstraps a cluster. It is right at every start.",
-        "If no address answers, the node retries and logs it.",
+        "A comma-separated list of node addresses in the cluster to join. With this setting, the "
+        "node never bootstraps a cluster. It is safe to leave it set after the node has joined.",
+        "If none of the addresses is reachable, the node logs this and keeps retrying.",
         (),
         item="ADDRESS,...",
     )
     role: str = setting(
         Choice(*Role),
-        "The role at the first start: `voter` or `learner` (has all data, does not vote). "
-        "Later, use `metastore member` to change the role.",
-        "Learners do not protect data. With too few voters, the loss of one node "
-        "stops the cluster.",
+        "The node's initial role: `voter`, or `learner` (replicates all data but does not vote). "
+        "Use `metastore member` to change the role later.",
+        "Learners do not add fault tolerance. With too few voters, the loss of one node makes the "
+        "cluster unavailable.",
         Role.VOTER.value,
     )
     address: str = setting(
         parse_address_or_nothing,
-        "The address at which others reach this node. Set it if the node cannot find itself in "
-        "`members`, for example with several nodes on one machine. Without this setting, the "
-        "address comes from `members` or `listen`. With `join`, it is the address of this machine "
-        f"on the route to the cluster. A sole node has {DEFAULT_ADDRESS}.",
-        "With a wrong address, nothing reaches the node, although it runs.",
+        "The address at which other nodes and clients reach this node. Set it if the node cannot "
+        "find itself in `members`, for example when several nodes run on one machine. By "
+        "default, the address is taken from `members` or `listen`. With `join`, it is this "
+        f"machine's address on the route to the cluster. A single node uses {DEFAULT_ADDRESS}.",
+        "With a wrong address, the node runs but is unreachable.",
         "",
     )
     listen: str = setting(
         parse_address_or_nothing,
-        "Where the node listens, if that differs from its address, as behind NAT or in a "
-        "container. `*` means all interfaces. Without a port, the ports are those of the address. "
-        "Without this setting, the node listens at its address. If that is a name which does not "
-        "resolve to one network interface of this machine, the node listens on all interfaces.",
-        "If a port is in use, the node does not start and names the address. If others cannot "
-        "reach the address, the node looks stopped.",
+        "The address to listen on if it differs from `address`, for example behind NAT or in a "
+        "container. `*` means all interfaces. If you omit the port, the ports of `address` are "
+        "used. By default, the node listens on `address`, or on all interfaces if `address` is a "
+        "name that does not resolve to a single network interface of this machine.",
+        "If a port is in use, the node fails to start and reports the address. If other nodes "
+        "cannot reach the address, the node appears to be down.",
         "",
     )
     dial: tuple[tuple[int, str], ...] = setting(
         parse_dial,
-        "Where this node reaches the peer sockets of some members, for example through a tunnel, "
-        "each as `ID=HOST:PORT`, separated by commas.",
+        "Overrides the addresses at which this node connects to the peer sockets of some members, "
+        "for example to use a tunnel. A comma-separated list of `ID=HOST:PORT`.",
         "With a wrong address, this node cannot reach the member, although others can.",
         (),
         item="ID=ADDRESS",
     )
     secret_file: Path | None = setting(  # noqa: RUF009 - returns a field
         parse_path_or_nothing,
-        "The file with the secret of the cluster (`metastore secret create`). With a secret, all "
-        "connections are encrypted, and clients need a token. The node reads the file again when "
-        "it changes.",
-        "The node does not start if other users can read the file. It cannot reach nodes that have "
-        "another secret.",
+        "The file that contains the cluster secret (`metastore secret create`). With a secret, "
+        "all connections are encrypted and clients need a token. The file is reloaded when it "
+        "changes.",
+        "The node does not start if other users can read the file. It cannot reach nodes that "
+        "have a different secret.",
         None,
     )
     insecure: bool = setting(
         parse_flag,
-        "Allows addresses that other machines can reach without a `secret_file`, although nothing "
-        "is encrypted.",
-        "On an open network, everybody can then read, write and vote.",
+        "Allows listening on network addresses without a `secret_file`, that is, without "
+        "encryption or authentication.",
+        "Anyone who can reach the node can read, write and vote.",
         False,
     )
     insecure_plaintext: bool = setting(
         parse_flag,
-        "Allows what etcd allows with http URLs: an `etcd` URL with http that other machines can "
-        "reach, and without a `secret_file` unencrypted traffic between the nodes. Unlike with "
-        "`insecure`, a node without a secret then serves clients only through its gateway. "
-        "`metastore etcd` sets this.",
-        "Everybody who can read the traffic sees the data, the passwords and the tokens in it.",
+        "Allows what etcd allows with http URLs: an http `etcd` URL that other machines can reach "
+        "and, if there is no `secret_file`, unencrypted traffic between the nodes. Unlike with "
+        "`insecure`, a node without a secret then serves clients only through its gateway. Set by "
+        "`metastore etcd`.",
+        "Anyone who can intercept the traffic sees the data, passwords and tokens in it.",
         False,
     )
     connections_max: int = setting(
         number_from(1, 1_000_000),
-        "The maximum number of clients. The node refuses further connections with an error.",
+        "The maximum number of client connections. The node refuses further connections with an "
+        "error.",
         "If the value is too small, clients are refused. If it is too large, the node can run out "
-        "of descriptors or memory.",
+        "of file descriptors or memory.",
         CONNECTIONS_MAX,
     )
     request_bytes_max: int = setting(
         number_from(SETTING_BYTES_MIN, SETTING_BYTES_MAX),
-        "The maximum size of a request, and so of a value; at most 10 MiB. A write must fit the "
-        "value of the leader, and that of a node or gateway through which it passes. Every member "
-        "stores and serves what the leader has accepted.",
-        "If the members have different values, a large write succeeds only with some leaders. "
-        "Large requests delay all others, and on a slow network they can cause elections.",
+        "The maximum size of a request, and therefore of a value; at most 10 MiB. A write must be "
+        "within the limit of the leader and of any node or gateway that it passes through. Every "
+        "member stores and serves whatever the leader has accepted.",
+        "If the members have different limits, whether a large write succeeds depends on which "
+        "node is the leader. Large requests delay all others and can trigger elections on a slow "
+        "network.",
         DEFAULT_LIMITS.size_bytes,
     )
     txn_operations_max: int = setting(
         number_from(1, SETTING_OPERATIONS_MAX),
-        "The maximum number of comparisons of a transaction, and of operations in each branch. It "
-        "applies in the same way as `request_bytes_max`.",
-        "All other requests wait while a transaction is applied. Below the default, the queues and "
-        "other recipes of the client can fail.",
+        "The maximum number of comparisons in a transaction, and of operations in each of its "
+        "branches. It is enforced in the same way as `request_bytes_max`.",
+        "All other requests wait while a transaction is applied. A value below the default can "
+        "break queues and other client recipes.",
         DEFAULT_LIMITS.txn_operations,
     )
     heartbeat_ms: int = setting(
         number_from(1, 60_000),
-        "The interval between the heartbeats of the leader.",
-        "Short intervals cost processor time. Long intervals need a longer election timeout.",
+        "The interval between the leader's heartbeats.",
+        "Short intervals cost CPU time. Long intervals require a longer election timeout.",
         200,
     )
     election_timeout_ms: int = setting(
         number_from(10, 600_000),
-        "The time without a heartbeat after which the followers replace the leader. If the process "
-        "of the leader ends, they do not wait for it. The value is at least "
-        f"{HEARTBEATS_PER_ELECTION_MIN} heartbeats.",
-        "If it is too short, a busy node starts elections. If it is too long, writes wait that "
-        "long after the leader has lost its power or its network.",
+        "How long followers wait without a heartbeat before they elect a new leader. If the "
+        "leader's process exits, they start an election without waiting. Must be at least "
+        f"{HEARTBEATS_PER_ELECTION_MIN} times `heartbeat_ms`.",
+        "If it is too short, a busy node triggers elections. If it is too long, writes are "
+        "blocked for that long when the leader loses power or its network connection.",
         1000,
     )
     tick_ms: int = setting(
         number_from(0, 60_000),
-        "The resolution of `heartbeat_ms` and `election_timeout_ms`, at most one heartbeat. 0 "
-        "means 100, or one heartbeat if that is shorter.",
-        "A smaller value spreads elections better and wakes the idle node more often.",
+        "The timer resolution for `heartbeat_ms` and `election_timeout_ms`; at most "
+        "`heartbeat_ms`. 0 means 100, or `heartbeat_ms` if that is shorter.",
+        "A smaller value randomizes elections more finely, but wakes an idle node more often.",
         0,
     )
     sync: str = setting(
         Choice("always", "interval", "never"),
         "When the log is synced to disk: before every acknowledgement (`always`), every "
         "`sync_interval_ms` (`interval`), or when the operating system writes it (`never`).",
-        "With `interval` and `never`, a power loss can lose acknowledged writes: on a majority of "
-        "the machines, or on one machine if another one fails before the first has caught up. "
-        "Replicas can then differ.",
+        "With `interval` or `never`, acknowledged writes can be lost if a majority of the "
+        "machines loses power, or if one machine loses power and another fails before the first "
+        "has caught up. The replicas can then diverge.",
         "always",
     )
     sync_interval_ms: int = setting(
@@ -289,133 +292,135 @@ class Settings(EtcdSettings):
     )
     snapshot_entries: int = setting(
         number_from(100, 1_000_000_000),
-        "The number of log entries after which the node makes a new snapshot.",
-        "Small values make the disk busy. Large values need more memory and a longer start.",
+        "The number of log entries after which the node takes a new snapshot.",
+        "Small values increase disk load. Large values use more memory and slow down startup.",
         100_000,
     )
     snapshot_bytes: int = setting(
         number_from(1 << 16, 1 << 46),
-        "The size of the log after which the node makes a new snapshot, even with fewer than "
+        "The log size at which the node takes a new snapshot, even if the log has fewer than "
         "`snapshot_entries` entries.",
         "See `snapshot_entries`.",
         64 << 20,
     )
     snapshot_trailing_entries: int = setting(
         number_from(0, 1_000_000_000),
-        "The number of log entries that the node keeps below a snapshot, for followers that are "
-        "slightly behind. The node keeps fewer if they take more than a quarter of "
-        "`snapshot_bytes`.",
-        "With a small value, a follower needs a whole snapshot after a short pause. A large value "
-        "needs more memory.",
+        "The number of log entries that the node retains after taking a snapshot, for followers "
+        "that are slightly behind. It retains fewer if they exceed a quarter of `snapshot_bytes`.",
+        "With a small value, a follower needs a full snapshot after a short outage. A large value "
+        "uses more memory.",
         5_000,
     )
     quota_bytes: int = setting(
         number_from(0, 1 << 50),
-        "The maximum size of the keys and values. Above it, writes that add data are refused until "
-        "the size is below 90 % of this value. The history is compacted to fit into the rest. 0 "
-        "means no limit. The value of the leader applies.",
-        "If the value is too small, writes fail with `database space exceeded` although there is "
-        "space. If it is too large, a node can run out of memory or disk space and stop.",
+        "The maximum total size of keys and values. Once it is exceeded, writes that add data are "
+        "refused until the size drops below 90% of the quota. The history is compacted to fit in "
+        "the remaining space. 0 means no limit. The leader's value applies.",
+        "If the value is too small, writes fail with `database space exceeded` even though the "
+        "disk has space. If it is too large, a node can run out of memory or disk space and stop.",
         2 << 30,
     )
     auto_compact_revisions: int = setting(
         number_from(0, 1 << 50),
-        "The number of revisions that the history keeps if they fit into the quota. When there are "
-        "twice as many, the leader compacts the history to this length. 0 turns the compaction "
-        "by number and by size off. The value of the leader applies.",
+        "The number of revisions to keep in the history, provided that they fit in the quota. "
+        "When the history reaches twice this length, the leader compacts it. 0 disables "
+        "compaction by revision count and by size. The leader's value applies.",
         "With a small value, watches and reads of old revisions fail with `compacted` after a "
-        "short interruption. With 0, old versions count against the quota, and fill it.",
+        "short interruption. With 0, old revisions count against the quota and eventually fill it.",
         100_000,
     )
     auto_compact_interval_ms: int = setting(
         number_from(0, WEEK_MS),
-        "If this is not 0, the leader compacts to `auto_compact_revisions` at this interval, and "
-        "not when there are twice as many. So a burst of writes rarely ends a paged read. etcd "
-        "uses 300000. The value of the leader applies.",
+        "If nonzero, the leader compacts the history to `auto_compact_revisions` at this interval "
+        "rather than when it reaches twice that length, so a burst of writes is less likely to "
+        "break a paginated read. etcd uses 300000. The leader's value applies.",
         "With a long interval, the history needs more space.",
         0,
     )
     auto_compact_ms: int = setting(
         number_from(0, 1 << 50),
-        "The age at which the history is compacted, as with etcd's periodic compaction. Revisions "
-        "stay up to a tenth longer, and ages count from the start of the node. To keep all younger "
-        "ones, set `auto_compact_revisions` to 0. 0 means no limit on the age. The value of the "
-        "leader applies.",
+        "The age at which revisions are compacted, like etcd's periodic compaction. Revisions may "
+        "be kept up to 10% longer, and their age is counted from the node's start at the "
+        "earliest. To keep all newer revisions, also set `auto_compact_revisions` to 0. 0 means "
+        "no age limit. The leader's value applies.",
         "See `auto_compact_revisions`.",
         0,
     )
     rocksdb_binding: str = setting(
         Choice("rocksdict", "rocksdb"),
-        "The Python binding of the `rocksdb` engine.",
+        "The Python binding that the `rocksdb` engine uses.",
         "If the binding is not installed, the node does not start and prints how to install it.",
         "rocksdict",
     )
     rocksdb_cache_bytes: int = setting(
         number_from(1 << 20, 1 << 46),
-        "The cache of the `rocksdb` engine for blocks that were read.",
+        "The size of the block cache of the `rocksdb` engine.",
         "With a small cache, reads wait for the disk. With a large one, the machine can run out of"
         " memory.",
         64 << 20,
     )
     rocksdb_write_buffer_bytes: int = setting(
         number_from(1 << 16, 1 << 40),
-        "The memory of the `rocksdb` engine for recent writes, for each kind of data.",
-        "Small buffers create many small files, which RocksDB has to merge. Large buffers need "
+        "The size of the write buffer of the `rocksdb` engine, per column family.",
+        "Small buffers create many small files, which RocksDB has to compact. Large buffers need "
         "more memory.",
         16 << 20,
     )
     log_level: str = setting(
         Choice("debug", "info", "warning", "error"),
-        "The lowest level of events that are logged.",
+        "The minimum level of the events to log.",
         "`debug` logs every dropped message. `error` hides elections.",
         "info",
     )
     log_format: str = setting(
         Choice("console", "json"),
-        "The format of the log on standard error: `console` for people, or `json` with one object "
-        "per line.",
+        "The log format on standard error: `console` (human-readable) or `json` (one object per "
+        "line).",
         "A log collector that expects JSON cannot read console lines.",
         "console",
     )
     corruption_check_ms: int = setting(
         number_from(0, WEEK_MS),
-        "The interval between two comparisons of all replicas. A replica that differs from the "
-        "majority stops serving clients until it is replaced. 0 means that only `metastore check` "
-        "starts a comparison. The value of the leader applies.",
-        "With a short interval, the nodes read all their data very often. With a long one or 0, a "
-        "damaged replica serves clients for longer.",
+        "The interval between consistency checks, which compare all replicas. A replica that "
+        "differs from the majority stops serving clients until it is replaced. With 0, a check "
+        "runs only when you run `metastore check`. The leader's value applies.",
+        "With a short interval, the nodes frequently read all their data. With a long interval or "
+        "0, a damaged replica serves clients for longer.",
         600_000,
     )
     corruption_check_at_start: bool = setting(
         parse_flag,
-        "Requests a comparison of all replicas when this node has caught up after its start.",
-        "With large data, every start of a node makes all nodes read all their data once.",
+        "Requests a consistency check of all replicas once this node has caught up after starting.",
+        "With a large store, every node start causes all nodes to read all their data once.",
         False,
     )
     metrics: tuple[str, ...] = setting(
         parse_listen_urls,
-        "The URLs at which this node serves /metrics for Prometheus and /health for probes, each as"
-        " http://HOST:PORT or https://HOST:PORT. This needs no gateway.",
-        "If the port is in use, the node does not start and names the address.",
+        "The URLs on which this node serves /metrics for Prometheus and /health for probes, each "
+        "as http://HOST:PORT or https://HOST:PORT. This does not require the gateway.",
+        "If the port is in use, the node fails to start and reports the address.",
         (),
         item="URL",
     )
     metrics_cert_file: Path | None = setting(  # noqa: RUF009 - returns a field
         parse_path_or_nothing,
-        "The certificate for `metrics` with https. The node reads it again when it changes.",
+        "The TLS certificate for serving `metrics` over https. It is reloaded when the file "
+        "changes.",
         "Clients that do not trust the certificate cannot connect.",
         None,
     )
     metrics_key_file: Path | None = setting(  # noqa: RUF009 - returns a field
         parse_path_or_nothing,
-        "The private key of this certificate.",
+        "The private key for `metrics_cert_file`.",
         "See `metrics_cert_file`.",
         None,
     )
 
-    # No setting: `node_id` as it was given. checks.complete may fill in `node_id` from `members`.
+    # Not a setting: `node_id` as it was given. checks.complete may fill in `node_id` from
+    # `members`.
     demanded_id: int = 0
-    # No setting: `address` is that of the route to `join`, so the next start can find another one.
+    # Not a setting: `address` is that of the route to `join`, so the next start can find another
+    # one.
     is_address_routed: bool = False
 
     @property
@@ -453,7 +458,7 @@ class Settings(EtcdSettings):
 
     @property
     def serves_only_gateway(self) -> bool:
-        """Whether the client socket refuses strangers without keys (access/unauthenticated.py)."""
+        """Whether the client socket refuses unauthenticated clients (access/unauthenticated.py)."""
         return self.insecure_plaintext and not self.insecure and self.secret_file is None
 
     @property

@@ -1,8 +1,8 @@
 """Reads settings from a TOML file, METASTORE_* variables and flags. Later sources take precedence.
 
 This module uses schema.py and checks.py. The flags, the help, the variables and the page
-docs/operations/settings.md are generated from the schema. So there is almost no code for single
-settings here.
+docs/operations/settings.md are generated from the schema, so this module has almost no code for
+individual settings.
 """
 
 import sys
@@ -120,7 +120,7 @@ def parse_flags(argv: Sequence[str]) -> dict[str, Any]:
     except click.exceptions.Exit:
         raise SystemExit(0) from None
     except click.UsageError as error:
-        message, expected = without_secrets(error.format_message()), "flags as --help lists them"
+        message, expected = without_secrets(error.format_message()), "the flags listed by --help"
         raise NodeSettingsInvalid("flag", "command line", message, expected) from None
 
 
@@ -197,29 +197,30 @@ def settings_page() -> str:
     """Returns the content of docs/operations/settings.md. A test checks that the committed page is
     the same."""
     lines = [
-        "# Settings of a node",
+        "# Node settings",
         "",
         "Generated from the schema in `node/settings/schema.py`: "
         "`python -m metastore.node.settings.sources > docs/operations/settings.md`.",
         "",
-        "You can give a setting in the TOML file (`--config FILE`), in the environment as "
-        f"`{PREFIX}NAME`, or as a flag. A flag takes precedence over the environment, and the "
-        "environment over the file. With an unknown name or an invalid value the node does not "
-        "start (exit code 2). The error names the source, the key, the value and the expected "
-        "value. Two exceptions: an empty variable counts as unset, and a variable with an unknown "
-        "name is logged and ignored, because Kubernetes sets some of them.",
+        "You can specify a setting in the TOML file (`--config FILE`), in the environment as "
+        f"`{PREFIX}NAME`, or as a flag. Flags take precedence over the environment, and the "
+        "environment over the file. An unknown name or an invalid value prevents the node from "
+        "starting (exit code 2), and the error reports the source, the key, the value and what "
+        "was expected. There are two exceptions: an empty variable counts as unset, and a "
+        "variable with an unknown name is logged and ignored, because Kubernetes sets such "
+        "variables.",
         "",
-        "The address of a node is `HOST` or `HOST:PORT`, with or without `tcp://`. HOST is a name, "
-        "an IPv4 address, or an IPv6 address in brackets: `[::1]:7001`. The peer, client, status "
-        "and snapshot sockets of the node are at PORT to PORT + 3. The default PORT is 7001. If "
-        "the four ports do not follow each other, as behind NAT, write all of them in this order: "
-        "`HOST:7001+8002+8003+7004`. A socket on another network has a host of its own in that "
-        "list: `10.0.0.1:7001+db1.example:7002+7003+7004`.",
+        "A node's address is `HOST` or `HOST:PORT`, with or without `tcp://`. HOST is a name, an "
+        "IPv4 address, or an IPv6 address in brackets: `[::1]:7001`. The node's peer, client, "
+        "status and snapshot sockets use PORT to PORT + 3, and PORT defaults to 7001. If the four "
+        "ports are not consecutive, for example behind NAT, list all of them in that order: "
+        "`HOST:7001+8002+8003+7004`. To put a socket on another network, give it its own host in "
+        "the list: `10.0.0.1:7001+db1.example:7002+7003+7004`.",
     ]
     for entry in schema():
         kind = "list" if entry.metadata["item"] else FILE_TYPES[_type_name(entry)]
         if entry.name == "cluster_id":
-            kind = "text or number"
+            kind = "string or number"
         lines += [
             "",
             f"## `{entry.name}`",
@@ -228,7 +229,7 @@ def settings_page() -> str:
             "",
             f"* Type: {kind}; default: {_default_text(entry)}",
             f"* Flag `{flag_name(entry.name)}`, variable `{PREFIX}{entry.name.upper()}`",
-            f"* Wrong values: {entry.metadata['wrong']}",
+            f"* If misconfigured: {entry.metadata['wrong']}",
         ]
     return "\n".join(lines) + "\n"
 

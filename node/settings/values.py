@@ -1,6 +1,6 @@
 """Declares a setting, and parses its value from a file, a variable or a flag.
 
-schema.py uses these parsers. A parser accepts a text or a TOML value. If the value is invalid,
+schema.py uses these parsers. A parser accepts a string or a TOML value. If the value is invalid,
 the parser raises ValueError with a description of the expected value. The name and the source of
 the setting are not available here.
 """
@@ -47,7 +47,7 @@ def number_from(low: int, high: int) -> Callable[[object], int]:
         except ValueError:
             number = None
         if type(number) is not int or not low <= number <= high:
-            raise ValueError(f"a whole number from {low} to {high}")
+            raise ValueError(f"an integer from {low} to {high}")
         return number
 
     return parse
@@ -86,7 +86,7 @@ def parse_path_or_nothing(value: object) -> Path | None:
 
 
 def parse_name(value: object) -> str:
-    expected = f"a printable text of at most {TEXT_CHARACTERS_MAX} characters"
+    expected = f"a printable string of at most {TEXT_CHARACTERS_MAX} characters"
     if not isinstance(value, str) or not value.isprintable() or len(value) > TEXT_CHARACTERS_MAX:
         raise ValueError(expected)
     return value
@@ -117,7 +117,8 @@ def parse_address_or_nothing(value: object) -> str:
 
 
 def split_list(value: object) -> list[str]:
-    """Returns the items of a text, or of a list of texts. Commas and spaces separate the items."""
+    """Returns the items of a string, or of a list of strings. Commas and spaces separate the
+    items."""
     texts = [value] if isinstance(value, str) else value
     if not isinstance(texts, list | tuple) or not all(isinstance(text, str) for text in texts):
         raise ValueError("addresses like HOST or HOST:PORT, separated by commas")
@@ -143,7 +144,7 @@ def _dial_entry(text: str) -> tuple[int, str]:
     try:
         return number_from(1, NODE_ID_MAX)(number), _address(address, parse_node_address).peer
     except ValueError as error:
-        raise ValueError(f'members written "ID=ADDRESS"; in {text!r}: {error}') from None
+        raise ValueError(f'members in the form "ID=ADDRESS"; in {text!r}: {error}') from None
 
 
 def parse_member(text: str, position: int) -> ListedMember:
@@ -157,7 +158,9 @@ def parse_member(text: str, position: int) -> ListedMember:
             role=Choice(*Role)(role) if has_role else Role.VOTER.value,
         )
     except ValueError as error:
-        raise ValueError(f'members written "[ID=]ADDRESS[/ROLE]"; in {text!r}: {error}') from None
+        raise ValueError(
+            f'members in the form "[ID=]ADDRESS[/ROLE]"; in {text!r}: {error}'
+        ) from None
 
 
 def parse_members(value: object) -> tuple[ListedMember, ...]:
@@ -169,7 +172,7 @@ def parse_members(value: object) -> tuple[ListedMember, ...]:
     used = [socket for member in members for socket in member.addresses if socket[-1] != "*"]
     twice = sorted({socket for socket in used if used.count(socket) > 1})
     if twice:
-        raise ValueError(f"four ports of its own for each member; {twice[0]} is used twice")
+        raise ValueError(f"four distinct ports for each member; {twice[0]} is used twice")
     return members
 
 

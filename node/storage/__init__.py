@@ -1,7 +1,7 @@
-"""The data directory of a node: its identity, its recovery at a start, and its snapshots.
+"""The data directory of a node: its identity, its recovery at startup, and its snapshots.
 
 identity           locks the directory, and checks to which node and cluster it belongs
-recovery           recovers the log and the applied index at a start
+recovery           recovers the log and the applied index at startup
 rocksdb_log_check  detects a lost RocksDB log before the database is opened for writing
 disk               the disk thread, which makes entries durable
 snapshots          takes, sends and installs snapshots

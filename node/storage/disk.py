@@ -108,7 +108,8 @@ class SyncLatencies:
 
 
 class Disk(Protocol):
-    """Writes log entries durably and reports when they are on disk. The simulator has its own."""
+    """Writes log entries durably and reports when they are on disk. The simulator has its own
+    implementation."""
 
     latencies: SyncLatencies
 
@@ -205,7 +206,7 @@ class DiskWriter:
 
 
 class DiskThread:
-    """Writes jobs to the log on a thread of its own. This thread calls `report`, which must be
+    """Writes jobs to the log on a dedicated thread. This thread calls `report`, which must be
     thread-safe."""
 
     def __init__(

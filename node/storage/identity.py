@@ -74,8 +74,8 @@ class RemovedFromCluster(Exception):
 
     def __init__(self, node_id: int) -> None:
         super().__init__(
-            f"node {node_id} was removed from the cluster, and its id cannot be used again; to "
-            "use this machine again, start it with an empty data_dir and without node_id"
+            f"node {node_id} was removed from the cluster, and its id cannot be reused; to use "
+            "this machine again, start it with an empty data_dir and without node_id"
         )
         self.node_id = node_id
 
@@ -87,7 +87,7 @@ class RemovedByRecovery(RemovedFromCluster):
     def __init__(self, node_id: int, index: int, term: int) -> None:
         super().__init__(node_id)
         self._kept = (term, index)
-        self._comparison = "can hold writes that the cluster lacks"
+        self._comparison = "may contain writes that the cluster lacks"
 
     def compare(self, last_index: int, last_term: int, commit_index: int) -> None:
         """Adds to the text how the log of this node differs from the one that was kept."""
@@ -96,11 +96,11 @@ class RemovedByRecovery(RemovedFromCluster):
             return
         # As in an election, the log with the later last entry has all committed entries (§5.4.1).
         if (last_term, last_index) <= (term, index):
-            self._comparison = "holds no committed entries that the cluster lacks"
+            self._comparison = "contains no committed entries that the cluster lacks"
         elif commit_index > index:
             self._comparison = (
-                f"holds committed entries that the cluster lacks ({index + 1} to {commit_index}), "
-                "which can be acknowledged writes"
+                f"contains committed entries that the cluster lacks ({index + 1} to "
+                f"{commit_index}), which may be acknowledged writes"
             )
 
     def __str__(self) -> str:
@@ -128,9 +128,9 @@ class CopiedDirectory(Exception):
 
     def __init__(self, node_id: int, address: str) -> None:
         super().__init__(
-            f"this data_dir is a copy of that of node {node_id}, which runs at {address}. To add "
-            "this machine to the cluster, start it with an empty data_dir. To move the node here, "
-            "stop the other one first"
+            f"this data_dir is a copy of the directory of node {node_id}, which is running at "
+            f"{address}. To add this machine to the cluster, start it with an empty data_dir. To "
+            "move the node here, stop the original first"
         )
 
 
@@ -152,10 +152,10 @@ class Identity(Struct, frozen=True, array_like=True):
     votes and entries. `directory_id` is a random number that was drawn when the directory was
     created. This number distinguishes the directory from another one with the same node id.
     `joined` identifies the existing cluster that has accepted the directory, so the node never
-    bootstraps or joins another one. `node_id` can be 0 until the node has its place in a cluster.
+    bootstraps or joins another one. `node_id` can be 0 until the node is enrolled.
     `confirmed_list` is a digest of the setting `members` of which the store has had a majority, or
-    of the setting `join` that it has followed (membership/split_brain_guard.py). `has_secret` is True if
-    the node last ran with a secret, or was restored for a cluster with one.
+    of the setting `join` that it has followed (membership/split_brain_guard.py). `has_secret` is
+    True if the node last ran with a secret, or was restored for a cluster with one.
     """
 
     cluster_id: int
@@ -187,8 +187,8 @@ class DataDirectory:
         missing."""
         if self.identity.has_log and not (log.is_dir() and any(log.iterdir())):
             raise DataDirectoryWiped(
-                f"data directory {self.path} has lost its log ({log.name} is missing or empty); "
-                "its votes are lost: restore the log, or start the node with an empty data_dir"
+                f"data directory {self.path} has lost its log ({log.name} is missing or empty), "
+                "and with it its votes; restore the log, or start the node with an empty data_dir"
             )
 
     def note_enrollment(self, node_id: int, *, joins: BootstrapId | None) -> None:
@@ -218,9 +218,9 @@ class DataDirectory:
             self.identity = identity
 
     def check_exists(self) -> None:
-        """Raises DataDirectoryUnusable if somebody has deleted the files of the directory.
+        """Raises DataDirectoryUnusable if someone has deleted the files of the directory.
 
-        Linux keeps deleted files as long as the process has them open. So the node would continue
+        Linux keeps deleted files as long as the process has them open, so the node would continue
         to acknowledge writes, and would lose them when it stops."""
         if os.fstat(self._lock_file).st_nlink:
             return
@@ -250,7 +250,7 @@ class DataDirectory:
 def open_data_directory(path: Path, cluster_id: int, node_id: int, engine: str) -> DataDirectory:
     """Creates or opens the directory, locks it, checks its identity, and durably counts the start.
 
-    `node_id` is 0 if the settings do not demand an id.
+    `node_id` is 0 if the settings do not require an id.
 
     Raises DataDirectoryLocked if another process uses the directory. Raises DataDirectoryForeign if
     the directory belongs to another node, cluster or engine. Raises DataDirectoryUnusable if a file
@@ -302,7 +302,7 @@ def _check_unused(path: Path) -> None:
             f"data directory {path} belongs to node {identity.node_id} of cluster "
             f"{identity.cluster_id}; use an empty directory"
         )
-    _check_empty(path, "is not empty: it has {}; use an empty directory")
+    _check_empty(path, "is not empty: it contains {}; use an empty directory")
 
 
 def _empty(path: Path) -> None:
@@ -351,13 +351,13 @@ def _lock_after_readers(descriptor: int, path: Path) -> None:
             holder = os.pread(descriptor, 32, 0).decode(errors="replace").strip() or "unknown"
             raise DataDirectoryLocked(
                 f"data directory {path} is in use by process {holder}; stop that node, or give "
-                "this one a data_dir of its own"
+                "this node its own data_dir"
             )
         file_locks.unlock(descriptor)
         if time.monotonic() >= deadline:
             raise DataDirectoryLocked(
                 f"data directory {path} is being read by a command such as `metastore inspect`; "
-                "start the node when this command has ended"
+                "start the node after that command has finished"
             )
         time.sleep(READERS_PAUSE_S)
 
@@ -370,7 +370,9 @@ def _start(path: Path, expected: Identity) -> Identity:
         _check_same(path, stored, replace(expected, node_id=expected.node_id or stored.node_id))
     else:
         advice = "use an empty directory, or restore the identity file from a backup of this node"
-        _check_empty(path, "has no identity file but holds {}; " + advice, IDENTITY_FILE + ".new")
+        _check_empty(
+            path, "has no identity file but contains {}; " + advice, IDENTITY_FILE + ".new"
+        )
         stored = replace(expected, directory_id=_draw_directory_id())
     # The incarnation must be on disk before the first message is sent. Peers refuse an incarnation
     # that is lower than one that they have already accepted. The step is random, so that two copies
@@ -391,14 +393,14 @@ def read_identity(file: Path) -> Identity:
         format_version = record.pop("format")
         if format_version != FORMAT_VERSION:
             raise DataDirectoryForeign(
-                f"{file} has format {format_version!r}, this version reads format "
-                f"{FORMAT_VERSION}; start the version that wrote it"
+                f"{file} has format {format_version!r}, but this release reads format "
+                f"{FORMAT_VERSION}; use the release that wrote it"
             )
         identity = checked(Identity, astuple(Identity(**record)))
         if not 0 < identity.directory_id < 1 << DIRECTORY_ID_BITS:
-            raise ValueError("an invalid directory_id")
+            raise ValueError("invalid directory_id")
         if identity.joined and max(identity.joined) >= 1 << 64:  # unlike msgpack, JSON has no limit
-            raise ValueError("an invalid bootstrap id")
+            raise ValueError("invalid bootstrap id")
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
         raise DataDirectoryForeign(
             f"{file} is not an identity file ({error}); restore it from a backup of this node, or "
@@ -411,11 +413,11 @@ def _check_same(path: Path, stored: Identity, expected: Identity) -> None:
     for name, remedy in (
         (
             "cluster_id",
-            "set the cluster_id it was made for (a name is shown here as its number, which you can "
-            "set as well), or use another data_dir",
+            "set the cluster_id it was created with (a name is shown here as its number, which "
+            "you can also use), or use another data_dir",
         ),
-        ("node_id", "set the node_id it was made for, or use another data_dir"),
-        ("engine", "set the engine it was made with; engines do not read each other's files"),
+        ("node_id", "set the node_id it was created with, or use another data_dir"),
+        ("engine", "set the engine it was created with; engines cannot read each other's files"),
     ):
         stored_value, expected_value = getattr(stored, name), getattr(expected, name)
         if stored_value != expected_value:
@@ -439,8 +441,8 @@ def _check_empty(path: Path, problem: str, *ignored: str) -> None:
     names = sorted({entry.name for entry in path.iterdir()} - {*_IGNORED_NAMES, *ignored})
     if "member" in names:
         raise DataDirectoryForeign(
-            f"data directory {path} contains the data of an etcd; use another directory, and copy "
-            "the data as docs/operations/etcd/moving-from-etcd.md describes"
+            f"data directory {path} contains etcd data; use another directory, and migrate the "
+            "data as described in docs/operations/etcd/moving-from-etcd.md"
         )
     if names:
         raise DataDirectoryForeign(f"data directory {path} {problem.format(repr(names[0]))}")

@@ -1,4 +1,4 @@
-"""Recovers the durable state at the start of a node: a log mirror in memory, and the applied index.
+"""Recovers a node's durable state at startup: a log mirror in memory, and the applied index.
 
 A node writes to the durable log and to the store one after the other. After a crash between the two
 writes, one of them is ahead of the other. A store that is durable itself is usually ahead of the
@@ -35,8 +35,8 @@ from metastore.node.raft.storage import MemoryStorage
 BOOTSTRAP_INDEX = 1
 BOOTSTRAP_TERM = 1
 LOG_IS_GONE = (
-    "the log is empty, but this node had one: it has lost its log, and its votes are lost; "
-    "restore the log, or start the node with an empty data_dir"
+    "the log is empty, but this node had one: it has lost its log, and with it its votes; restore "
+    "the log, or start the node with an empty data_dir"
 )
 
 
@@ -109,8 +109,8 @@ def recover(
     """Recovers the log and the store, and resolves the differences between them.
 
     `initial_members` contains the members of a cluster that may be new. It is None for a node that
-    joins a cluster or has no place yet. `has_log` is True if an earlier start made the log durable,
-    so the cluster is not new.
+    joins a cluster or is not enrolled yet. `has_log` is True if an earlier start made the log
+    durable, so the cluster is not new.
 
     Raises StorageDamaged if the log and the store do not belong together, or if an initial member
     has lost its log."""
@@ -118,8 +118,8 @@ def recover(
     if not log.snapshot.index and not log.entries:
         if store.last_applied and not (initial_members is None and log.hard_state[0]):
             raise StorageDamaged(
-                f"the store holds the state of index {store.last_applied} but the log is missing; "
-                "restore this node from its peers instead of starting it"
+                f"the store contains the state at index {store.last_applied} but the log is "
+                "missing; restore this node from its peers instead of starting it"
             )
         if initial_members is not None:
             if has_log:
@@ -131,7 +131,7 @@ def recover(
         if not store.last_applied:
             return _join(log)
     elif not log.snapshot.index:
-        raise StorageDamaged("the log has entries but not the beginning that every log needs")
+        raise StorageDamaged("the log has entries, but its initial snapshot record is missing")
     base, entries = _resolve_start(log, store)
     if not entries and base != log.snapshot:
         raft_log.append((), None, base)
@@ -218,7 +218,7 @@ def _advance_store(base: SnapshotMeta, store: Store) -> None:
         return
     if base.index != BOOTSTRAP_INDEX or store.last_applied:
         raise StorageDamaged(
-            f"the log begins after index {base.index} but the store's state is that of "
+            f"the log starts after index {base.index}, but the store's state is at index "
             f"{store.last_applied}; a snapshot file is missing"
         )
     store.skip(base.index, base.term, base.configuration)

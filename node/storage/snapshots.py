@@ -43,8 +43,8 @@ class Sent(Struct, frozen=True):
 class Unusable(Struct, frozen=True):
     """A report to the loop that the store cannot read its own data or write a received snapshot.
 
-    The node must stop. Otherwise, the node would try again and again to update itself or its peers,
-    without success."""
+    The node must stop. Otherwise, the node would keep trying to update itself or its peers, without
+    success."""
 
     error: StorageDamaged | StorageFailed
 
@@ -234,7 +234,7 @@ class SnapshotManager:
         One thread at a time may call this method, but not the loop thread. Raises MalformedMessage,
         NotNow, StorageDamaged or StorageFailed. After an exception, the state is unchanged."""
         if self._is_prepared:
-            raise NotNow("the snapshot before this one has not been installed yet")
+            raise NotNow("the previous snapshot has not been installed yet")
         snapshot = unpack_snapshot_facts(facts, sender, self._node_id).snapshot
         try:
             self._store.prepare_snapshot(to_meta(snapshot), path)

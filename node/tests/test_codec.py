@@ -109,7 +109,7 @@ LOCAL = [
 
 @pytest.mark.parametrize("message", LOCAL, ids=lambda message: message.name)
 def test_local_and_storage_messages_cannot_be_encoded(message: m.Message) -> None:
-    with pytest.raises(RaftFailed, match="never leaves"):
+    with pytest.raises(RaftFailed, match="local message"):
         encode_messages([message])
 
 
@@ -139,7 +139,7 @@ REFUSED = {
     "entries older than what precedes them": row(1, 1, 5, 5, 4, 4, [ENTRY]),
     "entries newer than their message": row(1, 1, 2, 5, 2, 4, [ENTRY]),
     "an entry of term 0": row(1, 1, 3, 5, 0, 4, [[6, 0, 0, b"x"]]),
-    "an entry of unknown type": row(1, 1, 3, 5, 2, 4, [[6, 3, 3, b"x"]]),
+    "unknown entry type": row(1, 1, 3, 5, 2, 4, [[6, 3, 3, b"x"]]),
     "an entry with three fields": row(1, 1, 3, 5, 2, 4, [[6, 3, 0]]),
     "an entry whose data is text": row(1, 1, 3, 5, 2, 4, [[6, 3, 0, "x"]]),
     "entries that are bytes": row(1, 1, 3, 5, 2, 4, b"x"),
@@ -159,7 +159,7 @@ def test_a_payload_above_its_limit_is_refused_before_it_is_decoded(
     data = row(4, 1, 3, 5)
     monkeypatch.setattr(codec, "PAYLOAD_BYTES_MAX", len(data) - 1)
     monkeypatch.setattr(msgpack, "unpackb", None)
-    with pytest.raises(MalformedMessage, match="bytes, at most"):
+    with pytest.raises(MalformedMessage, match="the limit is"):
         decode_messages(data, SENDER)
 
 

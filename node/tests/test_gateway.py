@@ -64,14 +64,14 @@ def test_the_pause_between_failed_gateway_starts_doubles_up_to_a_limit(
     logger = Lines()
     with GatewayProcess(["/no/such/program"], logger):
         eventually("the lines are logged", lambda: len(logger.lines) >= 5)
-    assert [fields["started_again_in_s"] for _, fields in logger.lines[:5]] == [
+    assert [fields["restart_in_s"] for _, fields in logger.lines[:5]] == [
         0.001,
         0.002,
         0.004,
         0.004,
         0.004,
     ]
-    assert "could not be started" in logger.lines[0][1]["how"]
+    assert "could not be started" in logger.lines[0][1]["reason"]
 
 
 def test_a_gateway_start_that_failed_without_free_descriptors_is_repeated(
@@ -89,7 +89,7 @@ def test_a_gateway_start_that_failed_without_free_descriptors_is_repeated(
     with GatewayProcess([sys.executable, "-c", "import sys; sys.stdin.read()"], logger) as gateway:
         assert eventually("the gateway runs", lambda: gateway.pid)
     ((_, fields),) = logger.lines
-    assert fields["how"] == "it could not be started: [Errno 24] Too many open files"
+    assert fields["reason"] == "it could not be started: [Errno 24] Too many open files"
 
 
 def test_a_gateway_that_has_run_for_long_is_restarted_after_the_shortest_pause(
@@ -99,7 +99,7 @@ def test_a_gateway_that_has_run_for_long_is_restarted_after_the_shortest_pause(
     logger, times = Lines(), iter(range(0, 100_000, 100))
     with GatewayProcess([sys.executable, "-c", ""], logger, clock=lambda: next(times)):
         eventually("the lines are logged", lambda: len(logger.lines) >= 3)
-    assert {fields["started_again_in_s"] for _, fields in logger.lines[:3]} == {0.001}
+    assert {fields["restart_in_s"] for _, fields in logger.lines[:3]} == {0.001}
 
 
 def test_a_gateway_that_does_not_stop_is_killed(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -124,4 +124,4 @@ def test_a_gateway_that_hangs_is_reported_and_then_restarted(
         first = gateway.pid
         monkeypatch.setattr(supervised, "SILENT_STEPS_MAX", 10)
         eventually("the gateway is restarted", lambda: gateway.pid not in (0, first))
-    assert logger.lines[0][0] == "the etcd gateway hangs and is killed"
+    assert logger.lines[0][0] == "the etcd gateway is unresponsive and will be killed"

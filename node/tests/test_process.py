@@ -243,7 +243,8 @@ def test_an_engine_that_is_not_installed_is_refused_before_the_directory_is_crea
     code = process.main(["--node-id", "1", "--data-dir", str(data_dir), "--engine", "rocksdb"])
     assert code == NodeExitCode.CONFIGURATION
     assert (
-        "engine needs the package rocksdict: run pip install 'metastore" in capsys.readouterr().err
+        "engine requires the rocksdict package: run pip install 'metastore"
+        in capsys.readouterr().err
     )
     assert not data_dir.exists()
 

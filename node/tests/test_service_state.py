@@ -44,10 +44,10 @@ class Node:
 
 def test_a_node_reports_that_it_is_ready_as_soon_as_it_has_caught_up() -> None:
     node = Node()
-    node.leader_id, node.waits_for = 2, "the entries that it lacks"
+    node.leader_id, node.waits_for = 2, "replication to catch up"
     assert node.turn() == []
     node.waits_for = ""
-    assert node.turn() == [{"READY": "1", "STATUS": "Node 2 leads."}]
+    assert node.turn() == [{"READY": "1", "STATUS": "Node 2 is the leader."}]
     assert node.turn(1000.0) == []
     node.leader_id = 0
     assert node.turn() == [{"STATUS": "No leader is known."}]
@@ -63,7 +63,7 @@ def test_a_node_with_an_etcd_gateway_is_ready_only_when_the_gateway_is_ready() -
 
 def test_a_node_that_waits_for_a_leader_requests_more_time_from_the_service_manager() -> None:
     node = Node()
-    node.waits_for = "a leader: is a majority running?"
+    node.waits_for = "a leader (is a majority of the nodes running?)"
     for _ in range(3):
         assert node.turn(WAITING_S / 2) == []
         (report,) = node.turn(WAITING_S / 2)

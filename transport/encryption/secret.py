@@ -96,7 +96,9 @@ def read_secret_file(path: FilePath) -> tuple[Secret, ...]:
     lines = [line.strip() for line in _read(Path(path)).splitlines()]
     lines = [line for line in lines if line and not line.startswith(b"#")]
     if not 1 <= len(lines) <= 2 or not all(map(_SECRET.fullmatch, lines)):
-        reason = "it is not a secret file; copy that of a node, or run `metastore secret create`"
+        reason = (
+            "it is not a secret file; copy the file from a node, or run `metastore secret create`"
+        )
         raise SecretFileInvalid(path, reason)
     return tuple(dict.fromkeys(Secret(bytes.fromhex(line.decode())) for line in lines))
 
@@ -137,7 +139,9 @@ def create_secret_file(path: FilePath) -> Secret:
                 raise
         system.sync_path(path.absolute().parent)
     except FileExistsError:
-        reason = "it exists already; `metastore secret rotate` replaces the secret of a cluster"
+        reason = (
+            "it already exists; use `metastore secret rotate` to replace the secret of a cluster"
+        )
         raise SecretFileInvalid(path, reason) from None
     except OSError as error:
         raise SecretFileInvalid(path, error.strerror or str(error)) from None
@@ -145,19 +149,21 @@ def create_secret_file(path: FilePath) -> Secret:
 
 
 def begin_rotation(path: FilePath) -> None:
-    """Adds a next secret to the file. Raises SecretFileInvalid, also if it has one already."""
+    """Adds a next secret to the file. Raises SecretFileInvalid, for example if a rotation is
+    already in progress."""
     found = read_secret_file(path)
     if len(found) > 1:
-        reason = "a rotation has begun already; end it with `metastore secret finish`"
+        reason = "a rotation is already in progress; complete it with `metastore secret finish`"
         raise SecretFileInvalid(path, reason)
     _replace(Path(path), [*found, new_secret()])
 
 
 def finish_rotation(path: FilePath) -> None:
-    """Removes the old secret from the file. Raises SecretFileInvalid, also without a rotation."""
+    """Removes the old secret from the file. Raises SecretFileInvalid, for example if no rotation is
+    in progress."""
     found = read_secret_file(path)
     if len(found) == 1:
-        reason = "no rotation has begun; begin one with `metastore secret rotate`"
+        reason = "no rotation is in progress; start one with `metastore secret rotate`"
         raise SecretFileInvalid(path, reason)
     _replace(Path(path), found[1:])
 

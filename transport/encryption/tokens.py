@@ -1,9 +1,9 @@
-"""The text of a token, and the URL that gives a program its token and the cluster's addresses.
+"""The text of a token, and the URL that gives an application its token and the cluster's addresses.
 
     metastore://TOKEN@a,b,c
 
 TOKEN is base64url without padding of: the private key of the token, the cluster's public key, and a
-CRC-32 of both. During a rotation of the secret, the cluster's next public key follows the present
+CRC-32 of both. During a rotation of the secret, the cluster's next public key follows the current
 one. No repr and no error contains a token or any other part of a URL.
 """
 
@@ -24,11 +24,12 @@ _URL_CHARACTERS_MAX = 4096
 _TOKEN = re.compile(r"[A-Za-z0-9_-]{91}|[A-Za-z0-9_-]{134}")  # with one or two public keys
 # No part of a host name is longer, and every token is. So a token is never taken for an address.
 _TOO_LONG_FOR_A_HOST = re.compile(r"[A-Za-z0-9_-]{64}")
-_FORM = f"a URL has the form {SCHEME}TOKEN@HOST,HOST; `metastore token create` prints one"
+_FORM = f"the URL must have the form {SCHEME}TOKEN@HOST,HOST; `metastore token create` prints one"
 
 
 class Token(NamedTuple):
-    """The key pair of a program, and the public keys (Z85) of the cluster, the oldest first."""
+    """The key pair of an application, and the public keys (Z85) of the cluster, the oldest
+    first."""
 
     keys: Keys
     cluster_keys: tuple[str, ...]
@@ -63,7 +64,7 @@ def without_tokens(message: str) -> str:
 
 
 def without_secrets(message: str) -> str:
-    """Like `without_tokens`, and also hides a secret that was given in place of its file."""
+    """Like `without_tokens`, and also hides a secret that was given instead of its file name."""
     return re.sub(r"\b[0-9a-fA-F]{64}\b", "<secret>", without_tokens(message))
 
 
@@ -78,7 +79,7 @@ def parse_url(url: str) -> Url:
 
 
 def token_or_none(text: str) -> Token | None:
-    """Returns the token, or None if the text is no token. The text can also be the whole URL, or
+    """Returns the token, or None if the text is not a token. The text can also be the whole URL, or
     "Bearer TOKEN" as in HTTP."""
     if len(text) > _URL_CHARACTERS_MAX:
         return None

@@ -1,7 +1,7 @@
 """The connection to one peer: a DEALER socket to one of the peer's possible endpoints.
 
 peer_transport.py uses this module. An endpoint is an address and, with encryption, the keys of a
-secret. If no node or the wrong node answers, the next endpoint is tried.
+secret. If no node or the wrong node replies, the next endpoint is tried.
 """
 
 import itertools
@@ -100,8 +100,8 @@ class PeerConnection:
         socket = make_dealer(
             self._context,
             # The id contains the cluster, the incarnation and the dialled node. So neither a
-            # stranger with the same node id nor this node's link to another node can take over this
-            # connection (ROUTER_HANDOVER).
+            # foreign node with the same node id nor this node's link to another node can take over
+            # this connection (ROUTER_HANDOVER).
             routing_id=self._header + next(_dial_numbers).to_bytes(8, "big"),
             frame_bytes_max=limits.PEER_PAYLOAD_BYTES_MAX,
             send_max=limits.PEER_SEND_QUEUE_MAX,
@@ -156,7 +156,7 @@ class PeerConnection:
         """Dials the next endpoint if no node or the wrong node answers at the current one.
 
         If there is only one endpoint, dials it again. libzmq also reconnects on its own, but not
-        after a stranger has answered or a key was refused. libzmq does not always report these
+        after a foreign node has answered or a key was refused. libzmq does not always report these
         cases. libzmq also does not resolve the host name again, which may lead to another node by
         now. `now` is as in the constructor. Raises zmq.ZMQError if the process has no free
         descriptors. The next call then tries again. If `may_ask` is False, no QUESTION is sent."""

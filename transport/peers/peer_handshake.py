@@ -52,7 +52,7 @@ _REFUSALS = {refusal.value.encode(): refusal for refusal in PeerRefusal}
 
 
 class BootstrapId(NamedTuple):
-    """Identifies one bootstrap of a cluster. Only logs of the same bootstrap can be joined.
+    """Identifies one bootstrap of a cluster. Only logs of the same bootstrap can be merged.
 
     `origin` is computed from the list of initial members, so the initial members agree on it
     without a message. `seal` is a random number that comes with the first registration. It is 0
@@ -250,7 +250,8 @@ class PeerVerifier:
         return header.node_id if is_member else 0
 
     def note_refused(self, data: bytes) -> None:
-        """Stores that the sender of this header was refused, for at most REFUSED_SENDERS_MAX senders."""
+        """Stores that the sender of this header was refused, for at most REFUSED_SENDERS_MAX
+        senders."""
         self._refused[data] = None
         if len(self._refused) > REFUSED_SENDERS_MAX:
             del self._refused[next(iter(self._refused))]

@@ -47,13 +47,13 @@ DUPLICATE_S_MIN, DUPLICATE_GAP_S_MAX = 2.0, 5.0
 UNKNOWN_NODE_GRACE_S = 5.0  # a new member can send before this node has applied its entry
 _ADVICE = {
     PeerRefusal.OTHER_BOOTSTRAP: (
-        "; the logs of the two nodes begin in different bootstraps of this cluster. Decide whose "
-        "data to keep, and start the other node with an empty data_dir"
+        "; the two nodes belong to different bootstraps of this cluster. Decide whose data to "
+        "keep, and start the other node with an empty data_dir"
     ),
     PeerRefusal.OLD_INCARNATION: (
-        "; another process uses this node id, or has used it. If an older process of the "
-        "node still runs, stop it. If an older copy replaced the data_dir, votes and acknowledged "
-        "writes may be missing there: start the node with an empty data_dir"
+        "; another process is using this node id, or has used it. If an older process of the node "
+        "is still running, stop it. If the data_dir was restored from an older copy, it may be "
+        "missing votes and acknowledged writes: start the node with an empty data_dir"
     ),
 }
 
@@ -90,7 +90,7 @@ class PeerTransport:
         self._context = context
         self._node_id = node_id
         self._header = Header(cluster_id, node_id, directory_id, incarnation)
-        # Strangers get verdicts, too. With the id of the directory, they could pose as this node.
+        # Unknown nodes get verdicts, too. With the directory id, they could pose as this node.
         self._answer_header = encode_header(self._header._replace(directory_id=0))
         self._verifier = PeerVerifier(cluster_id, node_id, {})
         self._secrets = secrets
@@ -220,7 +220,7 @@ class PeerTransport:
             self._logged.add((sender, refusal))
             advice = _ADVICE.get(refusal, "")
             reason = _EXPLAINED.get(refusal, refusal.value)
-            _log.warning("refused a message of %s: %s%s", sender_name, reason, advice)
+            _log.warning("refused a message from %s: %s%s", sender_name, reason, advice)
 
     def _send_verdict(self, identity: bytes, verdict: bytes) -> None:
         try:
@@ -298,7 +298,7 @@ class PeerTransport:
             self._update_links()
         for peer, link in self._links.items():
             try:
-                # Without a bootstrap in its header, this node would look like a stranger.
+                # Without a bootstrap in its header, this node would look like a foreign node.
                 link.tick(now, self._verifier.knows_bootstrap)
             except zmq.ZMQError as error:
                 self._log_lack_of_sockets(error)
@@ -357,8 +357,8 @@ class PeerTransport:
         if not self._has_lacked_sockets:
             self._has_lacked_sockets = True
             _log.warning(
-                "cannot open a connection to another node: %s; this node tries again. Raise its "
-                "limit of open files (ulimit -n)",
+                "cannot open a connection to another node: %s; retrying. Raise this node's open "
+                "file limit (ulimit -n)",
                 error.strerror,
             )
 

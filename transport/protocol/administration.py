@@ -1,7 +1,7 @@
-"""The operations of administration, and their fields in the log of a node or a gateway.
+"""The administrative operations, and which of their fields appear in the audit log.
 
-Only the fields that are named here are shown. So no password, hash, secret or key of a token can
-reach a log, even if an operation gets a new field.
+Only the fields listed here are logged, so no password, hash, secret or token key can reach a log
+even if an operation gains a new field.
 """
 
 from collections.abc import Iterator
@@ -42,7 +42,7 @@ KINDS = frozenset((*_ACTIONS, member_ops.ChangeMembers))
 
 
 def actions_of(operation: Operation) -> Iterator[dict[str, Any]]:
-    """Yields the fields of one log line for each act of administration in the operation."""
+    """Yields the fields of one log line for each administrative action in the operation."""
     parts = operation.changes if isinstance(operation, member_ops.ChangeMembers) else (operation,)
     for part in parts:
         if type(part) in _ACTIONS:
@@ -61,7 +61,7 @@ def shown_grants_of(token: auth_ops.TokenRecord) -> Any:
 
 
 def shortened(text: str | bytes) -> str:
-    """Returns a text of a client for a field of a log line. base/log_lines.py escapes it."""
+    """Returns a client-supplied string for a field of a log line. base/log_lines.py escapes it."""
     start = text[:SHOWN_MAX]
     shown = start.decode(errors="backslashreplace") if isinstance(start, bytes) else str(start)
     return shown if len(text) <= SHOWN_MAX else f"{shown}..."
@@ -70,7 +70,7 @@ def shortened(text: str | bytes) -> str:
 def _shown(name: str, value: Any) -> Any:
     if name == "grants":
         if not value:
-            return ["those of the user"]
+            return ["same as the user"]
         shown = [
             f"{Permission(kind).name.lower()} {shortened(key)}"
             for kind, key, _ in value[:GRANTS_SHOWN_MAX]

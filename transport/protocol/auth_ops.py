@@ -1,8 +1,8 @@
 """Operations on users, roles, permissions and tokens. Engine, node, client and API share them.
 
-A request without a CallerHeader is the administrator's. A node puts a TokenHeader in front of each
-request of a token, so a SessionHeader after it must name a session of that user. The gateway puts
-the header of its caller after its own SessionHeader.
+A request without a CallerHeader runs as the administrator. A node puts a TokenHeader in front of
+each request of a token, so a SessionHeader after it must name a session of that user. The gateway
+puts the header of its caller after its own SessionHeader.
 """
 
 from enum import IntEnum
@@ -52,7 +52,7 @@ INVALID_MANAGEMENT = "etcdserver: invalid auth management"
 AUTH_OLD_REVISION = "etcdserver: revision of auth store is old"
 PERMISSION_DENIED = "etcdserver: permission denied"
 AUTH_NOT_ENABLED = "etcdserver: authentication is not enabled"
-UNKNOWN_TOKEN = "this token was revoked, or belongs to another cluster; ask for a new one"
+UNKNOWN_TOKEN = "this token was revoked, or belongs to another cluster; request a new token"
 
 
 Name: TypeAlias = Annotated[str, Meta(max_length=NAME_CHARACTERS_MAX)]

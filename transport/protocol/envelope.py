@@ -73,10 +73,10 @@ class Frame(Struct, frozen=True, array_like=True):
 
 
 class Hello(Frame, frozen=True):
-    """Asks a node for a Welcome.
+    """Requests a Welcome from a node.
 
-    With `other_than`, the node replies when it knows a leader with another id or term, or after
-    two election timeouts. So a client learns of a new leader without polling."""
+    With `other_than`, the node replies when it knows a leader with another id or term, or after two
+    election timeouts, which lets a client learn of a new leader without polling."""
 
     kind = Kind.HELLO
     cluster_id: int = 0  # 0 if any cluster will do
@@ -323,11 +323,11 @@ def decode_node_or_backup_frame(data: bytes) -> NodeFrame | NodeBackupFrame:
 
 def _decode(data: bytes, classes: Mapping[int, type[_Frame]], bytes_max: int) -> _Frame:
     if len(data) > bytes_max:
-        raise Malformed(f"frame over {bytes_max} bytes")
+        raise Malformed(f"frame exceeds {bytes_max} bytes")
     try:
         header = _decode_header(data)
     except ValidationError:
-        raise Malformed("a frame is an array [version, kind, request id, ...]") from None
+        raise Malformed("a frame must be an array [version, kind, request id, ...]") from None
     except DECODE_ERRORS as error:
         raise Malformed(describe(error)) from None
     if header.version != PROTOCOL_VERSION:
@@ -343,7 +343,7 @@ def _decode(data: bytes, classes: Mapping[int, type[_Frame]], bytes_max: int) ->
         reason = describe(error, decoder.type)
         if reason.startswith("expected array"):  # no field is named, so the frame's length is wrong
             names = ", ".join(frame_class.__struct_fields__)
-            reason = f"a {frame_class.__name__} frame has the fields {names}"
+            reason = f"a {frame_class.__name__} frame must have the fields {names}"
         raise Malformed(reason, header.request_id) from None
 
 

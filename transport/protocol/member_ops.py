@@ -24,7 +24,7 @@ PRIORITY_MAX = 1000
 # Error texts that programs compare.
 NO_SUCH_MEMBER = "metastore: there is no such member"
 REMOVED = "metastore: this node was removed from the cluster"
-RECOVERED_AT = REMOVED + " by a recovery, which has kept the log up to index {} of term {}"
+RECOVERED_AT = REMOVED + " by a recovery that kept the log up to index {} of term {}"
 LOST_DATA = "metastore: this node has lost its data"
 OTHER_BOOTSTRAP = "metastore: this node's log comes from another bootstrap of the cluster"
 WOULD_LOSE_QUORUM = "metastore: the change would lose the quorum"
@@ -50,8 +50,8 @@ class MemberInfo(NamedTuple):
     """A member, as results describe it.
 
     `name` is only for display. `client_urls` contains the URLs of the node's etcd gateway,
-    separated by commas, or "" if the node has no gateway. `peer_urls` is the address `peer` in the
-    words of an etcd client or flag, or ""."""
+    separated by commas, or "" if the node has no gateway. `peer_urls` is the address `peer` as an
+    etcd client or flag specified it, or ""."""
 
     node_id: int
     role: str
@@ -105,7 +105,7 @@ class JoinRequest(_Change, frozen=True, tag=2):
 
 
 class Enrollment(_Change, frozen=True, tag=6):
-    """A node without data asks for its place. `node_id` is 0 if any id is right."""
+    """An empty node's request for a member ID. `node_id` is 0 if any ID is acceptable."""
 
     role: Role
     peer: _Text
@@ -118,7 +118,8 @@ class Enrollment(_Change, frozen=True, tag=6):
 
 
 class Probe(_Change, frozen=True, tag=7):
-    """A node asks what another one is to it. Every node answers, and nothing changes."""
+    """A query for the receiver's relation to the sender. Every node replies, and nothing
+    changes."""
 
     directory_id: Unsigned
     incarnation: Unsigned
@@ -127,7 +128,7 @@ class Probe(_Change, frozen=True, tag=7):
 
 
 class Relation(IntEnum):
-    """The relation between the node that answers a probe and its sender."""
+    """The relation between the node that replies to a probe and the probe's sender."""
 
     SELF = 1
     EMPTY = 2  # has no log
@@ -146,7 +147,7 @@ class ProbeReply(NamedTuple):
 
 
 class MemberUpdate(_Change, frozen=True, tag=5):
-    """Changes a member. "" and None keep the present value."""
+    """Changes a member. "" and None keep the current value."""
 
     peer: _Text
     client: _Text
@@ -228,7 +229,7 @@ class ChangeMembers(NodeOperation, frozen=True, tag=49):
     def __post_init__(self) -> None:
         is_alone = len(self.changes) == 1
         if not is_alone and any(isinstance(one, Enrollment | Probe) for one in self.changes):
-            raise ValueError("an enrollment or a probe is a request of its own")
+            raise ValueError("an enrollment or a probe must be the only change in its request")
 
 
 class MoveLeader(NodeOperation, frozen=True, tag=50):

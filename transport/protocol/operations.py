@@ -113,8 +113,8 @@ class Alarm(IntEnum):
 class Stamp(NamedTuple):
     """The readings of the clocks of a machine.
 
-    `uptime_ms` is steady, but two values are comparable only if their `boot_id` is the same.
-    `wall_ms` counts from 1970, and jumps when somebody sets the clock."""
+    `uptime_ms` is monotonic, but two values are comparable only if their `boot_id` is the same.
+    `wall_ms` counts from 1970, and jumps when someone sets the clock."""
 
     boot_id: int
     uptime_ms: int
@@ -124,7 +124,7 @@ class Stamp(NamedTuple):
 class Rights(Protocol):
     """The permissions of a user without the role root; see engines/auth/authorizer.py.
 
-    Each method returns what the user may not do, such as "write 'a/k'", or "" if the user may."""
+    Each method returns what the user may not do, such as "write 'a/k'", or "" if it is allowed."""
 
     def read(self, key: bytes, range_end: bytes = b"") -> str: ...
     def write(self, key: bytes, range_end: bytes = b"") -> str: ...
@@ -323,7 +323,9 @@ class Compare(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
 
     def __post_init__(self) -> None:
         if isinstance(self.operand, bytes) != (self.target == CompareTarget.VALUE):
-            raise ValueError("a value is compared with bytes, and all other targets with a number")
+            raise ValueError(
+                "a value must be compared with bytes, and all other targets with a number"
+            )
 
 
 class Txn(Operation, frozen=True, tag=5):
@@ -395,7 +397,7 @@ class ExtendedPut(Operation, frozen=True, tag=21):
 
 
 class Add(Operation, frozen=True, tag=22):
-    """Adds to a value that is a number in digits."""
+    """Adds to a value that is stored as a decimal integer."""
 
     key: bytes
     amount: Int64
@@ -672,7 +674,7 @@ class AlarmChange(Operation, frozen=True, tag=19):
 
 
 class Unquarantine(Operation, frozen=True, tag=20):
-    """Lets the replica of a node serve clients again."""
+    """Allows a node's replica to serve clients again."""
 
     node_id: Unsigned
 

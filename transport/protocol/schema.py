@@ -72,8 +72,10 @@ NO_SPACE = "etcdserver: mvcc: database space exceeded"
 CORRUPT_CLUSTER = "etcdserver: corrupt cluster"
 # Messages of MetaStore only; etcd has no sessions.
 SESSION_NOT_FOUND = "metastore: session not found"
-SESSION_ANSWERED = "metastore: this command of the session was answered before"
-REPLY_TOO_LARGE = "metastore: applied before; the reply was too large to be stored"
+SESSION_ANSWERED = "metastore: the reply to this session command was already acknowledged"
+REPLY_TOO_LARGE = (
+    "metastore: the request was already applied, but its reply was too large to be stored"
+)
 
 StoreOperation: TypeAlias = DataOperation | AuthOperation | CallerHeader
 
@@ -313,7 +315,7 @@ def check_request(operations: Sequence[Operation]) -> None:
     MalformedRequest."""
     count = len(operations)
     if not count:
-        raise MalformedRequest("a request without operations")
+        raise MalformedRequest("the request has no operations")
     if count > OPERATIONS_MAX and count > OPERATIONS_MAX + isinstance(operations[0], TokenHeader):
         raise _too_many(count)
     if count == 1 and type(operations[0]) not in _HEADERS_AND_TXN:
@@ -328,11 +330,11 @@ def check_request(operations: Sequence[Operation]) -> None:
             has_caller = has_caller or isinstance(operation, CallerHeader)
         elif has_caller and type(operation) is CredentialsGet:
             # The gateway needs credentials to check logins, but must never return them to a user.
-            raise MalformedRequest("credentials cannot be read in a user's name")
+            raise MalformedRequest("credentials cannot be read on behalf of a user")
 
 
 def _too_many(count: int) -> MalformedRequest:
-    return MalformedRequest(f"{count} operations, at most {OPERATIONS_MAX}")
+    return MalformedRequest(f"the request has {count} operations, the limit is {OPERATIONS_MAX}")
 
 
 def _check_depth(transaction: Txn, levels_left: int) -> None:
@@ -360,8 +362,8 @@ def _check_header(operations: Sequence[Operation], position: int) -> None:
     if is_pair and len(operations) > 2:
         return
     if isinstance(operations[position], SessionHeader):
-        raise MalformedRequest("a session's header comes first, with operations after it")
-    raise MalformedRequest("a user's header comes right before operations, once")
+        raise MalformedRequest("a session header must come first and be followed by operations")
+    raise MalformedRequest("a user header must appear once, directly before the operations")
 
 
 def _explain(
@@ -373,14 +375,14 @@ def _explain(
         return MalformedRequest("not an array")
     if len(arrays) > OPERATIONS_MAX + 1:
         return _too_many(len(arrays))
-    problem, _, place = str(error).rpartition(" - at ")
-    position, *path = map(int, re.findall(r"\d+", place))
+    problem, _, location = str(error).rpartition(" - at ")
+    position, *path = map(int, re.findall(r"\d+", location))
     array, is_step = arrays[position], False
     while len(path) >= 2 and array[0] == code_of(Txn) and _field_at(Txn, path[0]) != "compares":
         array, path, is_step = array[path[0]][path[1]], path[2:], True
     code = _code_or_none(array)
     if code is None:
-        return MalformedRequest("an operation is an array that starts with its code")
+        return MalformedRequest("an operation must be an array that starts with its code")
     if code not in kinds:
         return UnknownOperation(code, is_sole=len(arrays) == 1 and not is_step)
     kind = kinds[code]
@@ -434,7 +436,7 @@ def decode_results(operations: Sequence[Operation], data: bytes) -> list[Result]
 
 
 def decode_only_result(kind: type[Success], data: bytes) -> Success | Failure:
-    """Returns the result of a request with one operation that is no transaction. Raises
+    """Returns the result of a request with one operation that is not a transaction. Raises
     MalformedResults, and no other exception."""
     try:
         (encoded,) = _split(data)
@@ -512,5 +514,5 @@ def decode_internal_or_none(batch: Sequence[Any]) -> tuple[int, Sequence[Operati
         return None
     _, term, data = batch
     if type(term) is not int or type(data) is not bytes:
-        raise MalformedRequest("an internal entry is [nil, term, operations]")
+        raise MalformedRequest("an internal entry must be [nil, term, operations]")
     return term, _INTERNAL_REQUESTS.decode(data)

@@ -1,11 +1,11 @@
 """The cluster version, which determines the operations that a leader may write to its log.
 
-A node stops at a log entry that it cannot decode. So each member registers the highest cluster
-version that its release supports, and the lowest of these numbers is the version of the cluster
-(node/member_record.py). The leader refuses operations of a higher version.
+A node stops at a log entry that it cannot decode. Each member therefore registers the highest
+cluster version that its release supports, and the lowest of these numbers is the version of the
+cluster (node/member_record.py). The leader refuses operations of a higher version.
 
 A release that adds an operation raises CLUSTER_VERSION_MAX by one, and declares this number as the
-`cluster_version` of the operation. A new flag or field needs a rule of its own in `version_needed`.
+`cluster_version` of the operation. A new flag or field needs its own rule in `version_needed`.
 """
 
 from collections.abc import Sequence

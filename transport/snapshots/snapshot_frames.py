@@ -80,7 +80,7 @@ def encode_offer(transfer_id: int, size: int, digest: bytes, meta: dict[str, Any
     Raises ValueError if the packed `meta` has more than SNAPSHOT_META_BYTES_MAX bytes."""
     packed = msgpack.packb(meta)
     if len(packed) > SNAPSHOT_META_BYTES_MAX:
-        raise ValueError(f"snapshot meta over {SNAPSHOT_META_BYTES_MAX} bytes")
+        raise ValueError(f"snapshot metadata exceeds {SNAPSHOT_META_BYTES_MAX} bytes")
     return bytes(msgpack.packb((FrameKind.OFFER, transfer_id, size, digest, packed)))
 
 
@@ -96,16 +96,16 @@ def decode_sender_frame(parts: list[bytes]) -> SenderFrame:
     if kind == FrameKind.OFFER and len(parts) == 1:
         transfer_id, size, digest, packed = fields
         if size < 0 or len(digest) != DIGEST_BYTES:
-            raise Malformed("an offer names a size and a sha256")
+            raise Malformed("invalid OFFER: bad size or digest length")
         if len(packed) > SNAPSHOT_META_BYTES_MAX:
-            raise Malformed(f"snapshot meta over {SNAPSHOT_META_BYTES_MAX} bytes")
+            raise Malformed(f"snapshot metadata exceeds {SNAPSHOT_META_BYTES_MAX} bytes")
         return Offer(transfer_id, size, digest, decode(dict[str, Any], packed, Malformed))
     if kind == FrameKind.CHUNK and len(parts) == 2:
         if not 0 < len(parts[1]) <= SNAPSHOT_CHUNK_BYTES:
-            raise Malformed(f"a chunk has 1 to {SNAPSHOT_CHUNK_BYTES} bytes")
+            raise Malformed(f"invalid CHUNK: must have 1 to {SNAPSHOT_CHUNK_BYTES} bytes")
         transfer_id, offset, crc32 = fields
         return Chunk(transfer_id, offset, crc32, parts[1])
-    raise Malformed(f"kind {kind} with {len(parts)} frames is not a sender's")
+    raise Malformed(f"invalid sender message: kind {kind} with {len(parts)} frames")
 
 
 def decode_receiver_frame(parts: list[bytes]) -> ReceiverFrame:
@@ -120,16 +120,16 @@ def decode_receiver_frame(parts: list[bytes]) -> ReceiverFrame:
             return Declined(fields[0], fields[1][:_REASON_CHARACTERS_MAX])
         if kind == FrameKind.COMPLETED:
             return Completed(*fields)
-    raise Malformed(f"kind {kind} with {len(parts)} frames is not a receiver's")
+    raise Malformed(f"invalid receiver message: kind {kind} with {len(parts)} frames")
 
 
 def _decode_body(parts: list[bytes]) -> tuple[int, tuple[Any, ...]]:
     if not parts:
-        raise Malformed("no body")
+        raise Malformed("missing body")
     fields = unpack(parts[0], Malformed)
     if type(fields) is not tuple or not fields or type(fields[0]) is not int:
-        raise Malformed("a body is an array that starts with its kind")
+        raise Malformed("the body must be an array that starts with its kind")
     shape = _SHAPES.get(fields[0])
     if shape is None or tuple(type(field) for field in fields[1:]) != shape:
-        raise Malformed(f"kind {fields[0]} with other fields than its own")
+        raise Malformed(f"unexpected fields for kind {fields[0]}")
     return fields[0], fields[1:]

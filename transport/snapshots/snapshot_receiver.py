@@ -61,7 +61,7 @@ class Active(NamedTuple):
 
 class Preparation(threading.Thread):
     """Prepares a completely received file for the store. This can take minutes and cannot be
-    interrupted. Meanwhile, the receiver's thread continues to answer the sender."""
+    interrupted. Meanwhile, the receiver's thread continues to reply to the sender."""
 
     def __init__(self, active: Active, path: Path, prepare: OnFile) -> None:
         super().__init__(name="snapshot-preparation", daemon=True)
@@ -84,18 +84,17 @@ class SnapshotReceiver:
     the first call of `set_members`. With `curve`, connections are encrypted, and the ZAP handler
     must admit only nodes. The caller passes these functions:
 
-    - `accept(sender, meta)` returns whether this node wants the sender's snapshot now.
-    - `prepare(sender, meta, path)` prepares the complete, synced file for the store. This function
-      runs on a thread of its own and may take any time. If `prepare` raises an exception, the
-      receiver deletes the file and sends the reason to the sender.
-    - `on_received(sender, meta, path)` gets the prepared file and owns it from then on.
-    - `died(error)` is called if the receiver's thread ends for another reason than `close`.
+    - `accept(sender, meta)` returns whether this node wants the sender's snapshot now. -
+    `prepare(sender, meta, path)` prepares the complete, synced file for the store. This function
+    runs on its own thread and may take any time. If `prepare` raises an exception, the receiver
+    deletes the file and sends the reason to the sender. - `on_received(sender, meta, path)` gets
+    the prepared file and owns it from then on. - `died(error)` is called if the receiver's thread
+    ends for another reason than `close`.
 
     `accept` and `on_received` run on the receiver's thread and must not block. A newer accepted
     offer replaces the current transfer, but not while a file is being prepared.
 
-    Raises ListenFailed if the socket cannot listen, and OSError if the directory cannot be used.
-    """
+    Raises ListenFailed if the socket cannot listen, and OSError if the directory cannot be used."""
 
     def __init__(
         self,
@@ -115,7 +114,7 @@ class SnapshotReceiver:
         watch: MonitorHook = None,
     ) -> None:
         clean_directory(directory)
-        # Strangers get replies, too. With the id of the directory, they could pose as this node.
+        # Unknown nodes get replies, too. With the directory id, they could pose as this node.
         self._header = encode_header(Header(cluster_id, node_id, 0, incarnation))
         self._verifier = PeerVerifier(cluster_id, node_id, {})
         self._members: tuple[Mapping[int, int], Collection[int]] = ({}, ())
@@ -162,13 +161,13 @@ class SnapshotReceiver:
         self._bootstrap = bootstrap
 
     def change_key(self, keys: Keys) -> None:
-        """Listens with other keys in a moment, and closes all connections."""
+        """Switches to other keys asynchronously, and closes all connections."""
         self._thread.call(lambda: change_server_key(self._router, keys))
 
     def counters(self) -> dict[str, int]:
         """Returns a copy of the counters, as {event: count}.
 
-        Events are "received", "resumed", "refused", "declined", "bad chunk", "answer lost" and the
+        Events are "received", "resumed", "refused", "declined", "bad chunk", "reply lost" and the
         texts of PeerRefusal."""
         return dict(self._counters)
 
@@ -309,7 +308,9 @@ class SnapshotReceiver:
         self._active = None
         path = active.file.finish_or_none()
         if path is None:
-            self._decline(active.identity, active.offer.transfer_id, "the file's digest differs")
+            self._decline(
+                active.identity, active.offer.transfer_id, "the file's digest does not match"
+            )
             return
         preparation = Preparation(active, path, self._prepare)
         preparation.start()
@@ -346,4 +347,4 @@ class SnapshotReceiver:
             reply = [identity, self._header, encode_body(kind, *fields)]
             self._router.send_multipart(reply, zmq.NOBLOCK)
         except zmq.ZMQError:
-            self._counters["answer lost"] += 1  # without a reply, the sender repeats its offer
+            self._counters["reply lost"] += 1  # without a reply, the sender repeats its offer

@@ -35,7 +35,7 @@ from metastore.transport.snapshots.snapshot_frames import (
 from metastore.transport.sockets import Context, Socket, open_dealer
 
 STOPPED = "stopped"
-BUSY = "a snapshot is already on its way to this peer"
+BUSY = "a snapshot is already being sent to this peer"
 _POLL_MS = 50
 _WINDOW_BYTES = limits.SNAPSHOT_CHUNK_BYTES * limits.SNAPSHOT_WINDOW_CHUNKS
 
@@ -201,7 +201,7 @@ class _Transfer:
                 if isinstance(frame, Declined):
                     return f"declined: {frame.reason}"
                 self._on_progress(frame.received, frame.rewind)
-            # A receiver that has the whole file prepares it. Each answer then counts as progress.
+            # A receiver that has the whole file prepares it. Each reply then counts as progress.
             if self._confirmed > confirmed_before or self._confirmed == self._size:
                 progressed_at = answered_at
         return STOPPED
@@ -223,7 +223,7 @@ class _Transfer:
             self._file.seek(self._sent)
             data = self._file.read(min(limits.SNAPSHOT_CHUNK_BYTES, self._size - self._sent))
             if not data:
-                raise OSError("the snapshot file became shorter while it was sent")
+                raise OSError("the snapshot file was truncated while it was being sent")
             body = encode_body(FrameKind.CHUNK, self._transfer_id, self._sent, zlib.crc32(data))
             if not self._send([body, data]):
                 return

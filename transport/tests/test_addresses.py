@@ -66,10 +66,10 @@ def test_an_invalid_address_to_connect_to_is_refused_and_quoted_in_the_error(tex
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        ("tcp://a:1;tcp://b:2", "separate several with commas"),
-        ("tcp://a:1 tcp://b:2", "separate several with commas"),
-        ("tcp://::1:7001", "an IPv6 address belongs in"),
-        ("tcp://fe80::1%eth0:7001", "an IPv6 address belongs in"),
+        ("tcp://a:1;tcp://b:2", "with commas"),
+        ("tcp://a:1 tcp://b:2", "with commas"),
+        ("tcp://::1:7001", "must be enclosed in"),
+        ("tcp://fe80::1%eth0:7001", "must be enclosed in"),
     ],
 )
 def test_several_addresses_and_an_ipv6_address_without_brackets_get_different_errors(

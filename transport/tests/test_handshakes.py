@@ -490,7 +490,7 @@ def test_refusals_of_too_many_different_keys_are_counted_but_no_longer_logged(
         refusals.note("client", f"key {number}", "not known")
     assert refusals.as_dict() == {"client": {"not known": REFUSED_SENDERS_MAX * 10}}
     assert len(caplog.records) == REFUSED_SENDERS_MAX + 1
-    assert "only counted" in caplog.records[-1].getMessage()
+    assert "counted but not logged" in caplog.records[-1].getMessage()
 
 
 def test_refusals_are_logged_again_after_the_list_of_keys_has_expired(

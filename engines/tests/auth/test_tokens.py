@@ -96,9 +96,9 @@ def test_a_new_user_does_not_inherit_the_tokens_of_a_deleted_one() -> None:
 
 REFUSED: dict[str, Operation] = {
     "user name is empty": token_add("", JOBS),
-    "there is no user 'new'": token_add("new"),
-    "a token with this key exists": token_add("new", JOBS, key="web"),
-    "the role root allows everything": token_add("root", JOBS),
+    "'new' does not exist": token_add("new"),
+    "already exists": token_add("new", JOBS, key="web"),
+    "root role": token_add("root", JOBS),
     "the user 'operator' has other roles": token_add("operator", JOBS),
     "other users have the role 'web'": token_add("web", CONFIG, key="second"),
     "exceed the size limit": token_add("new", JOBS),

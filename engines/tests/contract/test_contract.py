@@ -515,5 +515,5 @@ def row(name: bytes, *value: object) -> tuple[bytes, bytes]:
 def test_loading_a_malformed_user_or_role_raises_storage_damaged(
     damaged: tuple[bytes, bytes],
 ) -> None:
-    with pytest.raises(StorageDamaged, match="row of a user or role"):
+    with pytest.raises(StorageDamaged, match="user or role row"):
         State(MemoryRecords(), [damaged])

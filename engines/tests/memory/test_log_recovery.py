@@ -176,9 +176,9 @@ def test_an_outdated_snapshot_or_compaction_changes_nothing(disk: Any) -> None:
 @pytest.mark.parametrize(
     ("entries", "sentence"),
     [
-        ([entry(7)], "does not fit"),
-        ([entry(2)], "does not fit"),
-        ([entry(6, 2), entry(8, 2)], "does not fit"),
+        ([entry(7)], "cannot append"),
+        ([entry(2)], "cannot append"),
+        ([entry(6, 2), entry(8, 2)], "cannot append"),
         ([entry(6, 1)], "has term 1 after 2"),
         ([entry(6, 3), entry(7, 2)], "has term 2 after 3"),
     ],
@@ -223,7 +223,7 @@ def test_recovery_refuses_an_entry_that_the_snapshot_already_contains(
     monkeypatch.setattr("metastore.engines.durable_log.check_order", lambda *_: None)
     log.append([entry(2)], None, None)
     log.sync()
-    with pytest.raises(StorageDamaged, match="under the snapshot"):
+    with pytest.raises(StorageDamaged, match="covered by snapshot"):
         open_log(disk)
 
 
@@ -242,7 +242,9 @@ def test_recovery_refuses_a_segment_with_a_missing_or_second_start_record(
         payload = start if kind == RecordKind.SEGMENT else encode_hard_state((1, 1, 0))
         data += encode_record(kind, payload, sequence=1, start=len(data), synced=0)
     (tmp_path / "log-0000000000000001.segment").write_bytes(data)
-    with pytest.raises(StorageDamaged, match="inside a segment" if place else "not the start"):
+    with pytest.raises(
+        StorageDamaged, match="inside a segment" if place else "missing segment header"
+    ):
         WriteAheadLog(tmp_path).recover()
 
 
@@ -339,7 +341,7 @@ def test_a_full_disk_stops_the_log_until_a_restart_with_free_space(disk: Any) ->
 
 def test_the_log_refuses_calls_before_recovery_and_after_close(disk: Any) -> None:
     log = WriteAheadLog(DIRECTORY, files=disk.files)
-    with pytest.raises(StorageFailed, match="not recovered"):
+    with pytest.raises(StorageFailed, match="not been recovered"):
         log.append([entry(1)], None, None)
     log.recover()
     log.close()

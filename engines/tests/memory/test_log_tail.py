@@ -241,12 +241,12 @@ def test_a_missing_segment_is_refused(tmp_path: Path) -> None:
     paths = sorted(tmp_path.glob("*.segment"))
     middle = paths[2].read_bytes()
     paths[2].unlink()
-    with pytest.raises(StorageDamaged, match="before it is missing"):
+    with pytest.raises(StorageDamaged, match="preceding segment"):
         reopen(tmp_path)
     paths[2].write_bytes(middle)
     for path in paths[:3]:
         path.unlink()
-    with pytest.raises(StorageDamaged, match="in no segment"):
+    with pytest.raises(StorageDamaged, match="missing from both"):
         reopen(tmp_path)
 
 
@@ -260,7 +260,7 @@ def test_a_segment_of_another_log_is_refused(tmp_path: Path) -> None:
         log.close()
     name = sorted(path.name for path in (tmp_path / "ours").iterdir())[-1]
     (tmp_path / "ours" / name).write_bytes((tmp_path / "theirs" / name).read_bytes())
-    with pytest.raises(StorageDamaged, match="does not begin where"):
+    with pytest.raises(StorageDamaged, match="does not start where"):
         reopen(tmp_path / "ours")
 
 

@@ -49,7 +49,7 @@ def test_an_unrelated_module_with_the_name_rocksdb_is_refused(tmp_path: Path) ->
         text=True,
     )
     assert "missing:" in ran.stderr
-    assert "another module" in ran.stderr
+    assert "not the python-rocksdb" in ran.stderr
 
 
 class SlowDatabase:

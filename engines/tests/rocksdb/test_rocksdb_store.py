@@ -90,7 +90,7 @@ def test_a_snapshot_fails_and_leaves_no_files_if_another_one_is_installed_meanwh
     binding.before_checkpoint = lambda: install(source, store, tmp_path / "received")
     done: queue.Queue[Exception | None] = queue.Queue()
     meta = store.save_snapshot(done.put)
-    assert "overtaken" in str(done.get(timeout=30))
+    assert "superseded" in str(done.get(timeout=30))
     assert store.latest_snapshot() == source.latest_snapshot()
     with pytest.raises(FileNotFoundError):
         store.export_snapshot(meta)

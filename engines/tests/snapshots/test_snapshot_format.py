@@ -108,7 +108,7 @@ def test_a_snapshot_file_with_a_flipped_or_missing_byte_is_refused(path: Path) -
             with pytest.raises(StorageDamaged, match=path.name):
                 check_bytes(path, Files())
     path.write_bytes(whole + b"\x00")
-    with pytest.raises(StorageDamaged, match="follows the footer"):
+    with pytest.raises(StorageDamaged, match="after the footer"):
         read_whole(path, Files())
 
 
@@ -130,22 +130,22 @@ RECORD = (b"k", b"", 6, 6, 1, 0)
     ("blocks", "problem"),
     [
         (WHOLE[1:], "kind 1"),
-        (WHOLE[:1], "too early"),
-        ([(1, (9, 2, b"", 77)), WHOLE[1]], "other fields"),
+        (WHOLE[:1], "end of file"),
+        ([(1, (9, 2, b"", 77)), WHOLE[1]], "unexpected fields"),
         ([WHOLE[0], (5, (1, 0, 0))], "promised"),
         ([WHOLE[0], (2, [RECORD]), (5, (1, 2, 0))], "promised"),
-        ([WHOLE[0], (2, 7), WHOLE[1]], "no array"),
+        ([WHOLE[0], (2, 7), WHOLE[1]], "not an array"),
         ([WHOLE[0], (2, [7]), WHOLE[1]], "list of arrays"),
         ([WHOLE[0], (2, [[]]), WHOLE[1]], "list of arrays"),
-        ([WHOLE[0], (2, [RECORD[:-1]]), WHOLE[1]], "not a record"),
-        ([WHOLE[0], (2, [(b"k", 1, 6, 6, 1, 0)]), WHOLE[1]], "not a record"),
+        ([WHOLE[0], (2, [RECORD[:-1]]), WHOLE[1]], "invalid record"),
+        ([WHOLE[0], (2, [(b"k", 1, 6, 6, 1, 0)]), WHOLE[1]], "invalid record"),
         ([WHOLE[0], (2, [RECORD, (b"a", b"", 6, 6, 1, 0)]), WHOLE[1]], "keys are not in order"),
         ([WHOLE[0], (2, [RECORD]), (2, [RECORD]), WHOLE[1]], "of a key are not in order"),
         ([WHOLE[0], (2, [(b"k", b"", 6, 78, 1, 0)]), WHOLE[1]], "of a key are not in order"),
-        ([WHOLE[0], (3, [(7,)]), WHOLE[1]], "not the keys"),
-        ([WHOLE[0], (3, [(7, 8)]), WHOLE[1]], "not the keys"),
+        ([WHOLE[0], (3, [(7,)]), WHOLE[1]], "invalid key list"),
+        ([WHOLE[0], (3, [(7, 8)]), WHOLE[1]], "invalid key list"),
         ([WHOLE[0], (3, [(7, b"k"), (6, b"k")]), WHOLE[1]], "revisions are not in order"),
-        ([WHOLE[0], (4, [(b"k",)]), WHOLE[1]], "not a meta row"),
+        ([WHOLE[0], (4, [(b"k",)]), WHOLE[1]], "invalid meta row"),
         ([WHOLE[0], (4, [(b"k", b""), (b"k", b"")]), WHOLE[1]], "rows are not in order"),
         ([WHOLE[0], (4, [(b"k", b"")]), (2, [RECORD]), (5, (1, 1, 0))], "kind 5"),
     ],

@@ -124,11 +124,11 @@ class SimulatedBinding(FailStop):
 
     def create_family(self, name: str) -> None:
         create = self._database.create_family
-        self._change("create_family", f"making the family {name} of", lambda: create(name))
+        self._change("create_family", f"creating column family {name} of", lambda: create(name))
 
     def drop_family(self, name: str) -> None:
         drop = self._database.drop_family
-        self._change("drop_family", f"dropping the family {name} of", lambda: drop(name))
+        self._change("drop_family", f"dropping column family {name} of", lambda: drop(name))
 
     def checkpoint(self, path: Path) -> None:
         """Creates a checkpoint. If this fails, only the caller gets an error, and the binding stays
@@ -141,7 +141,7 @@ class SimulatedBinding(FailStop):
             if not self._faults.lies:
                 database.flush(database.families.values())
         except Exception as error:
-            raise translated(f"making the checkpoint {path}", error) from error
+            raise translated(f"creating the checkpoint {path}", error) from error
 
     def open_checkpoint(self, path: Path) -> Binding:
         return self._open_other(path)

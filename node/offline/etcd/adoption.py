@@ -95,7 +95,7 @@ class _EtcdContent:
 
     def __init__(self, reader: BoltReader, snapshot: Path, progress: Progress) -> None:
         if buckets.KEY not in reader.buckets:
-            raise StorageDamaged(f"{snapshot}: a database without a bucket of keys is not etcd's")
+            raise StorageDamaged(f"{snapshot}: not an etcd database: the key bucket is missing")
         self._reader = reader
         self._snapshot = snapshot
         self._progress = progress
@@ -160,9 +160,9 @@ class _EtcdContent:
             if is_deletion:
                 record = tombstone(record[KEY], revision)
             elif record[MOD] != revision or not 0 < record[CREATE] <= revision:
-                raise self._damaged(name, f"its value is of revision {record[MOD]}")
+                raise self._damaged(name, f"its value has revision {record[MOD]}")
             elif record[VERSION] < 1:
-                raise self._damaged(name, f"version {record[VERSION]} of a key")
+                raise self._damaged(name, f"invalid key version {record[VERSION]}")
             if count % _PROGRESS_CHANGES == 0:
                 self._progress("reading", reader.pages_read, reader.page_count)
             yield record
@@ -176,7 +176,7 @@ class _EtcdContent:
                 raise self._damaged(name, str(error)) from None
             lease, ttl_s = stored.ID, stored.TTL
             if buckets.LEASE_ID.pack(lease) != name or not lease:
-                raise self._damaged(name, f"a lease {lease:x} of another name")
+                raise self._damaged(name, f"lease {lease:x} is stored under a different id")
             if len(self.state.leases) >= LEASES_MAX:
                 raise self._damaged(name, f"more than {LEASES_MAX} leases")
             self.state.leases.add(lease, min(max(ttl_s, LEASE_TTL_MIN_S), LEASE_TTL_MAX_S))
@@ -200,7 +200,7 @@ class _EtcdContent:
         if value is None:
             return 0
         if len(value) != buckets.U64.size or value[0] & 0x80:
-            raise self._damaged(name, "no number")
+            raise self._damaged(name, "not a valid integer")
         number: int = buckets.U64.unpack(value)[0]
         return number
 
@@ -212,9 +212,9 @@ def _decode_record(data: bytes) -> KeyValue:
     """Raises DecodeError, or ValueError if the record has values that etcd never writes."""
     kv = mvcc.KeyValue.FromString(data)
     if not kv.key:
-        raise ValueError("an empty key")
+        raise ValueError("empty key")
     if min(kv.create_revision, kv.mod_revision, kv.version) < 0:
-        raise ValueError("a negative revision")
+        raise ValueError("negative revision")
     return (kv.key, kv.value, kv.create_revision, kv.mod_revision, kv.version, kv.lease)
 
 

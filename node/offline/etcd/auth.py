@@ -2,7 +2,7 @@
 
 Both systems store passwords as bcrypt hashes, so the hashes are copied. The secret that signs
 tokens is not copied, because etcd has none. A secret derived from the file would be known to
-everyone who has the file. So a gateway gives the cluster a new secret.
+everyone who has the file, so a gateway gives the cluster a new secret.
 
     auth       authEnabled 1, authRevision 8
     authUsers  name: authpb.User
@@ -43,7 +43,7 @@ def read_auth(reader: BoltReader, auth: AuthTables) -> None:
             auth.is_enabled = value == b"\x01"
         elif name == REVISION:
             if len(value) != buckets.U64.size or value[0] & 0x80:
-                raise ValueError("the revision of users and roles is no number")
+                raise ValueError("the auth revision is not a valid integer")
             auth.revision = max(FIRST_AUTH_REVISION, buckets.U64.unpack(value)[0])
     # etcd does not store when a password was set. So every password gets the current revision.
     for user, record in list(auth.users.items()):
@@ -74,7 +74,7 @@ def _users(auth: AuthTables) -> Items:
 def _user(name: bytes, data: bytes) -> User:
     user = authpb.User.FromString(data)
     if user.name != name:
-        raise ValueError(f"the user {user.name!r} has the name of another one, {name!r}")
+        raise ValueError(f"user {user.name!r} is stored under a different name, {name!r}")
     return User(user.password, FIRST_AUTH_REVISION, tuple(sorted(set(user.roles))))
 
 
@@ -83,11 +83,11 @@ def _grants(name: bytes, data: bytes) -> Iterable[Grant]:
     once."""
     role = authpb.Role.FromString(data)
     if role.name != name:
-        raise ValueError(f"the role {name!r} has another name inside")
+        raise ValueError(f"role {name!r} is stored under a different name")
     by_range: dict[tuple[bytes, bytes], int] = {}
     for grant in role.keyPermission:
         if grant.permType not in tuple(Permission):
-            raise ValueError(f"the role {name!r} grants {grant.permType}, which is no permission")
+            raise ValueError(f"role {name!r} has an unknown permission type {grant.permType}")
         by_range[grant.key, grant.range_end] = grant.permType
     return [(kind, *range_) for range_, kind in sorted(by_range.items())]
 
@@ -96,4 +96,4 @@ def _text(name: bytes) -> str:
     try:
         return name.decode()
     except UnicodeDecodeError:
-        raise ValueError(f"the name {name!r} is no text") from None
+        raise ValueError(f"name {name!r} is not valid UTF-8") from None

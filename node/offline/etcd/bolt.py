@@ -171,7 +171,7 @@ class BoltReader:
         buckets: dict[bytes, tuple[int, bytes]] = {}
         for name, (flags, value) in self._walk(self._meta.root, b"the root"):
             if len(buckets) >= BUCKETS_MAX or len(name) + len(value) > PAGE_BYTES_MAX:
-                raise self.damaged("more buckets than etcd has", self._meta.root)
+                raise self.damaged("too many buckets for an etcd database", self._meta.root)
             buckets[name] = (flags, value)
         return buckets
 
@@ -187,13 +187,13 @@ class BoltReader:
             if second is not None and second.page_bytes == page_bytes:
                 valid.append(second)
         if not valid:
-            raise StorageDamaged(f"{self._path}: no meta page of a bbolt database is whole")
+            raise StorageDamaged(f"{self._path}: no valid bbolt meta page found")
         meta = max(valid, key=lambda candidate: candidate.transaction)
         if meta.page_bytes not in PAGE_SIZES:
-            raise self.damaged(f"pages of {meta.page_bytes} bytes", 0)
+            raise self.damaged(f"invalid page size of {meta.page_bytes} bytes", 0)
         if not _META_PAGES < meta.page_count <= self._size_bytes // meta.page_bytes:
             raise self.damaged(
-                f"{meta.page_count} pages of {meta.page_bytes} bytes are expected, the file has "
+                f"expected {meta.page_count} pages of {meta.page_bytes} bytes, but the file has "
                 f"{self._size_bytes} bytes",
                 0,
             )
@@ -224,34 +224,38 @@ class BoltReader:
         last: bytes | None = None
         for element in self._elements(data, self._meta.root):
             if element.page != _INLINE or (last is not None and element.key <= last):
-                raise self.damaged(f"bucket {name!r} holds no leaf in order", self._meta.root)
+                raise self.damaged(
+                    f"bucket {name!r} does not contain a sorted leaf", self._meta.root
+                )
             last = element.key
             yield element.key, (element.flags, element.value)
 
     def _page(self, page: int, name: bytes) -> Iterator[_Element]:
         page_bytes = self._meta.page_bytes
         if not _META_PAGES <= page < self._meta.page_count:
-            raise self.damaged(f"bucket {name!r} refers to it, but the file lacks it", page)
+            raise self.damaged(f"referenced by bucket {name!r}, but missing from the file", page)
         header = os.pread(self._descriptor, PAGE_HEADER.size, page * page_bytes)
         if len(header) < PAGE_HEADER.size:
-            raise self.damaged("the file ends too early", page)
+            raise self.damaged("unexpected end of file", page)
         stored_number, _, _, overflow = PAGE_HEADER.unpack(header)
         if stored_number != page:
-            raise self.damaged(f"its header has the number {stored_number}", page)
+            raise self.damaged(f"its header has page number {stored_number}", page)
         if page + overflow >= self._meta.page_count:
-            raise self.damaged(f"{overflow} further pages belong to it, beyond the end", page)
+            raise self.damaged(
+                f"its {overflow} overflow pages extend past the end of the file", page
+            )
         for number in range(page, page + overflow + 1):
             if self._pages_in_use[number >> 3] & 1 << (number & 7):
-                raise self.damaged("it is in use twice", number)
+                raise self.damaged("it is referenced twice", number)
             self._pages_in_use[number >> 3] |= 1 << (number & 7)
         size_bytes = (overflow + 1) * page_bytes
         if size_bytes > PAGE_RUN_BYTES_MAX:
-            raise self.damaged(f"{size_bytes} bytes of one page are too many", page)
+            raise self.damaged(f"a page of {size_bytes} bytes is too large", page)
         return self._elements(os.pread(self._descriptor, size_bytes, page * page_bytes), page)
 
     def _elements(self, data: bytes, page: int) -> Iterator[_Element]:
         if len(data) < PAGE_HEADER.size:
-            raise self.damaged("a page without a header", page)
+            raise self.damaged("missing page header", page)
         _, flags, count, _ = PAGE_HEADER.unpack_from(data)
         if flags not in (LEAF, BRANCH):
             raise self.damaged(f"neither a leaf nor a branch (flags {flags:#x})", page)
@@ -272,7 +276,7 @@ class BoltReader:
             start = offset + position
             end = start + key_bytes + value_bytes
             if bytes_left < 0 or start < PAGE_HEADER.size + count * layout.size or end > len(data):
-                raise self.damaged(f"element {number} lies outside of it", page)
+                raise self.damaged(f"element {number} is outside the page", page)
             middle = start + key_bytes
             yield _Element(kind, child, data[start:middle], data[middle:end])
 
@@ -450,22 +454,22 @@ def check_hash(path: Path, progress: Progress) -> None:
     size_bytes = path.stat().st_size
     if size_bytes % _BLOCK_BYTES != HASH_BYTES:
         raise StorageDamaged(
-            f"{path}: {size_bytes} bytes: an etcd snapshot is a database and {HASH_BYTES} bytes "
-            "with its hash; this one was cut, or was copied out of a data directory "
-            "(--skip-hash-check takes it as it is)"
+            f"{path}: unexpected size of {size_bytes} bytes: an etcd snapshot is a database "
+            f"followed by a {HASH_BYTES}-byte hash; this file was truncated or copied from a data "
+            "directory (use --skip-hash-check to accept it)"
         )
     digest, hashed_bytes, total_bytes = hashlib.sha256(), 0, size_bytes - HASH_BYTES
     with path.open("rb", buffering=0) as file:
         while hashed_bytes < total_bytes:
             piece = file.read(min(_READ_BYTES, total_bytes - hashed_bytes))
             if not piece:
-                raise StorageDamaged(f"{path}: the file became shorter while it was read")
+                raise StorageDamaged(f"{path}: the file was truncated while it was being read")
             digest.update(piece)
             hashed_bytes += len(piece)
             progress("hash", hashed_bytes, total_bytes)
         stored_digest = file.read(HASH_BYTES)
     if digest.digest() != stored_digest:
-        raise StorageDamaged(f"{path}: its SHA-256 is not the one at its end: it is damaged")
+        raise StorageDamaged(f"{path}: SHA-256 mismatch: the file is damaged")
 
 
 @contextmanager

@@ -1,6 +1,6 @@
 """The buckets of an etcd database, their contents, and the encoding of a revision.
 
-This module only converts values. The names and layouts are those of etcd 3.4 and 3.5.
+This module only converts values. The names and layouts are the same as in etcd 3.4 and 3.5.
 
     key    revision 8 | '_' | position in the revision 8 | 't' for a deletion: KeyValue
     lease  id 8: Lease
@@ -35,11 +35,11 @@ def encode_revision(revision: int, position: int, *, is_deletion: bool = False) 
 
 
 def decode_revision(data: bytes) -> tuple[int, int, bool]:
-    """Returns (revision, position, is_deletion). Raises ValueError if `data` is no such key."""
+    """Returns (revision, position, is_deletion). Raises ValueError if `data` is not such a key."""
     if len(data) not in (_REVISION.size, _REVISION.size + 1):
         raise ValueError(f"a revision has {_REVISION.size} bytes, or one more for a deletion")
     revision, separator, position = _REVISION.unpack_from(data)
     mark = data[_REVISION.size :]
     if separator != b"_" or mark not in (b"", _DELETED) or revision >> 63 or position >> 63:
-        raise ValueError(f"{data!r} is no revision")
+        raise ValueError(f"{data!r} is not a revision")
     return revision, position, mark == _DELETED

@@ -1,4 +1,4 @@
-"""The components that know the members of the cluster, and the place of this node among them."""
+"""The components that track the cluster's members and this node's own membership."""
 
 from collections.abc import Callable, Collection
 

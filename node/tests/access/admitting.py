@@ -33,11 +33,11 @@ GET = Request(5, 0, schema.encode_request([schema.range_(b"app/k")]))
 PUT = Request(6, 0, schema.encode_request([schema.put(b"app/k", b"")]))
 FULL = (
     ErrorCode.UNAVAILABLE,
-    "this node serves 2 connections at most (setting connections_max)",
+    "this node accepts at most 2 connections (setting connections_max)",
 )
 BUSY = (
     ErrorCode.UNAVAILABLE,
-    "3 requests of this connection are pending; wait for some replies",
+    "this connection already has 3 pending requests; wait for some replies",
 )
 
 

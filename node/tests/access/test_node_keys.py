@@ -57,7 +57,7 @@ def test_an_invalid_file_changes_nothing_and_is_logged_once(security: NodeSecuri
         security.reload()
         security.reload()
     assert (security.secrets, len(lines)) == (secrets, 1)
-    assert security.problem.endswith("the previous secret stays in force")
+    assert security.problem.endswith("the previous secret remains in use")
     security.file.path.write_bytes(content)
     security.reload()
     assert not security.problem

@@ -61,6 +61,6 @@ def test_a_new_node_of_an_earlier_release_is_refused() -> None:
 
 
 def test_version_zero_is_refused() -> None:
-    assert "no cluster version" in refusal(
+    assert "not a valid cluster version" in refusal(
         three(), structs.replace(join(3), version_max=0), code=Code.INVALID_ARGUMENT
     )

@@ -61,7 +61,7 @@ class Waiting:
 
 def test_the_first_member_bootstraps_when_all_others_have_applied() -> None:
     first = Waiting(1)
-    assert first.hears(2).startswith("a new cluster would need here:30 without data")
+    assert first.hears(2).startswith("a new cluster requires here:30")
     assert not first.enrolled
     first.hears(3)
     assert first.enrolled == [Enrolled(1, INITIAL_MEMBERS)]
@@ -131,7 +131,9 @@ def test_a_new_node_gets_a_place_outside_the_configuration() -> None:
 
 
 def test_an_empty_node_never_takes_the_place_of_a_node_that_answers() -> None:
-    assert "node 3 has another data directory" in refusal(three(), applicant(3, demands=3))
+    assert "node 3 is registered with another data directory" in refusal(
+        three(), applicant(3, demands=3)
+    )
 
 
 def test_an_empty_node_loses_the_vote_of_its_earlier_self_and_joins_as_a_learner() -> None:
@@ -140,7 +142,7 @@ def test_an_empty_node_loses_the_vote_of_its_earlier_self_and_joins_as_a_learner
     assert list(found.change.changes) == one(ChangeType.REMOVE, 3)
     put, *_ = decode_edits(found.change.context)
     after = three().changed(ConfigurationState(voters=(1, 2)), put=put, index=2)
-    assert "another data directory has taken the position" in refusal(after, join(3))
+    assert "now registered with another data directory" in refusal(after, join(3))
     assert made(after, join(3, directory_id=EMPTY))[0] == one(ChangeType.ADD_LEARNER, 3)
 
 

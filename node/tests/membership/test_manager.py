@@ -180,8 +180,8 @@ def test_a_change_that_would_lose_the_quorum_is_refused_unless_forced() -> None:
     cluster.isolate(3)
     cluster.run(ELECTION_TIMEOUT_TICKS + 1)
     assert cluster.refusal(remove(2)) == (
-        "metastore: the change would lose the quorum: of the voters 1, 3 only one answers; "
-        "missing: 3. Start them first, or repeat with --force"
+        "metastore: the change would lose the quorum: of the voters 1, 3, only one is reachable; "
+        "missing: 3. Start them first, or retry with --force"
     )
     assert voters(cluster) == (1, 2, 3)
     cluster.do(remove(2), is_forced=True)
@@ -248,7 +248,7 @@ def test_a_new_leader_refuses_changes_until_it_has_committed_an_entry_of_its_ter
 def test_a_follower_refuses_membership_changes() -> None:
     cluster = MemberCluster(3)
     found = cluster.outcome(2, cluster.begin(2, remove(3)))
-    assert found == (ErrorCode.NOT_LEADER, ("this node does not lead; node 1 leads",))
+    assert found == (ErrorCode.NOT_LEADER, ("this node is not the leader; node 1 is the leader",))
 
 
 def test_a_join_from_another_bootstrap_is_logged_once_without_the_advice_for_the_sender() -> None:
@@ -259,7 +259,7 @@ def test_a_join_from_another_bootstrap_is_logged_once_without_the_advice_for_the
             assert "start node 2 with an empty data_dir" in refused.fields[0]
     (line,) = logged
     assert (line["event"], line["sender"]) == ("another bootstrap of this cluster exists", 2)
-    assert "keep the one that has the majority" in line["advice"]
+    assert "has a majority" in line["advice"]
     assert "empty data_dir" not in str(line)
 
 
@@ -315,7 +315,7 @@ def test_a_request_whose_entry_cannot_be_applied_is_answered_with_an_error() -> 
     found = cluster.outcome(1, waiter)
     assert found is not None
     assert found.code == Code.FAILED_PRECONDITION
-    assert found.fields[0].startswith("metastore: the change could not be made: ")
+    assert found.fields[0].startswith("metastore: the membership change failed: ")
 
 
 def test_a_request_whose_entry_another_leader_replaced_is_answered_with_not_leader() -> None:
@@ -331,7 +331,7 @@ def test_a_request_whose_entry_another_leader_replaced_is_answered_with_not_lead
     assert cluster.manager(1).membership.get(5) is not None
     assert cluster.outcome(1, waiter) == (
         ErrorCode.NOT_LEADER,
-        ("another leader's change took its place",),
+        ("the change was superseded by another leader's change",),
     )
 
 

@@ -35,14 +35,15 @@ def refusal(
 
 def test_a_quorum_refusal_lists_the_missing_voters() -> None:
     assert refusal(of(*["voter"] * 4), remove(3), alive=(3,)) == (
-        "metastore: the change would lose the quorum: of the voters 1, 2, 4 only one answers; "
-        "missing: 2, 4. Start them first, or repeat with --force"
+        "metastore: the change would lose the quorum: of the voters 1, 2, 4, only one is "
+        "reachable; "
+        "missing: 2, 4. Start them first, or retry with --force"
     )
 
 
 def test_a_quorum_refusal_states_how_many_voters_answer() -> None:
     message = refusal(of(*["voter"] * 6), remove(3), alive=(2, 3))
-    assert "of the voters 1, 2, 4, 5, 6 only 2 nodes answer; missing: 4, 5, 6." in message
+    assert "of the voters 1, 2, 4, 5, 6, only 2 are reachable; missing: 4, 5, 6." in message
     message = refusal(of("voter", "voter", "voter"), remove(1), alive=())
     assert "of the voters 2, 3 none answers; missing: 2, 3." in message
 
@@ -57,7 +58,7 @@ def test_the_quorum_check_counts_the_voters_after_the_change(change: MemberChang
 
 def test_a_promotion_that_would_lose_the_quorum_is_refused() -> None:
     membership = with_learner(of("voter", "voter", "voter"), record(4, "learner"))
-    assert "of the voters 1, 2, 3, 4 only 2 nodes answer" in refusal(
+    assert "of the voters 1, 2, 3, 4, only 2 are reachable" in refusal(
         membership, promote(4), alive=(2,)
     )
     assert isinstance(planned(membership, promote(4), alive=(2, 4)), ChangePlan)
@@ -81,11 +82,11 @@ def test_a_joint_change_needs_a_quorum_of_the_old_and_of_the_new_voters() -> Non
     five = of(*["voter"] * 5)
     assert isinstance(planned(five, remove(4), remove(5), alive=(2, 3)), ChangePlan)
     # The new half alone would do: 1 and 2 of 1, 2, 3.
-    assert "of the voters 1, 2, 3, 4, 5 only 2 nodes answer" in refusal(
+    assert "of the voters 1, 2, 3, 4, 5, only 2 are reachable" in refusal(
         five, remove(4), remove(5), alive=(2,)
     )
     # The old half alone would do: 1, 4 and 5 of all.
-    assert "of the voters 1, 2, 3 only one answers" in refusal(
+    assert "of the voters 1, 2, 3, only one is reachable" in refusal(
         five, remove(4), remove(5), alive=(4, 5)
     )
 

@@ -78,7 +78,7 @@ def test_registration_waits_for_a_node_to_answer_and_logs_the_reason_once(
     asked.registrar.ask()
     for _ in range(8):
         rounds.get(timeout=REPORT_S)
-    assert log.reasons.get(timeout=REPORT_S) == f"no node answers at {shown(later)}"
+    assert log.reasons.get(timeout=REPORT_S) == f"no node is reachable at {shown(later)}"
     assert log.reasons.empty()
     monkeypatch.setattr(registration, "TIMEOUT_S_MAX", 2.0)
     node(1, later)
@@ -94,7 +94,7 @@ def test_a_handshake_that_fails_late_is_no_sign_of_another_secret(
     monkeypatch.setattr(request_client.RequestClient, "handshake_event", lambda _: event)
     address = free_address()
     asking([address]).registrar.ask()
-    assert log.reasons.get(timeout=REPORT_S) == f"no node answers at {shown(address)}"
+    assert log.reasons.get(timeout=REPORT_S) == f"no node is reachable at {shown(address)}"
 
 
 def test_registration_is_retried_after_the_process_had_no_free_file_descriptors(
@@ -121,7 +121,7 @@ def test_a_node_without_other_addresses_logs_that_it_does_not_lead_yet(
     asked = asking([])
     asked.registrar.ask()
     reason = log.reasons.get(timeout=REPORT_S)
-    assert reason == "this node does not lead yet, and there is no other one"
+    assert reason == "this node is not the leader yet, and there are no other members"
 
 
 def test_the_same_failure_reason_is_logged_again_for_the_next_registration(
@@ -142,7 +142,7 @@ def test_each_round_tries_a_limited_number_of_addresses(
     follower, beyond = node(1), node(2)
     follower.answers = [failed(ErrorCode.NOT_LEADER)]
     asking([follower.address, beyond.address]).registrar.ask()
-    assert log.reasons.get(timeout=REPORT_S) == f"no node leads at {shown(follower.address)}"
+    assert log.reasons.get(timeout=REPORT_S) == f"there is no leader at {shown(follower.address)}"
     assert not beyond.joins
 
 
@@ -247,7 +247,7 @@ def test_a_refused_key_is_logged_as_the_reason(node: Any, asking: Any, log: Reco
     asked = asking([refusing.address], curves=lambda: curves)
     asked.registrar.ask()
     reason = log.reasons.get(timeout=REPORT_S)
-    assert reason == f"the key of this node is refused at {shown(refusing.address)}"
+    assert reason == f"this node's key was refused at {shown(refusing.address)}"
 
 
 def error_of(report: object) -> Exception:
@@ -310,7 +310,7 @@ def test_registration_fails_if_all_addresses_belong_to_other_clusters(
     error = error_of(asking([refusing.address, other.address]).answer())
     assert isinstance(error, JoinRefused)
     assert f"this is cluster 8 at {shown(refusing.address)}" in str(error)
-    assert f"a node of cluster 9 answers at {shown(other.address)}" in str(error)
+    assert f"the node belongs to cluster 9 at {shown(other.address)}" in str(error)
     assert not refusing.joins + other.joins, "a stranger is not told who we are"
 
 
@@ -335,7 +335,7 @@ def test_registration_fails_if_only_the_node_itself_belongs_to_the_cluster(
     itself.leader_id = 0
     error = error_of(asking([stranger.address, itself.address]).answer())
     output = f"this is cluster 8 at {shown(stranger.address)}"
-    assert str(error) == f"{registration.ONLY_FOREIGN} (answers: {output})"
+    assert str(error) == f"{registration.ONLY_FOREIGN} (replies: {output})"
     assert not itself.joins
 
 
@@ -381,7 +381,7 @@ def test_registration_continues_if_one_address_is_foreign_and_another_does_not_a
     reason = log.reasons.get(timeout=REPORT_S)
     assert (
         reason
-        == f"this is cluster 8 at {shown(stranger.address)}; no node answers at {shown(later)}"
+        == f"this is cluster 8 at {shown(stranger.address)}; no node is reachable at {shown(later)}"
     )
     node(2, later)
     assert isinstance(asked.reports.get(timeout=REPORT_S), Registered)

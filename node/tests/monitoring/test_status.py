@@ -48,7 +48,7 @@ def test_the_initial_status_is_that_of_a_follower_without_a_leader(settings: Set
 def test_a_node_is_not_ready_before_its_loop_runs(settings: Settings) -> None:
     """`metastore ready` can ask while the node still opens its data."""
     board = StatusBoard(settings, started(1))
-    assert board.answer("status")["waits_for"] == "the end of its start"
+    assert board.answer("status")["waits_for"] == "startup to finish"
 
 
 def test_the_status_board_implements_the_raft_node_interface_of_the_stores(

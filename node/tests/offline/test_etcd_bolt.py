@@ -103,7 +103,7 @@ def test_the_reader_uses_the_meta_page_of_the_newer_transaction(tmp_path: Path) 
     assert read(path)["key"] == numbered(1000)
     data[:PAGE_BYTES] = encode_meta(0, first._replace(root=1 << 40, transaction=9))
     path.write_bytes(data)
-    with pytest.raises(StorageDamaged, match="the file lacks it"):
+    with pytest.raises(StorageDamaged, match="missing from the file"):
         read(path)
 
 
@@ -119,7 +119,7 @@ def test_a_file_is_readable_with_one_damaged_meta_page_but_not_with_two(
     assert read(path)["key"] == numbered(1000)
     data[PAGE_BYTES - place + 40] ^= 1
     path.write_bytes(data)
-    with pytest.raises(StorageDamaged, match="no meta page"):
+    with pytest.raises(StorageDamaged, match="no valid bbolt meta page"):
         read(path)
 
 
@@ -157,7 +157,7 @@ def test_a_page_that_is_referred_to_twice_is_damage(tmp_path: Path) -> None:
         branch = first_branch(data)
         pack_into("<Q", data, branch + 16 + 16 + 8, unpack_from("<Q", data, branch + 16 + 8)[0])
 
-    assert "in use twice" in damaged(tmp_path, repeat)
+    assert "referenced twice" in damaged(tmp_path, repeat)
 
 
 def test_a_branch_page_that_contains_itself_is_damage(tmp_path: Path) -> None:
@@ -165,19 +165,19 @@ def test_a_branch_page_that_contains_itself_is_damage(tmp_path: Path) -> None:
         branch = first_branch(data)
         pack_into("<Q", data, branch + 16 + 8, branch // PAGE_BYTES)
 
-    assert "in use twice" in damaged(tmp_path, loop)
+    assert "referenced twice" in damaged(tmp_path, loop)
 
 
 def test_pages_beyond_the_end_of_the_file_are_damage(tmp_path: Path) -> None:
     def promise_more(data: bytearray, meta: Meta) -> None:
         change_metas(data, meta._replace(page_count=meta.page_count + 1))
 
-    assert "are expected" in damaged(tmp_path, promise_more)
+    assert "but the file has" in damaged(tmp_path, promise_more)
 
     def overflow(data: bytearray, meta: Meta) -> None:
         pack_into("<I", data, 3 * PAGE_BYTES + 12, 0xFFFFFFFF)
 
-    assert "beyond the end" in damaged(tmp_path, overflow)
+    assert "past the end" in damaged(tmp_path, overflow)
 
 
 def test_an_impossible_page_size_is_damage(tmp_path: Path) -> None:
@@ -186,7 +186,7 @@ def test_an_impossible_page_size_is_damage(tmp_path: Path) -> None:
         pack_into("<I", data, 16 + 8, 1)
         pack_into("<Q", data, 16 + 56, fnv_1a(bytes(data[16 : 16 + 56])))
 
-    assert "pages of 1 bytes" in damaged(tmp_path, shrink)
+    assert "page size of 1 bytes" in damaged(tmp_path, shrink)
 
 
 def test_elements_that_overlap_are_damage(tmp_path: Path) -> None:
@@ -200,17 +200,17 @@ def test_elements_that_overlap_are_damage(tmp_path: Path) -> None:
             pack_into("<II", data, element + 8, 0, 16 + (count - number) * 16)
             pack_into("<I", data, element + 4, (count - number) * 16)
 
-    assert "outside of it" in damaged(tmp_path, overlap)
+    assert "outside the page" in damaged(tmp_path, overlap)
 
 
 @pytest.mark.parametrize(
     ("layout", "offset", "value", "message"),
     [
-        ("<Q", 0, 4, "has the number 4"),
+        ("<Q", 0, 4, "page number 4"),
         ("<H", 8, 0x10, "neither a leaf nor a branch"),
         ("<H", 10, 0xFFFF, "do not fit"),
-        ("<I", 20, 1 << 31, "outside of it"),  # an element beyond its page
-        ("<I", 20, 0, "outside of it"),  # an element inside the table of elements
+        ("<I", 20, 1 << 31, "outside the page"),  # an element beyond its page
+        ("<I", 20, 0, "outside the page"),  # an element inside the table of elements
     ],
 )
 def test_a_wrong_number_in_a_leaf_is_damage(
@@ -222,7 +222,11 @@ def test_a_wrong_number_in_a_leaf_is_damage(
 
 @pytest.mark.parametrize(
     ("limit", "message"),
-    [("DEPTH_MAX", "deeper"), ("PAGE_RUN_BYTES_MAX", "too many"), ("BUCKETS_MAX", "more buckets")],
+    [
+        ("DEPTH_MAX", "deeper"),
+        ("PAGE_RUN_BYTES_MAX", "too large"),
+        ("BUCKETS_MAX", "too many buckets"),
+    ],
 )
 def test_a_file_beyond_a_limit_is_damage(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit: str, message: str

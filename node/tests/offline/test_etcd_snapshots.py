@@ -294,7 +294,7 @@ def test_an_etcd_snapshot_with_a_wrong_hash_is_refused(tmp_path: Path) -> None:
 def test_a_truncated_etcd_snapshot_is_refused(tmp_path: Path) -> None:
     snapshot = etcd.write(tmp_path / "etcd", KEYS)
     snapshot.write_bytes(snapshot.read_bytes()[:-7])
-    assert "was cut" in refused(snapshot, tmp_path)
+    assert "truncated" in refused(snapshot, tmp_path)
 
 
 def test_a_database_without_a_hash_is_accepted_only_with_skip_hash_check(tmp_path: Path) -> None:
@@ -307,23 +307,23 @@ def test_a_database_without_a_hash_is_accepted_only_with_skip_hash_check(tmp_pat
     ("keys", "others", "problem"),
     [
         ([(b"\0" * 16, b"")], {}, "17 bytes"),
-        ([(b"\0" * 17, b"")], {}, "no revision"),
-        ([(b"\xff" * 8 + b"_" + bytes(8), b"")], {}, "no revision"),
+        ([(b"\0" * 17, b"")], {}, "not a revision"),
+        ([(b"\xff" * 8 + b"_" + bytes(8), b"")], {}, "not a revision"),
         ([(buckets.encode_revision(2, 0), b"\xff")], {}, "parsing message"),
-        ([(buckets.encode_revision(3, 0), etcd.put(b"k", b"", 2)[1])], {}, "of revision 2"),
-        ([etcd.put(b"k", b"", 2, create=3)], {}, "of revision 2"),
+        ([(buckets.encode_revision(3, 0), etcd.put(b"k", b"", 2)[1])], {}, "has revision 2"),
+        ([etcd.put(b"k", b"", 2, create=3)], {}, "has revision 2"),
         ([etcd.put(b"k", b"", 2, version=0)], {}, "version 0"),
         ([etcd.put(b"k", b"", 2, version=-1)], {}, "negative revision"),
         ([etcd.put(b"", b"", 2)], {}, "empty key"),
         ([], {"authUsers": [(b"u", b"\xff")]}, "parsing message"),
-        ([], {"lease": [(b"12345678", etcd.lease(5, 9)[1])]}, "another name"),
+        ([], {"lease": [(b"12345678", etcd.lease(5, 9)[1])]}, "a different"),
         ([], {"lease": [(b"12345678", b"\xff")]}, "parsing message"),
-        ([], {"meta": [(b"consistent_index", b"\xff" * 8)]}, "no number"),
+        ([], {"meta": [(b"consistent_index", b"\xff" * 8)]}, "not a valid integer"),
         ([], {"meta": [(b"finishedCompactRev", b"12")]}, "17 bytes"),
         (
             [],
             {"authUsers": [(b"u", auth.User(name=b"other").SerializeToString())]},
-            "name of another",
+            "different name",
         ),
         (
             [],
@@ -335,10 +335,14 @@ def test_a_database_without_a_hash_is_accepted_only_with_skip_hash_check(tmp_pat
                     )
                 ]
             },
-            "no permission",
+            "unknown permission",
         ),
-        ([], {"authUsers": [(b"\xff", auth.User(name=b"\xff").SerializeToString())]}, "no text"),
-        ([], {"auth": [(b"authRevision", b"1")]}, "no number"),
+        (
+            [],
+            {"authUsers": [(b"\xff", auth.User(name=b"\xff").SerializeToString())]},
+            "not valid UTF-8",
+        ),
+        ([], {"auth": [(b"authRevision", b"1")]}, "not a valid integer"),
     ],
 )
 def test_an_etcd_snapshot_with_invalid_records_is_refused_with_the_reason(
@@ -358,12 +362,12 @@ def test_a_bbolt_database_of_another_program_is_refused(tmp_path: Path) -> None:
         writer.bucket(b"other", [(b"a", b"b")])
         writer.finish()
     etcd.seal(path)
-    assert "not etcd's" in refused(path, tmp_path)
+    assert "not an etcd database" in refused(path, tmp_path)
 
 
 def test_an_etcd_snapshot_with_too_high_a_log_index_is_refused(tmp_path: Path) -> None:
     snapshot = etcd.write(tmp_path / "etcd", KEYS, meta=etcd.meta(index=(1 << 63) - 1))
-    assert "does not fit 64 bits" in refused(snapshot, tmp_path)
+    assert "64-bit limit" in refused(snapshot, tmp_path)
 
 
 def test_more_leases_than_a_cluster_may_have_are_refused(

@@ -169,8 +169,8 @@ class AppendText(Operation, frozen=True):
     [
         (schema.put(b"a", b"1"), "put 'a' = '1'"),
         (schema.put(b"a", b"", lease=255), "put 'a' = '' under lease ff"),
-        (schema.put(b"a", b"", ignore_value=True), "put 'a' = the value it has"),
-        (schema.put(b"a", b"1", ignore_lease=True), "put 'a' = '1' under the lease it has"),
+        (schema.put(b"a", b"", ignore_value=True), "put 'a' = its current value"),
+        (schema.put(b"a", b"1", ignore_lease=True), "put 'a' = '1' under its current lease"),
         (schema.delete_range(b"a"), "delete 'a'"),
         (schema.delete_range(b"a", b"b"), "delete 'a' to 'b'"),
         (schema.delete_range(b"\0", b"\0"), "delete all keys"),
@@ -191,7 +191,7 @@ class AppendText(Operation, frozen=True):
         (QuarantineChange(3, 33, True), "quarantine node 3 with directory 33"),
         (QuarantineChange(3, 33, False), "unquarantine node 3 with directory 33"),
         (Unquarantine(3), "unquarantine node 3"),
-        (ComputeDigest(), "compare the replicas as of here"),
+        (ComputeDigest(), "compare the replicas at this index"),
         (UserHeader("u", 3, 0), "as user 'u' of auth revision 3"),
         (UserAdd("u", b"hash"), "auth: user add 'u'"),
         (AuthEnable(b"s" * 32), "auth: enable"),
@@ -220,8 +220,8 @@ def test_a_long_value_is_truncated_and_shown_with_its_length() -> None:
     ("entry", "words"),
     [
         (LogRecord(1, 2, 0, b""), []),
-        (LogRecord(1, 2, 0, b"\xc1"), ["bytes that are no batch"]),
-        (LogRecord(1, 2, 0, schema.encode_batch([b"\xc1"])), ["a request that is refused"]),
+        (LogRecord(1, 2, 0, b"\xc1"), ["bytes that are not a batch"]),
+        (LogRecord(1, 2, 0, schema.encode_batch([b"\xc1"])), ["an invalid request"]),
         (
             LogRecord(3, 2, 0, schema.encode_internal(3, [LeaseExpire(4, 1)])),
             ["the leader of term 3: let lease 4 expire if it was last renewed at 1"],
@@ -231,7 +231,7 @@ def test_a_long_value_is_truncated_and_shown_with_its_length() -> None:
             ["members: add learner 4"],
         ),
         (LogRecord(1, 2, 2, b""), ["leave the joint configuration"]),
-        (LogRecord(1, 2, 2, b"\0\5"), ["a change of members that cannot be read"]),
+        (LogRecord(1, 2, 2, b"\0\5"), ["a membership change that cannot be read"]),
     ],
 )
 def test_an_entry_is_described_even_if_it_cannot_be_decoded(

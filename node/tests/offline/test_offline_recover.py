@@ -164,12 +164,12 @@ def test_the_recovery_plan_describes_the_existing_data_and_the_possible_losses(
     assert (plan.last_index, plan.last_term, plan.commit_index) == (LAST_INDEX + 2, 3, LAST_INDEX)
     assert [member.node_id for member in plan.others] == [2, 3]
     message = "\n".join(plan.sentences())
-    assert "voters so far: 1, 2, 3" in message
-    assert f"its log goes to index {LAST_INDEX + 2} of term 3" in message
-    assert f"committed for certain: up to index {LAST_INDEX}" in message
+    assert "current voters: 1, 2, 3" in message
+    assert f"its log ends at index {LAST_INDEX + 2} of term 3" in message
+    assert f"up to index {LAST_INDEX} are known to be committed" in message
     assert "kept: the 2 entries after that" in message
     assert "lost: whatever 2, 3 acknowledged and this node does not have" in message
-    assert f"all after index {LAST_INDEX + 2}, if anything" in message
+    assert f"everything after index {LAST_INDEX + 2}" in message
     assert "removed permanently: 2, 3, 9" in message
     assert "are gone from this disk" not in message
     assert "quarantined" not in message
@@ -182,9 +182,7 @@ def test_the_recovery_plan_names_lost_entries_and_their_indexes_are_not_used_aga
     append(path, [], commit=LAST_INDEX + 40)
     with open_recovery(path, NODE_ID, quiet) as recovery:
         message = "\n".join(recovery.plan.sentences())
-        assert (
-            f"entries {LAST_INDEX + 3} to {LAST_INDEX + 40}, which were committed once" in message
-        )
+        assert f"entries {LAST_INDEX + 3} to {LAST_INDEX + 40}, which were committed" in message
         assert recovery.plan.after.index == LAST_INDEX + 41
         recovery.carry_out()
     with started(path, "memory") as (_, found):
@@ -233,8 +231,8 @@ def test_the_directory_of_another_node_is_refused(tmp_path: Path) -> None:
 
 def test_recover_refuses_a_node_that_is_already_the_only_voter(tmp_path: Path) -> None:
     path = make_directory(tmp_path / "data", "memory")
-    assert "the only voter already" in refused(path)
-    assert "the only voter already" in refused(path, is_forced=True)
+    assert "already the only voter" in refused(path)
+    assert "already the only voter" in refused(path, is_forced=True)
 
 
 def test_recover_refuses_a_learner_unless_forced(tmp_path: Path) -> None:
@@ -277,11 +275,11 @@ def test_a_directory_in_use_is_refused(tmp_path: Path, mode: int) -> None:
 @pytest.mark.parametrize(
     ("kept", "own", "expected"),
     [
-        ((12, 3), (12, 3, 12), "holds no committed entries"),
-        ((12, 3), (20, 2, 9), "holds no committed entries"),
-        ((12, 3), (15, 4, 14), "holds committed entries that the cluster lacks (13 to 14)"),
-        ((12, 3), (13, 3, 12), "can hold writes"),  # the node may not know of the commit
-        ((0, 0), (1, 1, 1), "can hold writes"),
+        ((12, 3), (12, 3, 12), "contains no committed entries"),
+        ((12, 3), (20, 2, 9), "contains no committed entries"),
+        ((12, 3), (15, 4, 14), "contains committed entries that the cluster lacks (13 to 14)"),
+        ((12, 3), (13, 3, 12), "may contain writes"),  # the node may not know of the commit
+        ((0, 0), (1, 1, 1), "may contain writes"),
     ],
 )
 def test_a_removed_node_compares_its_log_with_the_one_that_was_kept(
@@ -337,10 +335,10 @@ def test_a_recovery_that_crashes_after_installing_the_new_state_takes_effect(
 ) -> None:
     path = make(tmp_path / "data", engine)
     crashing_at(monkeypatch, "after")
-    with pytest.raises(RecoveryUnfinished, match="node 1 IS recovered") as reported:
+    with pytest.raises(RecoveryUnfinished, match="node 1 WAS recovered") as reported:
         run(path)
     (kept,) = path.glob("before-recovery-*")
-    assert f"the directory as it was: {kept};" in str(reported.value)
+    assert f"the original directory: {kept};" in str(reported.value)
     with started(path, engine) as (store, found):
         assert found.membership.removed == (2, 3, 9)
         assert found.mirror.initial_state()[0].term == TERM + 2

@@ -219,7 +219,7 @@ def test_restore_refuses_a_directory_with_other_files_and_changes_nothing(
     path.mkdir()
     (path / "diary").write_text("mine")
     before = fingerprint(path)
-    with pytest.raises(DataDirectoryForeign, match="is not empty: it has 'diary'"):
+    with pytest.raises(DataDirectoryForeign, match="is not empty: it contains 'diary'"):
         make(backup, path)
     assert fingerprint(path) == before
 
@@ -248,7 +248,7 @@ def test_a_backup_that_is_cut_short_is_refused(backup: Path, tmp_path: Path) -> 
 
 
 def test_a_revision_beyond_53_bits_is_refused(backup: Path, tmp_path: Path) -> None:
-    with pytest.raises(RestoreRefused, match="does not fit 53 bits"):
+    with pytest.raises(RestoreRefused, match="does not fit in 53 bits"):
         make(backup, tmp_path / "new", bump_revision=(1 << 53) - REVISION)
 
 

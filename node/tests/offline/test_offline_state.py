@@ -52,10 +52,10 @@ def test_a_consistent_state_is_described() -> None:
     [
         (held(MemoryRecords([A, B]), revision=2), "b'b' has a version of revision 3 after 0"),
         (held(MemoryRecords([A, B]), compacted=4), "compacted at 4, newest is 3"),
-        (held(MemoryRecords([A, LEASED_B])), "names lease 7, which lacks this key"),
+        (held(MemoryRecords([A, LEASED_B])), "refers to lease 7"),
         (held(Wrong([B, A])), "the key b'a' comes after b'b'"),
         (held(Wrong([A, A, B])), "has a version of revision 2 after 2"),
-        (held(Wrong([A, B], length=3)), "3 keys are expected, 2 exist"),
+        (held(Wrong([A, B], length=3)), "expected 3 keys, found 2"),
         (held(Wrong([A, B], changes=[A])), "the history has 1 changes after revision 0"),
     ],
 )
@@ -70,5 +70,5 @@ def test_a_lease_with_a_key_that_does_not_exist_is_reported() -> None:
     wrong = held(MemoryRecords([A, B]))
     wrong.state.leases.add(7, 100)
     wrong.state.leases.attach(7, b"gone")
-    with pytest.raises(StorageDamaged, match="the leases claim 1 keys, 0 keys name a lease"):
+    with pytest.raises(StorageDamaged, match="the leases list 1 keys, but 0"):
         check_state(wrong, quiet)

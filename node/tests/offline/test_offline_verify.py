@@ -82,7 +82,7 @@ def test_a_directory_without_any_written_data_is_sound(tmp_path: Path, engine: s
     directory.close()
     found = findings(tmp_path / "data")
     assert {finding.verdict for finding in found} == {Integrity.SOUND}
-    assert found[-1].sentence == "nothing was ever written here"
+    assert found[-1].sentence == "nothing has been written yet"
 
 
 @engines
@@ -251,7 +251,9 @@ def test_an_incomplete_record_at_the_end_of_the_log_causes_a_warning_and_is_kept
     before = fingerprint(path)
     found = findings(path)
     warnings = [f.sentence for f in found if f.verdict is Integrity.WARNING]
-    assert warnings == [f"a start will cut a torn record of 9 bytes at {segment}: byte {whole}"]
+    assert warnings == [
+        f"the next start will truncate a torn record of 9 bytes at {segment}: byte {whole}"
+    ]
     assert not damages(path)
     assert fingerprint(path) == before
     assert not [file for file in psutil.Process().open_files() if file.path.startswith(str(path))]
@@ -285,7 +287,7 @@ def test_a_snapshot_file_with_a_wrong_name_is_reported(tmp_path: Path) -> None:
     path = make_directory(tmp_path / "data", "memory", snapshot_after=4)
     (snapshot,) = (path / "snapshots").iterdir()
     snapshot.rename(snapshot.with_name(f"snapshot-{9:016x}-{2:016x}.state"))
-    assert ("snapshot", "holds the snapshot 5 of term 2") in [
+    assert ("snapshot", "contains snapshot 5 of term 2") in [
         (part, sentence.partition(": ")[2]) for part, sentence in damages(path)
     ]
 
@@ -301,14 +303,14 @@ def test_a_missing_snapshot_is_reported_if_the_log_begins_after_it(tmp_path: Pat
         snapshot.unlink()
     ((part, sentence),) = damages(path)
     assert part == "together"
-    assert "the log begins after index 5" in sentence
+    assert "the log starts after index 5" in sentence
 
 
 @pytest.mark.parametrize(
     ("entry_type", "data", "message"),
     [
-        (9, b"", "is of the unknown type 9"),
-        (2, b"\0\5", "a configuration change is cut short at 2 bytes"),
+        (9, b"", "has unknown type 9"),
+        (2, b"\0\5", "a configuration change is truncated at 2 bytes"),
     ],
 )
 def test_an_entry_that_no_node_can_apply_is_found_by_its_index(

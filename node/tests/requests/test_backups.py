@@ -195,7 +195,7 @@ def test_a_backup_cannot_be_fetched_by_another_connection(node: Node) -> None:
     node.ready(1)
     frame = node.fetch(2, 0, identity=b"another")
     assert (frame[1], frame[3]) == (9, "invalid")
-    assert "no backup 1 of this connection" in frame[4]
+    assert "no backup 1" in frame[4]
 
 
 def test_simultaneous_fetches_beyond_the_limit_are_refused(node: Node) -> None:

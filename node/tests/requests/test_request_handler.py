@@ -52,7 +52,7 @@ def test_a_write_at_a_follower_is_refused_with_the_leaders_id(make_runtime: Make
     ask(node, 2, put(2))
     [hint] = errors(node)
     assert (hint.request_id, hint.code, hint.leader_id) == (2, ErrorCode.NOT_LEADER, 3)
-    assert "node 3 leads" in hint.message
+    assert "node 3 is the leader" in hint.message
 
 
 @pytest.mark.parametrize(
@@ -72,7 +72,7 @@ def test_a_transaction_above_the_setting_does_not_reach_the_log(
     if is_accepted:
         assert (results(node), node.store.key_count) == ([1], outer - 1)
     else:
-        assert "accepts 200 (setting txn_operations_max)" in errors(node)[0].message
+        assert "at most 200 (setting txn_operations_max)" in errors(node)[0].message
         assert node.core.last_index == before
 
 

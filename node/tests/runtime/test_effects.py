@@ -75,7 +75,7 @@ def test_a_long_backlog_is_applied_in_parts_so_that_ticks_come_between(
 def test_an_entry_that_is_not_the_next_one_stops_the_node(make_runtime: MakeRuntime) -> None:
     node = make_runtime(THREE)
     node.effects._unapplied.append(StorageApply(entries=(normal(3),)))
-    with pytest.raises(RaftFailed, match="entry 3 to apply after 1"):
+    with pytest.raises(RaftFailed, match="entry 3 after entry 1"):
         node.carry_out()
 
 

@@ -83,7 +83,7 @@ def test_a_node_does_not_guess_which_member_it_is(
     tmp_path: Path, host_name: str, hosts: str, reason: str
 ) -> None:
     error = placed_on(tmp_path, host_name, hosts, "--members=a,b,c")
-    assert error.endswith(f"{reason}; name it with --address")
+    assert error.endswith(f"{reason}; specify it with --address")
 
 
 @pytest.mark.parametrize(
@@ -114,7 +114,9 @@ def test_a_node_that_starts_before_its_network_exits_with_a_code_that_allows_a_r
 
 
 def test_on_a_machine_with_several_members_the_address_or_the_id_selects_one() -> None:
-    with pytest.raises(NodeSettingsInvalid, match="all match this machine; name it with --address"):
+    with pytest.raises(
+        NodeSettingsInvalid, match="all match this machine; specify it with --address"
+    ):
         load(LOCAL, {})
     by_address = load([*LOCAL, "--address=tcp://127.0.0.1:7011"], {})
     assert (by_address.node_id, by_address.role) == (2, "learner")

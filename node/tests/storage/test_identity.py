@@ -107,9 +107,9 @@ def test_a_new_directory_is_synced_into_its_parent(
 @pytest.mark.parametrize(
     ("field", "other", "remedy"),
     [
-        ("cluster_id", 100, "set the cluster_id it was made for"),
-        ("node_id", 2, "set the node_id it was made for"),
-        ("engine", "rocksdb", "set the engine it was made with"),
+        ("cluster_id", 100, "set the cluster_id it was created with"),
+        ("node_id", 2, "set the node_id it was created with"),
+        ("engine", "rocksdb", "set the engine it was created with"),
     ],
 )
 def test_a_directory_of_another_cluster_node_or_engine_is_refused_with_a_remedy(
@@ -143,13 +143,13 @@ def test_a_directory_that_is_deleted_while_its_node_runs_is_noticed(tmp_path: Pa
 
 def test_the_data_directory_of_an_etcd_is_recognised(tmp_path: Path) -> None:
     (tmp_path / "member").mkdir()
-    with pytest.raises(DataDirectoryForeign, match="the data of an etcd"):
+    with pytest.raises(DataDirectoryForeign, match="etcd data"):
         start(tmp_path)
 
 
 def test_a_directory_with_files_but_no_identity_is_refused(tmp_path: Path) -> None:
     (tmp_path / "wal").mkdir()
-    with pytest.raises(DataDirectoryForeign, match="no identity file but holds 'wal'"):
+    with pytest.raises(DataDirectoryForeign, match="no identity file but contains 'wal'"):
         start(tmp_path)
 
 
@@ -188,7 +188,7 @@ def test_an_identity_of_a_newer_format_is_refused_as_such_even_with_other_fields
     tmp_path: Path,
 ) -> None:
     (tmp_path / "identity").write_text('{"format": 3, "name": "x"}')
-    with pytest.raises(DataDirectoryForeign, match="start the version that wrote it"):
+    with pytest.raises(DataDirectoryForeign, match="the release that wrote it"):
         start(tmp_path)
 
 

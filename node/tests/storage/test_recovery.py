@@ -204,7 +204,7 @@ def test_a_log_without_its_beginning_is_refused(disk: Disk) -> None:
     log.append([entry(1)], (1, 0, 1), None)
     log.sync()
     log.close()
-    with pytest.raises(StorageDamaged, match="not the beginning"):
+    with pytest.raises(StorageDamaged, match="initial snapshot record"):
         disk.start()
 
 

@@ -97,11 +97,11 @@ def test_an_initial_member_with_an_empty_log_is_refused(
         log.append((), (1, 0, 0), None)
         log.sync()
     for _ in range(2):  # a refusal writes nothing that a second start would take for a log
-        with pytest.raises(StorageDamaged, match="its votes are lost"):
+        with pytest.raises(StorageDamaged, match="its votes"):
             start(settings, path, engine)
     ((part, sentence),) = damages(path)
     assert part == "together"
-    assert "its votes are lost" in sentence
+    assert "its votes" in sentence
 
 
 @engines
@@ -143,7 +143,7 @@ def test_files_that_a_cut_manifest_does_not_name_are_not_deleted(
     manifest.write_bytes(data[: size_bytes if names_families else data.index(b"meta")])
     files = sorted(database.glob("*.sst"))
     assert files
-    with pytest.raises(StorageDamaged, match="its votes are lost"):
+    with pytest.raises(StorageDamaged, match="its votes"):
         start(settings, tmp_path / "data", "rocksdb")
     assert sorted(database.glob("*.sst")) == files
     assert damages(tmp_path / "data")

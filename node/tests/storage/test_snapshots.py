@@ -234,7 +234,7 @@ def test_a_damaged_snapshot_that_a_peer_needs_is_saved_again_without_new_writes(
     find_path = sender.started[0].find_path
     whole = find_path().read_bytes()
     find_path().write_bytes(whole[:-1])
-    with pytest.raises(FileNotFoundError, match="ends too early"):
+    with pytest.raises(FileNotFoundError, match="end of file"):
         find_path()
     node.manager.maybe_save()
     node.manager.on_saved(node.saved())

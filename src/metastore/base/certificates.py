@@ -1,7 +1,7 @@
 """Reads when a TLS certificate expires, so that a warning can be given before that.
 
-The module needs no package, because every node uses it. The standard library decodes only the
-certificate of a peer that it has verified.
+Every node uses this module, so it must not depend on a third-party package. The standard library
+decodes only the certificate of a peer that it has verified.
 """
 
 import base64
@@ -13,8 +13,8 @@ _VERSION, _UTC_TIME = 0xA0, 0x17  # tags of DER
 
 
 def end_of_certificate(data: bytes) -> datetime:
-    """Returns when the certificate ends (UTC). `data` is in the format PEM or DER. If it contains
-    several certificates, the first one counts. Raises ValueError if there is none."""
+    """Returns when the certificate expires (UTC). `data` is in the format PEM or DER. If it
+    contains several certificates, the first one counts. Raises ValueError if there is none."""
     if found := _PEM.search(data):
         data = base64.b64decode(found[1])
     try:
@@ -23,7 +23,7 @@ def end_of_certificate(data: bytes) -> datetime:
         validity = fields[4 if fields[0][0] == _VERSION else 3][1]
         tag, text = _items(validity)[1]
     except IndexError:
-        raise ValueError("this is no certificate") from None
+        raise ValueError("not a certificate") from None
     if tag == _UTC_TIME:
         text = (b"19" if text >= b"50" else b"20") + text
     return datetime.strptime(text.decode(), "%Y%m%d%H%M%SZ").replace(tzinfo=UTC)

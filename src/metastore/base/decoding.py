@@ -41,7 +41,7 @@ def _as_base_type(value: object) -> bytes | str | int:
         return str.__str__(value)
     if isinstance(value, int):
         return int.__int__(value)
-    raise TypeError(f"a {type(value).__name__} cannot be encoded")
+    raise TypeError(f"cannot encode a value of type {type(value).__name__}")
 
 
 # Encodes plain values and Structs. All threads can share msgspec's encoders and decoders.
@@ -71,7 +71,7 @@ def unpack(data: bytes, error: _ErrorType = ValueError) -> Any:
 
 def _refuse_extension(_code: int, _data: bytes) -> NoReturn:
     """msgpack would return a named tuple, which msgspec accepts as the array [code, data]."""
-    raise ValueError("an extension type")
+    raise ValueError("extension types are not allowed")
 
 
 def checked(kind: type[_T], value: object, error: _ErrorType = ValueError) -> _T:
@@ -89,7 +89,7 @@ def describe(error: Exception, kind: object = None) -> str:
     """Returns the problem that one of DECODE_ERRORS reports. If `kind` is a record, the text begins
     with the name of the invalid field, for which msgspec reports only the position."""
     if isinstance(error, RecursionError):
-        return "not msgpack, or nested more than the recursion limit allows"
+        return "not msgpack, or nested deeper than the recursion limit allows"
     if not isinstance(error, msgspec.ValidationError):
         return f"not msgpack: {type(error).__name__}"
     problem, _, path = str(error).partition(" - at ")

@@ -28,7 +28,7 @@ class TlsFilesInvalid(Exception):
 def parse_version(value: object) -> str:
     """Returns a version of etcd 3 unchanged. Raises ValueError for other values."""
     if not isinstance(value, str) or not _VERSION.fullmatch(value):
-        raise ValueError(f"a version of etcd like {ETCD_VERSION}")
+        raise ValueError(f"an etcd version like {ETCD_VERSION}")
     return value
 
 

@@ -1,7 +1,7 @@
 """Advisory locks on open files and directories, with flock(2).
 
-A lock belongs to the open file, which a forked process shares. It ends with `unlock`, or when the
-last descriptor of the open file is closed. So a process that exits never leaves a lock behind.
+A lock belongs to the open file, which a forked process shares. It is released by `unlock`, or when
+the last descriptor of the open file is closed, so a process that exits never leaves a lock behind.
 All functions raise OSError if the file system has no locks.
 """
 

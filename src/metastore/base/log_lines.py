@@ -1,6 +1,6 @@
 """Writes the log of a node or a gateway as structured lines on standard error.
 
-The thread that logs writes each line at once or drops it. So a full pipe whose reader is paused
+The thread that logs writes each line at once or drops it, so a full pipe whose reader is paused
 cannot block the process. The fields of a line come from a LogEvent, or from the argument `extra`.
 """
 

@@ -26,8 +26,8 @@ _shared_mode = 0  # the permissions of the group and of others
 
 
 def make_new_files_private() -> None:
-    """Sets the umask of this process, so that new files are readable only by their owner.
-    Only MetaStore's own processes may call this function, not a user's program."""
+    """Sets the umask of this process, so that new files are readable only by their owner. Only
+    MetaStore's own processes may call this function, not a user's application."""
     global _inherited_umask
     _inherited_umask = os.umask(_UMASK)
 

@@ -1,7 +1,7 @@
-"""The place where a test runner replaces the stores of a process.
+"""The hook through which a test runner redirects the stores of a process.
 
-The client reads it, and testing/redirection.py sets it. The module is below both, because pytest
-loads the plugin in every project, and most test runs never need the client.
+The client reads the hook, and testing/redirection.py sets it. It lives in this low-level module
+because pytest loads the plugin in every project, and most test runs never import the client.
 """
 
 from typing import Any, Protocol
@@ -9,7 +9,7 @@ from typing import Any, Protocol
 
 class Redirection(Protocol):
     def url(self) -> str:
-        """Returns the URL that takes the place of METASTORE_URL."""
+        """Returns the URL to use instead of METASTORE_URL."""
         ...
 
     def adopt(self, client: Any) -> None:

@@ -40,4 +40,4 @@ class _ClosedInput(io.RawIOBase):
         return True
 
     def readinto(self, buffer: Any) -> int:
-        raise OSError("the standard input is closed")
+        raise OSError("standard input is closed")

@@ -1,8 +1,8 @@
-"""The calls that differ between Linux and macOS. No other module chooses by the operating system.
+"""The system calls that differ between Linux and macOS. No other module checks the platform.
 
-The module looks for the calls themselves, and not for the name of the system. So the tests can hide
-the calls of Linux, and run the code for macOS on Linux. Facts about other processes come from
-psutil instead, which a node does not import.
+This module tests for the calls themselves rather than the platform name, so that tests can hide the
+Linux calls and run the macOS code on Linux. Information about other processes comes from psutil
+instead, which a node does not import.
 """
 
 import ctypes
@@ -237,8 +237,8 @@ def watch_peer_end(link: socket.socket) -> int | None:
 
 
 def watch_process_end(process_id: int) -> int | None:
-    """Returns a new descriptor that becomes readable when the process has ended, or None if this
-    system cannot report that. Raises ProcessLookupError if the process has ended already."""
+    """Returns a new descriptor that becomes readable when the process has exited, or None if this
+    system cannot report that. Raises ProcessLookupError if the process has already exited."""
     try:
         if hasattr(select, "kqueue"):
             return _watch_with_kqueue(select, process_id)
@@ -336,7 +336,8 @@ def can_become(user_id: int) -> bool:
 
 
 def boot_name() -> bytes:
-    """Returns a name that changes whenever `clock.now` begins anew, or b"" if there is none."""
+    """Returns a name that changes whenever `clock.now` restarts from zero, or b"" if there is
+    none."""
     try:
         name = Path("/proc/sys/kernel/random/boot_id").read_bytes()
     except OSError:

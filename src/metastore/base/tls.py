@@ -1,8 +1,8 @@
 """Loads certificates, keys and trusted authorities for TLS, and reloads changed files.
 
 As in etcd, new connections use changed files without a restart. Also as in etcd, clients need a
-certificate if there is a file of trusted authorities. Invalid files are an error at the start.
-Later, the old files stay in use instead.
+certificate if there is a file of trusted authorities. Invalid files are an error at startup; on a
+reload, the old files remain in use instead.
 """
 
 import logging
@@ -76,9 +76,9 @@ class Tls:
             try:
                 self._context = _context_of(self.files)
             except TlsFilesInvalid as error:
-                _log.error(f"the old TLS certificate stays in use: {error}")
+                _log.error(f"the old TLS certificate remains in use: {error}")
             else:
-                _log.info(f"new connections get the new certificate of {self.files.cert_file}")
+                _log.info(f"new connections use the new certificate from {self.files.cert_file}")
         return self._context
 
     def name_of(self, connection: Any) -> str:
@@ -110,7 +110,7 @@ def openssl_ciphers(suites: str) -> str:
                 raise TlsFilesInvalid(f"the cipher suite {suite!r} is unknown or too weak")
     if not names:
         raise TlsFilesInvalid(
-            "no cipher suite is for TLS 1.2; set the lowest version of TLS instead"
+            "none of the cipher suites applies to TLS 1.2; set the minimum TLS version instead"
         )
     return ":".join(names)
 
@@ -129,7 +129,7 @@ def _signature_of(files: TlsFiles) -> _Signature:
 
 def _context_of(files: TlsFiles) -> ssl.SSLContext:
     if files.client_cert_auth and files.trusted_ca_file is None:
-        raise TlsFilesInvalid("client certificates cannot be checked without a trusted CA file")
+        raise TlsFilesInvalid("client certificates cannot be verified without a trusted CA file")
     for path in files.paths:
         try:
             path.read_bytes()
@@ -158,7 +158,7 @@ def _load_certificate(context: ssl.SSLContext, files: TlsFiles) -> None:
     except ssl.SSLError as error:
         reason = "is not a PEM private key without a password"
         if error.reason == "KEY_VALUES_MISMATCH":
-            reason = f"is not the key of {files.cert_file}"
+            reason = f"is not the private key for {files.cert_file}"
         raise TlsFilesInvalid(f"{files.key_file}: {reason}") from None
 
 

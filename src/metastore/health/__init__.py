@@ -1,4 +1,4 @@
-"""Judges the health of a cluster. Every command, page and metric shows the same findings.
+"""Evaluates the health of a cluster. Every command, page and metric reports the same findings.
 
 findings  one finding, and the thresholds that `metastore doctor` shares with the rules
 statuses  the statuses of the nodes, in the form that the rules need

@@ -1,4 +1,4 @@
-"""One thing that an operator should know about a cluster, a machine or a data directory."""
+"""A finding: something an operator should know about a cluster, a machine or a data directory."""
 
 from enum import StrEnum
 from typing import NamedTuple
@@ -28,8 +28,8 @@ class Finding(NamedTuple):
         severity: "error" if no client can write, "warning" if an operator should act, or "note".
         text: What is wrong.
         advice: What to do. It can be empty.
-        nodes: The ids of the nodes that an operator must look at.
-        rule: The name of the rule that has found the problem, such as "no_leader".
+        nodes: The ids of the nodes that are affected.
+        rule: The name of the rule that found the problem, such as "no_leader".
     """
 
     severity: Severity

@@ -1,9 +1,8 @@
-"""The rules of health. A cluster is healthy if a write commits now, and still does after one
-failure.
+"""The health rules. A cluster is healthy if it can commit writes now and after one more failure.
 
-Each rule reads the statuses of the nodes and yields its findings. An error means that no client can
-write through the nodes that were asked. So the same rules judge a whole cluster and a single node.
-The name of a function is the name of its rule in metrics and in docs/operations/monitoring.md.
+Each rule reads the nodes' statuses and yields findings. An error means that no client can write
+through the queried nodes, so the same rules apply to a whole cluster and to a single node. A
+function's name is the name of its rule in the metrics and in docs/operations/monitoring.md.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -25,7 +24,7 @@ LOST_S_MAX = 5.0  # seconds per minute; shorter delays do not need an operator
 QUOTA_SHARE_MAX = 0.9
 DESCRIPTORS_SHARE_MAX = 0.8
 CLOCKS_S_MAX = 5.0  # includes the time between the replies of two nodes
-ADD_ADDRESS = "add it to the setting `members` of every node"
+ADD_ADDRESS = "add it to the `members` setting of every node"
 _NETWORK = "check the peer addresses and the network between the nodes"
 _DISK = "check the disk of this node"
 _REPLACE = "start it with an empty data_dir"
@@ -69,14 +68,14 @@ def no_reply(cluster: Statuses) -> Findings:
             one["message"] for one in errors if one["code"] not in ("no_reply", "no_address")
         )
         advice = next(reasons, "start them, or check the addresses")
-        yield Finding(ERROR, "no node answers", advice, tuple(sorted(cluster.errors)))
+        yield Finding(ERROR, "no node is reachable", advice, tuple(sorted(cluster.errors)))
 
 
 @_rule
 def clients_refused(cluster: Statuses) -> Findings:
     waiting = [n for n, symptoms in cluster.symptoms.items() if symptoms.refuses_clients]
     for n in waiting:
-        text = f"it serves no clients, and waits for {cluster.running[n]['waits_for']}"
+        text = f"it is not serving clients, and is waiting for {cluster.running[n]['waits_for']}"
         yield _of(n, text, "", cluster.severity(waiting))
 
 
@@ -87,19 +86,22 @@ def no_leader(cluster: Statuses) -> Findings:
     # A node that does not vote yet can name a leader that no longer runs.
     if not lost or any(cluster.state_of(n) != "joining" for n in running if n not in lost):
         yield from (
-            _of(n, "it knows no leader", _NETWORK) for n in lost if not cluster.is_left_out(n)
+            _of(n, "it has no leader", _NETWORK) for n in lost if not cluster.is_left_out(n)
         )
         return
     advice = (
-        "start the missing voters: a majority of them must run and reach each other; if their "
-        "disks are lost for good, see `metastore recover`"
+        "start the missing voters: a majority of them must be running and able to reach each "
+        "other; if their disks are permanently lost, see `metastore recover`"
     )
     if all(symptoms.has_no_data for symptoms in cluster.symptoms.values()):
-        advice = "no node that answers has data; a new cluster begins when all its members run"
+        advice = (
+            "none of the reachable nodes has data; a new cluster starts once all of its members "
+            "are running"
+        )
     elif not cluster.silent_s and not cluster.errors:
         advice = f"an election takes only seconds; if this lasts longer, {_NETWORK}"
     is_partial = len(running) + len(cluster.errors) == 1 < len(cluster.members)
-    text = f"node {lost[0]} knows no leader" if is_partial else "no node knows a leader"
+    text = f"node {lost[0]} has no leader" if is_partial else "no node has a leader"
     since = _since(cluster, max(status.get("leaderless_s", 0.0) for status in running.values()))
     yield Finding(
         ERROR, text + since, advice, tuple(sorted({*cluster.errors, *cluster.silent_s})) or lost
@@ -116,10 +118,12 @@ def stalled(cluster: Statuses) -> Findings:
         if leader["commit"] > leader["applied"] or not late:  # a majority has stored the entries
             late = {cluster.leader_id}
         text = f"writes have waited {duration(waiting[cluster.leader_id])} for {names(late)}"
-        yield Finding(ERROR, text, "check the disks and the network there", tuple(sorted(late)))
+        yield Finding(
+            ERROR, text, "check the disks and the network of these nodes", tuple(sorted(late))
+        )
     elif waiting:
         text = f"no entry was applied on {names(waiting)} for {duration(max(waiting.values()))}"
-        advice = "check the disks and the network there, and those of the other nodes"
+        advice = "check the disks and the network of these nodes, then of the other nodes"
         yield Finding(cluster.severity(waiting), text, advice, tuple(waiting))
 
 
@@ -165,11 +169,11 @@ def store_full(cluster: Statuses) -> Findings:
 def replicas_differ(cluster: Statuses) -> Findings:
     running = cluster.running
     if nodes := tuple(n for n, one in running.items() if "CORRUPT" in one.get("alarms", ())):
-        text = "CORRUPT: the replicas differ without a majority, and writes are refused"
+        text = "CORRUPT: the replicas differ, none has a majority, and writes are refused"
         yield Finding(cluster.severity(nodes), text, "see `metastore check`", nodes)
     quarantined = sorted({n for status in running.values() for n in status.get("quarantined", ())})
     for n in quarantined:
-        text = f"node {n} is quarantined: its data differ from those of the other replicas"
+        text = f"node {n} is quarantined: its data differs from the other replicas"
         yield Finding(
             cluster.severity(quarantined) if n in running else WARNING, text, _REPLACE, (n,)
         )
@@ -182,28 +186,28 @@ def replicas_differ(cluster: Statuses) -> Findings:
 def member_missing(cluster: Statuses) -> Findings:
     for n in sorted({*cluster.errors, *cluster.silent_s}) if cluster.running else ():
         error, since = cluster.errors.get(n, {}), _since(cluster, cluster.silent_s.get(n, 0))
-        text, advice = f"node {n} does not answer", error.get("message", "")
+        text, advice = f"node {n} is not responding", error.get("message", "")
         if n in cluster.running:
             continue  # `cut_off` or another rule reports the cause
         if cluster.state_of(n) == "awaited":
             text = f"node {n} has not joined yet"
-            advice = "start it, or remove it; if it runs, its log names the reason"
+            advice = "start it or remove it; if it is running, its log gives the reason"
         elif error.get("code") == "no_address":
             text, advice = f"the address of node {n} is not known", ADD_ADDRESS
         elif error.get("code") == "not_let_in":
-            text = f"node {n} refuses this client, or has another key than expected"
+            text = f"node {n} refuses this client, or has an unexpected key"
         elif n in cluster.silent_s:
             text = f"node {n} is missing{since}"
             advice = (
-                "start it, also if its disk is lost; if it exits, follow the advice in "
-                "the last line of its log; if it runs, check its network and whether it hangs"
+                "start it, even if its disk is lost; if it exits, follow the advice in the last "
+                "line of its log; if it is running, check its network and whether it hangs"
             )
         elif error["code"] == "no_reply" and n in cluster.leader.get("alive", ()):
             address = cluster.members.get(n, {}).get("status") or "its status port"
             advice += (
                 f"; it still replies to the leader, so check that no firewall blocks {address}, "
             )
-            advice += "or give a longer --timeout"
+            advice += "or use a longer --timeout"
         yield Finding(WARNING, text, advice, (n,))
 
 
@@ -218,7 +222,8 @@ def cut_off(cluster: Statuses) -> Findings:
         ):
             continue
         text = (
-            f"node {n} runs, but is cut off from the leader{_since(cluster, cluster.silent_s[n])}"
+            f"node {n} is running, but is cut off from the "
+            f"leader{_since(cluster, cluster.silent_s[n])}"
         )
         targets = {link[1] for link in cluster.broken_links("unreached_peers") if n in link}
         advice = _NETWORK
@@ -256,14 +261,15 @@ def link_broken(cluster: Statuses) -> Findings:
             yield Finding(
                 cluster.severity(sources) if is_cut_off else WARNING,
                 f"{names(sources)} cannot connect to the {port} port of node {target}",
-                f"check that the node runs, and that no firewall blocks {address}",
+                f"check that the node is running, and that no firewall blocks {address}",
                 tuple(sorted({*sources, target})),
             )
 
 
 @_rule
 def no_fault_tolerance(cluster: Statuses) -> Findings:
-    """A cluster with one voter has chosen to have no reserve."""
+    """Reports voters whose failure would stop writes. A single voter has no fault tolerance by
+    design, so it is not reported."""
     configuration = cluster.leader.get("configuration", {})
     halves = [set(configuration.get(name, ())) for name in ("voters", "voters_outgoing")]
     voters = set().union(*halves)
@@ -282,10 +288,10 @@ def no_fault_tolerance(cluster: Statuses) -> Findings:
 
     needed = tuple(n for n in sorted(working) if not can_elect(working - {n}))
     if len(voters) > 1 and needed and can_elect(working):
-        advice = "repair the other findings before you stop a node"
+        advice = "resolve the other findings before you stop a node"
         if len(voters) == 2 and working == voters:
             advice = "add a third voter with `metastore member add`"
-        text = f"if {names(needed, 'or')} fails, nothing can be written"
+        text = f"if {names(needed, 'or')} fails, the cluster cannot accept writes"
         yield Finding(WARNING, text, advice, needed)
 
 
@@ -299,12 +305,15 @@ def member_behind(cluster: Statuses) -> Findings:
         is_compared = status.get("waits_for") or status is leader
         count = leader.get("commit", 0) - status.get("applied", 0) if is_compared else 0
         if cluster.state_of(n) == "joining":
-            yield Finding(WARNING, f"node {n} does not vote yet", wait, (n,))
+            yield Finding(WARNING, f"node {n} is not a voter yet", wait, (n,))
         elif n == cluster.leader_id and count > OLD_ENTRIES_MAX:
-            text = f"it leads, but has not applied {count} entries yet, and requests wait"
-            yield _of(n, text, "wait; this takes some seconds after a restart")
+            text = (
+                f"it is the leader, but has not applied {count} entries yet, so requests are "
+                "waiting"
+            )
+            yield _of(n, text, "wait; this takes a few seconds after a restart")
         elif count > OLD_ENTRIES_MAX or lags.get(n, 0) > LAG_ENTRIES_MAX:
-            text = f"node {n} is catching up, and lacks {max(count, lags.get(n, 0))} entries"
+            text = f"node {n} is catching up, and is {max(count, lags.get(n, 0))} entries behind"
             yield Finding(WARNING, text, wait, (n,))
 
 
@@ -312,13 +321,20 @@ def member_behind(cluster: Statuses) -> Findings:
 def data_missing(cluster: Statuses) -> Findings:
     for n, symptoms in cluster.symptoms.items():
         if symptoms.has_no_data:
-            yield _of(n, f"it has no data, and waits for {cluster.running[n]['waits_for']}", "")
+            yield _of(
+                n, f"it has no data, and is waiting for {cluster.running[n]['waits_for']}", ""
+            )
         if symptoms.lost_index:
-            text = f"index {symptoms.lost_index} was committed once, but the log ends before it"
-            yield _of(n, text, "the node neither votes nor leads until it has this entry again")
+            text = f"index {symptoms.lost_index} was committed, but the log ends before it"
+            yield _of(
+                n,
+                text,
+                "the node will not vote or become the leader until it has received this entry "
+                "again",
+            )
         for peer in symptoms.lossy:
             text = f"node {peer} has restarted without entries that it had acknowledged"
-            advice = f"if its data_dir was put back from an older copy, {_REPLACE}"
+            advice = f"if its data_dir was restored from an older copy, {_REPLACE}"
             yield Finding(WARNING, f"{text}, and may have forgotten votes", advice, (peer,))
 
 
@@ -327,9 +343,9 @@ def snapshot_failed(cluster: Statuses) -> Findings:
     for n, symptoms in cluster.symptoms.items():
         if symptoms.snapshot_error:
             text = f"the last snapshot could not be saved: {symptoms.snapshot_error}"
-            yield _of(n, text, "the log of this node grows until one is saved")
+            yield _of(n, text, "the log of this node keeps growing until a snapshot is saved")
         for peer, reason in symptoms.unsent_snapshots:
-            text = f"node {peer} needs a snapshot, but none reaches it: {reason}"
+            text = f"node {peer} needs a snapshot, but the transfer fails: {reason}"
             advice = "check the snapshot address, the free disk space and the log of that node"
             yield Finding(WARNING, text, advice, (peer,))
 
@@ -342,12 +358,12 @@ def several_clusters(cluster: Statuses) -> Findings:
     for n, common in cluster.foreign.items():
         text = f"node {n} belongs to another bootstrap of this cluster than node {common}"
         advice = (
-            f"to continue with the data of node {common}, start node {n} with a new data_dir; keep "
-            "the old one, which can have other writes"
+            f"to continue with the data of node {common}, start node {n} with a new data_dir; "
+            "keep the old directory, which may contain other writes"
         )
         yield Finding(WARNING, text, advice, (n,))
     if len(cluster.leading) > 1:
-        text = f"several nodes lead: {', '.join(map(str, cluster.leading))}"
+        text = f"several nodes claim to be the leader: {', '.join(map(str, cluster.leading))}"
         advice = f"the former leader has not noticed the election; {_NETWORK}"
         yield Finding(WARNING, text, advice, (*cluster.leading,))
 
@@ -378,10 +394,12 @@ def members_setting(cluster: Statuses) -> Findings:
         voters = len(status.get("configuration", {}).get("voters", ()))
         if listed and (listed < 3 or 2 * listed <= voters):
             text = (
-                f"the setting `members` of node {n} names {listed} of the {voters} voters, so it "
-                "could begin a second cluster after the loss of its disk"
+                f"the `members` setting of node {n} lists only {listed} of the {voters} voters, "
+                "so it could bootstrap a second cluster after losing its disk"
             )
-            yield Finding(WARNING, text, "list all members there, and restart the node", (n,))
+            yield Finding(
+                WARNING, text, "list all members in that setting, and restart the node", (n,)
+            )
         if symptoms.without_address:
             text = f"it does not know the address of {names(symptoms.without_address)}"
             yield _of(n, text, ADD_ADDRESS)
@@ -389,11 +407,11 @@ def members_setting(cluster: Statuses) -> Findings:
 
 @_rule
 def nodes_differ(cluster: Statuses) -> Findings:
-    same = "give all nodes the same value; until then, a request can fail after a change of leader"
+    same = "give all nodes the same value; until then, a request can fail after a leader change"
     for field, text, advice in (
         ("version", "the nodes run different versions", "finish the upgrade"),
-        ("request_bytes_max", "the setting request_bytes_max differs", same),
-        ("txn_operations_max", "the setting txn_operations_max differs", same),
+        ("request_bytes_max", "the request_bytes_max setting differs", same),
+        ("txn_operations_max", "the txn_operations_max setting differs", same),
     ):
         if len(groups := cluster.grouped_by(field)) > 1:
             parts = ", ".join(f"{value} on {names(ids)}" for value, ids in groups.items())
@@ -415,8 +433,8 @@ def node_slow(cluster: Statuses) -> Findings:
             text = f"slow syncs of the log took {symptoms.slow_syncs_s:.1f} s recently"
             yield _of(n, text, _DISK)
         elif syncs.get("count", 0) >= 200 and syncs["p99"] > findings.SYNC_MS_MAX:
-            text = f"the disk is slow: one sync in a hundred takes {syncs['p99']:.0f} ms"
-            advice = "find what else uses this disk, or move data_dir to a faster one"
+            text = f"the disk is slow: the 99th percentile of sync latency is {syncs['p99']:.0f} ms"
+            advice = "find out what else is using this disk, or move data_dir to a faster one"
             yield _of(n, text, advice, NOTE)
         if symptoms.paused_s >= LOST_S_MAX:
             text = f"it was paused for {symptoms.paused_s:.1f} s recently"
@@ -440,7 +458,7 @@ def descriptors(cluster: Statuses) -> Findings:
         opened, limit = process.get("descriptors", 0), process.get("descriptors_max", -1)
         if opened > DESCRIPTORS_SHARE_MAX * limit > 0:
             advice = "raise the limit (LimitNOFILE in systemd) and restart, or close connections"
-            yield _of(n, f"it has {opened} open file descriptors of at most {limit}", advice)
+            yield _of(n, f"it has {opened} open file descriptors, and the limit is {limit}", advice)
 
 
 @_rule
@@ -450,7 +468,7 @@ def gateway(cluster: Statuses) -> Findings:
             yield _of(n, f"the etcd gateway {symptoms.gateway_error}", "see the log of this node")
     # The operator has chosen this, so it must not stop scripts that wait for a healthy cluster.
     if nodes := tuple(n for n, status in cluster.running.items() if status.get("open_gateway")):
-        text = f"insecure: the gateway of {names(nodes)} serves callers without a credential"
+        text = f"insecure: the gateway of {names(nodes)} serves unauthenticated clients"
         advice = "give the clients tokens or certificates, and remove `etcd_insecure_anonymous`"
         yield Finding(NOTE, text, advice, nodes)
 
@@ -469,8 +487,8 @@ def certificate_expires(cluster: Statuses) -> Findings:
         for name, end_s in status.get("process", {}).get("certificates", {}).items():
             end = datetime.fromtimestamp(end_s, UTC)
             if (end - cluster.now).days < findings.CERTIFICATE_DAYS_MIN:
-                verb = "ended" if end < cluster.now else "ends"
-                advice = "replace the file; a running node reads it again"
+                verb = "expired" if end < cluster.now else "expires"
+                advice = "replace the file; a running node reloads it"
                 yield _of(n, f"the certificate of {name} {verb} on {end:%Y-%m-%d}", advice)
 
 
@@ -481,6 +499,6 @@ def clocks_differ(cluster: Statuses) -> Findings:
     if times and (difference_s := max(times.values()) - min(times.values())) > CLOCKS_S_MAX:
         middle_s = median(times.values())
         worst = max(times, key=lambda n: abs(times[n] - middle_s))
-        text = f"its clock differs from another one by {duration(difference_s)}"
-        advice = "synchronize them (NTP), so that logs and certificates have the right times"
+        text = f"its clock differs from another node's by {duration(difference_s)}"
+        advice = "synchronize the clocks (NTP), so that logs and certificates use the correct time"
         yield _of(worst, text, advice, NOTE)

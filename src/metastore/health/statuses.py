@@ -1,6 +1,6 @@
-"""The statuses of the nodes that were asked, and the facts that several rules need.
+"""The statuses of the queried nodes, and the facts that several rules need.
 
-A status can come from a later release, so a missing field counts as no problem.
+A status can come from a later release, so a missing field is not treated as a problem.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -47,8 +47,8 @@ class Symptoms(NamedTuple):
 
 
 def has_leader(status: Status) -> bool:
-    """Returns whether the node receives messages of a leader. A learner keeps its
-    `leader_id` while it is disconnected, because it starts no election."""
+    """Returns whether the node receives messages from a leader. A learner keeps its `leader_id`
+    while it is disconnected, because it starts no election."""
     return bool(status.get("leader_id")) and not status.get("leaderless_s")
 
 
@@ -64,11 +64,12 @@ class Statuses:
 
     `running` contains the statuses by node id, and `errors` the reasons for the missing ones.
     `leader` is the status of the leader, or empty if no leader has replied. `silent_s` contains the
-    seconds since the last message of each member that the leader misses. Without a leader, these
-    values come from all nodes."""
+    seconds since the last message of each member that the leader is not hearing from. Without a
+    leader, these values come from all nodes."""
 
     def __init__(self, replies: Mapping[int, Status], now: datetime) -> None:
-        """The reply of a node that did not answer is {"error": {"code": ..., "message": ...}}."""
+        """Takes the replies by node ID. The reply for an unreachable node is {"error": {"code":
+        ..., "message": ...}}."""
         self.now = now
         self.errors = {n: reply["error"] for n, reply in replies.items() if "error" in reply}
         self.running = {n: replies[n] for n in sorted(replies) if n not in self.errors}
@@ -92,7 +93,7 @@ class Statuses:
         self.grace_s = max(GRACE_S, max(timeouts_ms, default=0) / 1000)
 
     def severity(self, node_ids: Collection[int]) -> Severity:
-        """Returns how bad it is that these nodes serve no writes. It is an error if they include
+        """Returns the severity of these nodes not serving writes. It is an error if they include
         the leader, or all nodes that have replied."""
         stops_writes = self.leader_id in node_ids or self.running.keys() <= set(node_ids)
         return ERROR if stops_writes else WARNING
@@ -119,8 +120,8 @@ class Statuses:
         return groups
 
     def with_newest_secret(self) -> int:
-        """Returns a node whose secret file is furthest in a rotation, which goes from [old] over
-        [old, next] to [next]. If the files show no order, that of the leader counts."""
+        """Returns a node whose secret file is furthest along in a rotation, which proceeds from
+        [old] through [old, next] to [next]. If the files imply no order, returns the leader."""
         files = {n: one["secrets"] for n, one in self.running.items() if one.get("secrets")}
 
         def is_outdated(file: Sequence[str]) -> bool:

@@ -29,7 +29,8 @@ class Verdict(NamedTuple):
 
     @classmethod
     def of(cls, findings: Iterable[Finding], praise: str = "") -> "Verdict":
-        """`praise` is the summary if there are only notes."""
+        """Returns the verdict for these findings. `praise` is the summary if there are only
+        notes."""
         found = tuple(sorted(findings, key=lambda one: list(Severity).index(one.severity)))
         worst = found[0].severity if found else NOTE
         health = {ERROR: Health.UNAVAILABLE, WARNING: Health.DEGRADED, NOTE: Health.HEALTHY}[worst]
@@ -44,16 +45,16 @@ class Verdict(NamedTuple):
 
 
 def judge(replies: Mapping[int, Status], now: datetime | None = None) -> Verdict:
-    """Returns the verdict on the nodes that were asked. `replies` contains their statuses by node
-    id, or {"error": {"code": ..., "message": ...}} for a node that did not answer."""
+    """Returns the verdict on the queried nodes. `replies` contains their statuses by node id, or
+    {"error": {"code": ..., "message": ...}} for a node that did not reply."""
     cluster = Statuses(replies, now or datetime.now(UTC))
     found = (one._replace(rule=rule.__name__) for rule in rules.RULES for one in rule(cluster))
     leader = max((one.get("leader_id", 0) for one in cluster.running.values()), default=0)
     count = len(cluster.members)
-    members = "the only member answers" if count < 2 else f"all {count} members answer"
+    members = "the only member is reachable" if count < 2 else f"all {count} members are reachable"
     if len(replies) < count:
-        members = f"only {len(replies)} of {count} members were asked"
-    return Verdict.of(found, f"node {cluster.leader_id or leader} leads, {members}")
+        members = f"only {len(replies)} of {count} members were queried"
+    return Verdict.of(found, f"node {cluster.leader_id or leader} is the leader, {members}")
 
 
 def judge_node(status: Status) -> Verdict:
@@ -62,7 +63,7 @@ def judge_node(status: Status) -> Verdict:
 
 
 def why_unhealthy(status: Status, excluded: Collection[str] = (), *, is_local: bool = False) -> str:
-    """Returns why a probe of this node fails, in the words of etcd if it has some, or "".
+    """Returns why a probe of this node fails, using etcd's wording where there is one, or "".
 
     `excluded` contains the names of alarms to ignore. With `is_local`, the result does not depend
     on other nodes. A probe that restarts nodes needs this, or it would stop the last ones that
@@ -78,5 +79,6 @@ def why_unhealthy(status: Status, excluded: Collection[str] = (), *, is_local: b
 
 
 def why_not_alive(status: Status) -> str:
-    """Returns why the node should be restarted, or "". A restart ends no alarm."""
+    """Returns why the node should be restarted, or "". Alarms are ignored, because a restart does
+    not clear them."""
     return why_unhealthy(status, ALL_ALARMS, is_local=True)

@@ -2,6 +2,6 @@
 
 descriptions  all metrics: names, types, labels and help texts
 histogram     counts durations and sizes in buckets
-time_series   the records that a node keeps about its last hour
+time_series   the time series that a node keeps for the last hour
 node_metrics  converts the status of a node to metrics
 """

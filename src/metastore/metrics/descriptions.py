@@ -22,16 +22,16 @@ class Description(NamedTuple):
 
 # Reported by nodes, and by each gateway for its node.
 OF_NODES = (
-    Description("etcd_server_has_leader", "gauge", "1 if the node knows a leader, else 0."),
-    Description("etcd_server_is_leader", "gauge", "1 if this node is the leader, else 0."),
-    Description("etcd_server_is_learner", "gauge", "1 if this node is a learner, else 0."),
+    Description("etcd_server_has_leader", "gauge", "1 if a leader is known, otherwise 0."),
+    Description("etcd_server_is_leader", "gauge", "1 if this node is the leader, otherwise 0."),
+    Description("etcd_server_is_learner", "gauge", "1 if this node is a learner, otherwise 0."),
     Description(
         "etcd_server_id", "gauge", "Always 1. The label is the hex node id.", ["server_id"]
     ),
     Description(
         "etcd_server_leader_changes_seen_total",
         "counter",
-        "Number of elections whose winner this node has seen.",
+        "Number of leader changes that this node has seen.",
     ),
     # etcd has these two as gauges, too, although their names end in _total.
     Description(
@@ -43,12 +43,12 @@ OF_NODES = (
     Description(
         "etcd_server_proposals_pending",
         "gauge",
-        "Number of log entries with writes of clients that are not applied yet.",
+        "Number of log entries with client writes that have not been applied yet.",
     ),
     Description(
         "etcd_server_proposals_failed_total",
         "counter",
-        "Number of writes that were proposed without a known success.",
+        "Number of proposed writes that are not known to have succeeded.",
     ),
     Description(
         "etcd_server_quota_backend_bytes",
@@ -59,12 +59,13 @@ OF_NODES = (
     Description(
         "etcd_mvcc_db_total_size_in_use_in_bytes",
         "gauge",
-        "The same size, because there is nothing to defragment.",
+        "Same as the total size, because there is nothing to defragment.",
     ),
     Description(
         "metastore_quota_used_bytes",
         "gauge",
-        "Bytes that count against the quota. The history counts only without automatic compaction.",
+        "Bytes that count against the quota. The history counts only if automatic compaction is "
+        "disabled.",
     ),
     Description("etcd_mvcc_put_total", "counter", "Number of puts that this node has applied."),
     Description(
@@ -73,19 +74,19 @@ OF_NODES = (
     Description(
         "etcd_mvcc_range_total",
         "counter",
-        "Number of reads of keys on this node. Each page of a large read counts.",
+        "Number of key reads on this node. Each page of a large read counts separately.",
     ),
     Description(
-        "etcd_mvcc_txn_total", "counter", "Number of transactions that this node has carried out."
+        "etcd_mvcc_txn_total", "counter", "Number of transactions that this node has executed."
     ),
     Description("etcd_debugging_mvcc_keys_total", "gauge", "Number of keys."),
-    Description("etcd_debugging_mvcc_current_revision", "gauge", "Newest revision of the store."),
+    Description("etcd_debugging_mvcc_current_revision", "gauge", "Current revision of the store."),
     Description("etcd_debugging_mvcc_compact_revision", "gauge", "Last compacted revision."),
     Description("etcd_debugging_mvcc_watcher_total", "gauge", "Number of watches on this node."),
     Description(
         "etcd_disk_wal_fsync_duration_seconds",
         "histogram",
-        "Duration of the syncs of the log.",
+        "Latency of log syncs.",
     ),
     Description(
         "etcd_disk_backend_commit_duration_seconds",
@@ -95,7 +96,7 @@ OF_NODES = (
     Description(
         "etcd_network_peer_round_trip_time_seconds",
         "histogram",
-        "Time from a heartbeat of this leader to the reply. The label is the hex node id.",
+        "Round-trip time of this leader's heartbeats. The label is the hex node id.",
         ["To"],
     ),
     Description(
@@ -111,7 +112,7 @@ OF_NODES = (
         ["kind"],
     ),
     Description(
-        "metastore_entry_writes", "histogram", "Number of writes that share one log entry."
+        "metastore_entry_writes", "histogram", "Number of writes batched into one log entry."
     ),
     Description(
         "metastore_info", "gauge", "Always 1. The labels describe the node.", ["version", "engine"]
@@ -119,16 +120,16 @@ OF_NODES = (
     Description(
         "metastore_alarm",
         "gauge",
-        "1 while this alarm refuses requests, else 0.",
+        "1 while this alarm is active, otherwise 0.",
         ["alarm"],
     ),
     Description(
-        "metastore_available", "gauge", "1 if a write through this node can succeed, else 0."
+        "metastore_available", "gauge", "1 if a write through this node can succeed, otherwise 0."
     ),
     Description(
         "metastore_finding",
         "gauge",
-        "Always 1. One series for each finding of this node, with the ids of the nodes to look at.",
+        "Always 1. One series for each finding of this node, with the ids of the affected nodes.",
         ["rule", "severity", "nodes"],
     ),
     Description(
@@ -140,30 +141,30 @@ OF_NODES = (
     Description(
         "metastore_activity_partial",
         "gauge",
-        "1 if the node has not read all jobs and queues, because the store is too large, else 0.",
+        "1 if the store is too large for the node to read all jobs and queues, otherwise 0.",
     ),
     Description(
         "metastore_certificate_end_timestamp_seconds",
         "gauge",
-        "End of the certificate in the file of this setting, in Unix seconds.",
+        "Expiry time of the certificate configured in this setting, in Unix seconds.",
         ["setting"],
     ),
     Description("metastore_backups_total", "counter", "Number of backups that this node has sent."),
     Description(
         "metastore_missing_members",
         "gauge",
-        "Number of members that do not send what this node expects. Complete only on the leader.",
+        "Number of members that this node is not hearing from. Complete only on the leader.",
     ),
     Description(
         "metastore_peer_lag_entries",
         "gauge",
-        "Number of log entries that a member does not have yet. Only on the leader.",
+        "Number of log entries by which a member lags. Reported only by the leader.",
         ["peer"],
     ),
     Description(
         "metastore_loop_lag_seconds_max",
         "gauge",
-        "Longest time since the start in which the node served no requests.",
+        "Longest time since startup during which the node served no requests.",
     ),
     Description("metastore_log_bytes", "gauge", "Size of the log on disk."),
     Description(
@@ -172,7 +173,7 @@ OF_NODES = (
     Description(
         "metastore_clients",
         "gauge",
-        "Number of connections of clients, gateways and nodes that were used in the last minute.",
+        "Number of client, gateway and node connections that were active in the last minute.",
     ),
     Description("metastore_leases", "gauge", "Number of leases."),
     Description(
@@ -186,12 +187,15 @@ OF_NODES = (
 _METHOD = ("grpc_type", "grpc_service", "grpc_method")
 OF_GATEWAYS = (
     Description(
-        "etcd_server_version", "gauge", "Always 1. The version of etcd's API.", ["server_version"]
+        "etcd_server_version",
+        "gauge",
+        "Always 1. The label is the etcd API version.",
+        ["server_version"],
     ),
     Description(
         "etcd_cluster_version",
         "gauge",
-        "Always 1. The version of etcd that the cluster corresponds to.",
+        "Always 1. The label is the etcd version that the cluster corresponds to.",
         ["cluster_version"],
     ),
     Description("etcd_server_health_success", "gauge", "Number of successful health checks."),
@@ -211,7 +215,7 @@ OF_GATEWAYS = (
     Description(
         "etcd_network_client_grpc_received_bytes_total",
         "counter",
-        "Bytes received in the messages of clients.",
+        "Bytes received in messages from clients.",
     ),
     Description(
         "etcd_network_client_grpc_sent_bytes_total",
@@ -222,12 +226,14 @@ OF_GATEWAYS = (
 
 # prometheus_client measures these. The texts are only for the documentation.
 OF_PROCESSES = (
-    Description("process_cpu_seconds_total", "counter", "Processor time of the process."),
-    Description("process_resident_memory_bytes", "gauge", "Memory of the process."),
-    Description("process_virtual_memory_bytes", "gauge", "Address space of the process."),
+    Description("process_cpu_seconds_total", "counter", "CPU time of the process."),
+    Description("process_resident_memory_bytes", "gauge", "Resident memory of the process."),
+    Description("process_virtual_memory_bytes", "gauge", "Virtual memory of the process."),
     Description("process_open_fds", "gauge", "Number of open file descriptors."),
     Description("process_max_fds", "gauge", "Maximum number of open file descriptors."),
-    Description("process_start_time_seconds", "gauge", "Time of the start in Unix seconds."),
+    Description(
+        "process_start_time_seconds", "gauge", "Start time of the process, in Unix seconds."
+    ),
 )
 
 BY_NAME = {one.name: one for one in (*OF_NODES, *OF_GATEWAYS, *OF_PROCESSES)}
@@ -240,9 +246,9 @@ def table() -> str:
 
 def _lines() -> Iterator[str]:
     for title, descriptions in (
-        ("Nodes, and gateways for their node", OF_NODES),
-        ("Only gateways", OF_GATEWAYS),
-        ("The process of the node or of the gateway", OF_PROCESSES),
+        ("Nodes, and gateways on behalf of their node", OF_NODES),
+        ("Gateways only", OF_GATEWAYS),
+        ("Node or gateway process", OF_PROCESSES),
     ):
         yield from (f"### {title}", "", "| metric | type | meaning |", "|---|---|---|")
         for one in descriptions:

@@ -31,8 +31,8 @@ class _Collector:
 
 
 def to_text(metrics: Iterable[Metric]) -> bytes:
-    """Returns these metrics and those of this process as text. The registry is a new one, because
-    the program around a node may have metrics of its own."""
+    """Returns these metrics and those of this process as text. Uses a new registry, because an
+    application that embeds a node may have its own metrics."""
     registry = CollectorRegistry()
     registry.register(_Collector(list(metrics)))
     ProcessCollector(registry=registry)

@@ -1,8 +1,8 @@
-"""The records that a node keeps about its last hour, and that the dashboard shows.
+"""The time series that a node keeps for the last hour, for display in the dashboard.
 
-The method `time_series` of the status socket returns {"uptime_s", "samples", "situations"}, with each
-record as an array, the oldest first. All times are seconds since the start of the node, so the
-clocks of the machines can differ.
+The method `time_series` of the status socket returns {"uptime_s", "samples", "situations"}, with
+each record as an array, the oldest first. All times are seconds since the start of the node, so the
+machines' clocks need not be synchronized.
 """
 
 from collections.abc import Sequence
@@ -14,7 +14,7 @@ STEP_S = 5  # between two samples
 
 class Sample(NamedTuple):
     """The load of one node since its previous sample. Durations are means, or None if nothing was
-    measured. Only a leader has `lag_entries`: the lag of its slowest follower that answers. A
+    measured. Only a leader has `lag_entries`: the lag of its slowest follower that is reachable. A
     follower that was cut off or behind has no `changes_per_s`."""
 
     uptime_s: float

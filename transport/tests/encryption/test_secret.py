@@ -72,7 +72,7 @@ def test_a_secret_gives_the_same_keys_in_every_release() -> None:
 def test_a_new_file_is_private_and_is_never_overwritten(path: Path) -> None:
     before = path.read_bytes()
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
-    with pytest.raises(SecretFileInvalid, match="exists already"):
+    with pytest.raises(SecretFileInvalid, match="already exists"):
         create_secret_file(path)
     assert path.read_bytes() == before
 
@@ -159,12 +159,12 @@ def test_a_named_pipe_is_refused_without_waiting(tmp_path: Path) -> None:
 
 def test_a_rotation_adds_a_secret_and_its_end_removes_the_old_one(path: Path) -> None:
     (old,) = read_secret_file(path)
-    with pytest.raises(SecretFileInvalid, match="no rotation has begun"):
+    with pytest.raises(SecretFileInvalid, match="no rotation is in progress"):
         finish_rotation(path)
     begin_rotation(path)
     first, new = read_secret_file(path)
     assert first == old != new
-    with pytest.raises(SecretFileInvalid, match="has begun already"):
+    with pytest.raises(SecretFileInvalid, match="already in progress"):
         begin_rotation(path)
     finish_rotation(path)
     assert read_secret_file(path) == (new,)

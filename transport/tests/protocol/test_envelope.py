@@ -106,7 +106,7 @@ def test_a_frame_is_exactly_its_documented_array(frame: Frame, array: tuple[Any,
 
 @pytest.mark.parametrize("array", FROM_CLIENTS.values())
 def test_a_node_refuses_a_frame_with_an_extra_field(array: tuple[Any, ...]) -> None:
-    with pytest.raises(Malformed, match="frame has the fields request_id") as caught:
+    with pytest.raises(Malformed, match="must have the fields request_id") as caught:
         decode_client_frame(pack(1, *array, 0))
     assert caught.value.request_id == array[1]
 
@@ -143,7 +143,7 @@ def test_a_request_with_a_wrong_length_field_is_malformed(claimed: int) -> None:
 
 
 def test_a_frame_over_the_limit_is_refused_before_it_is_decoded() -> None:
-    with pytest.raises(Malformed, match="frame over"):
+    with pytest.raises(Malformed, match="frame exceeds"):
         decode_client_frame(b"\xc1" * (CLIENT_FRAME_BYTES_MAX + 1))
 
 

@@ -124,7 +124,7 @@ def test_a_request_with_no_changes_or_too_many_is_refused() -> None:
 
 @pytest.mark.parametrize("change", ONE_OF_EACH[-2:])
 def test_an_enrollment_or_a_probe_must_be_the_only_change(change: MemberChange) -> None:
-    assert "a request of its own" in refusal_of([4, 4], to_builtins(change))
+    assert "only change in its request" in refusal_of([4, 4], to_builtins(change))
 
 
 @pytest.mark.parametrize("change", [[], [8, 4], 4, "remove", [True, 4], ["4", 4], {}], ids=repr)

@@ -103,7 +103,7 @@ def test_an_encoded_request_decodes_to_the_same_operations() -> None:
 @pytest.mark.parametrize(
     ("content", "sentence"),
     [
-        ([], "without operations"),
+        ([], "no operations"),
         ({b"a": 1}, "not an array"),
         (7, "not an array"),
         ([7], "starts with its code"),
@@ -129,22 +129,22 @@ def test_an_encoded_request_decodes_to_the_same_operations() -> None:
         ([txn([], [[1, b"k", b"v", 0, 0, 0]])], "Put takes 4 fields"),
         ([txn([[0, 0, b"k", b"", 1, 0]])], "compares of Txn: expected array of at most length 5"),
         ([[5, [], [], [], []]], "Txn takes 3 fields"),
-        ([put(b"k", b"v")] * (OPERATIONS_MAX + 2), f"at most {OPERATIONS_MAX}"),
+        ([put(b"k", b"v")] * (OPERATIONS_MAX + 2), f"limit is {OPERATIONS_MAX}"),
         ([[1, "aw==", b"v", 0, 0]], "expected bytes, got str"),
         ([TokenHeader("ü" * 40), put(b"k", b"v")], "key of TokenHeader"),
         ([txn([], [], [[99, b"k"]])], "unknown operation 99"),
         ([[32, 5, 1]], "unknown operation 32"),
-        ([put(b"k", b"v"), [13, 1, 1, 1]], "header comes first"),
-        ([[13, 1, 1, 1]], "operations after it"),
-        ([put(b"k", b"v"), [17, "u", 1, 0], put(b"k", b"v")], "user's header comes right before"),
-        ([[17, "u", 1, 0]], "user's header comes right before"),
-        ([[13, 1, 1, 1], [17, "u", 1, 0]], "user's header comes right before"),
-        ([[17, "u", 1, 0], [17, "u", 1, 0], put(b"k", b"v")], "user's header comes right before"),
+        ([put(b"k", b"v"), [13, 1, 1, 1]], "must come first"),
+        ([[13, 1, 1, 1]], "followed by operations"),
+        ([put(b"k", b"v"), [17, "u", 1, 0], put(b"k", b"v")], "user header must"),
+        ([[17, "u", 1, 0]], "user header must"),
+        ([[13, 1, 1, 1], [17, "u", 1, 0]], "user header must"),
+        ([[17, "u", 1, 0], [17, "u", 1, 0], put(b"k", b"v")], "user header must"),
         (
             [[13, 1, 1, 1], *[[17, "u", 1, 0]] * 2, put(b"k", b"v")],
-            "user's header comes right before",
+            "user header must",
         ),
-        ([[17, "u", 1, 0], [13, 1, 1, 1], put(b"k", b"v")], "session's header comes first"),
+        ([[17, "u", 1, 0], [13, 1, 1, 1], put(b"k", b"v")], "must come first"),
         ([[99, "u", 1], put(b"k", b"v")], "unknown operation 99"),
         ([7, put(b"k", b"v")], "starts with its code"),
         ([[17, b"u", 1, 0], put(b"k", b"v")], "expected str, got bytes"),
@@ -155,14 +155,14 @@ def test_an_encoded_request_decodes_to_the_same_operations() -> None:
         ([[*range_with(b"k"), 3, 0, 0, 0, 0, 0]], "sort_order of FilteredRange"),
         ([[*range_with(b"k"), 0, 5, 0, 0, 0, 0]], "sort_target of FilteredRange"),
         ([txn([[0, 0, b"k", b""]])], "compares of Txn: expected array of at least length 5"),
-        ([txn([[0, 0, b"k", b"", b"v"]])], "a value is compared with bytes"),
-        ([txn([[0, 3, b"k", b"", 1]])], "a value is compared with bytes"),
+        ([txn([[0, 0, b"k", b"", b"v"]])], "a value compared with bytes"),
+        ([txn([[0, 3, b"k", b"", 1]])], "a value compared with bytes"),
         ([txn([[4, 0, b"k", b"", 1]])], "compares of Txn: invalid enum value"),
         ([txn([[0, 5, b"k", b"", 1]])], "compares of Txn: invalid enum value"),
         ([txn([], [[8, 1]])], "LeaseRevoke cannot be part"),
         ([txn([], [txn([], [], [[1, b"k"]])])], "Put takes 4 fields"),
         ([nested(NESTING_MAX)], "nested more than"),
-        ([put(b"k", b"v")] * (OPERATIONS_MAX + 1), f"at most {OPERATIONS_MAX}"),
+        ([put(b"k", b"v")] * (OPERATIONS_MAX + 1), f"limit is {OPERATIONS_MAX}"),
     ],
 )
 def test_an_invalid_request_is_refused_with_the_reason(content: object, sentence: str) -> None:
@@ -448,6 +448,6 @@ def test_a_request_for_credentials_on_behalf_of_a_user_is_refused() -> None:
         [SessionHeader(1, 1, 1), UserHeader("root", 1, 0)],
     ):
         for between in ([], [put(b"k", b"v")]):
-            with pytest.raises(MalformedRequest, match="cannot be read in a user's name"):
+            with pytest.raises(MalformedRequest, match="on behalf of a user"):
                 decode_request(encode_request([*headers, *between, asked]))
     assert decode_request(encode_request([SessionHeader(1, 1, 1), asked]))

@@ -161,7 +161,7 @@ def test_a_file_whose_digest_differs_is_never_handed_over(receiving: Any, raw: A
     for number in range(4):
         hand.chunk(number)
         hand.hear()
-    assert hand.hear() == Declined(1, "the file's digest differs")
+    assert hand.hear() == Declined(1, "the file's digest does not match")
     assert receiving.arrived.empty()
     assert list(receiving.directory.iterdir()) == []
 
@@ -305,7 +305,7 @@ def test_a_malformed_frame_is_counted_and_the_next_offer_is_accepted(
 
 
 def test_encoding_an_offer_with_too_much_metadata_raises_an_error() -> None:
-    with pytest.raises(ValueError, match="meta over"):
+    with pytest.raises(ValueError, match="metadata exceeds"):
         encode_offer(1, 1, DIGEST, {"x": bytes(limits.SNAPSHOT_META_BYTES_MAX)})
 
 

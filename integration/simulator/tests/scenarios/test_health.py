@@ -104,7 +104,7 @@ def test_a_lost_quorum_is_logged_in_one_line_with_the_missing_voters() -> None:
     assert line.startswith(f"quorum lost missing={observed.followers} voters=[1, 2, 3]")
     verdict = observed.verdict()
     assert verdict.health is Health.UNAVAILABLE
-    assert verdict.summary.startswith("unavailable: no node knows a leader since 2026-01-02 03:03")
+    assert verdict.summary.startswith("unavailable: no node has a leader since 2026-01-02 03:03")
     assert all(
         f"node {node_id} is missing since" in verdict.summary for node_id in observed.followers
     )

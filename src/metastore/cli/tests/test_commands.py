@@ -145,7 +145,7 @@ def test_status_lists_every_node_and_reports_nodes_that_do_not_answer(
     first, second = (str(NodeAddress(*member[3:7])) for member in cluster.infos)
     assert rows[2] == ["2", "leader", "7", "2", "12", "12", "voter", second]
     assert rows[1][-2:] == ["learner", first]
-    verdict = "needs attention: node 1 does not answer"
+    verdict = "needs attention: node 1 is not responding"
     assert shown.stdout.splitlines()[-1] == verdict
     reported = json.loads(run(*endpoints, "status", "-o", "json").stdout)
     assert reported["nodes"]["2"]["state"] == "leader"
@@ -164,7 +164,10 @@ def test_status_also_queries_members_that_are_missing_in_the_cluster_file(
     gone = {"node_id": 9, "address": "127.0.0.1:1", "status": "tcp://127.0.0.1:1"}
     (tmp_path / "cluster.json").write_text(json.dumps({"nodes": [known, gone]}))
     shown = run("--cluster", str(tmp_path), "status")
-    assert shown.stdout.splitlines()[-1] == "healthy: node 1 leads, all 2 members answer"
+    assert (
+        shown.stdout.splitlines()[-1]
+        == "healthy: node 1 is the leader, all 2 members are reachable"
+    )
 
 
 @pytest.mark.extended
@@ -183,7 +186,7 @@ def test_status_exits_with_3_if_the_cluster_has_no_leader(make_cluster: Any, run
     cluster = make_cluster(1, leader_id=0)
     found = run("--endpoints", cluster[1].address, "status")
     assert found.exit_code == 3
-    assert found.stdout.splitlines()[-1] == "unavailable: no node knows a leader"
+    assert found.stdout.splitlines()[-1] == "unavailable: no node has a leader"
 
 
 def test_dump_prints_loaded_data_byte_for_byte(run: Run, tmp_path: Path) -> None:

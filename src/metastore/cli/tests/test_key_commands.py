@@ -46,7 +46,7 @@ def test_secret_create_makes_its_folder_and_prints_no_secret(run: Run) -> None:
 
 
 @pytest.mark.parametrize(
-    ("word", "advice"), [("create", "it exists already"), ("finish", "no rotation has begun")]
+    ("word", "advice"), [("create", "already exists"), ("finish", "no rotation is in progress")]
 )
 def test_a_refused_secret_command_changes_nothing(run: Run, word: str, advice: str) -> None:
     before = Path("secret").read_bytes()
@@ -66,7 +66,7 @@ def test_commands_take_the_secret_from_the_option_the_variable_or_the_cluster_fi
     assert run("--cluster", ".", "get", "a", METASTORE_URL="of another cluster").stdout == "1\n"
     create_secret_file("other")
     refused = run("--cluster", ".", "--secret-file", "other", "status")
-    assert (refused.exit_code, f"no node answers; {OTHER_KEY}" in refused.stdout) == (3, True)
+    assert (refused.exit_code, f"no node is reachable; {OTHER_KEY}" in refused.stdout) == (3, True)
 
 
 def test_the_token_of_the_url_counts_unless_options_name_the_nodes_and_the_secret(

@@ -232,8 +232,8 @@ class Driver(ForkAware):
     # Timelines
 
     def on_new_timeline(self, method: Callable[[], None]) -> None:
-        """Calls the method under the lock, before any reply of a new timeline. Keeps no reference to
-        its object, so that a dropped client still closes at once."""
+        """Calls the method under the lock, before any reply of a new timeline. Keeps no reference
+        to its object, so that a dropped client still closes at once."""
         reference = weakref.WeakMethod(method)
 
         def call() -> None:

@@ -50,14 +50,14 @@ def unreached(*node_ids: int) -> dict[str, Any]:
 def test_a_cluster_without_problems_is_healthy() -> None:
     verdict = judge(cluster(), NOW)
     assert (verdict.health, verdict.findings) == (Health.HEALTHY, ())
-    assert verdict.summary == "healthy: node 1 leads, all 3 members answer"
+    assert verdict.summary == "healthy: node 1 is the leader, all 3 members are reachable"
 
 
 def test_an_unqueried_member_is_missing_only_if_the_leader_reports_its_silence() -> None:
     answers = cluster(n1={"silent": [{"node_id": 3, "silent_s": 4.0}]})
     assert judge({1: answers[1]}, NOW).summary.startswith("needs attention: node 3 is missing")
     asked = judge({2: answers[2]}, NOW)
-    assert asked.summary == "healthy: node 1 leads, only 1 of 3 members were asked"
+    assert asked.summary == "healthy: node 1 is the leader, only 1 of 3 members were queried"
 
 
 def test_a_learner_that_still_names_a_failed_leader_does_not_hide_the_lost_quorum() -> None:
@@ -67,13 +67,16 @@ def test_a_learner_that_still_names_a_failed_leader_does_not_hide_the_lost_quoru
 
 def test_the_verdict_needs_only_the_six_basic_status_fields() -> None:
     answer = {"node_id": 1, "state": "leader", "term": 1, "leader_id": 1, "applied": 1, "commit": 1}
-    assert judge({1: answer}, NOW).summary == "healthy: node 1 leads, the only member answers"
+    assert (
+        judge({1: answer}, NOW).summary
+        == "healthy: node 1 is the leader, the only member is reachable"
+    )
 
 
 @pytest.mark.parametrize(
     ("changes", "health", "expected"),
     [
-        ({"n3": NO_ANSWER}, Health.DEGRADED, "node 3 does not answer"),
+        ({"n3": NO_ANSWER}, Health.DEGRADED, "node 3 is not responding"),
         (
             {"n2": unreached(3), "n3": unreached(2)},
             Health.DEGRADED,
@@ -83,7 +86,8 @@ def test_the_verdict_needs_only_the_six_basic_status_fields() -> None:
         (
             {"n1": {"commit": 5_000, "applied": 10}},
             Health.DEGRADED,
-            "node 1: it leads, but has not applied 4990 entries yet, and requests wait",
+            "node 1: it is the leader, but has not applied 4990 entries yet, so requests are "
+            "waiting",
         ),
         (
             {"n3": NO_ANSWER, "n1": {"silent": [{"node_id": 3, "silent_s": 90_061.0}]}},
@@ -93,7 +97,7 @@ def test_the_verdict_needs_only_the_six_basic_status_fields() -> None:
         (
             {"n1": {"silent": [{"node_id": 3, "silent_s": 4.0}]}},
             Health.DEGRADED,
-            "node 3 runs, but is cut off from the leader since 2026-01-02 03:04:01 UTC (4 s)",
+            "node 3 is running, but is cut off from the leader since 2026-01-02 03:04:01 UTC (4 s)",
         ),
         (
             {"n3": NO_ANSWER, "n1": {"members": [{"node_id": 3, "state": "awaited"}]}},
@@ -116,7 +120,7 @@ def test_the_verdict_needs_only_the_six_basic_status_fields() -> None:
         (
             {"n2": {"state": "leader", "term": 5, "leader_id": 2}},
             Health.DEGRADED,
-            "several nodes lead: 1, 2",
+            "several nodes claim to be the leader: 1, 2",
         ),
         (
             {f"n{n}": {"alarms": ["NOSPACE"], "store": store(100 + n)} for n in (1, 2, 3)},
@@ -131,12 +135,12 @@ def test_the_verdict_needs_only_the_six_basic_status_fields() -> None:
         (
             {f"n{n}": {"alarms": ["CORRUPT"]} for n in (1, 2, 3)},
             Health.UNAVAILABLE,
-            "CORRUPT: the replicas differ without a majority, and writes are refused",
+            "CORRUPT: the replicas differ, none has a majority, and writes are refused",
         ),
         (
             {f"n{n}": {"quarantined": [3]} for n in (1, 2, 3)},
             Health.DEGRADED,
-            "node 3 is quarantined: its data differ from those of the other replicas",
+            "node 3 is quarantined: its data differs from the other replicas",
         ),
         (
             {"n2": {"version": "1.3"}},
@@ -146,7 +150,7 @@ def test_the_verdict_needs_only_the_six_basic_status_fields() -> None:
         (
             {"n1": {"request_bytes_max": 8000}, "n2": {"request_bytes_max": 2000}},
             Health.DEGRADED,
-            "the setting request_bytes_max differs: 8000 on node 1, 2000 on node 2",
+            "the request_bytes_max setting differs: 8000 on node 1, 2000 on node 2",
         ),
         (
             {f"n{n}": {"secrets": [digest]} for n, digest in ((1, "a"), (2, "b"), (3, "a"))},
@@ -156,7 +160,7 @@ def test_the_verdict_needs_only_the_six_basic_status_fields() -> None:
         (
             {"n1": {"progress": [{"node_id": 3, "lag_entries": 20_000}]}},
             Health.DEGRADED,
-            "node 3 is catching up, and lacks 20000 entries",
+            "node 3 is catching up, and is 20000 entries behind",
         ),
     ],
 )
@@ -178,14 +182,14 @@ DAY_S = 86_400
         ({"counters": {"disk.free_bytes": 900 << 20}}, "note", "has only 900 MiB left"),
         ({"counters": {"disk.free_bytes": 10 << 20}}, "warning", "has only 10 MiB left"),
         ({"counters": {"disk.free_bytes": 2000 << 20}}, None, ""),
-        ({"sync_latency_ms": {"count": 900, "p99": 250.0}}, "note", "in a hundred takes 250 ms"),
+        ({"sync_latency_ms": {"count": 900, "p99": 250.0}}, "note", "latency is 250 ms"),
         ({"sync_latency_ms": {"count": 9, "p99": 250.0}}, None, ""),
         ({"process": {"descriptors": 900, "descriptors_max": 1024}}, "warning", "900 open file"),
         ({"process": {"descriptors": 100, "descriptors_max": -1}}, None, ""),
         ({"process": {"certificates": {"a": NOW.timestamp() + 31 * DAY_S}}}, None, ""),
         ({"process": {"certificates": {"a": NOW.timestamp() + DAY_S}}}, "warning", "ends on 2026-"),
         ({"process": {"certificates": {"a": NOW.timestamp() - DAY_S}}}, "warning", "ended on"),
-        ({"open_gateway": True}, "note", "serves callers without a credential"),
+        ({"open_gateway": True}, "note", "serves unauthenticated clients"),
         (
             {"symptoms": {"sync_running_s": 4.0, "slow_syncs_s": 4.0, "of a later release": 1}},
             None,
@@ -197,7 +201,7 @@ DAY_S = 86_400
         ({"symptoms": {"snapshot_error": "no room"}}, "warning", "could not be saved: no room"),
         ({"symptoms": {"gateway_error": "hangs"}}, "warning", "the etcd gateway hangs"),
         ({"symptoms": {"secret_error": "it is empty; mend it"}}, "warning", "it is empty"),
-        ({"symptoms": {"lost_index": 7}}, "warning", "index 7 was committed once"),
+        ({"symptoms": {"lost_index": 7}}, "warning", "index 7 was committed"),
         ({"symptoms": {"stalled_s": 9.0}, "election_timeout_ms": 20_000}, None, ""),
     ],
 )
@@ -276,7 +280,10 @@ def test_a_link_to_a_node_that_has_just_started_is_not_reported() -> None:
 
 def test_a_leader_that_refuses_clients_is_not_healthy_and_says_for_whom_it_waits() -> None:
     waiting = {"waits_for": "b and c", "symptoms": {"refuses_clients": True}}
-    assert "serves no clients, and waits for b and c" in judge_node(cluster(n1=waiting)[1]).summary
+    assert (
+        "is not serving clients, and is waiting for b and c"
+        in judge_node(cluster(n1=waiting)[1]).summary
+    )
 
 
 def test_only_a_hanging_loop_is_a_reason_for_a_restart() -> None:
@@ -314,7 +321,7 @@ def test_a_node_that_is_cut_off_gives_one_finding_and_the_lost_reserve(
     verdict = judge(answers, NOW)
     assert [one.rule for one in verdict.findings] == ["cut_off", "no_fault_tolerance"]
     assert "the peer port of node 3 fail" in verdict.findings[0].advice
-    assert verdict.summary.endswith("if node 1 or 2 fails, nothing can be written")
+    assert verdict.summary.endswith("if node 1 or 2 fails, the cluster cannot accept writes")
     assert [one.rule for one in judge_node(answers[1]).findings] == [
         "member_missing",
         "no_fault_tolerance",
@@ -330,7 +337,7 @@ def test_a_missing_leader_makes_the_cluster_unavailable_and_is_reported_first() 
     }
     verdict = judge(cluster(n1=NO_ANSWER, n2=NO_ANSWER, n3=alone), NOW)
     assert verdict.summary == (
-        "unavailable: no node knows a leader since 2026-01-02 03:03:00 UTC (1 min 5 s); "
+        "unavailable: no node has a leader since 2026-01-02 03:03:00 UTC (1 min 5 s); "
         "node 1 is missing since 2026-01-02 03:02:59 UTC (1 min 6 s); "
         "node 2 is missing since 2026-01-02 03:02:59 UTC (1 min 6 s)"
     )
@@ -340,13 +347,13 @@ def test_the_advice_for_a_missing_node_is_to_start_it() -> None:
     silent = {"silent": [{"node_id": 3, "silent_s": 66.0}]}
     (missing,) = judge(cluster(n1=silent, n3=NO_ANSWER), NOW).findings
     assert missing.advice == (
-        "start it, also if its disk is lost; if it exits, follow the advice in the last "
-        "line of its log; if it runs, check its network and whether it hangs"
+        "start it, even if its disk is lost; if it exits, follow the advice in the last "
+        "line of its log; if it is running, check its network and whether it hangs"
     )
 
     leaderless = silent | {"state": "follower", "leader_id": 0}
     no_leader, _, missing = judge(cluster(n1=leaderless, n2=NO_ANSWER, n3=NO_ANSWER), NOW).findings
-    assert no_leader.advice.endswith("disks are lost for good, see `metastore recover`")
+    assert no_leader.advice.endswith("disks are permanently lost, see `metastore recover`")
 
 
 def test_a_longer_timeout_is_advised_only_for_a_node_that_does_not_answer() -> None:
@@ -372,35 +379,35 @@ def test_compatible_bootstrap_ids_are_not_reported_as_a_problem() -> None:
 
 def test_a_single_node_without_a_leader_is_reported_as_a_problem_of_that_node() -> None:
     verdict = judge(cluster(n2={"leader_id": 0}), NOW)
-    assert verdict.summary == "needs attention: node 2: it knows no leader"
+    assert verdict.summary == "needs attention: node 2: it has no leader"
 
 
 def test_if_no_node_answers_the_problem_includes_the_reason_of_a_refusal() -> None:
     refused = {"error": {"code": "not_let_in", "message": "it refused our key"}}
     verdict = judge({1: NO_ANSWER, 2: refused}, NOW)
-    assert verdict.summary == "unavailable: no node answers"
-    assert str(verdict.findings[0]) == "no node answers; it refused our key"
+    assert verdict.summary == "unavailable: no node is reachable"
+    assert str(verdict.findings[0]) == "no node is reachable; it refused our key"
 
 
 def test_an_unknown_address_is_not_the_reason_why_no_node_answers() -> None:
     unknown = {"error": {"code": "no_address", "message": "its address is not known"}}
     verdict = judge({1: NO_ANSWER, 2: unknown}, NOW)
-    assert str(verdict.findings[0]) == "no node answers; start them, or check the addresses"
+    assert str(verdict.findings[0]) == "no node is reachable; start them, or check the addresses"
 
 
 def test_a_member_without_an_address_is_reported_with_the_setting_to_change() -> None:
     unknown = {"error": {"code": "no_address", "message": "its address is not known"}}
     (problem,) = judge(cluster(n3=unknown), NOW).findings
     assert str(problem) == (
-        "the address of node 3 is not known; add it to the setting `members` of every node"
+        "the address of node 3 is not known; add it to the `members` setting of every node"
     )
 
 
 @pytest.mark.parametrize(
     ("waits_for", "applied", "expected"),
     [
-        ("the entries that it lacks", 0, "needs attention: node 3 is catching up, and lacks 5000"),
-        ("the entries that it lacks", 4_990, "healthy"),  # it has just started
+        ("replication to catch up", 0, "needs attention: node 3 is catching up, and is 5000"),
+        ("replication to catch up", 4_990, "healthy"),  # it has just started
         ("", 0, "healthy"),  # under load, the answers of the nodes are from different moments
     ],
 )
@@ -414,9 +421,9 @@ def test_a_node_that_is_far_behind_after_its_start_is_reported(
 
 
 def test_a_leader_that_applies_its_old_entries_is_not_also_reported_as_catching_up() -> None:
-    leader = {"commit": 5_000, "applied": 10, "waits_for": "the entries that it lacks"}
+    leader = {"commit": 5_000, "applied": 10, "waits_for": "replication to catch up"}
     (problem,) = judge(cluster(n1=leader), NOW).findings
-    assert problem.text.startswith("node 1: it leads, but has not applied 4990 entries")
+    assert problem.text.startswith("node 1: it is the leader, but has not applied 4990 entries")
 
 
 def test_a_joining_member_is_reported_and_its_leader_id_is_ignored() -> None:
@@ -426,6 +433,6 @@ def test_a_joining_member_is_reported_and_its_leader_id_is_ignored() -> None:
     joining = {"state": "follower", "term": 2, "leader_id": 1, "members": members}
     verdict = judge({1: leading, 3: joining}, NOW)
     assert verdict.health is Health.DEGRADED
-    assert "node 3 does not vote yet" in verdict.summary
+    assert "node 3 is not a voter yet" in verdict.summary
     alone = {"state": "follower", "term": 2, "leader_id": 0, "members": members}
     assert judge({1: alone, 3: joining}, NOW).health is Health.UNAVAILABLE

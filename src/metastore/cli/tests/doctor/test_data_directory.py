@@ -38,7 +38,7 @@ def test_an_incomplete_last_record_is_a_note(segment: Path, tmp_path: Path) -> N
     segment.write_bytes(segment.read_bytes()[:-5])
     found = [*check_directory(tmp_path)]
     assert {finding.severity for finding in found} == {NOTE}
-    assert "a start will cut a torn record" in found[0].text
+    assert "the next start will truncate a torn record" in found[0].text
 
 
 def test_damage_is_an_error_with_the_next_step(segment: Path, tmp_path: Path) -> None:

@@ -155,7 +155,7 @@ def test_restore_refuses_a_damaged_backup_and_verify_reports_the_damage(
     assert restore(backup, tmp_path / "data").exit_code == 1
     found = run("inspect", "--verify", backup)
     assert found.exit_code == 1
-    assert f"the file ends too early, at byte {backup.stat().st_size}" in found.stdout
+    assert f"unexpected end of file at byte {backup.stat().st_size}" in found.stdout
 
 
 @pytest.mark.linux  # /proc/self/mem
@@ -227,8 +227,8 @@ def test_recover_needs_a_confirmation_and_makes_the_node_the_only_member(
     restore(backup, path, "--members", "1,2,3")
     asked = run("recover", path, "--node-id", 1)  # without any input
     assert asked.exit_code == 1
-    assert "its log goes to index 10 of term 3" in asked.stdout
-    assert "node 3 () could not be asked" in asked.stdout
+    assert "its log ends at index 10 of term 3" in asked.stdout
+    assert "node 3 () could not be contacted" in asked.stdout
     assert asked.stderr.splitlines()[-1] == "metastore: nothing was changed: not confirmed"
     assert "voters [1, 2, 3]" in run("inspect", path).stdout
     done = run("recover", path, "--node-id", 1, "--yes")
@@ -240,7 +240,7 @@ def test_recover_needs_a_confirmation_and_makes_the_node_the_only_member(
     assert "key 'a' = '1'" in shown
     again = run("recover", path, "--node-id", 1, "--yes")
     assert again.exit_code == 1
-    assert "just start it" in again.stderr
+    assert "start it normally" in again.stderr
 
 
 def test_recover_is_refused_while_a_process_listens_at_another_voters_address(

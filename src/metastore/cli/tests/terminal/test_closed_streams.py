@@ -34,7 +34,7 @@ def test_commands_succeed_with_a_closed_standard_output(cluster: Any) -> None:
 def test_put_stores_nothing_if_the_standard_input_is_closed(cluster: Any) -> None:
     done = run(cluster, "<&-", "put", "a", "-")
     assert (done.returncode, done.stdout) == (74, "")
-    assert done.stderr == "metastore: cannot read or write: the standard input is closed\n"
+    assert done.stderr == "metastore: cannot read or write: standard input is closed\n"
     assert run(cluster, "2>&-", "get", "a").returncode == 1
 
 

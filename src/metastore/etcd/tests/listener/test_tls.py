@@ -214,7 +214,7 @@ def test_invalid_certificate_and_key_files_are_named_in_the_error(
         (files.cert_file, missing, None, f"{missing}: No such file"),
         (rubbish, files.key_file, None, f"{rubbish}: is not a PEM certificate"),
         (files.cert_file, rubbish, None, f"{rubbish}: is not a PEM private key"),
-        (files.cert_file, other[1], None, f"{other[1]}: is not the key of"),
+        (files.cert_file, other[1], None, f"{other[1]}: is not the private key for"),
         (sealed[0], sealed[1], None, f"{sealed[1]}: is not a PEM private key without"),
         (files.cert_file, files.key_file, rubbish, f"{rubbish}: is not a PEM certificate"),
     ]

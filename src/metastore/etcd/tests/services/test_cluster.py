@@ -288,7 +288,7 @@ def test_the_peer_url_of_a_member_can_be_changed() -> None:
             "metastore: tcp://h9:5380 is an address of",
             (9, "metastore: h9:5380 is an address of"),
         ),
-        (8, "metastore: a cluster has at most 64 members; remove one first", None),
+        (8, "metastore: a cluster can have at most 64 members; remove one first", None),
         (14, "etcdserver: request timed out", None),
     ],
 )

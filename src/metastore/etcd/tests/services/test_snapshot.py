@@ -136,7 +136,7 @@ def test_a_failed_conversion_returns_the_error_text_of_the_conversion_command(
     monkeypatch.setattr(
         snapshot, "fetch_backup", lambda c, e, target, **_: target.write_bytes(b"no backup")
     )
-    with pytest.raises(ApiError, match=r"nothing was converted: .* the file ends too early"):
+    with pytest.raises(ApiError, match=r"nothing was converted: .* unexpected end of file"):
         asyncio.run(collect(SnapshotFiles(OneNode())))
     assert list(tmp_path.iterdir()) == []
 
