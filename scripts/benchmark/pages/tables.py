@@ -19,6 +19,8 @@ README_SERVERS = ("memory", "etcd", "ZooKeeper", "Redis")
 README_ROWS = (
     programs.CRASH,
     programs.SILENCE,
+    programs.KILLED_WORKER,
+    programs.GET,
     programs.PUT,
     programs.PUT_BY_TASKS,
     programs.LOCK,

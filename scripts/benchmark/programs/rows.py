@@ -185,16 +185,18 @@ def failover_ms(number: signal.Signals, programs: Programs, _: float) -> float:
 
 
 PUT = "put, per second"
+GET = "get, per second"
 PUT_BY_TASKS = f"put by {TASKS} tasks, per second"
 LOCK = "lock and release, per second"
 HIT = "hit of a rate limit, per second"
 CELERY_WITH_RESULTS = "Celery tasks with results, per second"
+KILLED_WORKER = "kill -9 of a Celery worker until its task runs again, ms"
 CRASH = "kill -9 of the leader until the next write, ms"
 SILENCE = "silent leader until the next write, ms"
 # The failures come last, because the programs are no longer connected to the leader after them.
 ROWS: dict[str, Callable[[Programs, float], float]] = {
     PUT: partial(rate, ["put"]),
-    "get, per second": partial(rate, ["get"]),
+    GET: partial(rate, ["get"]),
     PUT_BY_TASKS: partial(rate_of_tasks, "put"),
     f"get by {TASKS} tasks, per second": partial(rate_of_tasks, "get"),
     LOCK: partial(rate, ["acquire", "release"]),
@@ -205,7 +207,7 @@ ROWS: dict[str, Callable[[Programs, float], float]] = {
     "delay of a watch, ms": watch_delay_ms,
     "hand-over of a lock, ms": handover_ms,
     f"hand-over after kill -9 of the holder (TTL {TTL_S} s), ms": handover_after_kill_ms,
-    "kill -9 of a Celery worker until its task runs again, ms": return_of_task_ms,
+    KILLED_WORKER: return_of_task_ms,
     CRASH: partial(failover_ms, signal.SIGKILL),
     SILENCE: partial(failover_ms, signal.SIGSTOP),
 }
