@@ -79,7 +79,7 @@ def send_reports(): store.counter("reports").add()
 
 def test_three_workers_run_the_example_of_the_readme(programs: Programs) -> None:
     """Only the period differs, so that the test does not wait for a minute."""
-    ((_, example),) = blocks("../../README.md", "python")
+    (_, example), _ = blocks("../../README.md", "python")
     code = README_FUNCTIONS + example.replace("every(60,", "every(0.1,") + "print('end')\n"
     workers = [programs.start(code + "sys.stdin.read()") for _ in range(3)]
     assert sorted(map(next_line, workers)) == ["end", "end", "migrated"]
