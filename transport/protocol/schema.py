@@ -19,7 +19,7 @@ import msgspec
 from msgspec import Meta, Raw, ValidationError
 from msgspec.msgpack import Decoder
 
-from metastore.base.decoding import DECODE_ERRORS, describe, pack, unpack
+from metastore.base.decoding import DECODE_ERRORS, describe, pack
 from metastore.transport.limits import REQUEST_BYTES_MAX as REQUEST_BYTES_MAX
 from metastore.transport.limits import SETTING_OPERATIONS_MAX
 from metastore.transport.protocol.auth_ops import (
@@ -212,7 +212,7 @@ class _RequestDecoder:
         try:
             return self._decode(data)
         except ValidationError as error:
-            raise _explain(error, unpack(data, MalformedRequest), self.kinds) from None
+            raise _explain(error, data, self.kinds) from None
         except RecursionError:
             raise MalformedRequest(_TOO_DEEP) from None
         except DECODE_ERRORS as error:
@@ -264,10 +264,21 @@ def decode_client_request(
     return _MEMBER_REQUESTS.decode(data)
 
 
-def _check_txn_items(data: bytes, count_max: int) -> None:
-    """Counts by the array headers, because decoding too many items would already take too long."""
+def _reader_of(data: bytes) -> msgpack.Unpacker:
+    """Returns a reader that never builds arrays or maps, which can take seconds in hostile data."""
     reader = msgpack.Unpacker(max_buffer_size=len(data), max_array_len=0, max_map_len=0)
     reader.feed(data)
+    return reader
+
+
+def _skip(reader: msgpack.Unpacker, count: int) -> None:
+    for _ in range(count):
+        reader.skip()
+
+
+def _check_txn_items(data: bytes, count_max: int) -> None:
+    """Counts by the array headers, because decoding too many items would already take too long."""
+    reader = _reader_of(data)
     count, txn_code = 0, code_of(Txn)
 
     def read_list_header() -> int:
@@ -281,10 +292,6 @@ def _check_txn_items(data: bytes, count_max: int) -> None:
             )
         return length
 
-    def skip(length: int) -> None:
-        for _ in range(length):
-            reader.skip()
-
     def read_operations(length: int, depth: int) -> None:
         nonlocal count
         for _ in range(length):
@@ -293,12 +300,12 @@ def _check_txn_items(data: bytes, count_max: int) -> None:
                 continue
             fields_count = reader.read_array_header() - 1
             if reader.unpack() != txn_code:
-                skip(fields_count)
+                _skip(reader, fields_count)
                 continue
             if depth == NESTING_MAX:
                 raise MalformedRequest(_TOO_DEEP)
             count += _NESTED_TXN_ITEMS - 1 if depth else 0
-            skip(read_list_header())
+            _skip(reader, read_list_header())
             read_operations(read_list_header(), depth + 1)
             read_operations(read_list_header(), depth + 1)
 
@@ -367,28 +374,32 @@ def _check_header(operations: Sequence[Operation], position: int) -> None:
 
 
 def _explain(
-    error: ValidationError, arrays: Any, kinds: dict[int, type[Operation]]
+    error: ValidationError, data: bytes, kinds: dict[int, type[Operation]]
 ) -> MalformedRequest:
     """Returns an error that names the operation and its field. The message of msgspec only ends
-    with positions, such as " - at `$[0][2][1]`". `arrays` is the unpacked request."""
-    if type(arrays) is not tuple:
+    with positions, such as " - at `$[0][2][1]`"."""
+    reader = _reader_of(data)
+    try:
+        count = reader.read_array_header()
+    except DECODE_ERRORS:
         return MalformedRequest("not an array")
-    if len(arrays) > OPERATIONS_MAX + 1:
-        return _too_many(len(arrays))
+    if count > OPERATIONS_MAX + 1:
+        return _too_many(count)
     problem, _, location = str(error).rpartition(" - at ")
     position, *path = map(int, re.findall(r"\d+", location))
-    array, is_step = arrays[position], False
-    while len(path) >= 2 and array[0] == code_of(Txn) and _field_at(Txn, path[0]) != "compares":
-        array, path, is_step = array[path[0]][path[1]], path[2:], True
-    code = _code_or_none(array)
+    (code, fields_count), is_step = _read_head(reader, position), False
+    while len(path) >= 2 and code == code_of(Txn) and _field_at(Txn, path[0]) != "compares":
+        _skip(reader, path[0] - 1)
+        reader.read_array_header()
+        (code, fields_count), path, is_step = _read_head(reader, path[1]), path[2:], True
     if code is None:
         return MalformedRequest("an operation must be an array that starts with its code")
     if code not in kinds:
-        return UnknownOperation(code, is_sole=len(arrays) == 1 and not is_step)
+        return UnknownOperation(code, is_sole=count == 1 and not is_step)
     kind = kinds[code]
     if is_step and code not in _TXN_STEPS:
         return MalformedRequest(f"{kind.__name__} cannot be part of a transaction")
-    if len(array) - 1 != len(kind.__struct_fields__):
+    if fields_count != len(kind.__struct_fields__):
         return MalformedRequest(f"{kind.__name__} takes {len(kind.__struct_fields__)} fields")
     subject = f"{_field_at(kind, path[0])} of {kind.__name__}" if path else kind.__name__
     problem = problem.replace("`", "")
@@ -399,8 +410,16 @@ def _field_at(kind: type[Operation], position: int) -> str:
     return kind.__struct_fields__[position - 1]  # the code comes before the fields
 
 
-def _code_or_none(array: object) -> int | None:
-    return array[0] if type(array) is tuple and array and type(array[0]) is int else None
+def _read_head(reader: msgpack.Unpacker, position: int) -> tuple[int | None, int]:
+    """Skips to the operation at this position of an array. Returns its code, or None if it has
+    none, and the number of its fields."""
+    try:
+        _skip(reader, position)
+        length = reader.read_array_header()
+        code = reader.unpack() if length else None
+    except DECODE_ERRORS:
+        return None, 0
+    return code if type(code) is int else None, length - 1
 
 
 # Results

@@ -124,7 +124,7 @@ def test_an_encoded_request_decodes_to_the_same_operations() -> None:
         ([range_(b"k", limit=(1 << 64) - 1)], "limit of Range: expected int <="),
         ([Put(b"k", b"v", 0, 512)], "flags of Put"),
         ([Put(b"k", b"v", 0, -1)], "flags of Put"),
-        ([[1, msgspec.msgpack.Ext(1, b"k"), b"v", 0, 0]], "not msgpack"),
+        ([[1, msgspec.msgpack.Ext(1, b"k"), b"v", 0, 0]], "got ext"),
         ([[1, b"k", b"v", 0.0, 0]], "lease of Put: expected int, got float"),
         ([txn([], [[1, b"k", b"v", 0, 0, 0]])], "Put takes 4 fields"),
         ([txn([[0, 0, b"k", b"", 1, 0]])], "compares of Txn: expected array of at most length 5"),
@@ -220,6 +220,21 @@ def test_hostile_lengths_are_refused_without_allocating_them(
     finally:
         tracemalloc.stop()
     assert peak_bytes < 16 * len(PADDING)
+
+
+@pytest.mark.parametrize("code", [b"\x01", b"\x31", b"\x7f"])
+def test_an_invalid_request_is_explained_without_building_its_values(code: bytes) -> None:
+    """Building 1.5 MB of nested maps took the leader seconds, which caused an election."""
+    data = b"\x91\xdc\x03\xe9" + code + (b"\x81\xa0" * 100 + b"\x80") * 1000
+    decode_client_request(msgpack.packb([[48]]))  # compiles the decoders
+    tracemalloc.start()
+    try:
+        with pytest.raises(MalformedRequest):
+            decode_client_request(data)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 4 * len(data)
 
 
 @pytest.mark.parametrize("rest", [[[], []], [[], [], 0], [None, []], []])
