@@ -122,7 +122,7 @@ def _check_keys(settings: Settings) -> Iterator[Finding]:
     try:
         read_security(settings)
     except SecretFileInvalid as error:
-        yield Finding(ERROR, str(error), "correct the file; see docs/operations/keys.md")
+        yield Finding(ERROR, str(error), "correct the file; see docs/operations/security.md")
     if settings.insecure and settings.secret_file is None:
         text = "insecure is true, so everybody who reaches this node can read, write and vote"
         yield Finding(NOTE, text, "set secret_file, unless the network is closed")
