@@ -37,12 +37,13 @@ systemctl() { :; }
 WRITER = """
 import itertools, select, sys, metastore
 client = metastore.Client()
+client.once("set-up", lambda: None)
 for count in itertools.count(1):
     line = sys.stdin.readline() if select.select([sys.stdin], [], [], 0.1)[0] else ""
     if line.strip():
         client.close()
         client = metastore.Client(line)
-    assert client.counter("jobs/count").add(1) == count, "a write was lost or repeated"
+    assert client.counter("web/count").add(1) == count, "a write was lost or repeated"
     if line:
         print("written", flush=True)
 """
@@ -206,7 +207,7 @@ def test_a_cluster_is_set_up_and_changed_under_a_writer_that_sees_no_error(
     wait_healthy(a, 4)
     writer.check()
     for old in (f"METASTORE_URL={old_url}", "METASTORE_SECRET_FILE=stolen METASTORE_ENDPOINTS=a"):
-        refused = try_run(a, f"{old} metastore --timeout 1 get jobs/count")
+        refused = try_run(a, f"{old} metastore --timeout 1 get web/count")
         assert (refused.returncode, "it has another secret" in refused.stderr) == (3, True)
     writer.check()
 

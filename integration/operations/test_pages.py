@@ -89,6 +89,13 @@ def test_clients_can_write_while_nodes_are_restarted_upgraded_or_moved(
         play(page, cluster)
 
 
+def test_a_node_switches_its_engine_while_clients_write(cluster: OperatedCluster) -> None:
+    pytest.importorskip("rocksdict")
+    with writing(cluster):
+        play("../engines.md", cluster)
+    cluster.check("c", "test -d /var/lib/metastore/rocksdb")
+
+
 def test_a_lost_machine_is_replaced(cluster: OperatedCluster) -> None:
     with writing(cluster):
         cluster.check("c", f"{LOSE_DISK} /etc/metastore /{UNITS}/*")

@@ -136,7 +136,8 @@ def _write_stand_ins(programs: Path) -> None:
     """The folder of each machine is beside `programs`, and is the working directory of root."""
     scripts = {
         "systemctl": f'exec {shlex.join(module_command(systemctl.__name__))} "$PWD" "$@"',
-        "journalctl": "tail -n 1 log",
+        # With --unit, the last line after an exit would be a message of systemd itself.
+        "journalctl": '[ "$1 $2" = "--identifier metastore" ] && tail -n 1 log',
         "scp": r"""cp -r --preserve=mode $(echo "$2 $3" | sed -E 's,(\w+):,../\1,g')""",
     }
     programs.mkdir()
