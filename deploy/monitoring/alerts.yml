@@ -5,15 +5,21 @@ groups:
     rules:
       # The nodes judge their health with the rules of `metastore status`. The first two alerts
       # pass on their findings.
+      # An outage often causes several findings, so they are listed in the description. As labels,
+      # each would fire an alert of its own.
       - alert: MetaStoreUnavailable
         expr: >
-          max by (job, rule, nodes) (metastore_finding{job=~"metastore.*", severity="error"})
+          max by (job) (metastore_finding{job=~"metastore.*", severity="error"})
           unless on (job) metastore_available == 1
         for: 10s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: no client can write: {{ $labels.rule }}, nodes {{ $labels.nodes }}"
-          description: "Every node that answers reports that writes fail."
+          summary: "{{ $labels.job }}: no client can write"
+          description: >-
+            Writes fail on every node that responds.
+            {{- range printf "max by (rule, nodes) (metastore_finding{job=%q, severity='error'})" $labels.job | query }}
+            Finding: {{ .Labels.rule }}, nodes {{ .Labels.nodes }}.
+            {{- end }}
           action: "Run `metastore status`. It shows each finding and what to do."
 
       # A node that is cut off misses all others, so only the leader can tell who is missing.

@@ -10,6 +10,7 @@ import pytest
 RULES = Path(__file__).resolve().parents[2] / "deploy" / "monitoring" / "alerts.yml"
 UP = {("up", node, ""): "1x300" for node in "abc"}
 STALLED = 'rule="stalled",severity="error",nodes="2,3"'
+NO_LEADER = 'rule="no_leader",severity="error",nodes="2,3"'
 Series = dict[tuple[str, str, str], str]  # values by metric, instance and further labels
 
 
@@ -46,10 +47,12 @@ NO_HEADROOM = "MetaStoreNeedsAttention 1,3"
 CASES: list[tuple[Series, str, str, list[str]]] = [
     (UP | available(1, 1, 1), "15s", "30m", []),
     (
-        UP | available(0, 0, 0) | {("metastore_finding", "a", STALLED): "1x300"},
+        UP
+        | available(0, 0, 0)
+        | {("metastore_finding", "a", finding): "1x300" for finding in (STALLED, NO_LEADER)},
         "15s",
         "15s",
-        ["MetaStoreUnavailable 2,3"],
+        ["MetaStoreUnavailable"],
     ),
     (
         UP | available(0, 1, 1) | {("metastore_finding", "a", STALLED): "1x300"},
