@@ -12,12 +12,12 @@ x-image: &image
 x-node: &node
   <<: *image
   environment:
-    # Each node finds its host name here. It stays the same when a container gets another IP address.
+    # Each node identifies itself by its host name, which survives a change of IP address.
     METASTORE_MEMBERS: node1,node2,node3
     METASTORE_SECRET_FILE: /etc/metastore/secret
-    # Also listen on 127.0.0.1, the default address of the commands in the container.
+    # Also listen on 127.0.0.1, which commands in the container use by default.
     METASTORE_LISTEN: "*"
-    # For a Prometheus in the network metastore_default.
+    # For Prometheus on the network metastore_default.
     METASTORE_METRICS: http://0.0.0.0:7005
   depends_on:
     secret: {condition: service_completed_successfully}
@@ -26,12 +26,12 @@ x-node: &node
     test: [CMD, metastore, ready]
     interval: 10s
     timeout: 10s
-    # A node with much data takes long to start.
+    # A node with a lot of data can take a long time to start.
     start_period: 10m
     start_interval: 1s
 
 services:
-  # Creates the secret at the first start. In a volume, the file belongs to the user of the image.
+  # Creates the secret on the first start. Keeping it in a volume makes the image's user its owner.
   secret:
     <<: *image
     entrypoint: [sh, -c, "test -e /etc/metastore/secret || metastore secret create /etc/metastore/secret"]

@@ -1,4 +1,4 @@
-# A backup every night. docs/operations/containers.md describes how to copy and to restore it.
+# Nightly backups. docs/operations/containers.md describes how to copy and restore them.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
@@ -6,7 +6,7 @@ metadata:
 spec:
   accessModes: [ReadWriteOnce]
   resources:
-    # Seven backups and an unfinished one, each about as large as the quota at most, and a reserve.
+    # Fits seven backups and one in progress, each up to the size of the quota, plus headroom.
     requests: {storage: 10Gi}
 ---
 apiVersion: batch/v1
@@ -18,14 +18,14 @@ spec:
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
-      # A job that cannot start must not block the backups of later nights.
+      # A job that cannot start must not block later backups.
       activeDeadlineSeconds: 3600
       template:
         metadata:
-          # With the label of the nodes, the Service and the PodDisruptionBudget would count this pod.
+          # With the nodes' label, the Service and the PodDisruptionBudget would count this pod.
           labels: {app: metastore-backup}
         spec:
-          # Each failed attempt keeps its pod, and so its log.
+          # Keep the pod of each failed attempt, so that its log is available.
           restartPolicy: Never
           enableServiceLinks: false
           securityContext:
@@ -38,8 +38,8 @@ spec:
           containers:
             - name: backup
               image: metastore
-              # One file for each day of the week. Each backup replaces the one of the week before,
-              # and only when it is complete and verified.
+              # Keeps one file for each day of the week. Last week's file is replaced only after
+              # the new backup has been verified.
               command: [sh, -c, 'exec metastore backup "/var/lib/metastore-backups/$(date +%A)"']
               env:
                 - name: METASTORE_ENDPOINTS

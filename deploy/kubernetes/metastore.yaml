@@ -1,4 +1,4 @@
-# Three nodes with encryption. Needs Kubernetes 1.28 or newer, and the Secret metastore-secret
+# Three nodes with encryption. Requires Kubernetes 1.28 or newer, and the Secret metastore-secret
 # (docs/operations/containers.md).
 apiVersion: v1
 kind: Service
@@ -6,9 +6,9 @@ metadata:
   name: metastore
   labels: {app: metastore}
 spec:
-  # A name for each pod, such as metastore-1.metastore, which stays the same when the pod moves.
+  # Gives each pod a stable DNS name, such as metastore-1.metastore.
   clusterIP: None
-  # The nodes must find each other before the first of them is ready.
+  # The nodes must find each other before any of them is ready.
   publishNotReadyAddresses: true
   selector: {app: metastore}
   ports:
@@ -34,11 +34,11 @@ metadata:
   name: metastore
 spec:
   serviceName: metastore
-  # Another number needs more than this line; see docs/operations/containers.md.
+  # Scaling requires further steps; see docs/operations/containers.md.
   replicas: 3
-  # The first pod is metastore-1, so that the numbers of the pods are the ids of their nodes.
+  # Number the pods from 1, so that their ordinals match the node IDs.
   ordinals: {start: 1}
-  # Start all pods together. A new cluster begins only when all its nodes run.
+  # Start all pods together, because a new cluster forms only when all its nodes are running.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {app: metastore}
@@ -48,13 +48,13 @@ spec:
     spec:
       # Otherwise, Kubernetes sets variables such as METASTORE_PORT, which look like settings.
       enableServiceLinks: false
-      # A node stops within a few seconds. The rest is a reserve for a slow disk.
+      # A node stops within a few seconds. The rest is headroom for a slow disk.
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
         runAsGroup: 10001
-        # Gives the volume and the secret to the user.
+        # Gives the user access to the volume and the secret.
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
@@ -70,11 +70,11 @@ spec:
           image: metastore
           args: [serve]
           env:
-            # Each node finds the name of its pod here. A pod with an empty volume gets the data from
-            # the others.
+            # Each node identifies itself by its pod's name. A pod with an empty volume receives the
+            # data from the other nodes.
             - name: METASTORE_MEMBERS
               value: metastore-1.metastore,metastore-2.metastore,metastore-3.metastore
-            # Also listen on 127.0.0.1, the default address of the commands in the container.
+            # Also listen on 127.0.0.1, which commands in the container use by default.
             - {name: METASTORE_LISTEN, value: "*"}
             - {name: METASTORE_LOG_FORMAT, value: json}
             - {name: METASTORE_METRICS, value: "http://0.0.0.0:7005"}
@@ -88,16 +88,16 @@ spec:
             - {name: status, containerPort: 7003}
             - {name: snapshot, containerPort: 7004}
             - {name: metrics, containerPort: 7005}
-          # An update continues with the next pod when the node has caught up. There is no
-          # livenessProbe or startupProbe: a node can wait any time for the others, and a node that
-          # cannot continue exits.
+          # A rolling update proceeds once the node has caught up. There is no livenessProbe or
+          # startupProbe, because a node may have to wait indefinitely for the others, and it exits
+          # if it cannot continue.
           readinessProbe:
             exec: {command: [metastore, ready]}
             periodSeconds: 10
             timeoutSeconds: 10
           resources:
-            # Eight times the quota, which docs/operations/containers.md explains. With a request
-            # below the limit, Kubernetes could evict all nodes when their data grow.
+            # Eight times the quota (see docs/operations/engines.md). With a request
+            # below the limit, Kubernetes could evict all nodes as the data grows.
             requests: {cpu: 500m, memory: 4Gi}
             limits: {memory: 4Gi}
           securityContext:

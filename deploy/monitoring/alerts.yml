@@ -1,10 +1,11 @@
 # Alert rules for Prometheus. docs/operations/metrics.md describes how to load them.
-# The rules expect that the nodes of a cluster have one job, and that its name begins with "metastore".
+# Each cluster must have its own scrape job, with a name that starts with "metastore".
 groups:
   - name: metastore
     rules:
-      # The nodes judge their health with the rules of `metastore status`. The first two alerts
-      # pass on their findings.
+      # Each node evaluates the health rules of `metastore status`, and the first two alerts
+      # report the resulting findings.
+      #
       # An outage often causes several findings, so they are listed in the description. As labels,
       # each would fire an alert of its own.
       - alert: MetaStoreUnavailable
@@ -22,7 +23,7 @@ groups:
             {{- end }}
           action: "Run `metastore status`. It shows each finding and what to do."
 
-      # A node that is cut off misses all others, so only the leader can tell who is missing.
+      # A partitioned node reports all others as missing, so only the leader's view counts.
       - record: metastore:missing_members
         expr: >
           max by (job, rule, nodes) (
@@ -30,8 +31,8 @@ groups:
             and on (job, instance) etcd_server_is_leader == 1
           )
 
-      # One cause gives one alert. Lost links and a lost leader follow from a missing member. The
-      # member itself is left out if it names the cause, or if MetaStoreNodeDown reports it.
+      # To avoid duplicate alerts, broken links and a lost leader are suppressed while a member is
+      # missing. The missing member is suppressed if another finding or MetaStoreNodeDown covers it.
       - alert: MetaStoreNeedsAttention
         expr: >
           max by (job, rule, nodes) (
@@ -51,21 +52,21 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} needs attention: {{ $labels.rule }}, nodes {{ $labels.nodes }}"
-          description: "Clients are served, but the next failure can end that. docs/operations/monitoring.md describes the rules."
+          description: "Clients are being served, but another failure could cause an outage. docs/operations/monitoring.md describes the rules."
           action: "Run `metastore status`. It shows each finding and what to do."
 
-      # Every node counts the same jobs and queues. `min` ignores one that is behind, and the five
-      # minutes allow for a deployment, in which a job has no process.
+      # Every node counts the same jobs and queues. `min` ignores a lagging node, and the five
+      # minutes allow for deployments, during which a job has no process.
       - alert: MetaStoreJobsNeedAttention
         expr: min by (job, rule) (metastore_activity_findings{job=~"metastore.*"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: {{ $value }} jobs, queues or locks need attention: {{ $labels.rule }}"
-          description: "The cluster is not affected, but the work of a program is not done."
+          description: "The cluster is not affected, but an application's work is not getting done."
           action: "Run `metastore jobs`, `metastore queues` and `metastore locks`. They show each finding and what to do."
 
-      # The remaining alerts need what a node cannot know: that it is gone, or its history.
+      # The remaining alerts cover what a node cannot report itself: being down, and trends over time.
       - alert: MetaStoreMajorityDown
         expr: >
           sum by (job) (up{job=~"metastore.*"})
@@ -73,9 +74,9 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: no majority of the nodes runs"
-          description: "Only {{ $value }} nodes answer. Without a majority, no client can write."
-          action: "Start the missing nodes. Only if their disks are lost for good, see docs/operations/runbooks/lost-quorum.md."
+          summary: "{{ $labels.job }}: a majority of the nodes is down"
+          description: "Only {{ $value }} nodes respond. Without a majority, no client can write."
+          action: "Start the missing nodes. If their disks are permanently lost, see docs/operations/runbooks/lost-quorum.md."
 
       - alert: MetaStoreJobVanished
         expr: >
@@ -86,7 +87,7 @@ groups:
         annotations:
           summary: "Prometheus has no targets for MetaStore {{ $labels.job }}"
           description: "Without targets, no other alert can fire. This also happens when all pods are gone."
-          action: "Check the nodes, and the service discovery of Prometheus. If the cluster was deleted, silence this alert for a day."
+          action: "Check the nodes and Prometheus's service discovery. If the cluster was deleted, silence this alert for a day."
 
       - alert: MetaStoreNoBackup
         expr: >
@@ -102,18 +103,18 @@ groups:
         expr: metastore_certificate_end_timestamp_seconds{job=~"metastore.*"} - time() < 3 * 86400
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }}: the certificate of {{ $labels.setting }} ends in {{ $value | humanizeDuration }}"
-          description: "Clients refuse a certificate that has ended. MetaStoreNeedsAttention reports it 30 days before."
-          action: "Replace the file. A running node reads it again."
+          summary: "{{ $labels.instance }}: the certificate in {{ $labels.setting }} expires in {{ $value | humanizeDuration }}"
+          description: "Clients reject an expired certificate. MetaStoreNeedsAttention warns 30 days in advance."
+          action: "Replace the file. The node reloads it automatically."
 
       - alert: MetaStoreNodeDown
         expr: up{job=~"metastore.*"} == 0
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          description: "The cluster can tolerate fewer further failures while a node is missing."
-          action: "Read the last line of the log of this node. It has the reason and what to do."
+          summary: "{{ $labels.instance }} is not responding"
+          description: "Fault tolerance is reduced while a node is down."
+          action: "Read the last line of the node's log, which gives the reason and what to do."
 
       - alert: MetaStoreManyElections
         # `increase` extrapolates, so three elections give a little more than 3.
@@ -122,7 +123,7 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: {{ $value }} elections in 15 minutes"
           description: "During an election, clients wait. Elections without restarts mean that heartbeats arrive late."
-          action: "Check the syncs, the round trips and the load of the machines. If the network is slow, increase election_timeout_ms."
+          action: "Check sync latency, round-trip times and machine load. If the network is slow, increase election_timeout_ms."
 
       - alert: MetaStoreSlowSyncs
         expr: >
@@ -131,9 +132,9 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: syncs of the log take {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.instance }}: log syncs take {{ $value | humanizeDuration }}"
           description: "Each write waits until a majority of the nodes has synced its log."
-          action: "Look for other programs that use this disk, and for errors of the disk. Put data_dir on a faster disk."
+          action: "Look for disk errors and for other processes that use this disk, or move data_dir to a faster disk."
 
       - alert: MetaStoreSlowWrites
         expr: >
@@ -143,13 +144,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: {{ $labels.kind }} takes {{ $value | humanizeDuration }}"
-          description: "One of a hundred writes takes longer than a second from its arrival to its reply."
-          action: "Compare the syncs, the round trips and the applying of entries on the dashboard. The slowest one is the reason."
+          description: "The 99th percentile of write latency exceeds one second."
+          action: "Compare the sync, round-trip and apply latencies in Grafana to find the bottleneck."
 
       - alert: MetaStoreFailedWrites
         expr: increase(etcd_server_proposals_failed_total{job=~"metastore.*"}[15m]) > 10
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: {{ $value | humanize }} writes failed in 15 minutes"
-          description: "The leader has proposed these writes, but their clients did not get a result."
+          description: "The leader proposed these writes, but their clients did not get a result."
           action: "This happens when a leader fails. If it continues, see MetaStoreManyElections."

@@ -1,4 +1,4 @@
-# A pod in which you list, verify and copy the backups (docs/operations/containers.md).
+# A pod for listing, verifying and copying backups (docs/operations/containers.md).
 apiVersion: v1
 kind: Pod
 metadata:
@@ -17,7 +17,7 @@ spec:
   containers:
     - name: backups
       image: metastore
-      # Ends after an hour. While the pod has the volume, a backup on another machine cannot start.
+      # Exits after an hour, because backups on other machines cannot start while it mounts the volume.
       command: [sleep, "3600"]
       securityContext:
         allowPrivilegeEscalation: false

@@ -1,5 +1,5 @@
-# Restores a backup to a new volume of the first node. Follow docs/operations/containers.md.
-# Never run `kubectl delete` with this file, because that deletes the volume of the node.
+# Restores a backup to a new volume for the first node. Follow docs/operations/containers.md.
+# Never run `kubectl delete` with this file, because that deletes the node's volume.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
@@ -16,7 +16,7 @@ kind: Job
 metadata:
   name: metastore-restore
 spec:
-  # A refused restore fails again, so the job makes one attempt.
+  # Retrying a rejected restore would not help.
   backoffLimit: 0
   template:
     spec:
@@ -32,10 +32,10 @@ spec:
       containers:
         - name: restore
           image: metastore
-          # If your nodes have METASTORE_ENGINE or METASTORE_CLUSTER_ID, add the same variables.
+          # If your nodes set METASTORE_ENGINE or METASTORE_CLUSTER_ID, add the same variables.
           args: [restore, /var/lib/metastore-backups/DAY, --node-id, "1"]
           resources:
-            # As for a node, because the memory engine loads all data.
+            # The same as for a node, because the memory engine loads all data.
             requests: {cpu: 500m, memory: 4Gi}
             limits: {memory: 4Gi}
           securityContext:
