@@ -99,6 +99,11 @@ def lock(
     cannot be renewed, COMMAND receives SIGTERM a quarter of the TTL before the lock is lost, and
     SIGKILL when it is lost. The exit code is then 75. COMMAND is also stopped if this process is
     killed. Without a COMMAND, the lock is held until Ctrl-C; its key and token are printed.
+
+    If the lease is revoked, COMMAND receives SIGTERM immediately and SIGKILL 5 seconds later. These
+    signals also reach its descendants, except for daemons that have detached, so run servers in the
+    foreground. SIGTERM and SIGHUP are forwarded to COMMAND, and its descendants are then stopped
+    before the lock is released. SIGINT is ignored, because the terminal sends it to COMMAND.
     """
     with ExitStack() as stack:
         stack.enter_context(interrupted_by_sigterm())

@@ -58,6 +58,11 @@ def backup(ctx: click.Context, file: Path, is_local: bool, wait_s: float, output
     verifies the backup before it creates or replaces FILE. If it fails, an existing FILE is
     unchanged. With -, it writes to the standard output. Use `restore` to create a new cluster from
     the backup.
+
+    The backup comes from the first endpoint that can provide it, so list a follower first to spare
+    the leader. Concurrent backups to the same FILE are safe, and a symbolic link is followed. A
+    backup to standard output, a FIFO or a device is first verified in a temporary file in TMPDIR,
+    or in METASTORE_DATA_DIR if the root file system is read-only.
     """
     if not is_local:
         # Without a majority this request fails at once. Otherwise the command would first wait for
