@@ -221,7 +221,7 @@ class Client(BaseClient):
             until its time limit, and the cluster applies the write once. If False, a write without
             a reply raises OutcomeUnknown.
         secret_file: The file with the secret of the cluster, which makes this client the
-            administrator (docs/operations/security.md). Ignored if the URL contains a token. The file
+            administrator (docs/operations/security.md). Ignored if the URL has a token. The file
             is read again for each connection. If the endpoints come from METASTORE_ENDPOINTS or are
             the default, the default is METASTORE_SECRET_FILE.
         context: A ZeroMQ context to share. If None, the client uses the global context of the
