@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from metastore.engines.auth import tables
-from metastore.engines.auth.operations import NO_ROOM
+from metastore.engines.auth.operations import TOO_LARGE
 from metastore.engines.tests.auth_machine import (
     DISABLE,
     ENABLE,
@@ -194,7 +194,7 @@ def test_an_auth_operation_over_the_size_limit_is_refused_and_changes_nothing(
     machine.run(UserAdd("user", b""), RoleAdd("role"))
     before = list(machine.state.meta_rows())
     monkeypatch.setattr(tables, "AUTH_BYTES_MAX", 36)
-    assert machine.one(operation) == (Code.RESOURCE_EXHAUSTED, NO_ROOM)
+    assert machine.one(operation) == (Code.RESOURCE_EXHAUSTED, TOO_LARGE)
     assert list(machine.state.meta_rows()) == before
     assert done(machine.one(UserDelete("user")))
     assert done(machine.one(RoleAdd("r")))
@@ -244,7 +244,7 @@ def test_the_size_of_a_single_role_is_limited(monkeypatch: pytest.MonkeyPatch) -
     machine.run(RoleAdd("r"))
     assert done(machine.one(RoleGrant("r", 0, b"k" * 15, b"")))
     refused = machine.one(RoleGrant("r", 0, b"l" * 15, b""))
-    assert refused == (Code.RESOURCE_EXHAUSTED, NO_ROOM)
+    assert refused == (Code.RESOURCE_EXHAUSTED, TOO_LARGE)
 
 
 def test_a_replica_that_was_restarted_reaches_the_limit_with_the_same_change(
