@@ -100,7 +100,7 @@ groups:
           action: "Run `metastore backup FILE`, and check the job that makes the backups."
 
       - alert: MetaStoreCertificateEnds
-        expr: metastore_certificate_end_timestamp_seconds{job=~"metastore.*"} - time() < 3 * 86400
+        expr: metastore_certificate_expiry_timestamp_seconds{job=~"metastore.*"} - time() < 3 * 86400
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: the certificate in {{ $labels.setting }} expires in {{ $value | humanizeDuration }}"

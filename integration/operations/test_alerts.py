@@ -83,7 +83,7 @@ CASES: list[tuple[Series, str, str, list[str]]] = [
     (UP | {("metastore_backups_total", "a", ""): "1x300"}, "5m", "25h", ["MetaStoreNoBackup"]),
     (UP | {("metastore_backups_total", "a", ""): "1x100 2x200"}, "5m", "25h", []),
     (
-        UP | {("metastore_certificate_end_timestamp_seconds", "a", ""): "86400x300"},
+        UP | {("metastore_certificate_expiry_timestamp_seconds", "a", ""): "86400x300"},
         "15s",
         "1m",
         ["MetaStoreCertificateEnds"],

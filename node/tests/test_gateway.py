@@ -39,7 +39,7 @@ def test_a_gateway_runs_until_the_node_stops_and_then_exits_normally(tmp_path: P
 def test_a_gateway_that_does_not_start_is_reported_as_a_problem_until_it_is_ready(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(supervised, "PAUSE_S_MIN", 0.01)
+    monkeypatch.setattr(supervised, "BACKOFF_S_MIN", 0.01)
     serves = """
 import os, pathlib, sys
 if not pathlib.Path(sys.argv[1]).exists():
@@ -59,8 +59,8 @@ sys.stdin.read()
 def test_the_pause_between_failed_gateway_starts_doubles_up_to_a_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(supervised, "PAUSE_S_MIN", 0.001)
-    monkeypatch.setattr(supervised, "PAUSE_S_MAX", 0.004)
+    monkeypatch.setattr(supervised, "BACKOFF_S_MIN", 0.001)
+    monkeypatch.setattr(supervised, "BACKOFF_S_MAX", 0.004)
     logger = Lines()
     with GatewayProcess(["/no/such/program"], logger):
         eventually("the lines are logged", lambda: len(logger.lines) >= 5)
@@ -77,7 +77,7 @@ def test_the_pause_between_failed_gateway_starts_doubles_up_to_a_limit(
 def test_a_gateway_start_that_failed_without_free_descriptors_is_repeated(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(supervised, "PAUSE_S_MIN", 0.001)
+    monkeypatch.setattr(supervised, "BACKOFF_S_MIN", 0.001)
     pipe = os.pipe
 
     def fail_once() -> tuple[int, int]:
@@ -95,7 +95,7 @@ def test_a_gateway_start_that_failed_without_free_descriptors_is_repeated(
 def test_a_gateway_that_has_run_for_long_is_restarted_after_the_shortest_pause(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(supervised, "PAUSE_S_MIN", 0.001)
+    monkeypatch.setattr(supervised, "BACKOFF_S_MIN", 0.001)
     logger, times = Lines(), iter(range(0, 100_000, 100))
     with GatewayProcess([sys.executable, "-c", ""], logger, clock=lambda: next(times)):
         eventually("the lines are logged", lambda: len(logger.lines) >= 3)
@@ -120,7 +120,7 @@ def test_a_gateway_that_hangs_is_reported_and_then_restarted(
     hangs = "import os, sys; os.write(int(sys.argv[-1]), b'1'); sys.stdin.read()"
     logger = Lines()
     with GatewayProcess([sys.executable, "-c", hangs], logger) as gateway:
-        eventually("the hang is reported", lambda: gateway.problem.startswith("hangs"))
+        eventually("the hang is reported", lambda: gateway.problem.startswith("is unresponsive"))
         first = gateway.pid
         monkeypatch.setattr(supervised, "SILENT_STEPS_MAX", 10)
         eventually("the gateway is restarted", lambda: gateway.pid not in (0, first))

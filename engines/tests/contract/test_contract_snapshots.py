@@ -216,7 +216,7 @@ def test_a_damaged_or_wrong_received_snapshot_leaves_the_state_alone(
             target.prepare_snapshot(meta, received)
     received.write_bytes(whole)
     for wrong in (SnapshotMeta(9, 3), SnapshotMeta(2, 9), SnapshotMeta(2, 3, b"members")):
-        with pytest.raises(StorageDamaged, match="not SnapshotMeta"):
+        with pytest.raises(StorageDamaged, match="expected SnapshotMeta"):
             target.prepare_snapshot(wrong, received)
     assert state_of(target) == expected
     assert target.latest_snapshot() is None

@@ -148,7 +148,7 @@ def test_a_damaged_newest_snapshot_is_not_replaced_by_an_older_one(disk: Any) ->
 
 def test_a_snapshot_file_with_the_name_of_another_snapshot_is_refused(disk: Any) -> None:
     write(disk.files, OLD, 1, DIRECTORY / snapshot_name(NEW))
-    with pytest.raises(StorageDamaged, match="holds"):
+    with pytest.raises(StorageDamaged, match="contains"):
         opened(disk.files)
 
 

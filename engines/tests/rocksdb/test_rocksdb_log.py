@@ -167,14 +167,19 @@ def changed(value: bytes) -> bytes:
 @pytest.mark.parametrize(
     ("family", "place", "change", "message"),
     [
-        (LOG, 1, changed, "checksum of the entry after 1"),
+        (LOG, 1, changed, "checksum mismatch in the entry after 1"),
         (LOG, 1, lambda _: None, "entry 3 of the log follows entry 1"),
         (LOG, 0, lambda _: None, "entry 2 of the log follows entry 0"),
         (LOG, 2, lambda _: b"", "checksum"),
-        (LOG, 0, lambda _: sealed(struct.pack(">Q", 1), b"short"), "checksum of the entry after 0"),
-        (META, 0, changed, "checksum of log.hard_state"),
-        (META, 1, changed, "checksum of log.snapshot"),
-        (META, 1, lambda value: value[:10], "checksum of log.snapshot"),
+        (
+            LOG,
+            0,
+            lambda _: sealed(struct.pack(">Q", 1), b"short"),
+            "checksum mismatch in the entry after 0",
+        ),
+        (META, 0, changed, "checksum mismatch in log.hard_state"),
+        (META, 1, changed, "checksum mismatch in log.snapshot"),
+        (META, 1, lambda value: value[:10], "checksum mismatch in log.snapshot"),
     ],
 )
 def test_recovery_refuses_damaged_and_missing_rows(

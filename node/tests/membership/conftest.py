@@ -14,8 +14,8 @@ def log(monkeypatch: pytest.MonkeyPatch) -> Recorder:
     recorder = Recorder()
     monkeypatch.setattr(registration.logs, "get_logger", lambda **_: recorder)
     monkeypatch.setattr(registration, "QUIET_S", 0.0)
-    monkeypatch.setattr(registration, "PAUSE_S", 0.001)
-    monkeypatch.setattr(registration, "PAUSE_S_MAX", 0.01)
+    monkeypatch.setattr(registration, "BACKOFF_S", 0.001)
+    monkeypatch.setattr(registration, "BACKOFF_S_MAX", 0.01)
     return recorder
 
 

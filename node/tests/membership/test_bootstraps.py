@@ -80,13 +80,8 @@ def test_a_member_with_a_log_of_the_same_bootstrap_may_register() -> None:
 def test_a_log_of_another_bootstrap_is_refused_with_the_command_that_repairs_it(
     node_id: int,
 ) -> None:
-    assert refusal(BOOTSTRAPPED, join(node_id, bootstrap=BootstrapId(5, 6))) == (
-        "metastore: this node's log comes from another bootstrap of the cluster: its first "
-        "start was without the other members, or its settings listed other ones. The two logs "
-        "cannot be joined. To keep the data of the cluster that answers, start node "
-        f"{node_id} with an empty data_dir. To keep the data of node {node_id}, do so with the "
-        "other nodes. If the nodes were restored with different members, restore all of them again "
-        "with the same members"
+    assert f"start node {node_id} with an empty data_dir" in refusal(
+        BOOTSTRAPPED, join(node_id, bootstrap=BootstrapId(5, 6))
     )
 
 

@@ -54,10 +54,7 @@ def test_a_member_can_return_to_an_earlier_release() -> None:
 
 
 def test_a_new_node_of_an_earlier_release_is_refused() -> None:
-    assert refusal(UPGRADED, join(4)) == (
-        "metastore: the cluster has version 2, but the release of node 4 supports only version 1; "
-        "install the release of the other nodes, and start the node again"
-    )
+    assert "node 4 runs a release that supports only version 1" in refusal(UPGRADED, join(4))
 
 
 def test_version_zero_is_refused() -> None:

@@ -61,7 +61,7 @@ class Waiting:
 
 def test_the_first_member_bootstraps_when_all_others_have_applied() -> None:
     first = Waiting(1)
-    assert first.hears(2).startswith("a new cluster requires here:30")
+    assert first.hears(2).startswith("bootstrapping a new cluster requires here:30")
     assert not first.enrolled
     first.hears(3)
     assert first.enrolled == [Enrolled(1, INITIAL_MEMBERS)]

@@ -41,12 +41,13 @@ def test_a_transfer_without_a_target_prefers_the_highest_priority_then_the_longe
         (
             4,
             Code.FAILED_PRECONDITION,
-            "metastore: node 4 does not vote and so cannot lead; promote it first",
+            "metastore: node 4 is a learner and cannot become the leader; promote it first",
         ),
         (
             5,
             Code.FAILED_PRECONDITION,
-            "metastore: node 5 does not answer the leader; check that it runs and can be reached",
+            "metastore: node 5 is not responding to the leader; check that it is running and "
+            "reachable",
         ),
     ],
 )
@@ -64,7 +65,7 @@ def test_a_transfer_without_a_possible_successor_is_refused() -> None:
     cluster = MemberCluster([record(1), record(2, "learner")])
     code, fields = cluster.move()
     assert (code, cluster.leader.id) == (Code.FAILED_PRECONDITION, 1)
-    assert "node 1 leads and no other voter that stays a member answers" in fields[0]
+    assert "none of the remaining voters" in fields[0]
 
 
 def test_a_failed_transfer_is_reported_after_an_election_timeout() -> None:
@@ -79,7 +80,7 @@ def test_a_failed_transfer_is_reported_after_an_election_timeout() -> None:
         Code.FAILED_PRECONDITION,
         (
             "metastore: node 2 did not take over the leadership within an election timeout; "
-            "check that it runs and can be reached, then try again",
+            "check that it is running and reachable, then try again",
         ),
     )
 

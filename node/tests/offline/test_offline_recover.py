@@ -168,7 +168,7 @@ def test_the_recovery_plan_describes_the_existing_data_and_the_possible_losses(
     assert f"its log ends at index {LAST_INDEX + 2} of term 3" in message
     assert f"up to index {LAST_INDEX} are known to be committed" in message
     assert "kept: the 2 entries after that" in message
-    assert "lost: whatever 2, 3 acknowledged and this node does not have" in message
+    assert "lost: any writes that 2, 3 acknowledged and this node does not have" in message
     assert f"everything after index {LAST_INDEX + 2}" in message
     assert "removed permanently: 2, 3, 9" in message
     assert "are gone from this disk" not in message

@@ -142,7 +142,7 @@ def test_a_changed_log_entry_in_rocksdb_is_reported(tmp_path: Path) -> None:
         driver.write([("log", (5).to_bytes(8, "big"), b"not what was promised")])
         driver.sync()
     directory.close()
-    assert damages(path) == [("log", "the checksum of the entry after 4 is wrong")]
+    assert damages(path) == [("log", "checksum mismatch in the entry after 4")]
 
 
 def test_entries_that_a_crash_left_below_the_snapshot_are_no_damage(tmp_path: Path) -> None:

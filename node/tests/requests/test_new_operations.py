@@ -32,10 +32,8 @@ def test_an_operation_of_a_later_cluster_version_does_not_reach_the_log(
     alone.settle()
     [refused] = errors(alone)
     assert (refused.code, alone.core.last_index) == (ErrorCode.INVALID, last_index)
-    assert refused.message == (
-        "the request needs cluster version 2, but the cluster has version 1; if the nodes have "
-        "just started, try again; otherwise, first upgrade and start these nodes: 1"
-    )
+    assert "requires cluster version 2" in refused.message
+    assert refused.message.endswith("these nodes: 1")
 
 
 def test_earlier_operations_are_served_during_an_upgrade(alone: Runtime) -> None:

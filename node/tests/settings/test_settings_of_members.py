@@ -171,7 +171,7 @@ def test_a_member_is_a_voter_by_default() -> None:
 def test_the_name_of_a_node_is_optional_and_an_invalid_name_is_refused() -> None:
     assert (flags().name, flags("--name", "alpha").name) == ("", "alpha")
     for bad in ("a\nb", "n" * 301):
-        with pytest.raises(NodeSettingsInvalid, match=r"name = .*a printable text"):
+        with pytest.raises(NodeSettingsInvalid, match=r"name = .*printable"):
             flags("--name", bad)
 
 

@@ -144,7 +144,7 @@ OF_NODES = (
         "1 if the store is too large for the node to read all jobs and queues, otherwise 0.",
     ),
     Description(
-        "metastore_certificate_end_timestamp_seconds",
+        "metastore_certificate_expiry_timestamp_seconds",
         "gauge",
         "Expiry time of the certificate configured in this setting, in Unix seconds.",
         ["setting"],

@@ -114,7 +114,7 @@ def _of_problems(status: Mapping[str, Any]) -> Iterator[Metric]:
     labels = {(f.rule, f.severity.value, ",".join(map(str, f.nodes))) for f in verdict.findings}
     yield metric("metastore_finding", *((one, 1) for one in sorted(labels)))
     ends = status.get("process", {}).get("certificates", {}).items()
-    yield metric("metastore_certificate_end_timestamp_seconds", *(((n,), s) for n, s in ends))
+    yield metric("metastore_certificate_expiry_timestamp_seconds", *(((n,), s) for n, s in ends))
     if "silent" in status:
         yield metric("metastore_missing_members", ((), len(status["silent"])))
 

@@ -234,8 +234,8 @@ def test_a_refused_unknown_sender_is_logged_with_the_reason(
     speak(raw, one.address, encode_header(Header(CLUSTER, 3, 77, 1)), b"payload")
     eventually("the lines are logged", lambda: one.drain(10) or len(caplog.records) == 2)
     assert {record.getMessage() for record in caplog.records} == {
-        "refused a message of an unknown node: it belongs to another cluster",
-        "refused a message of node 3: its id is not in the member list of this node",
+        "refused a message from an unknown node: it belongs to another cluster",
+        "refused a message from node 3: its id is not in the member list of this node",
     }
 
 

@@ -48,7 +48,7 @@ def test_a_peer_whose_bootstrap_has_diverged_is_refused_on_the_open_connection(
         two.tick()
     assert two.refusals == {1: "other bootstrap"}
     refused, reported = [record.getMessage() for record in caplog.records]
-    assert refused.startswith("refused a message of node 2: other bootstrap; ")
+    assert refused.startswith("refused a message from node 2: other bootstrap; ")
     assert reported.startswith("node 1 refuses this node: other bootstrap; ")
     assert "with an empty data_dir" in refused
     assert "with an empty data_dir" in reported

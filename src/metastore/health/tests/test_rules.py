@@ -187,8 +187,12 @@ DAY_S = 86_400
         ({"process": {"descriptors": 900, "descriptors_max": 1024}}, "warning", "900 open file"),
         ({"process": {"descriptors": 100, "descriptors_max": -1}}, None, ""),
         ({"process": {"certificates": {"a": NOW.timestamp() + 31 * DAY_S}}}, None, ""),
-        ({"process": {"certificates": {"a": NOW.timestamp() + DAY_S}}}, "warning", "ends on 2026-"),
-        ({"process": {"certificates": {"a": NOW.timestamp() - DAY_S}}}, "warning", "ended on"),
+        (
+            {"process": {"certificates": {"a": NOW.timestamp() + DAY_S}}},
+            "warning",
+            "expires on 2026-",
+        ),
+        ({"process": {"certificates": {"a": NOW.timestamp() - DAY_S}}}, "warning", "expired on"),
         ({"open_gateway": True}, "note", "serves unauthenticated clients"),
         (
             {"symptoms": {"sync_running_s": 4.0, "slow_syncs_s": 4.0, "of a later release": 1}},

@@ -133,7 +133,7 @@ def test_settings_are_checked_with_the_options_of_serve(run: Run, tmp_path: Path
     done = run("doctor", "--node-id", "0", "--data-dir", str(tmp_path), "-o", "json")
     (finding,) = json.loads(done.stdout)["findings"]
     assert (done.exit_code, finding["severity"]) == (3, "error")
-    assert finding["text"].startswith("flag: node_id = '0': expected a whole number")
+    assert finding["text"].startswith("flag: node_id = '0': expected an integer")
 
 
 def test_a_mistyped_host_name_is_a_finding(run: Run) -> None:

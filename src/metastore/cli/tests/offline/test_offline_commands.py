@@ -215,7 +215,7 @@ def test_recover_reports_a_recovered_node_even_if_a_later_step_fails(
     done = run("recover", path, "--node-id", 1, "--yes")
     assert done.exit_code == 1
     last = done.stderr.splitlines()[-1]
-    assert last.startswith("metastore: node 1 IS recovered")
+    assert last.startswith("metastore: node 1 WAS recovered")
     assert "No space left on device" in last
     assert "voters [1]" in run("inspect", path).stdout
 
