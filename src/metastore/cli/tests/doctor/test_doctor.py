@@ -49,7 +49,7 @@ def test_the_certificates_of_running_gateways_are_checked(
     cluster.infos = [member._replace(client_urls=urls)]
     done = run("doctor")
     assert done.exit_code == 1
-    assert done.stdout.startswith(f"warning  node 1: the certificate of {gateway_url} ends on ")
+    assert done.stdout.startswith(f"warning  node 1: the certificate of {gateway_url} expires on ")
     assert done.stdout.endswith("1 warning\n")
 
 
