@@ -182,7 +182,7 @@ def test_records_that_other_programs_have_written_do_not_break_the_jobs(
             client.put(queue + DEAD + b"%020d" % number, text)
     found = current_jobs(cluster, prefix=b"odd/", opened=queue)
     assert [job["last_run"]["host"] for job in found["jobs"]["rows"]] == ["?"]
-    assert [queue["dead_messages"]["count"] for queue in found["queues"]["rows"]] == [len(texts)]
+    assert [queue["dead_letters"]["count"] for queue in found["queues"]["rows"]] == [len(texts)]
 
 
 def test_the_finding_of_a_job_on_a_later_page_leads_to_its_row(cluster: LocalCluster) -> None:

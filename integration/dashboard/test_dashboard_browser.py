@@ -366,7 +366,7 @@ def test_a_run_that_hangs_is_reported(one_node: LocalCluster, open_page: Open) -
             client.delete("slow/", prefix=True)
 
 
-def test_dead_messages_are_requeued_at_once_and_discarded_after_a_confirmation(
+def test_dead_letters_are_requeued_at_once_and_discarded_after_a_confirmation(
     cluster: LocalCluster, open_page: Open
 ) -> None:
     def press(body: str, name: str) -> None:
@@ -381,7 +381,7 @@ def test_dead_messages_are_requeued_at_once_and_discarded_after_a_confirmation(
         mails.put("later", delay_s=3600)
         page = open_page(cluster.etcd_endpoints[0], "jobs?prefix=post/")
         shows(page, "queues", "^post/mails", "–", "^0", "^1$", "^0$", "^4$", "")
-        page.get_by_role("link", name="has 4 dead messages").click()
+        page.get_by_role("link", name="has 4 dead letters").click()
         api.expect(page.locator(".message .failure").first).to_contain_text(SCRIPT)
         assert page.locator("main img, main script").count() == 0
         press("second 17", "Discard")

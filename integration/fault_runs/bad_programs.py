@@ -68,8 +68,8 @@ def _run_program(endpoints: Sequence[str], history: Path, seed: int) -> None:
     logging.basicConfig(filename=history.parent / "programs.log", format="%(asctime)s %(message)s")
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with suppress(KeyboardInterrupt), Client(endpoints) as client:
-        client.every(0.5, work, name=JOB, timeout_s=1, ttl_s=TTL_S)
-        _queue_of(client).consume(handle, concurrency=4, timeout_s=1)
+        client.every(0.5, work, name=JOB, time_limit_s=1, ttl_s=TTL_S)
+        _queue_of(client).consume(handle, concurrency=4, time_limit_s=1)
         threading.Event().wait()
 
 
@@ -118,7 +118,7 @@ def check_programs(history: Path, client: Client) -> tuple[list[str], Counter[st
     """Returns the problems that the records show, and what has happened. The programs must have
     ended."""
     stored = {item.key: item.text for item in client.scan(PREFIX, prefix=True)}
-    # A message is left if it has a body, and also a place or a key among the dead messages.
+    # A message is left if it has a body, and also a place or a key among the dead letters.
     ids = Counter(one for key in stored if TAKEN not in key for one in ID.findall(key))
     left = {stored.get(PREFIX + BODIES + one, "") for one, count in ids.items() if count > 1}
     lines = notes(history, "runs")

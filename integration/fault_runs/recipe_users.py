@@ -30,7 +30,7 @@ from metastore.client.machines import follower
 PLANNER, MESSAGES, MACHINE = "planner", "messages", "machine"
 NUMBERS, REGISTRY = "numbers", "registry"
 TTL_S = 4
-ATTEMPTS_MAX = 2  # so that some messages become dead messages
+ATTEMPTS_MAX = 2  # so that some messages become dead letters
 RETURN_S = 20.0  # after the faults, until a mirror must show a worker
 ADDED, DONE, DOUBTFUL = "added", "done", "doubtful"
 

@@ -282,7 +282,7 @@ def test_a_foreign_message_is_dead_and_ends_no_consumer(idle: Celery, store: Cli
         queue.put("hello")
         assert queue.get(timeout=WAIT_S).payload == "hello"
     assert store.queue("mails").count() == 1
-    assert "JSONDecodeError" in store.queue("mails").dead_messages()[0].reason
+    assert "JSONDecodeError" in store.queue("mails").dead_letters()[0].reason
 
 
 def test_a_message_that_is_too_large_is_refused(idle: Celery, store: Client) -> None:

@@ -91,7 +91,7 @@ def test_a_worker_survives_malformed_messages_and_broadcasts(programs: Programs)
                 Exchange(store, name).broadcast("worker.heartbeat", value.encode())
         assert app.tasks["add"].delay(1, 2).get(WAIT_S) == 3
         eventually("the queue is empty", lambda: not queue.count(), WAIT_S)
-        reasons = {one.text: one.reason for one in queue.dead_messages()}
+        reasons = {one.text: one.reason for one in queue.dead_letters()}
         assert [part for value, part in MALFORMED.items() if part not in reasons[value]] == []
         eventually("it obeys", lambda: app.control.ping(["celery@w0"], 1), WAIT_S)
         assert worker.poll() is None

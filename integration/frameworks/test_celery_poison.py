@@ -29,7 +29,7 @@ def test_a_task_that_kills_its_process_is_dead_after_20_deliveries(programs: Pro
     with application(programs.root, worker_lost_wait=0.1) as (app, workers):
         result, queue = app.tasks["crash"].delay(), programs.open().queue("celery")
         workers.start("-c", "1", *ALONE)
-        (dead,) = eventually("the task is dead", queue.dead_messages, 3 * WAIT_S)
+        (dead,) = eventually("the task is dead", queue.dead_letters, 3 * WAIT_S)
         assert (len(runs(workers, 20)), result.id in dead.text) == (20, True)
         assert app.tasks["add"].delay(1, 2).get(WAIT_S) == 3
 
@@ -59,9 +59,9 @@ def test_only_the_rejections_of_a_running_worker_count_towards_the_delivery_limi
         patch.setattr(state, "should_stop", 0)
         requeue(is_worker=True)
     requeue(is_worker=True)
-    assert queue.dead_messages() == []
+    assert queue.dead_letters() == []
     requeue(is_worker=True)
     reader = RequestReader(store._make_backend())
-    (dead,) = run(with_messages(reader, *store.activity().queues, 1)).dead_messages
+    (dead,) = run(with_messages(reader, *store.activity().queues, 1)).dead_letters
     assert (dead.task_name, dead.task_id) == ("shop.ship", task.id)
     assert dead.reason.startswith("rejection 2 of 2")

@@ -109,7 +109,7 @@ class BackendTests(TestCase):
             queue.put(value)
         result = add.enqueue(1, second=2)
         run(result)
-        dead = [(m.text, m.attempts, "not a task" in m.reason) for m in queue.dead_messages()]
+        dead = [(m.text, m.attempts, "not a task" in m.reason) for m in queue.dead_letters()]
         assert (result.status, dead) == ("SUCCESSFUL", [(one, 1, True) for one in values])
 
     def test_a_finished_task_does_not_run_again_and_its_result_expires(self):
@@ -131,7 +131,7 @@ class BackendTests(TestCase):
     def test_a_task_that_hangs_is_given_up(self):
         wait_for.enqueue("go")
         self.addCleanup(os.mkdir, "go")
-        with mock.patch.dict(fail.get_backend()._options, timeout_s=0.2):
+        with mock.patch.dict(fail.get_backend()._options, time_limit_s=0.2):
             assert [type(one) for one in run()] == [metastore.TimedOut]
 
     def test_an_error_report_shows_no_token(self):

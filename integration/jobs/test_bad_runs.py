@@ -86,25 +86,25 @@ def test_a_run_that_exceeds_its_limit_fails_and_the_threads_are_limited(
 ) -> None:
     monkeypatch.setattr(dispatcher, "BACKOFF_S_MIN", 0.02)
     mine, others = Runs(is_open=False), Runs()
-    first.every(PERIOD_S, mine, name="job", timeout_s=0.1)
+    first.every(PERIOD_S, mine, name="job", time_limit_s=0.1)
     mine.wait_for(1)
     with second.every(PERIOD_S, others, name="job"):
         others.wait_for(1)
     assert [(tick.attempt, tick.stop.is_set()) for tick in mine.ticks] == [(1, True)] * 3
     assert mine.ticks[0].fencing_token < mine.ticks[1].fencing_token
     failure = history(first, "failures")[0]
-    assert "within its timeout_s of 0.1 s" in failure.error
+    assert "within its time_limit_s of 0.1 s" in failure.error
     assert "self.gate.wait" in failure.traceback
     assert caplog.records[0].exc_info[0] is TimedOut
-    eventually("it says why", lambda: "3 runs go on after their timeout_s" in caplog.text)
+    eventually("it says why", lambda: "3 runs go on after their time_limit_s" in caplog.text)
     mine.gate.set()
     mine.wait_for(4)
 
 
 @pytest.mark.parametrize("limit", [0, -1, "5", True, float("nan")])
 def test_a_wrong_limit_is_refused(first: Client, limit: float) -> None:
-    with pytest.raises(InvalidRequest, match="timeout_s"):
-        first.every(60, print, timeout_s=limit)
+    with pytest.raises(InvalidRequest, match="time_limit_s"):
+        first.every(60, print, time_limit_s=limit)
 
 
 def test_a_coroutine_is_cancelled_at_its_limit(node: LocalCluster, first: Client) -> None:
@@ -122,7 +122,7 @@ def test_a_coroutine_is_cancelled_at_its_limit(node: LocalCluster, first: Client
 
     async def main() -> None:
         async with node.aio_client() as client:
-            client.every(PERIOD_S, hang, name="job", timeout_s=0.05)
+            client.every(PERIOD_S, hang, name="job", time_limit_s=0.05)
             for _ in range(dispatcher.ABANDONED_MAX + 1):
                 await ends.get()
 
@@ -188,7 +188,10 @@ def test_the_history_keeps_the_last_runs_and_the_last_tracebacks(
     assert [run.number for run in failures] == list(range(2, FAILURES_KEPT + 2))
     assert "raise ValueError" in failures[0].traceback
     assert "client/jobs/" not in failures[0].traceback
-    assert (stored(first).failures_in_row, stored(first).failures_count) == (0, FAILURES_KEPT + 1)
+    assert (stored(first).consecutive_failures, stored(first).failures_count) == (
+        0,
+        FAILURES_KEPT + 1,
+    )
 
 
 def test_a_run_that_outlasts_close_keeps_its_job_until_its_lease_ends(

@@ -64,7 +64,7 @@ def test_a_job_of_once_runs_again_after_its_removal(node: LocalCluster, first: C
 
 
 @pytest.mark.smoke
-def test_dead_messages_are_shown_requeued_and_discarded(node: LocalCluster, first: Client) -> None:
+def test_dead_letters_are_shown_requeued_and_discarded(node: LocalCluster, first: Client) -> None:
     queue = first.namespace("shop/").queue("mails", max_attempts=1)
     for name in ("ann", "bob", "eve"):
         queue.put(name)
@@ -72,10 +72,10 @@ def test_dead_messages_are_shown_requeued_and_discarded(node: LocalCluster, firs
             raise KeyError(name)
     listed = command(node, "queues", code=1)
     assert listed.stdout.splitlines()[1].split() == ["shop/mails", "0", "0", "0", "3", "-", "0"]
-    assert "has 3 dead messages" in listed.stderr
+    assert "has 3 dead letters" in listed.stderr
     assert command(node, "queues", "shop/mails", code=1).stdout.count("raise KeyError(name)") == 1
     shown = json.loads(command(node, "queues", "shop/mails", "-o", "json", code=1).stdout)
-    bob = shown["dead_messages"][1]["id"]
+    bob = shown["dead_letters"][1]["id"]
     assert isinstance(bob, str)  # jq would round the large ids of a restored store
 
     command(node, "queues", "shop/mails", "--discard", "bob", code=2)
@@ -119,7 +119,7 @@ def test_a_taken_message_is_shown_with_its_process(node: LocalCluster, first: Cl
     queue = first.queue("mails", retry_delay_s=0)
     queue.put("ann")
     queue.take().fail("no mail server")
-    with queue.consume(lambda message: message.stop.wait(), timeout_s=7200):
+    with queue.consume(lambda message: message.stop.wait(), time_limit_s=7200):
         eventually("it is taken", lambda: first.range("_queues/mails/#taken/", prefix=True))
         shown = json.loads(command(node, "queues", "mails", "-o", "json").stdout)
         table = command(node, "queues", "mails").stdout

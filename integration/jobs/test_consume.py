@@ -96,13 +96,13 @@ def test_an_idle_consumer_wakes_for_new_and_for_delayed_messages(first: Client) 
 
 
 @pytest.mark.smoke
-def test_failures_and_dead_messages_are_logged_and_stored(
+def test_failures_and_dead_letters_are_logged_and_stored(
     first: Client, caplog: pytest.LogCaptureFixture
 ) -> None:
     queue = first.queue("q", max_attempts=2, retry_delay_s=0)
     queue.put("poison")
     settle(queue.consume(lambda message: int(message.text)))
-    (dead,) = queue.dead_messages()
+    (dead,) = queue.dead_letters()
     assert ["int(message.text)" in one.traceback for one in dead.failures] == [True, True]
     errors = [one for one in caplog.records if one.levelno == logging.ERROR]
     assert [one.exc_info and one.exc_info[0] for one in errors] == [ValueError, ValueError, None]
@@ -114,8 +114,8 @@ def test_a_call_that_exceeds_its_time_limit_fails_and_is_repeated_with_a_higher_
 ) -> None:
     queue, calls = first.queue("q", max_attempts=2, retry_delay_s=0), Calls()
     queue.put("hangs")
-    queue.consume(calls, timeout_s=0.05)
-    (dead,) = eventually("it is dead", queue.dead_messages)
+    queue.consume(calls, time_limit_s=0.05)
+    (dead,) = eventually("it is dead", queue.dead_letters)
     calls.wait_for(2)
     earlier, later = calls.messages
     assert (earlier.stop.is_set(), earlier.fencing_token < later.fencing_token) == (True, True)
@@ -273,7 +273,7 @@ def test_a_coroutine_runs_in_the_event_loop_of_the_program(node: LocalCluster) -
 
 
 @pytest.mark.parametrize(
-    "options", [{"function": lambda: None}, {"concurrency": 0}, {"timeout_s": 0}]
+    "options", [{"function": lambda: None}, {"concurrency": 0}, {"time_limit_s": 0}]
 )
 def test_wrong_arguments_are_refused(first: Client, options: dict[str, Any]) -> None:
     with pytest.raises(InvalidRequest):
@@ -289,7 +289,7 @@ def test_an_executor_that_is_shut_down_fails_a_message_while_the_consumer_goes_o
     queue = first.queue("mails", max_attempts=1)
     queue.put("x")
     with queue.consume(handle):
-        eventually("the message is dead", queue.dead_messages)
+        eventually("the message is dead", queue.dead_letters)
 
 
 def test_the_variables_of_a_failed_call_are_freed_at_once(
@@ -317,7 +317,7 @@ def test_a_coroutine_that_cancels_itself_has_failed(node: LocalCluster, first: C
     async def main() -> None:
         async with node.aio_client() as client:
             client.queue("mails", max_attempts=1).consume(handle)
-            await asyncio.to_thread(eventually, "it is dead", first.queue("mails").dead_messages)
+            await asyncio.to_thread(eventually, "it is dead", first.queue("mails").dead_letters)
 
     first.queue("mails").put("x")
     asyncio.run(main())

@@ -90,7 +90,7 @@ if TYPE_CHECKING:
     from metastore.client.pipeline import Pipeline as Pipeline
     from metastore.client.queues.consumed import ConsumedMessage as ConsumedMessage
     from metastore.client.queues.consumer import Consumer as Consumer
-    from metastore.client.queues.message import DeadMessage as DeadMessage
+    from metastore.client.queues.message import DeadLetter as DeadLetter
     from metastore.client.queues.message import QueueMessage as QueueMessage
     from metastore.client.queues.queue import Queue as Queue
     from metastore.client.recipes.acquisition import Acquisition as Acquisition
@@ -193,7 +193,7 @@ _MODULE_OF = {
     "Registry": "client.recipes.registry",
     "ConsumedMessage": "client.queues.consumed",
     "Consumer": "client.queues.consumer",
-    "DeadMessage": "client.queues.message",
+    "DeadLetter": "client.queues.message",
     "FailedAttempt": "activity.queues",
     "Queue": "client.queues.queue",
     "QueueMessage": "client.queues.message",

@@ -76,7 +76,7 @@ def parse_place(place: bytes) -> Place | None:
 
 
 def parse_dead_key(key: bytes) -> tuple[bytes, int]:
-    """Returns the id and the priority of a dead message. If another program has written the key,
+    """Returns the id and the priority of a dead letter. If another program has written the key,
     its whole name counts as the id, so that the key can still be discarded."""
     if found := _DEAD.fullmatch(key):
         return found["id"], PRIORITY_MAX - int(found["rank"])

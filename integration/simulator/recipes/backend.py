@@ -109,7 +109,9 @@ class SimulatedBackend(Backend):
         try:
             await self.until(stream.is_ready, self.now() + TIMEOUT_S)
             if not stream.is_created:
-                raise stream.error or Unavailable(f"no node serves the watch; {stream.trouble}")
+                raise stream.error or Unavailable(
+                    f"no node serves the watch; {stream.stale_reason}"
+                )
         except BaseException:
             watch._close()
             raise

@@ -284,7 +284,7 @@ class RecipeUser(Agent):
         """Compares the ledger with the store, after all processes have stopped."""
 
         async def check() -> None:
-            # One read, because a message can become a dead message at any time.
+            # One read, because a message can become a dead letter at any time.
             found = await self._backend.range(*prefix_range(prefix := queue_prefix(b"", b"queue")))
             values = {one.key.removeprefix(prefix): one.text for one in found.items}
             stored = [(one.message_id, one.priority) for one in map(parse_place, values) if one]

@@ -45,7 +45,7 @@ def test_the_survey_runs_in_slices_and_shows_no_names(bench: Bench) -> None:
     assert details_of(bench.node)["activity"] == {}, "nobody has read the status yet"
     text, turns = scrape(bench)
     assert 'metastore_activity_findings{rule="job_without_process"} 300.0' in text
-    assert 'metastore_activity_findings{rule="queue_dead_messages"} 1.0' in text
+    assert 'metastore_activity_findings{rule="queue_dead_letters"} 1.0' in text
     assert 'metastore_activity_findings{rule="job_failing"} 0.0' in text
     assert "secret" not in text
     assert turns > 10

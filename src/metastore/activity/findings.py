@@ -29,7 +29,7 @@ Rule: TypeAlias = Literal[
     "job_hanging",
     "job_overdue",
     "job_without_process",
-    "queue_dead_messages",
+    "queue_dead_letters",
     "queue_backlog",
     "queue_hanging",
     "queue_failing",
@@ -45,7 +45,7 @@ class ActivityFinding:
         subject: "job", "queue", or "lock", which includes semaphores. `namespace` and `name`
             identify it.
         rule: "job_failing", "job_hanging", "job_overdue", "job_without_process",
-            "queue_dead_messages", "queue_backlog", "queue_hanging", "queue_failing" or
+            "queue_dead_letters", "queue_backlog", "queue_hanging", "queue_failing" or
             "lock_hanging".
         text: What is wrong, as a sentence that contains the name.
         advice: What to do.
@@ -96,9 +96,11 @@ def judge_lock(lock: LockInfo, now: datetime) -> list[ActivityFinding]:
 
 def _job_problems(job: JobInfo, now: datetime) -> Iterator[tuple[Rule, str, str]]:
     current, last = job.current_run, job.last_run
-    if job.failures_in_row:
+    if job.consecutive_failures:
         text = "has failed"
-        text += f" {job.failures_in_row} times in a row" if job.failures_in_row > 1 else ""
+        text += (
+            f" {job.consecutive_failures} times in a row" if job.consecutive_failures > 1 else ""
+        )
         if last is not None and last.error:
             text += f" ({last.error[:ERROR_CHARACTERS_MAX].splitlines()[0]})"
         advice = "read its traceback, and run it again after the repair"
@@ -114,7 +116,7 @@ def _job_problems(job: JobInfo, now: datetime) -> Iterator[tuple[Rule, str, str]
             text = f"has been running for {duration(running_s)} on {current.host}:{current.pid}"
             advice = "restart that process if the run makes no progress"
             if job.kind == "every":
-                advice = "look for its stack in the log of that process, and give it a timeout_s"
+                advice = "look for its stack in the log of that process, and give it a time_limit_s"
             yield "job_hanging", f"{text}, and probably hangs", advice
     elif job.leader is None and job.kind == "every":
         advice = "start its program, or remove the job if it is no longer needed"
@@ -129,9 +131,9 @@ def _job_problems(job: JobInfo, now: datetime) -> Iterator[tuple[Rule, str, str]
 
 
 def _queue_problems(queue: QueueInfo, now: datetime) -> Iterator[tuple[Rule, str, str]]:
-    if count := queue.dead_count:
-        text = "has 1 dead message" if count == 1 else f"has {count} dead messages"
-        yield "queue_dead_messages", text, "read the reasons, then requeue or discard"
+    if count := queue.dead_letter_count:
+        text = "has 1 dead letter" if count == 1 else f"has {count} dead letters"
+        yield "queue_dead_letters", text, "read the reasons, then requeue or discard"
     if queue.most_attempts > ATTEMPTS_USUAL:
         text = f"has a message that has been tried {queue.most_attempts} times"
         yield "queue_failing", text, "read its reasons and the logs of the workers"
@@ -148,7 +150,9 @@ def _queue_problems(queue: QueueInfo, now: datetime) -> Iterator[tuple[Rule, str
                 f"has had the message {claim.id} running for {duration(taken_s)} on "
                 f"{claim.host}:{claim.pid}, and its call probably hangs"
             )
-            advice = "read the log of that process, and give it a timeout_s (Celery: a time_limit)"
+            advice = (
+                "read the log of that process, and give it a time_limit_s (Celery: a time_limit)"
+            )
             yield "queue_hanging", text, advice
 
 

@@ -69,7 +69,7 @@ class JobInfo:
         is_requested: A run was requested with `run_now`, and has not begun.
         leader: The process that runs the job.
         waiters: The processes that would take the job over, in this order.
-        failures_in_row: The runs that have failed since the last success.
+        consecutive_failures: The runs that have failed since the last success.
         runs: The last 20 runs of `every`, the newest first. Only `Job.info` reads them.
         failures: The last 5 failed runs with their tracebacks. Only `Job.info` reads them.
     """
@@ -89,7 +89,7 @@ class JobInfo:
     next_tick: datetime | None
     runs_count: int
     failures_count: int
-    failures_in_row: int
+    consecutive_failures: int
     runs: tuple[RunInfo, ...] = ()
     failures: tuple[RunInfo, ...] = ()
 
@@ -214,7 +214,7 @@ def _info(
         else None,
         runs_count=record.runs_count,
         failures_count=record.failures_count,
-        failures_in_row=record.failures_in_row,
+        consecutive_failures=record.consecutive_failures,
     )
 
 

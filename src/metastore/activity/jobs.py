@@ -75,7 +75,7 @@ class Record(Stored, frozen=True, kw_only=True):
     function: str = ""  # its module and qualified name
     runs_count: int = 0
     failures_count: int = 0
-    failures_in_row: int = 0  # since the last run that has succeeded
+    consecutive_failures: int = 0  # since the last run that has succeeded
     current: Run | None = None  # has begun, and has no result yet
     last: Run | None = None  # the last run with a result, without its traceback
     # The other fields are for `every`.
@@ -115,8 +115,10 @@ class Record(Stored, frozen=True, kw_only=True):
             return record
         record = replace(record, last=replace(run, traceback=""))
         if run.outcome == OK:
-            return replace(record, failures_in_row=0, usual_ms=run.duration_ms or 0)
-        return replace(record, failures_in_row=self.failures_in_row + (run.outcome == FAILED))
+            return replace(record, consecutive_failures=0, usual_ms=run.duration_ms or 0)
+        return replace(
+            record, consecutive_failures=self.consecutive_failures + (run.outcome == FAILED)
+        )
 
 
 def parse_json(value: bytes) -> Any:

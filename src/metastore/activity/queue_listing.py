@@ -121,7 +121,7 @@ class QueueInfo:
         waiting_since: The time since which the oldest ready message has waited.
         oldest_claim: That of the message which a consumer has had for the longest time.
         most_attempts: The most attempts that one of the first messages has had.
-        dead_messages: The first dead messages. Only a listing of a single queue reads them.
+        dead_letters: The first dead letters. Only a listing of a single queue reads them.
         retried_messages: Some messages that will be tried again. They are read likewise.
         taken_messages: The messages that have been taken for the longest time. Likewise.
     """
@@ -131,12 +131,12 @@ class QueueInfo:
     ready_count: int
     delayed_count: int
     taken_count: int
-    dead_count: int
+    dead_letter_count: int
     waiting_since: datetime | None
     consumers: tuple[ConsumerInfo, ...]
     oldest_claim: ClaimInfo | None = None
     most_attempts: int = 0
-    dead_messages: tuple[MessageInfo, ...] = ()
+    dead_letters: tuple[MessageInfo, ...] = ()
     retried_messages: tuple[MessageInfo, ...] = ()
     taken_messages: tuple[MessageInfo, ...] = ()
 
@@ -236,7 +236,7 @@ async def _waiting_since_ms(
 
 
 async def with_messages(reader: Reader, queue: QueueInfo, messages_max: int) -> QueueInfo:
-    """Returns the queue with its first dead messages, its oldest taken ones, and those among its
+    """Returns the queue with its first dead letters, its oldest taken ones, and those among its
     first free messages that have failed before."""
     prefix = queue_prefix(queue.namespace, queue.name)
     kinds = (DEAD, TIMED, DUE, READY)
@@ -253,7 +253,7 @@ async def with_messages(reader: Reader, queue: QueueInfo, messages_max: int) -> 
     places = await reader.read([schema.range_(key) for key in claims])
     return replace(
         queue,
-        dead_messages=await _messages(reader, prefix, dead.items),
+        dead_letters=await _messages(reader, prefix, dead.items),
         retried_messages=await _messages(reader, prefix, retried[:messages_max]),
         taken_messages=await _messages(
             reader, prefix, [item for page in places for item in page.items], claims

@@ -2,7 +2,7 @@
 
 All keys of a queue begin with `_queues/<name>/#`. No name contains "/#", so a reader finds the
 queues by skipping from one such prefix to the next. transport/protocol/queue_keys.py describes the
-keys of the messages. The note of a place, and the value of a dead message, is a History.
+keys of the messages. The note of a place, and the value of a dead letter, is a History.
 
 Each consumer has a key `consumers/<entry>` under its lease, with a ConsumerRecord as the
 value. The entry ends with a Label (client/recipes/lock_queue.py) whose `places` is the concurrency.
@@ -184,7 +184,7 @@ def waiting_since_ms(prefix: bytes, keys: Iterable[bytes], now_ms: int) -> int |
 
 
 def history_of(prefix: bytes, key: bytes, value: bytes) -> History:
-    """Returns the history in the value of a place or of a dead message."""
+    """Returns the history in the value of a place or of a dead letter."""
     return History.from_note(value if key.startswith(prefix + DEAD) else split_value(value)[1])
 
 

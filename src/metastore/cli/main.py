@@ -34,7 +34,7 @@ SECTIONS = {
             "activity.jobs:jobs",
             "Show the jobs and their results; run, pause or remove one.",
         ),
-        "queues": ("activity.queues:queues", "Show the queues; requeue or discard dead messages."),
+        "queues": ("activity.queues:queues", "Show the queues; requeue or discard dead letters."),
         "locks": ("activity.locks:locks", "Show who holds each lock, and who waits."),
         "dashboard": ("cluster.dashboard:dashboard", "Show keys, jobs and nodes in a browser."),
         "stop": ("folder:stop", "Stop the node of a folder (--dir)."),

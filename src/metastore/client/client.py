@@ -831,7 +831,7 @@ class Client(BaseClient):
         *,
         name: str | None = None,
         timezone: str | tzinfo = "UTC",
-        timeout_s: float | None = None,
+        time_limit_s: float | None = None,
         at_most_once: bool = False,
         ttl_s: int | timedelta = TTL_S,
     ) -> PeriodicJob: ...
@@ -843,7 +843,7 @@ class Client(BaseClient):
         *,
         name: str | None = None,
         timezone: str | tzinfo = "UTC",
-        timeout_s: float | None = None,
+        time_limit_s: float | None = None,
         at_most_once: bool = False,
         ttl_s: int | timedelta = TTL_S,
     ) -> Callable[[GivenFunction], GivenFunction]: ...
@@ -855,7 +855,7 @@ class Client(BaseClient):
         *,
         name: str | None = None,
         timezone: str | tzinfo = "UTC",
-        timeout_s: float | None = None,
+        time_limit_s: float | None = None,
         at_most_once: bool = False,
         ttl_s: int | timedelta = TTL_S,
     ) -> object:
@@ -870,7 +870,7 @@ class Client(BaseClient):
                 Without this argument, `every` is a decorator that leaves the function as it is.
             name: Identifies the job in the cluster. Default: the name of the function.
             timezone: The zone of a cron expression and of `tick.time`, such as "Europe/Berlin".
-            timeout_s: A run fails after this number of seconds: `tick.stop` is set, a coroutine is
+            time_limit_s: A run fails after this number of seconds: `tick.stop` is set, a coroutine is
                 cancelled, and the next tick runs. None means no limit.
             at_most_once: A run that was interrupted, for example by a crash, is not repeated.
                 Otherwise a tick has three attempts.
@@ -891,7 +891,7 @@ class Client(BaseClient):
             function,
             timezone,
             name=name,
-            timeout_s=timeout_s,
+            time_limit_s=time_limit_s,
             at_most_once=at_most_once,
             ttl_s=ttl_s,
         )
@@ -943,7 +943,7 @@ class Client(BaseClient):
             name: The name of the queue. Its keys begin with `_queues/<name>/#`.
             ttl_s: The seconds after which the message of a failed process returns to the queue.
                 Default: 10.
-            max_attempts: A message that has failed so often becomes a dead message. None means no
+            max_attempts: A message that has failed so often becomes a dead letter. None means no
                 limit. Default: 10.
             retry_delay_s: The seconds between the first failure and the next attempt. The delay
                 doubles with each failure, up to an hour. Default: 2.

@@ -75,9 +75,9 @@ class BaseWatch(ProcessBound, ForkAware):
         return f"<{type(self).__name__} of {keys} at revision {self.revision}{closed}>"
 
     @property
-    def trouble(self) -> str:
+    def stale_reason(self) -> str:
         """The reason why no node serves the watch at the moment, or "" if a node serves it."""
-        return "" if self._stream.is_answered else self._stream.trouble
+        return "" if self._stream.is_answered else self._stream.stale_reason
 
     @property
     def is_current(self) -> bool:
@@ -312,7 +312,7 @@ def open_watch(driver: Driver, stream: WatchState, timeout_s: float, namespace: 
     is_open = False
     try:
         if not driver.wait(stream.is_ready, driver.now() + timeout_s):
-            raise Unavailable(f"no node serves the watch; {stream.trouble}")
+            raise Unavailable(f"no node serves the watch; {stream.stale_reason}")
         if stream.error is not None and not stream.is_created:
             raise stream.error.with_traceback(None)
         is_open = True

@@ -17,7 +17,7 @@ from aiohttp import web
 
 from metastore.activity.job_listing import FOLDER_OF
 from metastore.base import clock
-from metastore.client.activity.dead_messages import MESSAGE_ID_END, end_dead_messages
+from metastore.client.activity.dead_letters import MESSAGE_ID_END, end_dead_letters
 from metastore.client.activity.job_control import JobControl
 from metastore.client.errors import MetastoreError
 from metastore.dashboard import activity, contents, history
@@ -208,14 +208,14 @@ class PageServer:
         return {}
 
     async def _act_on_queue(self, caller: Caller, body: Any) -> dict[str, Any]:
-        """Requeues or discards the dead message `id`. Without an id, it affects all of them."""
+        """Requeues or discards the dead letter `id`. Without an id, it affects all of them."""
         queue = _bytes_in(body, "namespace"), _bytes_in(body, "name")
         is_requeued = _choice_in(body, "action", ("requeue", "discard")) == "requeue"
         ids = [_number_in(body, "id", end=MESSAGE_ID_END)] if "id" in body else None
         calls = UserCalls(self._link, caller)
-        count = await end_dead_messages(calls, *queue, ids, is_requeued=is_requeued)
+        count = await end_dead_letters(calls, *queue, ids, is_requeued=is_requeued)
         if ids and not count:
-            raise ApiError(Status.NOT_FOUND, "metastore: this dead message no longer exists")
+            raise ApiError(Status.NOT_FOUND, "metastore: this dead letter no longer exists")
         return {"count": count}
 
     async def _read_locks(self, caller: Caller, body: Any) -> dict[str, Any]:

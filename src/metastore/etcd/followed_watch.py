@@ -45,7 +45,7 @@ class FollowedWatch:
     def trouble(self) -> ApiError:
         """The reason why no node accepts the watch: the nodes have too many watches, or no node
         replies."""
-        if self.stream.trouble.endswith(TOO_MANY_WATCHES):
+        if self.stream.stale_reason.endswith(TOO_MANY_WATCHES):
             return ApiError(Status.RESOURCE_EXHAUSTED, TOO_MANY_WATCHES)
         return ApiError(Status.UNAVAILABLE, TIMED_OUT)
 

@@ -23,7 +23,7 @@ from metastore.cli.activity.listing import (
 from metastore.cli.addresses import open_client
 from metastore.cli.exit_codes import fail
 from metastore.cli.terminal.printing import TABLE, output_option, printable, write_document
-from metastore.client.activity.dead_messages import end_dead_messages, to_message_id
+from metastore.client.activity.dead_letters import end_dead_letters, to_message_id
 from metastore.client.activity.reading import RequestReader, Requests
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import InvalidRequest
@@ -39,13 +39,13 @@ CHARACTERS_SHOWN = 60  # of a body or a reason in a table
     "--requeue",
     metavar="ID",
     multiple=True,
-    help="Give this dead message of NAME new attempts, or `all` of them. Repeatable.",
+    help="Give this dead letter of NAME new attempts, or `all` of them. Repeatable.",
 )
 @click.option(
     "--discard",
     metavar="ID",
     multiple=True,
-    help="Delete this dead message of NAME, or `all` of them. Repeatable.",
+    help="Delete this dead letter of NAME, or `all` of them. Repeatable.",
 )
 @click.option(
     "--limit",
@@ -68,7 +68,7 @@ def queues(
     output: str,
 ) -> None:
     """Show the queues, and what is wrong with them. With NAME, show the consumers and the taken and
-    failed messages of one queue, or act on its dead messages.
+    failed messages of one queue, or act on its dead letters.
 
     \b
     metastore queues
@@ -79,7 +79,7 @@ def queues(
     A message is ready (it waits for a worker), delayed (it is not due yet, or waits for a retry),
     taken, or dead (it has used up its attempts).
 
-    Exit codes: 0 all is well, or the action is done; 1 a queue has dead messages, a message that
+    Exit codes: 0 all is well, or the action is done; 1 a queue has dead letters, a message that
     has been ready for 15 minutes or a consumer that hangs, or there is no such queue or message.
     """
     if requeue and discard:
@@ -119,14 +119,14 @@ def _end_dead(
     except InvalidRequest as error:
         raise click.UsageError(str(error)) from None
     ids = None if ALL in given else sorted(named)
-    ending = end_dead_messages(requests, queue.namespace, queue.name, ids, is_requeued=is_requeued)
+    ending = end_dead_letters(requests, queue.namespace, queue.name, ids, is_requeued=is_requeued)
     count, done = run(ending), "requeued" if is_requeued else "discarded"
     if output == TABLE:
-        click.echo(f"{done} {count} dead message{'' if count == 1 else 's'}")
+        click.echo(f"{done} {count} dead letter{'' if count == 1 else 's'}")
     else:
         write_document({done: count}, output)
     if ids is not None and count < len(ids):
-        fail(f"{len(ids) - count} of the given ids belonged to no dead message")
+        fail(f"{len(ids) - count} of the given ids belonged to no dead letter")
 
 
 def _show_all(ctx: click.Context, requests: Requests, namespace: str, output: str) -> None:
@@ -167,11 +167,11 @@ def _show_one(queue: QueueInfo) -> None:
     write_rows(("consumer", "function", "concurrency", "since"), rows)
     _show_taken(queue.taken_messages)
     _show_messages("to be retried", queue.retried_messages)
-    _show_messages("dead message", queue.dead_messages)
-    if (hidden := queue.dead_count - len(queue.dead_messages)) > 0:
+    _show_messages("dead letter", queue.dead_letters)
+    if (hidden := queue.dead_letter_count - len(queue.dead_letters)) > 0:
         click.echo(f"and {hidden} more; --limit shows them")
     shown = set()  # many messages fail in the same way
-    for message in (*queue.dead_messages, *queue.retried_messages, *queue.taken_messages):
+    for message in (*queue.dead_letters, *queue.retried_messages, *queue.taken_messages):
         text = next((one.traceback for one in reversed(message.failures) if one.traceback), "")
         if text and (stack := text.rstrip().rpartition("\n")[0]) not in shown:
             shown.add(stack)
@@ -211,4 +211,4 @@ def _summary(message: MessageInfo) -> str:
 
 
 def _counts(queue: QueueInfo) -> tuple[int, ...]:
-    return queue.ready_count, queue.delayed_count, queue.taken_count, queue.dead_count
+    return queue.ready_count, queue.delayed_count, queue.taken_count, queue.dead_letter_count

@@ -3,6 +3,6 @@ this package, too. What a node reads as well is in metastore/activity/.
 
 reading        reads the jobs, the queues and their findings through a client
 job_control    `client.job(name)`: shows, starts, pauses, resumes and removes a job
-dead_messages  requeues or discards dead messages by their ids
+dead_letters  requeues or discards dead letters by their ids
 locks          lists the locks, the elections and the leases
 """

@@ -518,7 +518,7 @@ class Client(BaseClient, AsyncOnly):
         *,
         name: str | None = None,
         timezone: str | tzinfo = "UTC",
-        timeout_s: float | None = None,
+        time_limit_s: float | None = None,
         at_most_once: bool = False,
         ttl_s: int | timedelta = TTL_S,
     ) -> AsyncPeriodicJob: ...
@@ -530,7 +530,7 @@ class Client(BaseClient, AsyncOnly):
         *,
         name: str | None = None,
         timezone: str | tzinfo = "UTC",
-        timeout_s: float | None = None,
+        time_limit_s: float | None = None,
         at_most_once: bool = False,
         ttl_s: int | timedelta = TTL_S,
     ) -> Callable[[GivenFunction], GivenFunction]: ...
@@ -542,7 +542,7 @@ class Client(BaseClient, AsyncOnly):
         *,
         name: str | None = None,
         timezone: str | tzinfo = "UTC",
-        timeout_s: float | None = None,
+        time_limit_s: float | None = None,
         at_most_once: bool = False,
         ttl_s: int | timedelta = TTL_S,
     ) -> object:
@@ -558,7 +558,7 @@ class Client(BaseClient, AsyncOnly):
             function,
             timezone,
             name=name,
-            timeout_s=timeout_s,
+            time_limit_s=time_limit_s,
             at_most_once=at_most_once,
             ttl_s=ttl_s,
         )

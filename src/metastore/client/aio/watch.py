@@ -115,7 +115,7 @@ class Watch(BaseWatch, AsyncOnly):
             if stream is self._stream:  # otherwise another coroutine has done this
                 self._bridge.close_stream(stream)
                 self._stream, self._is_begun = stream.anew(), False  # the next use tries again
-            text = f"no node serves the watch; {stream.trouble}"
+            text = f"no node serves the watch; {stream.stale_reason}"
             raise (stream.error or Unavailable(text)).with_traceback(None)
         self.revision = max(self.revision, stream.first_revision - 1)
         self._is_open = True

@@ -84,7 +84,7 @@ class WatchManager:
             since = stream.delays_since = stream.delays_since or since
             if now - since < DELAY_S_MAX:
                 return True
-            text = f"no node accepted the watch within {DELAY_S_MAX:g} s; {stream.trouble}"
+            text = f"no node accepted the watch within {DELAY_S_MAX:g} s; {stream.stale_reason}"
             self._cancel(stream)
             self._fail(stream, Unavailable(text))
         return False
@@ -120,7 +120,7 @@ class WatchManager:
             stream, since = next(iter(self._moving.items()))
             if now - since > MOVE_S_MAX:
                 self._is_outage_logged = True
-                LOG.warning("watches and mirrors are not current: reason=%s", stream.trouble)
+                LOG.warning("watches and mirrors are not current: reason=%s", stream.stale_reason)
         for stream in list(self.unsettled):
             if stream.is_created:
                 self._moving.setdefault(stream, now)
@@ -131,10 +131,10 @@ class WatchManager:
                 continue
             connection = self._nodes.any_or_none(now, stream.avoided)
             if connection is None:
-                stream.trouble = self._nodes.discovery.reason
+                stream.stale_reason = self._nodes.discovery.reason
                 continue
             if connection.not_serving:
-                stream.trouble = self._nodes.why_not_serving(connection, now)
+                stream.stale_reason = self._nodes.why_not_serving(connection, now)
                 continue
             request_id = self._nodes.next_id()
             frame = stream.opening_frame(request_id, connection.endpoint, now)
@@ -184,11 +184,11 @@ class WatchManager:
             # A warning, so that every log with the start of the outage also contains its end.
             LOG.warning("watches and mirrors are current again: endpoint=%s", connection.address)
 
-    def _on_refused(self, stream: WatchState, trouble: str, now: float) -> None:
+    def _on_refused(self, stream: WatchState, stale_reason: str, now: float) -> None:
         """Tries the next node. There is no pause until all nodes have refused, because each new
         watch may begin at a node that is cut off."""
         untried = set(self._nodes.discovery.endpoints()) - {stream.endpoint, *stream.avoided}
-        self._detach(stream, trouble, 0.0 if untried else now + RETRY_S)
+        self._detach(stream, stale_reason, 0.0 if untried else now + RETRY_S)
 
     def on_failure(self, connection: Connection, failure: envelope.Error, now: float) -> bool:
         """Processes the error reply of a node if it belongs to a watch. Returns False if it does
@@ -236,8 +236,8 @@ class WatchManager:
         self._forget(stream)
         stream.notify()
 
-    def _detach(self, stream: WatchState, trouble: str, retry_at: float) -> None:
-        stream.detach(trouble, retry_at)
+    def _detach(self, stream: WatchState, stale_reason: str, retry_at: float) -> None:
+        stream.detach(stale_reason, retry_at)
         self.unsettled[stream] = None
 
     def _forget(self, stream: WatchState) -> None:

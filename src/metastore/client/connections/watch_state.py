@@ -25,7 +25,7 @@ class EventBatch(NamedTuple):
 
 
 class WatchState:
-    """The state of one watch. While no node serves the watch, `endpoint` is "" and `trouble` is the
+    """The state of one watch. While no node serves the watch, `endpoint` is "" and `stale_reason` is the
     reason."""
 
     def __init__(self, key: bytes, range_end: bytes, start_revision: int, flags: int) -> None:
@@ -49,7 +49,7 @@ class WatchState:
         self.avoided: list[str] = []
         self.retry_at = 0.0  # the earliest time of the next attempt, in seconds of `now()`
         self.heard_at = 0.0  # when the last frame of this watch arrived
-        self.trouble = "no node has been reached yet"
+        self.stale_reason = "no node has been reached yet"
         self.accepted_revision = 0  # the revision of the node when it accepted the watch
         # Called by the driving thread after each change, while the driver's lock is held.
         self.on_news: Callable[[], None] | None = None
@@ -81,7 +81,7 @@ class WatchState:
         self._batches.clear()
         self.next_revision, self.number, self.error = revision, 0, None
         self.endpoint, self.is_answered, self.retry_at = "", False, 0.0
-        self.trouble = "the watch is being opened again"
+        self.stale_reason = "the watch is being opened again"
 
     def opening_frame(self, request_id: int, endpoint: str, now: float) -> bytes:
         """Assigns the watch to the endpoint. Returns the frame that opens the watch there at
@@ -96,12 +96,12 @@ class WatchState:
             request_id, self.key, self.range_end, self.next_revision, self._flags, credit
         ).encode()
 
-    def detach(self, trouble: str, retry_at: float) -> None:
-        """Removes the watch from its endpoint. `trouble` is the reason, and `retry_at` is the
+    def detach(self, stale_reason: str, retry_at: float) -> None:
+        """Removes the watch from its endpoint. `stale_reason` is the reason, and `retry_at` is the
         earliest time of the next attempt."""
         self.avoided = [*(other for other in self.avoided if other != self.endpoint), self.endpoint]
         self.endpoint, self.request_id = "", 0
-        self.trouble, self.retry_at = trouble, retry_at
+        self.stale_reason, self.retry_at = stale_reason, retry_at
         self.is_answered = False
 
     def on_watched(self, frame: envelope.Watched) -> None:
@@ -109,7 +109,7 @@ class WatchState:
             self._missed_revision = frame.revision
         self.is_created = self.is_answered = True
         self.accepted_revision = frame.revision
-        self.trouble = ""
+        self.stale_reason = ""
         # Only a watch without a start revision gets its start from the node. Later nodes may be
         # behind the first one.
         if not self.next_revision:

@@ -57,7 +57,7 @@ class Dispatcher(ABC):
         client: The client of the program.
         name: For messages.
         function: What to call.
-        timeout_s: The time limit of a call, or None.
+        time_limit_s: The time limit of a call, or None.
         ttl_s: The time to live of its lease, which is also the time in which a call must begin.
         is_async: Whether coroutines run in the event loop that is running now.
     """
@@ -72,14 +72,16 @@ class Dispatcher(ABC):
         name: str,
         function: Function,
         *,
-        timeout_s: float | None,
+        time_limit_s: float | None,
         ttl_s: int | timedelta,
         is_async: bool,
     ) -> None:
         ttl_s = to_ttl(ttl_s)
-        is_number = isinstance(timeout_s, int | float) and not isinstance(timeout_s, bool)
-        if timeout_s is not None and not (is_number and timeout_s > 0):
-            raise InvalidRequest(f"timeout_s must be seconds above 0, or None, not {timeout_s!r}")
+        is_number = isinstance(time_limit_s, int | float) and not isinstance(time_limit_s, bool)
+        if time_limit_s is not None and not (is_number and time_limit_s > 0):
+            raise InvalidRequest(
+                f"time_limit_s must be seconds above 0, or None, not {time_limit_s!r}"
+            )
         self._program = client._make_backend()  # also keeps the client in memory
         self.keeper, self.namespace = self._program.keeper, self._program.namespace
         self.keeper.check_open()
@@ -87,7 +89,7 @@ class Dispatcher(ABC):
             raise ClientMisused("a simulated cluster has no threads; use a LocalCluster")
         self.name = name
         self.function = function
-        self.timeout_s = math.inf if timeout_s is None else timeout_s
+        self.time_limit_s = math.inf if time_limit_s is None else time_limit_s
         self.ttl_s = ttl_s
         self.loop = _running_loop(self.kind) if is_async else None
         # A new thread has an empty context, and a new task a copy.
@@ -216,10 +218,10 @@ class Dispatcher(ABC):
         self.keeper.check_open()
         for call, late_at in self._calls.items():
             if call.has_begun:
-                deadline = min(deadline, late_at, call.started_at + self.timeout_s)
+                deadline = min(deadline, late_at, call.started_at + self.time_limit_s)
             else:
                 begun_by = call.started_at + self.ttl_s
-                deadline = min(deadline, late_at, begun_by, self.keeper.now() + self.timeout_s)
+                deadline = min(deadline, late_at, begun_by, self.keeper.now() + self.time_limit_s)
         if not self._is_woken:
             await pause(deadline)
         self._is_woken = False
@@ -263,7 +265,7 @@ class Dispatcher(ABC):
         longer than `late_after_s` is logged once."""
         self._backoff_s = BACKOFF_S_MIN
         self._calls[call] = (
-            call.started_at + late_after_s if self.timeout_s == math.inf else math.inf
+            call.started_at + late_after_s if self.time_limit_s == math.inf else math.inf
         )
         if self.is_stopped:  # looked at after the entry, because `stop` does it in the other order
             call.interrupt()
@@ -290,12 +292,12 @@ class Dispatcher(ABC):
             elif age_s >= self.ttl_s and call.withdraw():
                 ended.append((call, None))
                 self._give_way(f"a run has not begun for {age_s:.3g} s; is its event loop blocked?")
-            elif call.has_begun and now - call.started_at >= self.timeout_s:
+            elif call.has_begun and now - call.started_at >= self.time_limit_s:
                 ended.append((call, self._abandon(call)))
             elif now >= late_at:
                 self._calls[call] = math.inf
                 late = TimedOut(f"it has been running for {age_s:.0f} s, and is here now")
-                text = "a run of a %s is very late %s; if it hangs, give it a timeout_s"
+                text = "a run of a %s is very late %s; if it hangs, give it a time_limit_s"
                 late = late.with_traceback(call.stack())
                 LOG.error(text, self.kind, self.describe(call), exc_info=late)
         for call, failure in ended:
@@ -309,7 +311,9 @@ class Dispatcher(ABC):
         return f"name={self.name!r}"
 
     def _abandon(self, call: Call) -> TimedOut:
-        error = TimedOut(f"the run has not ended within its timeout_s of {self.timeout_s:g} s")
+        error = TimedOut(
+            f"the run has not ended within its time_limit_s of {self.time_limit_s:g} s"
+        )
         error = error.with_traceback(call.stack())
         call.interrupt(cancels=True)
         self._abandoned.append(call)
@@ -332,7 +336,7 @@ class Dispatcher(ABC):
         await self.rest(BACKOFF_S_MIN)  # also lets calls end that were cancelled just now
         if not self.can_begin and len(self._abandoned) >= self.abandoned_max:
             text = (
-                "this process leaves a %s to others name=%r: %d runs go on after their timeout_s; "
+                "this process leaves a %s to others name=%r: %d runs go on after their time_limit_s; "
                 "let the function end when `stop` is set, or restart the process"
             )
             LOG.error(text, self.kind, self.name, len(self._abandoned))

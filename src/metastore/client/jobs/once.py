@@ -187,5 +187,5 @@ def _with_result(run: Run, record: Record) -> Record | None:
     if is_decided:
         return replace(record, current=None) if is_current else None
     if run.outcome == OK:
-        return replace(record.with_result(run), last=run, failures_in_row=0)
+        return replace(record.with_result(run), last=run, consecutive_failures=0)
     return record.with_result(run) if is_current else None

@@ -63,7 +63,7 @@ class Scheduler(Dispatcher):
         super().__init__(client, os.fsdecode(self._short_name), function, **options)
         self.key = self.namespace.whole_key(EVERY + self._short_name, "name")
         self.schedule = schedule
-        self.settings = (schedule.text, at_most_once, self.timeout_s, self.ttl_s, self.loop)
+        self.settings = (schedule.text, at_most_once, self.time_limit_s, self.ttl_s, self.loop)
         self._attempts_max = 1 if at_most_once else ATTEMPTS_MAX
         self._other_origins: set[str] = set()  # for which a warning was logged
         self._logged_tick_ms = 0  # the last tick for which a wait for the clock was logged
@@ -253,8 +253,8 @@ class Scheduler(Dispatcher):
             self.is_busy = entry.protects_work = False
 
     def _late_after_ms(self, record: Record, now_ms: int) -> int:
-        if self.timeout_s != math.inf:
-            return round(self.timeout_s * 1000)
+        if self.time_limit_s != math.inf:
+            return round(self.time_limit_s * 1000)
         until_next_ms = min(self.schedule.after(now_ms) - now_ms, LATE_MS_MAX)
         return max(LATE_MS_MIN, LATE_FACTOR * record.usual_ms, until_next_ms)
 

@@ -25,7 +25,7 @@ class BaseTick(Generic[Stop]):
         """1, or more if earlier runs of this tick were interrupted. For `once`, failed runs count,
         too."""
         self.stop = stop
-        """Set when the job is stopped, its lease is lost, or its `timeout_s` has passed. The
+        """Set when the job is stopped, its lease is lost, or its `time_limit_s` has passed. The
         function should then end soon. `stop.wait(seconds)` returns whether it is set."""
 
     def check(self) -> None:
@@ -33,7 +33,7 @@ class BaseTick(Generic[Stop]):
 
         Raises:
             LeaseLost: `stop` is set, or the lease has ended. If the function ends with this error
-                within its `timeout_s`, the run counts as interrupted, and is repeated.
+                within its `time_limit_s`, the run counts as interrupted, and is repeated.
         """
         self._check()
 

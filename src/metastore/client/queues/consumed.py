@@ -27,7 +27,7 @@ class BaseConsumedMessage(HasValue, Generic[Stop]):
         self.fencing_token = message.fencing_token
         """A number greater than the token of every earlier attempt at this message."""
         self.stop = stop
-        """Set when the consumer is stopped, its lease is lost, or its `timeout_s` has passed. The
+        """Set when the consumer is stopped, its lease is lost, or its `time_limit_s` has passed. The
         function should then end soon. `stop.wait(seconds)` returns whether it is set."""
 
     def check(self) -> None:

@@ -111,7 +111,7 @@ class MessageDispatcher(Dispatcher):
         self._seen_refreshes = 0
         self._alone_until: float | None = None  # while the next message is probably a suspect
         # A call with a time limit fails by itself, so its message is late only well after that.
-        limit_s = 0 if self.timeout_s == math.inf else self.timeout_s
+        limit_s = 0 if self.time_limit_s == math.inf else self.time_limit_s
         self._set_late_after(limit_s + LATE_S_MIN)
 
     def _set_late_after(self, seconds: float) -> None:
@@ -315,7 +315,7 @@ class MessageDispatcher(Dispatcher):
                 self._end_message(message, entry, message._ending(entry, Ending.RELEASE))
             elif failure is None:
                 late_after_s = LATE_FACTOR * (call.duration_s or 0)
-                if late_after_s > self._record.late_after_s and self.timeout_s == math.inf:
+                if late_after_s > self._record.late_after_s and self.time_limit_s == math.inf:
                     self._set_late_after(late_after_s)
                 self._end_message(message, entry, message._ending(entry, Ending.DONE))
             elif not (call.was_interrupted and (call.stop.is_set() or entry.is_lost)):

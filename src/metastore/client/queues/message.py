@@ -74,7 +74,7 @@ class QueueRules:
 
 
 @dataclass(frozen=True, slots=True)
-class DeadMessage(HasValue):
+class DeadLetter(HasValue):
     """A message that has used up its attempts.
 
     Attributes:
@@ -208,7 +208,7 @@ class BaseMessage(Holder, HasValue):
         await self._settle(entry, self._failure(entry, cause))
 
     async def _reject(self, entry: LeaseEntry, reason: str, rejections_max: int) -> None:
-        """Fails the message. Its rejection number `rejections_max` makes it a dead message."""
+        """Fails the message. Its rejection number `rejections_max` makes it a dead letter."""
         count = self._history.rejections + 1
         self._history = replace(self._history, rejections=count)
         reason = f"rejection {count} of {rejections_max}: {reason}"
@@ -257,7 +257,7 @@ class QueueMessage(BaseMessage):
     def fail(self, reason: str | BaseException = "") -> None:
         """Returns the message to the queue after a delay.
 
-        After the last attempt, moves it to the dead messages.
+        After the last attempt, moves it to the dead letters.
 
         Args:
             reason: A text or an exception, which is stored with the message.

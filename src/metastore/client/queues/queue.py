@@ -10,7 +10,7 @@ from datetime import datetime, timedelta
 from typing import Any, Generic, Self, overload
 
 from metastore.client import ops
-from metastore.client.activity.dead_messages import end_dead_messages, to_message_id
+from metastore.client.activity.dead_letters import end_dead_letters, to_message_id
 from metastore.client.arguments import (
     NOT_GIVEN,
     check_number,
@@ -47,7 +47,7 @@ from metastore.client.queues.consumer import AsyncConsumer, Consumer, consume
 from metastore.client.queues.message import (
     AsyncQueueMessage,
     BaseMessage,
-    DeadMessage,
+    DeadLetter,
     QueueMessage,
     QueueRules,
     read_history,
@@ -255,7 +255,7 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
             count += sum(decode_only([result], TxnResult).succeeded for result in results)
         return count
 
-    async def _dead_messages(self) -> list[DeadMessage]:
+    async def _dead_letters(self) -> list[DeadLetter]:
         prefix, bodies = self._prefix, self._prefix + BODIES
         _, items = await read_all(self._backend.range, *prefix_range(prefix + DEAD))
         notes = {parse_dead_key(item.key.removeprefix(prefix))[0]: item.value for item in items}
@@ -265,7 +265,7 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
             for body in await self._get_all(keys[start : start + MESSAGES_PER_REQUEST]):
                 past = read_history(notes[digits := body.key.removeprefix(bodies)])
                 found.append(
-                    DeadMessage(int(digits), body.value, past.attempts, past.reason, past.failures)
+                    DeadLetter(int(digits), body.value, past.attempts, past.reason, past.failures)
                 )
         return found
 
@@ -278,10 +278,10 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
                 raise
         return await self._get_all(keys[:half]) + await self._get_all(keys[half:])
 
-    async def _end_dead(self, message: DeadMessage | int, *, is_requeued: bool) -> bool:
+    async def _end_dead(self, message: DeadLetter | int, *, is_requeued: bool) -> bool:
         queue = self._backend.namespace.prefix, to_name(self._name)
-        ids = [to_message_id(message.id if isinstance(message, DeadMessage) else message)]
-        return bool(await end_dead_messages(self._backend, *queue, ids, is_requeued=is_requeued))
+        ids = [to_message_id(message.id if isinstance(message, DeadLetter) else message)]
+        return bool(await end_dead_letters(self._backend, *queue, ids, is_requeued=is_requeued))
 
 
 class Queue(BaseQueue[QueueMessage]):
@@ -326,16 +326,20 @@ class Queue(BaseQueue[QueueMessage]):
 
     @overload
     def consume(
-        self, function: ConsumerFunction, *, concurrency: int = 1, timeout_s: float | None = None
+        self, function: ConsumerFunction, *, concurrency: int = 1, time_limit_s: float | None = None
     ) -> Consumer: ...
 
     @overload
     def consume(
-        self, *, concurrency: int = 1, timeout_s: float | None = None
+        self, *, concurrency: int = 1, time_limit_s: float | None = None
     ) -> Callable[[GivenConsumer], GivenConsumer]: ...
 
     def consume(
-        self, function: object = NOT_GIVEN, *, concurrency: int = 1, timeout_s: float | None = None
+        self,
+        function: object = NOT_GIVEN,
+        *,
+        concurrency: int = 1,
+        time_limit_s: float | None = None,
     ) -> object:
         """Calls `function` for each message, in the background.
 
@@ -345,7 +349,7 @@ class Queue(BaseQueue[QueueMessage]):
                 is logged and stored, and the message is tried again later. Without this argument,
                 `consume` is a decorator that leaves the function as it is.
             concurrency: How many calls run at the same time in this process.
-            timeout_s: A call fails after this number of seconds: `message.stop` is set, and a
+            time_limit_s: A call fails after this number of seconds: `message.stop` is set, and a
                 coroutine is cancelled. None means no limit.
 
         Returns:
@@ -355,7 +359,7 @@ class Queue(BaseQueue[QueueMessage]):
             InvalidRequest: An argument is wrong. All other errors go to the logger
                 `metastore.jobs`.
         """
-        options = {"concurrency": concurrency, "timeout_s": timeout_s}
+        options = {"concurrency": concurrency, "time_limit_s": time_limit_s}
         return consume(Consumer, self._client, self._rules, function, **options)
 
     def take(self, timeout_s: float | None = None) -> QueueMessage | None:
@@ -416,28 +420,28 @@ class Queue(BaseQueue[QueueMessage]):
     def purge(self) -> int:
         """Deletes the messages that wait or are delayed, and returns their number.
 
-        Taken and dead messages stay.
+        Taken and dead letters stay.
         """
         return run(self._purge())
 
-    def dead_messages(self) -> list[DeadMessage]:
+    def dead_letters(self) -> list[DeadLetter]:
         """Returns the messages that have used up their attempts, in the order of their addition."""
-        return run(self._dead_messages())
+        return run(self._dead_letters())
 
-    def requeue(self, message: DeadMessage | int) -> bool:
-        """Returns a dead message to the queue, with all its attempts.
+    def requeue(self, message: DeadLetter | int) -> bool:
+        """Returns a dead letter to the queue, with all its attempts.
 
         Args:
-            message: One of `dead_messages()`, or its id.
+            message: One of `dead_letters()`, or its id.
 
         Returns:
-            False if this queue has no such dead message, for example because another client has
+            False if this queue has no such dead letter, for example because another client has
             already requeued or discarded it.
         """
         return run(self._end_dead(message, is_requeued=True))
 
-    def discard(self, message: DeadMessage | int) -> bool:
-        """Deletes a dead message, given as for `requeue`. Returns False if it does not exist."""
+    def discard(self, message: DeadLetter | int) -> bool:
+        """Deletes a dead letter, given as for `requeue`. Returns False if it does not exist."""
         return run(self._end_dead(message, is_requeued=False))
 
     async def _wait_for_one_of(self, feeds: Sequence[Feed], deadline: float) -> None:
@@ -472,23 +476,27 @@ class AsyncQueue(BaseQueue[AsyncQueueMessage]):
 
     @overload
     def consume(
-        self, function: ConsumerFunction, *, concurrency: int = 1, timeout_s: float | None = None
+        self, function: ConsumerFunction, *, concurrency: int = 1, time_limit_s: float | None = None
     ) -> AsyncConsumer: ...
 
     @overload
     def consume(
-        self, *, concurrency: int = 1, timeout_s: float | None = None
+        self, *, concurrency: int = 1, time_limit_s: float | None = None
     ) -> Callable[[GivenConsumer], GivenConsumer]: ...
 
     def consume(
-        self, function: object = NOT_GIVEN, *, concurrency: int = 1, timeout_s: float | None = None
+        self,
+        function: object = NOT_GIVEN,
+        *,
+        concurrency: int = 1,
+        time_limit_s: float | None = None,
     ) -> object:
         """Calls `function` for each message, in the background.
 
         A coroutine function runs in the current event loop, and a plain function in a thread.
         `metastore.Queue.consume` has the details.
         """
-        options = {"concurrency": concurrency, "timeout_s": timeout_s}
+        options = {"concurrency": concurrency, "time_limit_s": time_limit_s}
         return consume(AsyncConsumer, self._client, self._rules, function, **options)
 
     async def take(self, timeout_s: float | None = None) -> AsyncQueueMessage | None:
@@ -531,19 +539,19 @@ class AsyncQueue(BaseQueue[AsyncQueueMessage]):
         """
         return await self._purge()
 
-    async def dead_messages(self) -> list[DeadMessage]:
+    async def dead_letters(self) -> list[DeadLetter]:
         """Returns the messages that have used up their attempts, in the order of their addition."""
-        return await self._dead_messages()
+        return await self._dead_letters()
 
-    async def requeue(self, message: DeadMessage | int) -> bool:
-        """Returns a dead message to the queue, with all its attempts.
+    async def requeue(self, message: DeadLetter | int) -> bool:
+        """Returns a dead letter to the queue, with all its attempts.
 
         `metastore.Queue.requeue` has the details.
         """
         return await self._end_dead(message, is_requeued=True)
 
-    async def discard(self, message: DeadMessage | int) -> bool:
-        """Deletes a dead message, given as for `requeue`. Returns False if it does not exist."""
+    async def discard(self, message: DeadLetter | int) -> bool:
+        """Deletes a dead letter, given as for `requeue`. Returns False if it does not exist."""
         return await self._end_dead(message, is_requeued=False)
 
     async def _wait_for_one_of(self, feeds: Sequence[Feed], deadline: float) -> None:

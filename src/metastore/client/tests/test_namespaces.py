@@ -81,7 +81,7 @@ def queues(client: Client) -> object:
     ids = [queue.put("first"), queue.put("second")]
     queue.take(1).fail("why")
     with queue.take(1) as message:
-        dead = queue.dead_messages()
+        dead = queue.dead_letters()
     return ids, message.id, dead[0].id, queue.requeue(dead[0]), queue.count(), queue.purge()
 
 

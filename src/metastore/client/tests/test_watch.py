@@ -141,8 +141,8 @@ def test_a_watch_moves_to_another_node_when_its_node_cancels_the_watch(make_clus
         client.admin.known_nodes()
         request_id = watches(cluster[1])[-1].request_id
         cluster[1].push(envelope.Canceled(request_id, 0, "the node is stopping").encode())
-        wait_until(client, lambda: "the node is stopping" in watch.trouble)
-        wait_until(client, lambda: watch.trouble == "")
+        wait_until(client, lambda: "the node is stopping" in watch.stale_reason)
+        wait_until(client, lambda: watch.stale_reason == "")
     assert len(watches(cluster[1])) == len(watches(cluster[2])) == 1
 
 

@@ -97,10 +97,10 @@ function questionOf({ action, namespace, name, kind, id }) {
     discard: {
       title: id
         ? `Discard the message ${id} of ${shown}?`
-        : `Discard all dead messages of ${shown}?`,
+        : `Discard all dead letters of ${shown}?`,
       text: id
         ? "The message is deleted, and cannot be restored."
-        : "They cannot be restored. This includes the dead messages that the page does not show.",
+        : "They cannot be restored. This includes the dead letters that the page does not show.",
       action: id ? "Discard the message" : "Discard the messages",
     },
   }[action];

@@ -7,7 +7,7 @@ import { actionButton, age, failure, line, lines, none, note, processOf } from "
 export const QUEUE_HEADINGS = ["Name", "Consumers", "Ready", "Delayed", "Taken", "Dead", ""];
 
 export function queueRow(queue, { title, href, isOpen }) {
-  const { dead_count: dead, waiting_since: waitedS, consumers } = queue;
+  const { dead_letter_count: dead, waiting_since: waitedS, consumers } = queue;
   const count = (value) => el("span", { class: value ? "count" : "count zero" }, number(value));
   const isOld = queue.rules.includes("queue_backlog");
   const hung = queue.rules.includes("queue_hanging") && queue.oldest_claim;
@@ -31,7 +31,7 @@ export function queueRow(queue, { title, href, isOpen }) {
 }
 
 function detailsOf(queue) {
-  const { dead_messages: dead, retried_messages: retried, taken_messages: taken } = queue;
+  const { dead_letters: dead, retried_messages: retried, taken_messages: taken } = queue;
   if (!dead.count && !retried.count && !taken.count) {
     return note("No message is taken, and none of the first ones has failed.");
   }
@@ -39,11 +39,11 @@ function detailsOf(queue) {
     actionButton("Requeue", "requeue", queue, id),
     actionButton("Discard", "discard", queue, id),
   ];
-  const part = queue.dead_count > dead.count ? `, the first ${dead.count}` : "";
+  const part = queue.dead_letter_count > dead.count ? `, the first ${dead.count}` : "";
   return [
     taken.count > 0 && el("h3", {}, "Taken messages, the oldest first"),
     taken.rows.map((one) => messageOf(one, [])),
-    dead.count > 0 && el("h3", {}, `Dead messages${part}`),
+    dead.count > 0 && el("h3", {}, `Dead letters${part}`),
     dead.rows.map((one) => messageOf(one, buttons(one))),
     retried.count > 0 && el("h3", {}, "Messages that will be tried again"),
     retried.rows.map((one) => messageOf(one, [])),

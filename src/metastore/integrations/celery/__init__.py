@@ -7,7 +7,7 @@
     sending     adds a message to its queues, and revokes countdowns
     outages     who waits for the cluster, and who gets an error
     inbox       hands received messages to Celery's event loop
-    malformed   recognizes malformed messages, which become dead messages
+    malformed   recognizes malformed messages, which become dead letters
     results     the result backend, with chords
     beat        a scheduler with which `celery beat` can run on every machine
 

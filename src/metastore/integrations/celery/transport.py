@@ -306,7 +306,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         try:
             message = self.Message(json.loads(value), channel=self)
             malformed.check_message(message)
-        except Exception as error:  # a broadcast has no queue, and so no dead messages
+        except Exception as error:  # a broadcast has no queue, and so no dead letters
             LOG.error("ignoring a malformed broadcast value=%.200r: %r", value, error)
         else:
             self._call(subscription, message)

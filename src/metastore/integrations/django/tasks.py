@@ -72,7 +72,7 @@ DEFAULTS: dict[str, Any] = {
     "secret_url": None,
     "namespace": "",
     "result_ttl_s": DAY_S,
-    "timeout_s": None,
+    "time_limit_s": None,
     "enqueue_on_commit": True,
 }
 NUMBER_DAYS_MIN = 30  # after its due time, the number of a message that was purged expires
@@ -123,7 +123,7 @@ def start_workers(
         raise ImproperlyConfigured(f"add {unknown[0]!r} to the QUEUES of TASKS[{backend!r}]")
     return [
         found._store.client.queue(found._queue(name)).consume(
-            found._run, concurrency=concurrency, timeout_s=found._options["timeout_s"]
+            found._run, concurrency=concurrency, time_limit_s=found._options["time_limit_s"]
         )
         for name in sorted(set(queues or found.queues))
     ]
@@ -137,7 +137,7 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
     * `secret_url`: The URL or the addresses of a cluster.
     * `namespace`: The prefix of all keys.
     * `result_ttl_s`: A result is deleted after this number of seconds. Default: a day.
-    * `timeout_s`: A task that runs for longer is given up, and starts again. Default: no limit.
+    * `time_limit_s`: A task that runs for longer is given up, and starts again. Default: no limit.
     * `enqueue_on_commit`: A task that is enqueued inside a database transaction is sent when the
       transaction commits, and not at all after a rollback. False sends it at once. Default: True.
     """

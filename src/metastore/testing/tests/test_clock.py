@@ -72,7 +72,7 @@ def test_drain_reports_each_run_that_exceeds_its_time(aio_store: aio.Client, clo
         mails = aio_store.queue("mails", max_attempts=1)
         for _ in range(12):
             await mails.put("")
-        mails.consume(hang, timeout_s=0.1, concurrency=4)
+        mails.consume(hang, time_limit_s=0.1, concurrency=4)
         return await asyncio.to_thread(clock.drain, raises=False)
 
     assert [type(failure) for failure in asyncio.run(main())] == [TimedOut] * 12

@@ -55,7 +55,10 @@ def put_many(client: Client, pattern: str, count: int, value: bytes = b"") -> No
 
 def test_each_problem_of_a_job_has_its_finding(simulated: SimulatedCluster) -> None:
     client, past_ms = simulated.client(), NOW_MS - 5 * MINUTE_MS
-    failed = {"failures_in_row": 2, "last": a_run(1, outcome="failed", error="KeyError: 1\nmore")}
+    failed = {
+        "consecutive_failures": 2,
+        "last": a_run(1, outcome="failed", error="KeyError: 1\nmore"),
+    }
     for name, fields in {
         "every/a little late": {"next_tick_ms": NOW_MS - 1000},
         "every/failing": failed,
@@ -103,7 +106,7 @@ def test_a_queue_has_a_backlog_only_if_a_due_message_waits(simulated: SimulatedC
     }.items():
         client.batch([ops.put(b"_queues/%s/#%s" % (name, key), "0") for key in keys])
     assert [(one.name, one.rule) for one in Counting(client).activity().findings] == [
-        (b"dead", "queue_dead_messages"),
+        (b"dead", "queue_dead_letters"),
         (b"due", "queue_backlog"),
         (b"old", "queue_backlog"),
         (b"starved", "queue_backlog"),
@@ -116,7 +119,7 @@ def test_a_job_that_has_crashed_leads_to_the_log_of_its_process(
     client = simulated.client()
     for name, duration_ms in (("crashed", None), ("raised", 0)):
         last = a_run(1, outcome="failed", duration_ms=duration_ms)
-        put_job(client, f"_jobs/every/{name}", failures_in_row=1, last=last)
+        put_job(client, f"_jobs/every/{name}", consecutive_failures=1, last=last)
     crashed, raised = (one.advice for one in Counting(client).activity().findings)
     assert ("log of web:7" in crashed, "traceback" in crashed) == (True, False)
     assert "traceback" in raised
@@ -174,7 +177,7 @@ def test_many_messages_and_finished_jobs_are_skipped(
     monkeypatch.setattr(survey, "ONCE_KEYS_MAX", 50)
     client = simulated.client()
     put_many(client, "_jobs/once/%d", 1000, Record(writer=1, last=a_run(1, outcome="ok")).encode())
-    put_job(client, "_jobs/once/z", has_process=False, failures_in_row=1)
+    put_job(client, "_jobs/once/z", has_process=False, consecutive_failures=1)
     client.put("_jobs/history/once/z/#failures/1", a_run(1, outcome="failed").encode())
     put_many(client, f"_queues/a/#ready/100-%020d-{NOW_MS:015}", 1000, b"0")
     client.put(b"_queues/b/#dead/" + ID, "")
@@ -210,7 +213,7 @@ def test_a_key_that_repeats_the_folder_of_queues_is_searched_in_linear_time(
 def test_forged_records_give_short_findings(simulated: SimulatedCluster) -> None:
     client, long = simulated.client(), "x" * 100_000
     last = replace(a_run(1, outcome="failed", error=long), host=long)
-    put_job(client, f"_jobs/every/{long}", has_process=False, failures_in_row=1, last=last)
+    put_job(client, f"_jobs/every/{long}", has_process=False, consecutive_failures=1, last=last)
     notes = (b'{"attempts":%s}' % (b"9" * 4300), b'{"attempts":NaN}', b"[" * 100_000, b"1", b"[]")
     for number, note in enumerate(notes):
         client.put(b"_queues/%d/#%s" % (number, ready_place(ID, NOW_MS)), b"1 " + note)

@@ -181,7 +181,7 @@ def test_a_watch_works_without_another_reference_to_its_client(cluster: Any) -> 
     watch = Client(cluster.leader.address).watch("a")
     gc.collect()
     assert watch.get(0.01) is None
-    assert watch.trouble == ""
+    assert watch.stale_reason == ""
 
 
 def test_a_garbage_collected_asyncio_client_with_a_lease_ends_its_thread(

@@ -268,4 +268,4 @@ def test_a_full_store_serves_locks_and_can_be_emptied_by_its_workers(
             message = queue.take(timeout_s=5)
             client.batch([alarm])
             getattr(message, end)()
-    assert (queue.count(), len(queue.dead_messages())) == (0, 1)
+    assert (queue.count(), len(queue.dead_letters())) == (0, 1)

@@ -1,4 +1,4 @@
-"""Queues of messages: their order, failed attempts, and dead messages."""
+"""Queues of messages: their order, failed attempts, and dead letters."""
 
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -47,7 +47,7 @@ def test_a_failing_message_waits_longer_each_time_and_then_dies(
             int(message.text)
     delays = [("poison", 2, 2), ("poison", 3, 6), ("poison", 4, 14)]
     assert attempts == [("poison", 1, 0), ("17", 1, 0), *delays]
-    (dead,) = queue.dead_messages()
+    (dead,) = queue.dead_letters()
     assert (dead.text, dead.attempts, dead.reason[:11], queue.count()) == (
         "poison",
         4,
@@ -69,7 +69,7 @@ def test_a_message_that_kills_its_workers_dies_too(simulated: SimulatedCluster) 
         assert message.attempts == attempts
         worker._driver.close()  # without a release
     assert queue.take(timeout_s=30) is None
-    (dead,) = queue.dead_messages()
+    (dead,) = queue.dead_letters()
     assert (dead.attempts, "without a result" in dead.reason) == (2, True)
     assert not simulated.client().queue("other").discard(dead)
     assert queue.discard(dead)
@@ -180,7 +180,7 @@ def test_each_failure_keeps_its_reason_and_the_last_ones_their_tracebacks(
             assert [one.attempt for one in message.failures] == list(range(1, attempt))
             raise ValueError(attempt)
         run(advance_messages(client._make_backend(), 3600))
-    (dead,) = queue.dead_messages()
+    (dead,) = queue.dead_letters()
     assert [one.reason for one in dead.failures] == [f"ValueError: {n}" for n in range(1, 7)]
     assert ["raise ValueError" in one.traceback for one in dead.failures] == [False] * 3 + [
         True
@@ -212,14 +212,14 @@ def test_a_worker_waits_for_several_queues_and_starves_none(simulated: Simulated
     assert first.done_many(messages) == []
 
 
-def test_purge_leaves_taken_and_dead_messages(simulated: SimulatedCluster) -> None:
+def test_purge_leaves_taken_and_dead_letters(simulated: SimulatedCluster) -> None:
     client = simulated.client()
     queue = client.queue("mails", max_attempts=1)
     client.batch([ops.enqueue("mails", "", delay_s=delay_s) for delay_s in (0, 0, 0, 60)])
     take(queue).fail()
     with take(queue):
         assert (queue.purge(), queue.count()) == (2, 1)
-    assert queue.discard(*queue.dead_messages())
+    assert queue.discard(*queue.dead_letters())
     assert keys_of(client) == []
 
 
@@ -270,13 +270,13 @@ def test_an_interruption_ends_one_wait(simulated: SimulatedCluster) -> None:
     assert (queue.take(60), round(simulated.now - began_at)) == (None, 60)
 
 
-def test_a_dead_message_can_be_named_by_the_id_that_put_has_returned(
+def test_a_dead_letter_can_be_named_by_the_id_that_put_has_returned(
     simulated: SimulatedCluster,
 ) -> None:
     queue = simulated.client().namespace("shop/").queue("mails", max_attempts=1)
     message_id = queue.put("")
     take(queue).fail()
-    assert [dead.id for dead in queue.dead_messages()] == [message_id]
+    assert [dead.id for dead in queue.dead_letters()] == [message_id]
     for wrong in (b"_queues/mails/#bodies/%020d" % message_id, -1, True, ""):
         with pytest.raises(InvalidRequest, match="not a message id"):
             queue.discard(wrong)
@@ -330,4 +330,4 @@ def test_a_message_with_a_forged_note_can_fail_and_die(
     (place,) = client.range("_queues/mails/#ready/", prefix=True)
     client.put(place.key, f"0 {FORGED_NOTES[name]}")
     take(queue).fail("no server")
-    assert [(one.attempts, one.reason) for one in queue.dead_messages()] == [(1, "no server")]
+    assert [(one.attempts, one.reason) for one in queue.dead_letters()] == [(1, "no server")]

@@ -1,4 +1,4 @@
-"""Requeues or discards dead messages by their ids, for a caller that has only listed them."""
+"""Requeues or discards dead letters by their ids, for a caller that has only listed them."""
 
 import re
 import time
@@ -36,7 +36,7 @@ def to_message_id(given: object) -> int:
     return given
 
 
-async def end_dead_messages(
+async def end_dead_letters(
     requests: Requests,
     namespace: bytes,
     name: bytes,
@@ -44,7 +44,7 @@ async def end_dead_messages(
     *,
     is_requeued: bool,
 ) -> int:
-    """Requeues or discards these dead messages, or all for None. Returns how many there were."""
+    """Requeues or discards these dead letters, or all for None. Returns how many there were."""
     prefix = queue_prefix(namespace, name)
     if ids is not None:
         starts = (prefix + DEAD + b"%020d" % one for one in ids)  # the priority follows the id
