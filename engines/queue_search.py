@@ -1,9 +1,9 @@
-"""Finds the places of a queue that no worker has claimed.
+"""Finds the index keys of a queue that no worker has claimed.
 
-A claimed place stays where it is, so that it is free again as soon as the lease of its claim ends.
-A search must therefore skip the claimed places, and a cursor remembers how far it has come. The
-work of one request is limited, and the next request continues at the cursor. Because that limit
-affects the result of a claim, the cursors are part of the replicated state.
+A claimed index key stays where it is, so that it is free again as soon as the lease of its claim
+ends. A search must therefore skip the claimed index keys, and a cursor remembers how far it has
+come. The work of one request is limited, and the next request continues at the cursor. Because that
+limit affects the result of a claim, the cursors are part of the replicated state.
 """
 
 from collections.abc import Iterator
@@ -26,21 +26,22 @@ from metastore.engines.records import (
     total_bytes,
 )
 from metastore.transport.protocol.operations import prefix_end
-from metastore.transport.protocol.queue_keys import PLACE_BYTES, TAKEN, parse_place
+from metastore.transport.protocol.queue_keys import INDEX_KEY_BYTES, TAKEN, parse_index_key
 
 CURSOR_ROW = b"cursor/"
 # These limits are rules of the replicated state.
 PAGE_KEYS_MAX = 64
-SKIP_WORK = 2  # see write_costs.py; one request skips about 32,000 places at most
-CURSOR_SKIPS_MIN = 8  # a search that skips fewer places is cheaper than a cursor
+SKIP_WORK = 2  # see write_costs.py; one request skips about 32,000 index keys at most
+CURSOR_SKIPS_MIN = 8  # a search that skips fewer index keys is cheaper than a cursor
 CURSOR_CHANGES_MAX = 10_000
 CURSORS_MAX = 1_000
 FREED_MAX = 64
 
 
 class Cursor(NamedTuple):
-    """At `revision`, all places before `position` were claimed, except perhaps those in `freed`.
-    There were about `skipped` of them. Positions and places do not include the queue's prefix."""
+    """At `revision`, all index keys before `position` were claimed, except perhaps those in
+    `freed`. There were about `skipped` of them. Positions and index keys do not include the queue's
+    prefix."""
 
     revision: int
     position: bytes
@@ -93,24 +94,24 @@ class Cursors:
         )
 
 
-class FreePlace(NamedTuple):
+class FreeIndexKey(NamedTuple):
     record: KeyValue
-    place: bytes
-    message_id: bytes  # empty if the key is not a valid place
+    index_key: bytes
+    message_id: bytes  # empty if the key is not a valid index key
     due_ms: int
     priority: int
 
 
 class Search:
-    """One claim's search for the free places of one kind, in their order.
+    """One claim's search for the free index keys of one kind, in their order.
 
     Attributes:
-        head: The next free place, or None.
+        head: The next free index key, or None.
         is_unfinished: Whether the request has used up its work before the search found `head`.
     """
 
     def __init__(self, keys: KeySpace, cursors: Cursors, queue: bytes, kind: bytes) -> None:
-        self.head: FreePlace | None = None
+        self.head: FreeIndexKey | None = None
         self.is_unfinished = False
         self._keys = keys
         self._cursors = cursors
@@ -121,12 +122,13 @@ class Search:
         self._position, self._skipped = kind, 0  # as in Cursor
         self._freed: list[bytes] = []
         self._page: list[KeyValue] = []  # the next records from `_position` on, in reverse order
-        self._page_keys = 1  # the first place is often all that a claim needs
+        self._page_keys = 1  # the first index key is often all that a claim needs
         self._wanted = 0
         self._has_begun = False
 
     def begin(self, wanted: int) -> Sliced[None]:
-        """Finds the first free place. `wanted` is the number of places that the claim may take."""
+        """Finds the first free index key. `wanted` is the number of index keys that the claim may
+        take."""
         if self._is_out_of_work():
             return
         self._wanted, self._has_begun = wanted, True
@@ -135,8 +137,9 @@ class Search:
         yield from self._find()
 
     def advance(self) -> Sliced[None]:
-        """Passes the head, which the caller will claim or delete, and finds the next free place."""
-        self._pass_place()
+        """Passes the head, which the caller will claim or delete, and finds the next free index
+        key."""
+        self._pass_key()
         yield from self._find()
 
     def save(self) -> None:
@@ -147,8 +150,8 @@ class Search:
             self._cursors.remove(self._name)
         else:
             # An invalid key can be very long. Any earlier position is correct, too.
-            position = self._position[: PLACE_BYTES + 1]
-            freed = tuple(place for place in self._freed if place < position)
+            position = self._position[: INDEX_KEY_BYTES + 1]
+            freed = tuple(index_key for index_key in self._freed if index_key < position)
             self._cursors.put(
                 self._name, Cursor(self._keys.revision, position, self._skipped, freed)
             )
@@ -165,20 +168,20 @@ class Search:
                 record = self._page[-1]
             else:
                 return
-            place = record[KEY][len(queue) :]
-            # The claim deletes an invalid key like a place without a body, so that no later search
-            # has to skip it.
-            parsed = parse_place(place)
-            if parsed is None or keys.examine(queue + TAKEN + place) is None:
-                self.head = FreePlace(record, place, *(parsed or (b"", 0, 0)))
+            index_key = record[KEY][len(queue) :]
+            # The claim deletes an invalid key like an index key without a body, so that no later
+            # search has to skip it.
+            parsed = parse_index_key(index_key)
+            if parsed is None or keys.examine(queue + TAKEN + index_key) is None:
+                self.head = FreeIndexKey(record, index_key, *(parsed or (b"", 0, 0)))
                 return
-            self._pass_place()
+            self._pass_key()
             keys.add_work(SKIP_WORK)
             if keys.left_in_slice <= 0:
                 yield from keys.end_slice()
 
     def _read_page(self) -> bool:
-        """Reads the next places, and returns whether there are any."""
+        """Reads the next index keys, and returns whether there are any."""
         start, end = self._queue + self._position, prefix_end(self._queue + self._kind)
         page = self._keys.records.select(start, end, self._page_keys)
         self._keys.examined(page)
@@ -190,7 +193,7 @@ class Search:
         self._page = page[::-1]
         return bool(page)
 
-    def _pass_place(self) -> None:
+    def _pass_key(self) -> None:
         self._skipped += 1
         if self._freed:
             del self._freed[0]
@@ -204,31 +207,31 @@ class Search:
 
     def _resume(self, cursor: Cursor) -> Sliced[None]:
         """Continues at the cursor, after updating it with the changes since its revision. Starts
-        at the first place instead if that is cheaper than reading these changes."""
+        at the first index key instead if that is cheaper than reading these changes."""
         keys, queue = self._keys, self._queue
         if cursor.is_stale(keys.revision) or cursor.revision < keys.compacted_revision:
             return
         position, skipped, freed = cursor.position, cursor.skipped, set(cursor.freed)
-        places, claims = queue + self._kind, queue + TAKEN + self._kind
+        index_keys, claims = queue + self._kind, queue + TAKEN + self._kind
         for number, change in enumerate(keys.records.changes(cursor.revision + 1, keys.revision)):
             if number >= cursor.changes_max or self._is_out_of_work():
                 return
             keys.examined((change,))
             keys.add_work(1)
             key = change[KEY]
-            if change[VERSION] == 1 and key.startswith(places):
+            if change[VERSION] == 1 and key.startswith(index_keys):
                 freed.add(key[len(queue) :])
             elif not change[VERSION] and key.startswith(claims):
                 skipped -= 1
-                if keys.examine(queue + (place := key[len(queue + TAKEN) :])) is not None:
-                    freed.add(place)
-        for place in sorted(freed):
-            if place >= position:
+                if keys.examine(queue + (index_key := key[len(queue + TAKEN) :])) is not None:
+                    freed.add(index_key)
+        for index_key in sorted(freed):
+            if index_key >= position:
                 break
-            if len(self._freed) == FREED_MAX or len(place) > PLACE_BYTES:
-                position = place
+            if len(self._freed) == FREED_MAX or len(index_key) > INDEX_KEY_BYTES:
+                position = index_key
                 break
-            self._freed.append(place)
+            self._freed.append(index_key)
         self._position, self._skipped = position, skipped
         if keys.left_in_slice <= 0:
             yield from keys.end_slice()

@@ -10,7 +10,7 @@ that reaches a limit of its request returns what it has, and tells the worker to
 from metastore.engines.alarms import Alarms
 from metastore.engines.leases import Leases
 from metastore.engines.mvcc import KeySpace
-from metastore.engines.queue_search import Cursors, FreePlace, Search
+from metastore.engines.queue_search import Cursors, FreeIndexKey, Search
 from metastore.engines.reading.write_costs import WORK_MAX
 from metastore.engines.records import CREATE, KEY, LEASE, VALUE, KeyValue, Sliced
 from metastore.engines.validation import NO_KEY, NO_SUCH_LEASE, invalid
@@ -18,17 +18,17 @@ from metastore.transport.protocol.operations import CLAIMED_MAX, Alarm, Claim, E
 from metastore.transport.protocol.queue_keys import (
     BODIES,
     DUE,
-    PLACE_BYTES,
+    INDEX_KEY_BYTES,
     READY,
     TAKEN,
     TIMED,
-    Place,
+    IndexKey,
     dead_key,
-    due_place,
+    due_key,
     join_value,
-    parse_place,
+    parse_index_key,
     split_value,
-    timed_place,
+    timed_key,
 )
 from metastore.transport.protocol.results import ClaimOk, Result, SettleOk
 
@@ -36,7 +36,7 @@ CLAIM_BYTES_MAX = 1 << 20  # of all messages of a claim, unless it has only one
 NOTE_BYTES_MAX = 1 << 20  # workers write shorter notes; a claim drops a longer one
 MESSAGE_WORK = 16  # see write_costs.py; one request claims about 4,000 messages at most
 PROMOTED_MAX = CLAIMED_MAX  # delayed messages that one claim moves to the due ones
-NO_PLACE = invalid("this is not the place of a message")
+NOT_AN_INDEX_KEY = invalid("this is not the place of a message")
 
 
 class QueueOperations:
@@ -55,7 +55,7 @@ class QueueOperations:
         if operation.lease and not self._leases.exists(operation.lease):
             return NO_SUCH_LEASE
         timed, due, ready = (Search(keys, self._cursors, queue, one) for one in (TIMED, DUE, READY))
-        yield from timed.begin(0)  # needs no cursor, because no place in it is claimed
+        yield from timed.begin(0)  # needs no cursor, because no index key in it is claimed
         if operation.limit:
             yield from self._promote(queue, timed)
         for search in (due, ready):
@@ -68,8 +68,8 @@ class QueueOperations:
                 continue
             claims, note = _claims_and_note(free.record)
             keys.put_at(Put(free.record[KEY], join_value(claims + 1, note), 0, 0), revision)
-            keys.put_at(Put(queue + TAKEN + free.place, now, operation.lease, 0), revision)
-            messages.append((free.place, claims + 1, note, body[VALUE]))
+            keys.put_at(Put(queue + TAKEN + free.index_key, now, operation.lease, 0), revision)
+            messages.append((free.index_key, claims + 1, note, body[VALUE]))
         ready.save()
         due.save()
         is_due = ready.head or due.head or any(one.is_unfinished for one in (timed, due, ready))
@@ -81,13 +81,13 @@ class QueueOperations:
         """Moves delayed messages whose time has come to the due ones, which are sorted by priority.
 
         Each message moves once, and the next claim continues where this one stops. The moves have
-        a revision of their own, because the claim then changes some of the new places."""
+        a revision of their own, because the claim then changes some of the new index keys."""
         keys = self._keys
-        moves: list[tuple[FreePlace, bytes]] = []
+        moves: list[tuple[FreeIndexKey, bytes]] = []
         total = 0
         while (free := timed.head) and free.due_ms <= keys.now_ms and len(moves) < PROMOTED_MAX:
             value = join_value(*_claims_and_note(free.record))
-            total += (size := 2 * (len(queue) + PLACE_BYTES) + len(value))
+            total += (size := 2 * (len(queue) + INDEX_KEY_BYTES) + len(value))
             if (moves and total > CLAIM_BYTES_MAX) or not self._fits(size):
                 break
             keys.add_work(MESSAGE_WORK)
@@ -97,15 +97,15 @@ class QueueOperations:
         for free, value in moves:
             yield from keys.delete_at([free.record], revision)
             if free.message_id:
-                place = due_place(free.message_id, free.due_ms, free.priority)
-                keys.put_at(Put(queue + place, value, 0, 0), revision)
+                index_key = due_key(free.message_id, free.due_ms, free.priority)
+                keys.put_at(Put(queue + index_key, value, 0, 0), revision)
 
     def _choose(
         self, operation: Claim, due: Search, ready: Search
-    ) -> Sliced[list[tuple[FreePlace, KeyValue | None]]]:
-        """Returns the next places with their bodies, by priority and then by waiting time."""
+    ) -> Sliced[list[tuple[FreeIndexKey, KeyValue | None]]]:
+        """Returns the next index keys with their bodies, by priority and then by waiting time."""
         keys = self._keys
-        chosen: list[tuple[FreePlace, KeyValue | None]] = []
+        chosen: list[tuple[FreeIndexKey, KeyValue | None]] = []
         total = 0
         while len(chosen) < operation.limit:
             search = min(due, ready, key=_order_of_head)
@@ -116,7 +116,7 @@ class QueueOperations:
             if free.message_id:
                 body = keys.examine(operation.queue + BODIES + free.message_id)
             # The claim writes two keys and the note, and returns the note and the body.
-            size = 2 * (len(operation.queue) + PLACE_BYTES)
+            size = 2 * (len(operation.queue) + INDEX_KEY_BYTES)
             if body is not None:
                 size += len(_claims_and_note(free.record)[1]) + len(body[VALUE])
             total += size
@@ -134,23 +134,23 @@ class QueueOperations:
     def settle(self, operation: Settle) -> Sliced[Result]:
         """Raises BudgetExceeded, and writes nothing in this case."""
         keys, queue, get = self._keys, operation.queue, self._keys.records.get
-        if not queue or (parsed := parse_place(operation.place)) is None:
-            return NO_PLACE
+        if not queue or (parsed := parse_index_key(operation.index_key)) is None:
+            return NOT_AN_INDEX_KEY
         keys.check_work()
-        claim = keys.examine(queue + TAKEN + operation.place)
+        claim = keys.examine(queue + TAKEN + operation.index_key)
         if claim is None or claim[LEASE] != operation.lease or claim[CREATE] > operation.token:
             return SettleOk(keys.revision, False)
-        place, revision = get(queue + operation.place), keys.revision + 1
-        if place is not None:  # otherwise another program has deleted the message
-            yield from self._leave(operation, place, parsed, revision)
+        index_key, revision = get(queue + operation.index_key), keys.revision + 1
+        if index_key is not None:  # otherwise another program has deleted the message
+            yield from self._leave(operation, index_key, parsed, revision)
         # The claim goes last, so that waiting workers do not take its end for a chance.
         yield from keys.delete_at([claim], revision)
         return SettleOk(revision, True)
 
     def _leave(
-        self, operation: Settle, place: KeyValue, parsed: Place, revision: int
+        self, operation: Settle, index_key: KeyValue, parsed: IndexKey, revision: int
     ) -> Sliced[None]:
-        """Deletes the message, or gives it its next place."""
+        """Deletes the message, or gives it its next index key."""
         keys, queue, ending = self._keys, operation.queue, operation.ending
         message_id, _, priority = parsed
         # Large bodies must not use up the work of a request that only returns messages. The next
@@ -160,21 +160,21 @@ class QueueOperations:
             read = keys.records.get if ending == Ending.DONE else keys.examine
             body = read(queue + BODIES + message_id)
             if ending == Ending.DONE or body is None:
-                yield from keys.delete_at([body, place] if body else [place], revision)
+                yield from keys.delete_at([body, index_key] if body else [index_key], revision)
                 return
-        key, value = place[KEY], join_value(0, operation.note)
+        key, value = index_key[KEY], join_value(0, operation.note)
         if ending == Ending.RELEASE:
-            keys.examined([place])
-            claims, note = _claims_and_note(place)
+            keys.examined([index_key])
+            claims, note = _claims_and_note(index_key)
             if not self._fits(len(key) + len(note)):
                 return  # the claim then counts as an attempt, as if its lease had ended
             value = join_value(max(0, claims - 1), note)
         elif ending == Ending.DEAD:
             key, value = queue + dead_key(message_id, priority), operation.note
         elif operation.delay_ms:
-            key = queue + timed_place(message_id, keys.now_ms + operation.delay_ms, priority)
-        if key != place[KEY]:
-            yield from keys.delete_at([place], revision)
+            key = queue + timed_key(message_id, keys.now_ms + operation.delay_ms, priority)
+        if key != index_key[KEY]:
+            yield from keys.delete_at([index_key], revision)
         keys.put_at(Put(key, value, 0, 0), revision)
 
 
@@ -182,6 +182,6 @@ def _order_of_head(search: Search) -> tuple[int, ...]:
     return (1,) if search.head is None else (0, -search.head.priority, search.head.due_ms)
 
 
-def _claims_and_note(place: KeyValue) -> tuple[int, bytes]:
-    claims, note = split_value(place[VALUE])
+def _claims_and_note(index_key: KeyValue) -> tuple[int, bytes]:
+    claims, note = split_value(index_key[VALUE])
     return claims, note if len(note) <= NOTE_BYTES_MAX else b""

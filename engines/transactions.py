@@ -69,7 +69,7 @@ from metastore.transport.protocol.operations import (
     Range,
     Txn,
 )
-from metastore.transport.protocol.queue_keys import BODIES, join_value, ready_place, timed_place
+from metastore.transport.protocol.queue_keys import BODIES, join_value, ready_key, timed_key
 from metastore.transport.protocol.results import (
     AddOk,
     DeleteOk,
@@ -179,9 +179,9 @@ class Resolver:
         key = self._next_key(queue + BODIES)
         message_id = key.removeprefix(queue + BODIES)
         due_ms = max(now_ms + operation.delay_ms, operation.at_ms)
-        make_place = timed_place if due_ms > now_ms else ready_place
-        place = make_place(message_id, due_ms, operation.priority)
-        puts = (Put(key, operation.value, 0, 0), Put(queue + place, join_value(0, b""), 0, 0))
+        make_key = timed_key if due_ms > now_ms else ready_key
+        index_key = make_key(message_id, due_ms, operation.priority)
+        puts = (Put(key, operation.value, 0, 0), Put(queue + index_key, join_value(0, b""), 0, 0))
         return Resolved(puts, ExtendedPutOk(_NO_REVISION, None, key))
 
 

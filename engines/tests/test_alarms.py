@@ -46,7 +46,7 @@ from metastore.transport.protocol.operations import (
     SharedLeaseGrant,
     Unquarantine,
 )
-from metastore.transport.protocol.queue_keys import ready_place
+from metastore.transport.protocol.queue_keys import ready_key
 from metastore.transport.protocol.results import Code
 from metastore.transport.protocol.schema import StoreOperation
 
@@ -97,7 +97,7 @@ def test_the_nospace_alarm_refuses_puts_and_lease_grants(full: Machine, operatio
         schema.txn([], [Add(b"n", 1, Flag.HEADROOM)]),
         Claim(b"q", 1, 0),
         Hit(b"l/", b"n", 0, 1000, None, 10),
-        Settle(b"q", ready_place(b"0" * 20, 0), 0, 0, Ending.DEAD, 0, b"a note"),
+        Settle(b"q", ready_key(b"0" * 20, 0), 0, 0, Ending.DEAD, 0, b"a note"),
         LeaseKeepAlive(7),
         LeaseRevoke(7),
         ListLeases(),

@@ -27,7 +27,7 @@ from metastore.transport.protocol.operations import (
     Operation,
     Settle,
 )
-from metastore.transport.protocol.queue_keys import PRIORITY_MAX, PRIORITY_MIN, TAKEN, ready_place
+from metastore.transport.protocol.queue_keys import PRIORITY_MAX, PRIORITY_MIN, TAKEN, ready_key
 
 QUEUE = b"q/#"
 LEASE = 7
@@ -187,9 +187,11 @@ def test_no_content_of_the_queues_gets_a_claim_or_a_release_refused(
     assert results[-1][3] == results[-1][2], "the next claim is due at once"
     results = (*results[:3], *run(store, *claims[3:]))
     taken = [(name, result[4][0][0]) for name, result in zip(names, results, strict=True)]
-    for name, place in taken:
-        run(store, schema.put(name + place, b"1 " + bytes(900_000)))
-    releases = [Settle(name, place, 0, 1 << 62, Ending.RELEASE, 0, b"") for name, place in taken]
+    for name, index_key in taken:
+        run(store, schema.put(name + index_key, b"1 " + bytes(900_000)))
+    releases = [
+        Settle(name, index_key, 0, 1 << 62, Ending.RELEASE, 0, b"") for name, index_key in taken
+    ]
     assert store.cost_of(releases) < 1
     assert [result[2] for result in run(store, *releases)] == [True] * 5
     run(store, schema.put(b"".join(taken[0]), b"0 " + bytes(2_500_000)))
@@ -200,8 +202,10 @@ def test_a_request_skips_a_limited_number_of_claimed_messages_and_the_next_one_c
     store: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(write_costs, "WORK_MAX", 100 * queue_search.SKIP_WORK)
-    places = [ready_place(b"%020d" % number, 0) for number in range(250)]
-    run(store, *(schema.put(QUEUE + part + one, b"") for one in places for part in (b"", TAKEN)))
+    index_keys = [ready_key(b"%020d" % number, 0) for number in range(250)]
+    run(
+        store, *(schema.put(QUEUE + part + one, b"") for one in index_keys for part in (b"", TAKEN))
+    )
     run(store, add(b"free"))
     for _ in range(2):
         for _, _, now_ms, due_ms, messages, _ in run(store, *[Claim(QUEUE, 1, 0)] * 50):
@@ -247,13 +251,17 @@ def test_a_cursor_never_hides_a_free_message(
     """Within the work limit, the results must equal those of a search from the first place."""
     monkeypatch.setattr(queue_search, "CURSOR_SKIPS_MIN", 0)
     monkeypatch.setattr(queue_search, "FREED_MAX", 1 + seed)
-    rng, restarted, places = random.Random(seed), Machine(), [b""]
+    rng, restarted, index_keys = random.Random(seed), Machine(), [b""]
     for index in range(1, 600):
         claim, revision = Claim(QUEUE, rng.randrange(4), 0), restarted.state.keys.revision
-        place, kind, delay_ms = rng.choice(places[-30:]), rng.choice(list(Ending)), rng.randrange(3)
+        index_key, kind, delay_ms = (
+            rng.choice(index_keys[-30:]),
+            rng.choice(list(Ending)),
+            rng.randrange(3),
+        )
         adds = (add(b"", one, 0, rng.randrange(-1, 2)) for one in (0, rng.randrange(1, 20)))
         choices = [claim, claim, claim, *adds]
-        choices += [Settle(QUEUE, place, 0, revision, kind, delay_ms, b"")]
+        choices += [Settle(QUEUE, index_key, 0, revision, kind, delay_ms, b"")]
         chosen = Compact(revision, True) if index % 50 == 0 else rng.choice(choices)
         now_ms = index + rng.randrange(30)  # sometimes goes back
         data = schema.encode_batch([schema.encode_request([chosen])], now_ms)
@@ -261,7 +269,7 @@ def test_a_cursor_never_hides_a_free_message(
         replies = restarted.apply(data)
         assert store.apply([LogRecord(1, index, 0, data)])[0].replies == replies
         if chosen is claim:
-            places += [row[0] for row in unpack(replies[0])[0][4]]
+            index_keys += [row[0] for row in unpack(replies[0])[0][4]]
 
 
 def test_small_cursors_do_not_displace_a_large_one(

@@ -167,7 +167,7 @@ def test_close_leaves_the_work_that_does_not_stop_and_other_threads_alone(
         lock = client.lock("lock", ttl_s=LONG_S)
         pool.submit(lock.acquire).result()
         leading = pool.submit(client.lead, "cron", lambda _: may_end.wait(), ttl_s=LONG_S + 1)
-        eventually("it leads", lambda: client._keeper.stoppable)
+        eventually("it leads", lambda: client._renewer.stoppable)
         client.close(timeout_s=0.1)
         found = held(other)
         may_end.set()

@@ -120,13 +120,13 @@ def test_a_message_to_a_dead_node_does_not_end_a_program_that_allows_sigpipe(
 
 
 def test_a_node_that_hangs_does_not_block_new_leases(programs: Programs) -> None:
-    keeper = programs.open()._keeper
-    lease = keeper.shared_lease(10)
+    renewer = programs.open()._renewer
+    lease = renewer.shared_lease(10)
     node = node_of(programs.folder)
     with ThreadPoolExecutor(1) as pool:
         node.suspend()
         try:
-            announce = keeper.environment.end_with_process
+            announce = renewer.environment.end_with_process
             pool.submit(lambda: [announce(lease) for _ in range(10_000)]).result(10)
         finally:
             node.resume()

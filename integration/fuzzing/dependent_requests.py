@@ -34,12 +34,12 @@ from metastore.transport.protocol.operations import (
     Settle,
     SortOrder,
 )
-from metastore.transport.protocol.queue_keys import BODIES, ready_place
+from metastore.transport.protocol.queue_keys import BODIES, ready_key
 
 MEMORY_BYTES_MAX = 256 << 20  # that Python allocates for one group of entries
 REPLY_BYTES_MAX = 17 << 20
 ENTRIES = 10  # of one round
-PLACE = ready_place(b"0" * 20, 0)
+PLACE = ready_key(b"0" * 20, 0)
 KEYS = (b"k/a", b"k/" + BODIES + b"0" * 20, b"k/" + PLACE, b"k/d" + bytes(100_000))
 LEASE = SESSION = 7
 

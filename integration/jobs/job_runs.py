@@ -37,7 +37,7 @@ def gaps_s(ticks: list[Tick]) -> list[float]:
 
 def shift_clock(client: Client, seconds: float) -> None:
     """Makes the system clock wrong for this client alone."""
-    client._keeper.environment.wall_time = lambda: time.time() + seconds
+    client._renewer.environment.wall_time = lambda: time.time() + seconds
 
 
 class Clock:
@@ -46,7 +46,7 @@ class Clock:
     def __init__(self, *clients: Client) -> None:
         self.time = 1_800_000_060.0  # a minute after a full hour
         for client in clients:
-            client._keeper.environment.wall_time = lambda: self.time
+            client._renewer.environment.wall_time = lambda: self.time
 
     def move(self, seconds: float) -> None:
         """Returns when the jobs have done what is due then."""

@@ -29,7 +29,7 @@ HOUR_S = 3600
 
 
 def history(client: Client, kind: str) -> list[Run]:
-    found = client.range(f"_jobs/history/every/job/#{kind}/", prefix=True)
+    found = client.range(f"_jobs/recent/every/job/#{kind}/", prefix=True)
     return sorted((Run.decode(item.value) for item in found), key=lambda run: run.number)
 
 

@@ -200,7 +200,7 @@ def test_messages_whose_process_has_died_run_alone(
     assert (seen, queue.count()) == ([(deaths + 1, 1)] * 5, 0)
 
 
-def test_a_suspect_does_not_begin_beside_a_long_last_attempt(
+def test_a_poison_message_does_not_start_beside_a_long_last_attempt(
     first: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(consumers, "ALONE_S_MAX", 0.05)
@@ -216,10 +216,10 @@ def test_a_suspect_does_not_begin_beside_a_long_last_attempt(
     assert [message.attempts for message in calls.messages] == [2, 2]
 
 
-def test_the_suspects_of_two_queues_take_turns(first: Client) -> None:
+def test_the_poison_messages_of_two_queues_run_one_at_a_time(first: Client) -> None:
     (one, other), calls = (first.queue(name, retry_delay_s=0) for name in "qr"), Calls()
     first.batch([ops.enqueue("q", ""), ops.enqueue("r", "")])
-    for _ in range(consumers.SUSPECT_INTERRUPTIONS):
+    for _ in range(consumers.POISON_INTERRUPTIONS):
         interrupt_all(first)
         interrupt_all(first, b"r")
     with one.consume(calls):

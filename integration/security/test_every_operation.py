@@ -85,7 +85,7 @@ from metastore.transport.protocol.operations import (
     Unquarantine,
     is_read_only,
 )
-from metastore.transport.protocol.queue_keys import ready_place
+from metastore.transport.protocol.queue_keys import ready_key
 from metastore.transport.protocol.schema import StoreOperation, put, range_
 
 KEY, LEASE, SESSION = b"a/k", 7, 9
@@ -113,7 +113,7 @@ OPERATIONS: dict[type[Operation], Rule] = {
     Add: Rule(Add(KEY, 1, 0), OWNER),
     Claim: Rule(Claim(b"a/q/", 1, 0), OWNER),
     Enqueue: Rule(Enqueue(b"a/q/", b"", 0, 0, 0, False), OWNER),
-    Settle: Rule(Settle(b"a/q/", ready_place(b"0" * 20, 0), 0, 0, Ending.DONE, 0, b""), OWNER),
+    Settle: Rule(Settle(b"a/q/", ready_key(b"0" * 20, 0), 0, 0, Ending.DONE, 0, b""), OWNER),
     Hit: Rule(Hit(b"a/l/", b"n", 1, 1000, None, 10), OWNER),
     Compact: Rule(Compact(1, False), NOBODY),
     LeaseGrant: Rule(LeaseGrant(0, 60), WRITERS),

@@ -30,7 +30,7 @@ from metastore.transport.protocol.operations import (
     SortOrder,
     SortTarget,
 )
-from metastore.transport.protocol.queue_keys import TAKEN, ready_place
+from metastore.transport.protocol.queue_keys import TAKEN, ready_key
 from metastore.transport.protocol.schema import (
     compare,
     delete_range,
@@ -54,7 +54,7 @@ Request = tuple[str, Sequence[Operation]]
 
 
 def place(number: int) -> bytes:
-    return ready_place(b"%020d" % number, 0)
+    return ready_key(b"%020d" % number, 0)
 
 
 def nested(operations: Sequence[Operation]) -> Operation:

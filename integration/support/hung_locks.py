@@ -3,7 +3,7 @@
 import time
 
 from metastore import Client
-from metastore.activity.entries import Label
+from metastore.activity.participants import Label
 
 
 def hang_lock(client: Client, path: str) -> None:

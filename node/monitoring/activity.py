@@ -16,8 +16,8 @@ from typing import Any, get_args
 
 from msgspec.structs import replace
 
-from metastore.activity.entries import utc_time
 from metastore.activity.findings import Rule
+from metastore.activity.participants import utc_time
 from metastore.activity.reader import Item, Page
 from metastore.activity.search import Namespaces, find_namespaces
 from metastore.activity.survey import survey

@@ -426,7 +426,7 @@ class Enqueue(Operation, frozen=True, tag=27):
     delay_ms: Milliseconds
     at_ms: Milliseconds  # since 1970
     priority: Annotated[int, Meta(ge=PRIORITY_MIN, le=PRIORITY_MAX)]  # the highest comes first
-    uses_reserve: bool  # for a message that takes the place of a finished one in a full store
+    uses_headroom: bool  # for a message that replaces a finished one in a full store
 
     result_type = ExtendedPutOk
     changes_data = True
@@ -435,7 +435,7 @@ class Enqueue(Operation, frozen=True, tag=27):
 
     @property
     def grows_store(self) -> bool:
-        return not self.uses_reserve
+        return not self.uses_headroom
 
     def missing_permission(self, rights: Rights) -> str:
         return rights.write(self.queue, prefix_end(self.queue))
@@ -464,9 +464,9 @@ class Ending(IntEnum):
     """The next state of a message when its claim ends."""
 
     DONE = 0  # it is deleted
-    RELEASE = 1  # it keeps its place, and the claim does not count as an attempt
-    RETRY = 2  # it gets the note, and waits for the delay; without a delay, it keeps its place
-    DEAD = 3  # it gets the note, and has no place any more
+    RELEASE = 1  # it keeps its index key, and the claim does not count as an attempt
+    RETRY = 2  # it gets the note, and waits for the delay; without a delay, it keeps its index key
+    DEAD = 3  # it gets the note, and loses its index key
 
 
 class Settle(Operation, frozen=True, tag=28):
@@ -474,7 +474,7 @@ class Settle(Operation, frozen=True, tag=28):
     does no harm. It works in a full store."""
 
     queue: bytes
-    place: bytes
+    index_key: bytes
     lease: Int64
     token: Int64
     ending: Ending

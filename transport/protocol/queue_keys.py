@@ -3,34 +3,34 @@
 Each key is the prefix of its queue, followed by one of these:
 
     bodies/<id>             the content of a message, which never moves
-    ready/<rank>-<id>-<ms>  the place of a message without a delay, which was added at <ms>
-    timed/<ms>-<id>-<rank>  the place of a message that is delayed until <ms>
-    due/<rank>-<ms>-<id>    the place of a delayed message after a claim has found that it is due
-    taken/<place>           the claim of a worker, under its lease; the value is its time
-    dead/<id>-<rank>        the note of a message that has no place any more
+    ready/<rank>-<id>-<ms>  the index key of a message without a delay, which was added at <ms>
+    timed/<ms>-<id>-<rank>  the index key of a message that is delayed until <ms>
+    due/<rank>-<ms>-<id>    the index key of a delayed message after a claim has found that it is due
+    taken/<index key>           the claim of a worker, under its lease; the value is its time
+    dead/<id>-<rank>        the note of a message that has no index key any more
 
 Ids grow with the revision. Times are milliseconds since 1970, by the clock of the leader. The rank
-is PRIORITY_MAX minus the priority. All have a fixed width, so the places in ready/ and in due/ are
-in the order in which workers get them. Workers never claim a place in timed/.
+is PRIORITY_MAX minus the priority. All have a fixed width, so the index keys in ready/ and in due/
+are in the order in which workers get them. Workers never claim an index key in timed/.
 
-The value of a place is the number of its claims without a result, followed by the note that the
-last result has left. A place without a body is deleted at its next claim or result.
-Only clients read notes; see activity/queues.py.
+The value of an index key is the number of its claims without a result, followed by the note that
+the last result has left. An index key without a body is deleted at its next claim or result. Only
+clients read notes; see activity/queues.py.
 """
 
 import re
 from typing import NamedTuple
 
 BODIES, TAKEN, DEAD = b"bodies/", b"taken/", b"dead/"
-PLACE_KINDS = DUE, READY, TIMED = b"due/", b"ready/", b"timed/"
-PLACE_BYTES = 46  # the length of the longest place
+INDEX_KINDS = DUE, READY, TIMED = b"due/", b"ready/", b"timed/"
+INDEX_KEY_BYTES = 46  # the length of the longest index key
 PRIORITY_MIN, PRIORITY_MAX = -100, 100  # the range of Django's tasks
 RANK_DIGITS = 3
 SHORT_NOTE_BYTES = 320  # a full store accepts such notes without a limit, so that workers go on
 TIME_MS_MAX = 10**15 - 1
 
 _RANK, _ID, _MS = rb"(?P<rank>[0-9]{3})", rb"(?P<id>[0-9]{20})", rb"(?P<ms>[0-9]{15})"
-_PLACES = (
+_INDEX_KEYS = (
     re.compile(READY + b"-".join((_RANK, _ID, _MS))),
     re.compile(DUE + b"-".join((_RANK, _MS, _ID))),
     re.compile(TIMED + b"-".join((_MS, _ID, _RANK))),
@@ -39,23 +39,23 @@ _DEAD = re.compile(DEAD + b"-".join((_ID, _RANK)))
 _CLAIMS = re.compile(rb"[0-9]{0,18}")
 
 
-class Place(NamedTuple):
-    """The fields of a place. The message is due from `due_ms` on."""
+class IndexKey(NamedTuple):
+    """The fields of an index key. The message is due from `due_ms` on."""
 
     message_id: bytes
     due_ms: int
     priority: int
 
 
-def ready_place(message_id: bytes, added_ms: int, priority: int = 0) -> bytes:
+def ready_key(message_id: bytes, added_ms: int, priority: int = 0) -> bytes:
     return b"%s%s-%s-%s" % (READY, _rank(priority), message_id, _digits(added_ms))
 
 
-def timed_place(message_id: bytes, due_ms: int, priority: int = 0) -> bytes:
+def timed_key(message_id: bytes, due_ms: int, priority: int = 0) -> bytes:
     return b"%s%s-%s-%s" % (TIMED, _digits(due_ms), message_id, _rank(priority))
 
 
-def due_place(message_id: bytes, due_ms: int, priority: int = 0) -> bytes:
+def due_key(message_id: bytes, due_ms: int, priority: int = 0) -> bytes:
     return b"%s%s-%s-%s" % (DUE, _rank(priority), _digits(due_ms), message_id)
 
 
@@ -67,11 +67,11 @@ def is_message_id(text: bytes) -> bool:
     return len(text) == 20 and text.isdigit()
 
 
-def parse_place(place: bytes) -> Place | None:
+def parse_index_key(index_key: bytes) -> IndexKey | None:
     """Returns None if another program has written the key."""
-    for pattern in _PLACES:
-        if found := pattern.fullmatch(place):
-            return Place(found["id"], int(found["ms"]), PRIORITY_MAX - int(found["rank"]))
+    for pattern in _INDEX_KEYS:
+        if found := pattern.fullmatch(index_key):
+            return IndexKey(found["id"], int(found["ms"]), PRIORITY_MAX - int(found["rank"]))
     return None
 
 
@@ -84,7 +84,7 @@ def parse_dead_key(key: bytes) -> tuple[bytes, int]:
 
 
 def split_value(value: bytes) -> tuple[int, bytes]:
-    """Returns the number of claims and the note, given the value of a place."""
+    """Returns the number of claims and the note, given the value of an index key."""
     digits = found[0] if (found := _CLAIMS.match(value)) else b""
     return int(digits or 0), value[len(digits) :].removeprefix(b" ")
 

@@ -67,7 +67,8 @@ class AddOk(StoreOk, frozen=True):
 class ClaimOk(StoreOk, frozen=True):
     now_ms: int  # by the clock of the leader
     due_ms: int | None  # of the next free message, if there is one
-    messages: Sequence[tuple[bytes, int, bytes, bytes]]  # (place, claims with this one, note, body)
+    # (index key, claims with this one, note, body).
+    messages: Sequence[tuple[bytes, int, bytes, bytes]]
     is_full: bool  # the store, so that only short notes are certain to be accepted
 
 

@@ -28,11 +28,11 @@ from metastore.transport.protocol.operations import (
     Operation,
     Settle,
 )
-from metastore.transport.protocol.queue_keys import TAKEN, ready_place
+from metastore.transport.protocol.queue_keys import TAKEN, ready_key
 from metastore.transport.protocol.results import Code, StoreOk
 from metastore.transport.protocol.schema import compare, delete_range, put, range_, txn
 
-PLACE = ready_place(b"0" * 20, 0)
+PLACE = ready_key(b"0" * 20, 0)
 LARGE_KEY = b"q/" + TAKEN + PLACE
 
 

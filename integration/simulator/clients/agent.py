@@ -14,7 +14,7 @@ from metastore.client.connections.connection import PendingRequest
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Driver
 from metastore.client.errors import MetastoreError, OutcomeUnknown
-from metastore.client.leases.keeper import Keeper
+from metastore.client.leases.renewer import LeaseRenewer
 from metastore.client.results import BatchResult, ErrorResult, decode_result
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.operations import Operation
@@ -57,7 +57,7 @@ class Agent:
         )
         self.driver = Driver(environment, Discovery(endpoints, False))
         self.turning = DriverRunner(self.simulation, self.driver)
-        self.keeper = Keeper(self.driver, environment, TIMEOUT_S)
+        self.renewer = LeaseRenewer(self.driver, environment, TIMEOUT_S)
         environment.on_news = self.turning.turn
 
     def restart(self) -> None:

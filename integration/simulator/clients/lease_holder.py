@@ -1,6 +1,6 @@
 """A simulated client with leases: grants leases, attaches keys, renews the leases and ends them.
 
-Uses agent.py. The state of a lease is the library's own, and its keeper renews it. After
+Uses agent.py. The state of a lease is the library's own, and its renewer renews it. After
 `stop`, the client renews no leases. The client has finished when the keys of its leases are gone.
 """
 
@@ -99,7 +99,7 @@ class LeaseHolder(Agent):
         lease.confirm(granted.ttl_s, requested_at, granted.revision)
         if self.rng.random() < 0.7:
             lease.is_renewed = True
-            self.keeper.keep(lease)
+            self.renewer.keep(lease)
         self._ask(ops.put(self._key, b"held", lease=lease), self._on_put)
 
     def _on_put(self, answer: CallResult) -> None:

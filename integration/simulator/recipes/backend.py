@@ -14,7 +14,7 @@ from metastore.client.connections.connection import decode_call
 from metastore.client.connections.driver import FOREVER_S, Predicate
 from metastore.client.connections.watch_state import EventBatch, WatchState
 from metastore.client.errors import Unavailable
-from metastore.client.leases.keeper import Keeper
+from metastore.client.leases.renewer import LeaseRenewer
 from metastore.client.namespace import WHOLE_STORE
 from metastore.client.recipes.backend import Backend
 from metastore.client.results import BatchResult
@@ -28,10 +28,10 @@ class SimulatedBackend(Backend):
     request."""
 
     def __init__(
-        self, turning: DriverRunner, keeper: Keeper, on_request: Callable[[], None]
+        self, turning: DriverRunner, renewer: LeaseRenewer, on_request: Callable[[], None]
     ) -> None:
         self.turning = turning
-        self.keeper = keeper
+        self.renewer = renewer
         self.namespace = WHOLE_STORE
         self._on_request = on_request
         self._waiting: dict[asyncio.Event, Predicate] = {}
@@ -138,10 +138,12 @@ class SimulatedWatch(BaseWatch):
         def has_unread() -> bool:
             return stream.has_batch() or bool(self._unread) or is_woken()
 
-        has_news = await self._backend.until(lambda: stream.has_news() or has_unread(), deadline)
+        has_updates = await self._backend.until(
+            lambda: stream.has_updates() or has_unread(), deadline
+        )
         if stream.error is not None and not (has_unread() or stream.is_closed):
             raise stream.error.with_traceback(None)
-        return has_news and not stream.is_closed
+        return has_updates and not stream.is_closed
 
     def _ask_progress(self) -> None:
         self._driver.ask_progress(self._stream)

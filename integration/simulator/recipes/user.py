@@ -36,7 +36,7 @@ from metastore.client.recipes.leader import AsyncCampaign, AsyncLeadership
 from metastore.client.recipes.lock import AsyncLock, AsyncSemaphore
 from metastore.client.recipes.registry import AsyncRegistration, AsyncRegistry
 from metastore.client.results import TimeToLive, decode_only
-from metastore.transport.protocol.queue_keys import BODIES, DEAD, parse_dead_key, parse_place
+from metastore.transport.protocol.queue_keys import BODIES, DEAD, parse_dead_key, parse_index_key
 from metastore.transport.protocol.results import Code
 
 PROCESSES = 3
@@ -91,7 +91,7 @@ class RecipeUser(Agent):
         self._cancellable: set[object] = set()
 
     def start(self) -> None:
-        self._backend = backend = SimulatedBackend(self.turning, self.keeper, self._on_request)
+        self._backend = backend = SimulatedBackend(self.turning, self.renewer, self._on_request)
         delay_s = self.rng.choice((0, 2))
         self._messages = AsyncQueue(
             backend, "queue", ttl_s=self._ttl_s, max_attempts=ATTEMPTS_MAX, retry_delay_s=delay_s
@@ -272,7 +272,7 @@ class RecipeUser(Agent):
         await self.stop()
 
         async def is_tidy() -> bool:
-            listing = ops.lease_time_to_live(self.keeper.shared_lease(self._ttl_s).id, keys=True)
+            listing = ops.lease_time_to_live(self.renewer.shared_lease(self._ttl_s).id, keys=True)
             keys = set(decode_only(await self._backend.perform([listing]), TimeToLive).keys) - {key}
             strays.update(keys)
             return not keys
@@ -287,7 +287,7 @@ class RecipeUser(Agent):
             # One read, because a message can become a dead letter at any time.
             found = await self._backend.range(*prefix_range(prefix := queue_prefix(b"", b"queue")))
             values = {one.key.removeprefix(prefix): one.text for one in found.items}
-            stored = [(one.message_id, one.priority) for one in map(parse_place, values) if one]
+            stored = [(one.message_id, one.priority) for one in map(parse_index_key, values) if one]
             stored += [parse_dead_key(key) for key in values if key.startswith(DEAD)]
             messages = [values[BODIES + message_id] for message_id, _ in stored]
             for name, (_, priority) in zip(messages, stored, strict=True):
@@ -316,7 +316,7 @@ ROUNDS_S_MAX = 20.0
 # In addition, a watch can begin at each of two nodes that are cut off. Such a node ends it after
 # three election timeouts (staleness.py), and later if its leader sends fewer heartbeats than it
 # expects, because its ticks wait for them.
-DETOUR_TIMEOUTS_MAX = 10
+FORWARDING_TIMEOUTS_MAX = 10
 TIDY_S_MAX = 20.0
 
 # Runs the simulation until the condition holds. Returns False after so many seconds.
@@ -358,7 +358,7 @@ class Programs:
             return not goals
 
         timeout_ms = max(node.settings.election_timeout_ms for node in self._cluster.nodes.values())
-        limit_s = ROUNDS_S_MAX + DETOUR_TIMEOUTS_MAX * timeout_ms / 1000
+        limit_s = ROUNDS_S_MAX + FORWARDING_TIMEOUTS_MAX * timeout_ms / 1000
         if not run_until(have_proceeded, limit_s):
             stuck = [f"{name} of {u.name}" for u, name, goal in goals if u.rounds[name] < goal]
             raise Violation(f"{stuck} did not proceed in {limit_s:.0f} s with a majority")

@@ -67,8 +67,8 @@ def test_the_reserve_of_a_full_store_has_an_end(
 
     puts = [ExtendedPut(b"%d" % number, bytes(4_000), 0, Flag.HEADROOM, 0) for number in range(4)]
     assert [is_served(one) for one in puts] == [True, True, True, False]
-    assert not is_served(Enqueue(b"q", b"", 0, 0, 0, uses_reserve=True))
-    assert is_served(Enqueue(b"q", b"", 0, 0, 0, uses_reserve=False)), (
+    assert not is_served(Enqueue(b"q", b"", 0, 0, 0, uses_headroom=True))
+    assert is_served(Enqueue(b"q", b"", 0, 0, 0, uses_headroom=False)), (
         "with the error of a full store"
     )
     for note_bytes, is_accepted in ((SHORT_NOTE_BYTES, True), (SHORT_NOTE_BYTES + 1, False)):

@@ -2,7 +2,7 @@
 
 jobs           the keys and the record of a job
 queues         the keys of a queue, and the history of a message
-entries        the keys with which processes line up for a lock or a job
+participant keys        the keys with which processes line up for a lock or a job
 reader         the one call through which the following modules read the store
 locks          the keys of locks, semaphores, elections and barriers, and who holds them
 search         finds the namespaces that have jobs, queues or locks

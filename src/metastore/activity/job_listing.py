@@ -9,14 +9,22 @@ from typing import Literal, TypeAlias
 
 from msgspec import structs
 
-from metastore.activity.entries import (
+from metastore.activity.jobs import (
+    EVERY,
+    INTERRUPTED,
+    ONCE,
+    RECENT,
+    Record,
+    Run,
+    recent_runs_prefix,
+)
+from metastore.activity.participants import (
     Participant,
-    entries_by_name,
     name_or_none,
     participant_of,
+    participants_by_name,
     utc_time,
 )
-from metastore.activity.jobs import EVERY, HISTORY, INTERRUPTED, ONCE, Record, Run, history_prefix
 from metastore.activity.reader import Item, Reader, first_keys, read_prefix
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import Range, prefix_end
@@ -26,9 +34,9 @@ JobState: TypeAlias = Literal["running", "idle", "paused", "stopped", "done"]
 
 FOLDER_OF: dict[JobKind, bytes] = {"every": EVERY, "once": ONCE}
 ONCE_KEYS_MAX = 1000  # a program can leave any number of finished records
-ENTRIES_MAX = 1000  # of one job
+PARTICIPANTS_MAX = 1000  # of one job
 HOST_CHARACTERS_MAX = 255
-HISTORY_KEYS_MAX = 100
+RECENT_KEYS_MAX = 100
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,19 +109,21 @@ async def read_jobs(
     `once` that have failed are found behind this limit, too."""
     folder = namespace + FOLDER_OF[kind]
     items, has_more = await read_prefix(reader, folder, keys_max)
-    entries: dict[bytes, list[Item]] = defaultdict(list)
+    participants: dict[bytes, list[Item]] = defaultdict(list)
     for item in items:
         await reader.pause()
         if name := name_or_none(item.key, item.lease):
-            entries[name].append(item)
+            participants[name].append(item)
     jobs = []
     for item in items:
         await reader.pause()
-        # A job whose entries were cut off would seem to have no process.
+        # A job whose participant keys were cut off would seem to have no process.
         is_whole = not has_more or item.key + b"/g" <= items[-1].key
         if is_whole and not item.lease:
-            ordered = sorted(entries.get(item.key, ()), key=lambda entry: entry.create_revision)
-            if job := _info_or_none(namespace, kind, item, ordered[:ENTRIES_MAX]):
+            ordered = sorted(
+                participants.get(item.key, ()), key=lambda participant: participant.create_revision
+            )
+            if job := _info_or_none(namespace, kind, item, ordered[:PARTICIPANTS_MAX]):
                 jobs.append(job)
     if has_more and kind == "once":
         names = await _failed_once(reader, namespace) - {job.name for job in jobs}
@@ -127,34 +137,34 @@ async def read_named_jobs(
     """Returns the jobs with these names that exist."""
     keys = [namespace + FOLDER_OF[kind] + name for name in names]
     pages = await reader.read(
-        [one for key in keys for one in (schema.range_(key), entries_of(key))]
+        [one for key in keys for one in (schema.range_(key), participants_range(key))]
     )
     jobs = []
-    for record, entries in zip(pages[::2], pages[1::2], strict=True):
+    for record, participants in zip(pages[::2], pages[1::2], strict=True):
         await reader.pause()
         for item in record.items:
-            ordered = entries_by_name(entries.items).get(item.key, ())
+            ordered = participants_by_name(participants.items).get(item.key, ())
             if job := _info_or_none(namespace, kind, item, ordered):
                 jobs.append(job)
     return jobs
 
 
-def entries_of(key: bytes) -> Range:
-    """Returns the range that contains the entries of the job with this key."""
-    return first_keys(key + b"/0", key + b"/g", ENTRIES_MAX, keys_only=True)
+def participants_range(key: bytes) -> Range:
+    """Returns the range that contains the participant keys of the job with this key."""
+    return first_keys(key + b"/0", key + b"/g", PARTICIPANTS_MAX, keys_only=True)
 
 
-async def with_history(
+async def with_recent_runs(
     reader: Reader, jobs: Sequence[JobInfo], *, has_failures: bool = True
 ) -> list[JobInfo]:
     """Returns the jobs with their `runs`, and if requested with their `failures`."""
     fields = ("runs", "failures") if has_failures else ("runs",)
     prefixes = [
-        history_prefix(job.namespace, FOLDER_OF[job.kind], job.name) + field.encode() + b"/"
+        recent_runs_prefix(job.namespace, FOLDER_OF[job.kind], job.name) + field.encode() + b"/"
         for job in jobs
         for field in fields
     ]
-    ranges = [first_keys(prefix, prefix_end(prefix), HISTORY_KEYS_MAX) for prefix in prefixes]
+    ranges = [first_keys(prefix, prefix_end(prefix), RECENT_KEYS_MAX) for prefix in prefixes]
     runs = (_runs_of(page.items) for page in await reader.read(ranges))
     return [
         replace(job, runs=next(runs), failures=next(runs) if has_failures else ()) for job in jobs
@@ -163,7 +173,7 @@ async def with_history(
 
 async def _failed_once(reader: Reader, namespace: bytes) -> set[bytes]:
     """Returns the names of the jobs of `once` that have a history, which only a failure creates."""
-    folder = namespace + HISTORY + b"once/"
+    folder = namespace + RECENT + b"once/"
     items, _ = await read_prefix(reader, folder, ONCE_KEYS_MAX, keys_only=True)
     return {item.key.removeprefix(folder).rpartition(b"/#")[0] for item in items}
 
@@ -177,21 +187,21 @@ def _runs_of(items: Iterable[Item]) -> tuple[RunInfo, ...]:
 
 
 def _info_or_none(
-    namespace: bytes, kind: JobKind, item: Item, entries: Sequence[Item]
+    namespace: bytes, kind: JobKind, item: Item, participants: Sequence[Item]
 ) -> JobInfo | None:
     """Returns None if another program has written the key."""
     name = item.key.removeprefix(namespace + FOLDER_OF[kind])
     try:
-        return _info(namespace, name, kind, Record.decode(item.value), entries)
+        return _info(namespace, name, kind, Record.decode(item.value), participants)
     except (ValueError, OverflowError):
         return None
 
 
 def _info(
-    namespace: bytes, name: bytes, kind: JobKind, record: Record, entries: Sequence[Item]
+    namespace: bytes, name: bytes, kind: JobKind, record: Record, participants: Sequence[Item]
 ) -> JobInfo:
     current, last, since_ms = record.current, record.last, 0
-    if entries and entries[0].create_revision == record.writer:
+    if participants and participants[0].create_revision == record.writer:
         since_ms = record.leading_since_ms or (current.started_ms if current else 0)
     elif current is not None:  # the process of this run has gone
         last = structs.replace(current, outcome=INTERRUPTED)
@@ -202,11 +212,11 @@ def _info(
         kind=kind,
         schedule=record.schedule or "once",
         function=record.function,
-        state=_state(record, is_running=current is not None, has_process=bool(entries)),
+        state=_state(record, is_running=current is not None, has_process=bool(participants)),
         is_paused=record.is_paused,
         is_requested=record.is_requested,
-        leader=participant_of(entries[0], since_ms) if entries else None,
-        waiters=tuple(map(participant_of, entries[1:])),
+        leader=participant_of(participants[0], since_ms) if participants else None,
+        waiters=tuple(map(participant_of, participants[1:])),
         current_run=_run_info(current) if current else None,
         last_run=_run_info(last) if last else None,
         next_tick=utc_time(record.next_tick_ms)

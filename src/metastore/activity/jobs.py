@@ -1,9 +1,9 @@
 """The keys and the record of a job. client/jobs/ runs the jobs.
 
     _jobs/every/<name>, _jobs/once/<name>       the Record
-    the same key, then /<entry>                 one for each process (client/recipes/lock_queue.py)
-    _jobs/history/every/<name>/#runs/<n>        the last Runs, without their tracebacks
-    _jobs/history/<kind>/<name>/#failures/<n>   the last Runs that have failed, with them
+    the same key, then /<participant>                 one for each process (client/recipes/lock_queue.py)
+    _jobs/recent/every/<name>/#runs/<n>        the last Runs, without their tracebacks
+    _jobs/recent/<kind>/<name>/#failures/<n>   the last Runs that have failed, with them
 
 The history has keys of its own, because the record is written twice for each run. The values are
 JSON. Times are whole milliseconds since 1970, by the clock of the process that has written them.
@@ -16,7 +16,7 @@ import msgspec
 from msgspec.structs import asdict, replace
 
 JOBS = b"_jobs/"
-EVERY, ONCE, HISTORY = JOBS + b"every/", JOBS + b"once/", JOBS + b"history/"
+EVERY, ONCE, RECENT = JOBS + b"every/", JOBS + b"once/", JOBS + b"recent/"
 RUNS_KEPT = 20
 FAILURES_KEPT = 5
 
@@ -71,7 +71,8 @@ class Run(Stored, frozen=True, kw_only=True):
 class Record(Stored, frozen=True, kw_only=True):
     """The state of a job. Whoever changes it must compare its revision."""
 
-    writer: int  # the create revision of the entry of the process that leads, or has led last
+    # The create revision of the participant key of the process that leads, or has led last.
+    writer: int
     function: str = ""  # its module and qualified name
     runs_count: int = 0
     failures_count: int = 0
@@ -129,12 +130,12 @@ def parse_json(value: bytes) -> Any:
         raise ValueError("it is nested too deeply") from None
 
 
-def history_prefix(namespace: bytes, kind: bytes, name: bytes) -> bytes:
+def recent_runs_prefix(namespace: bytes, kind: bytes, name: bytes) -> bytes:
     """`kind` is EVERY or ONCE. "runs/" or "failures/" and a number follow the prefix."""
-    return namespace + HISTORY + kind.removeprefix(JOBS) + name + b"/#"
+    return namespace + RECENT + kind.removeprefix(JOBS) + name + b"/#"
 
 
-def history_items(prefix: bytes, record: Record, run: Run) -> list[tuple[bytes, bytes]]:
+def recent_run_items(prefix: bytes, record: Record, run: Run) -> list[tuple[bytes, bytes]]:
     """Returns the keys and values for a run whose result `record` contains. Each replaces the
     oldest one."""
     items = []

@@ -1,18 +1,23 @@
 """The keys of locks, semaphores, elections and barriers. client/recipes/ writes them.
 
-    <namespace>_locks/<name>/<entry>        one key for each holder and each waiter (entries.py)
+    <namespace>_locks/<name>/<participant>        one key for each holder and each waiter (participants.py)
     _semaphores/, _elections/, _barriers/   the same, so each kind has its own names
     _barriers/<name>/state                  whether the barrier is open
 
 A lock or an election that is shared with etcd clients has no reserved prefix. Its keys are
-`<namespace><name>/<entry>`, which is where etcd's clients look for them.
+`<namespace><name>/<participant>`, which is where etcd's clients look for them.
 """
 
 import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from metastore.activity.entries import Participant, entries_by_name, label_or_none, participant_of
+from metastore.activity.participants import (
+    Participant,
+    label_or_none,
+    participant_of,
+    participants_by_name,
+)
 from metastore.activity.reader import Item, Reader, read_prefix
 
 PREFIX_OF_KIND = {
@@ -44,8 +49,8 @@ class LockInfo:
 
 
 def locks_among(items: Iterable[Item]) -> list[LockInfo]:
-    """Returns the locks whose entries are among these keys, sorted by name."""
-    found = (_lock_info(*one) for one in entries_by_name(items).items())
+    """Returns the locks whose participant keys are among these keys, sorted by name."""
+    found = (_lock_info(*one) for one in participants_by_name(items).items())
     return sorted(found, key=lambda lock: (lock.namespace + lock.name, lock.prefix))
 
 
@@ -60,9 +65,9 @@ async def read_locks_below(
     return locks, len(items), has_more
 
 
-def _lock_info(path: bytes, entries: Sequence[Item]) -> LockInfo:
-    label = next(filter(None, (label_or_none(item.key) for item in entries)), None)
-    kind, limit = ("etcd", 1) if label is None else (label.role, label.places)
+def _lock_info(path: bytes, participants: Sequence[Item]) -> LockInfo:
+    label = next(filter(None, (label_or_none(item.key) for item in participants)), None)
+    kind, limit = ("etcd", 1) if label is None else (label.role, label.capacity)
     if kind == "barrier":
         limit = 0
     namespace, name = b"", path
@@ -70,5 +75,5 @@ def _lock_info(path: bytes, entries: Sequence[Item]) -> LockInfo:
     reserved = PREFIX_OF_KIND.get(kind)
     if reserved and (found := re.search(rb"(?<![A-Za-z0-9])" + reserved, path)):
         namespace, name = path[: found.start()], path[found.end() :]
-    everyone = tuple(map(participant_of, entries))
+    everyone = tuple(map(participant_of, participants))
     return LockInfo(namespace, name, kind, path + b"/", everyone[:limit], everyone[limit:])

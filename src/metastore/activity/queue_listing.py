@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from heapq import nsmallest
 
-from metastore.activity.entries import label_or_none, utc_time
+from metastore.activity.participants import label_or_none, utc_time
 from metastore.activity.queues import (
     CONSUMERS,
     NAME_END,
@@ -13,8 +13,8 @@ from metastore.activity.queues import (
     ConsumerRecord,
     Counts,
     FailedAttempt,
+    attempt_record_of,
     counted_ranges,
-    history_of,
     queue_prefix,
     task_of,
     waiting_since_ms,
@@ -26,21 +26,22 @@ from metastore.transport.protocol.queue_keys import (
     BODIES,
     DEAD,
     DUE,
-    PLACE_KINDS,
+    INDEX_KINDS,
     RANK_DIGITS,
     READY,
     TAKEN,
     TIMED,
     is_message_id,
     parse_dead_key,
-    parse_place,
+    parse_index_key,
     split_value,
 )
 
 NAME_PAGE_KEYS = 50
 CLAIMS_MAX = 2000  # behind more claims, the oldest waiting message is not searched
 CONSUMERS_MAX = 500
-FIRST_PLACES = 4  # of each kind. A message that returns at once keeps its place at the front.
+# Of each kind. A message that returns at once keeps its index key at the front.
+FIRST_INDEX_KEYS = 4
 PRIORITIES_MAX = 10  # of one queue, in which the oldest waiting message is searched
 BODY_BYTES_MAX = 2000
 TIME_MS_LAST = 10**14  # a datetime ends soon after it
@@ -177,7 +178,7 @@ async def read_queues(
     ranges: list[Range] = []
     for prefix, taken in zip(prefixes, claims, strict=True):
         limit = len(taken.items) + 1
-        ranges += (_first(prefix + kind, FIRST_PLACES) for kind in PLACE_KINDS)
+        ranges += (_first(prefix + kind, FIRST_INDEX_KEYS) for kind in INDEX_KINDS)
         ranges += (
             schema.range_(*keys, count_only=True)
             if is_exact
@@ -197,9 +198,9 @@ async def read_queues(
         consumed = [item for item in taken.items if item.lease in leases]
         oldest = next(iter(_oldest_claims(prefix, consumed, found, 1).values()), None)
         attempts = 0
-        for place in (*due.items, *ready.items, *timed.items):
+        for index_key in (*due.items, *ready.items, *timed.items):
             await reader.pause()
-            attempts = max(attempts, _attempts(prefix, place))
+            attempts = max(attempts, _attempts(prefix, index_key))
         queues.append(QueueInfo(namespace, name, *counts, since, found, oldest, attempts))
     return queues
 
@@ -208,9 +209,9 @@ async def _waiting_since_ms(
     reader: Reader, claims: dict[bytes, Page], now_ms: int
 ) -> dict[bytes, int]:
     """Returns since when the oldest ready message has waited, by the prefix of its queue. Looks at
-    the first free place of each priority, because higher priorities can starve a lower one."""
+    the first free index key of each priority, because higher priorities can starve a lower one."""
     oldest_ms: dict[bytes, int] = {}
-    starts = {(one, kind): one + kind for one in claims for kind in PLACE_KINDS}
+    starts = {(one, kind): one + kind for one in claims for kind in INDEX_KINDS}
     for _ in range(PRIORITIES_MAX):
         ranges = {
             (prefix, kind): first_keys(
@@ -247,16 +248,16 @@ async def with_messages(reader: Reader, queue: QueueInfo, messages_max: int) -> 
     retried = [
         item
         for item in (*timed.items, *due.items, *ready.items)
-        if item.key not in claimed and history_of(prefix, item.key, item.value).failures
+        if item.key not in claimed and attempt_record_of(prefix, item.key, item.value).failures
     ]
     claims = _oldest_claims(prefix, taken.items, queue.consumers, messages_max)
-    places = await reader.read([schema.range_(key) for key in claims])
+    index_keys = await reader.read([schema.range_(key) for key in claims])
     return replace(
         queue,
         dead_letters=await _messages(reader, prefix, dead.items),
         retried_messages=await _messages(reader, prefix, retried[:messages_max]),
         taken_messages=await _messages(
-            reader, prefix, [item for page in places for item in page.items], claims
+            reader, prefix, [item for page in index_keys for item in page.items], claims
         ),
     )
 
@@ -264,15 +265,17 @@ async def with_messages(reader: Reader, queue: QueueInfo, messages_max: int) -> 
 def _oldest_claims(
     prefix: bytes, items: Sequence[Item], consumers: Sequence[ConsumerInfo], count: int
 ) -> dict[bytes, ClaimInfo]:
-    """Returns at most `count` claims by the keys of their places, the oldest first."""
+    """Returns at most `count` claims by the keys of their index keys, the oldest first."""
     processes = {one.lease: (one.host, one.pid) for one in consumers}
     timed = (item for item in items if len(item.value) <= 14 and item.value.isdigit())
     claims = {}
     for item in nsmallest(count, timed, key=lambda item: int(item.value)):
-        if parsed := parse_place(place := item.key.removeprefix(prefix + TAKEN)):
+        if parsed := parse_index_key(index_key := item.key.removeprefix(prefix + TAKEN)):
             host, pid = processes.get(item.lease, (None, None))
             since = utc_time(int(item.value))
-            claims[prefix + place] = ClaimInfo(int(parsed.message_id), since, host, pid, item.lease)
+            claims[prefix + index_key] = ClaimInfo(
+                int(parsed.message_id), since, host, pid, item.lease
+            )
     return claims
 
 
@@ -288,15 +291,15 @@ async def _messages(
     messages: list[MessageInfo] = []
     for message_id, page in zip(ids, bodies, strict=True):
         item = by_id[message_id]
-        history = history_of(prefix, item.key, item.value)
+        past = attempt_record_of(prefix, item.key, item.value)
         claim = claims[item.key] if claims else None
         messages += (
             MessageInfo(
                 int(message_id),
                 body.value[:BODY_BYTES_MAX],
-                _attempts(prefix, item) if claim else history.attempts,
-                history.reason,
-                tuple(map(_attempt_info, history.failures)),
+                _attempts(prefix, item) if claim else past.attempts,
+                past.reason,
+                tuple(map(_attempt_info, past.failures)),
                 claim,
                 *task_of(body.value[:BODY_BYTES_MAX]),
             )
@@ -305,8 +308,11 @@ async def _messages(
     return tuple(messages)
 
 
-def _attempts(prefix: bytes, place: Item) -> int:
-    return history_of(prefix, place.key, place.value).attempts + split_value(place.value)[0]
+def _attempts(prefix: bytes, index_key: Item) -> int:
+    return (
+        attempt_record_of(prefix, index_key.key, index_key.value).attempts
+        + split_value(index_key.value)[0]
+    )
 
 
 def _attempt_info(failure: FailedAttempt) -> AttemptInfo:
@@ -317,8 +323,8 @@ def _attempt_info(failure: FailedAttempt) -> AttemptInfo:
 
 
 def _id_of(rest: bytes) -> bytes:
-    place = parse_place(rest)
-    return place.message_id if place else parse_dead_key(rest)[0]
+    index_key = parse_index_key(rest)
+    return index_key.message_id if index_key else parse_dead_key(rest)[0]
 
 
 def _first(prefix: bytes, limit: int, *, keys_only: bool = False) -> Range:
@@ -343,5 +349,5 @@ def _consumer_or_none(item: Item) -> ConsumerInfo | None:
         return None
     since, function = utc_time(label.since_ms), record.function[:BODY_BYTES_MAX]
     return ConsumerInfo(
-        label.host, label.pid, since, label.places, function, record.late_after_s, item.lease
+        label.host, label.pid, since, label.capacity, function, record.late_after_s, item.lease
     )

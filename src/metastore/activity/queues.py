@@ -1,19 +1,21 @@
-"""The keys of a queue, and the history of a message. client/queues/ works with the queues.
+"""The keys of a queue, and the attempt record of a message. client/queues/ works with the queues.
 
 All keys of a queue begin with `_queues/<name>/#`. No name contains "/#", so a reader finds the
 queues by skipping from one such prefix to the next. transport/protocol/queue_keys.py describes the
-keys of the messages. The note of a place, and the value of a dead letter, is a History.
+keys of the messages. The note of an index key, and the value of a dead letter, is an attempt
+record.
 
-Each consumer has a key `consumers/<entry>` under its lease, with a ConsumerRecord as the
-value. The entry ends with a Label (client/recipes/lock_queue.py) whose `places` is the concurrency.
+Each consumer has a key `consumers/<participant>` under its lease, with a ConsumerRecord as the
+value. The participant key ends with a Label (client/recipes/lock_queue.py) whose `index_keys` is
+the concurrency.
 
-A reader needs no body, and no list of all places:
+A reader needs no body, and no list of all index keys:
 
     the counts      count the keys of each range of `counted_ranges`, and pass them to `Counts.of`
-    the backlog     read the keys of TAKEN, and one key more than these from each kind of place and
+    the backlog     read the keys of TAKEN, and one key more than these from each kind of index key and
                     each priority; pass them to `waiting_since_ms`
-    the failures    read the first keys of DEAD, and of each kind of place for the messages that
-                    will be tried again; pass each to `history_of`
+    the failures    read the first keys of DEAD, and of each kind of index key for the messages that
+                    will be tried again; pass each to `attempt_record_of`
 """
 
 import re
@@ -32,9 +34,9 @@ from metastore.transport.protocol.queue_keys import (
     READY,
     TAKEN,
     TIMED,
-    parse_place,
+    parse_index_key,
     split_value,
-    timed_place,
+    timed_key,
 )
 
 QUEUES = b"_queues/"
@@ -70,7 +72,7 @@ class FailedAttempt(Stored, frozen=True, kw_only=True, repr_omit_defaults=True):
     pid: int = 0
 
 
-class History(Stored, frozen=True, kw_only=True):
+class AttemptRecord(Stored, frozen=True, kw_only=True):
     """The failed attempts of a message."""
 
     attempts: int = 0
@@ -100,7 +102,7 @@ class History(Stored, frozen=True, kw_only=True):
             return cls(failures=(FailedAttempt(attempt=0, reason=reason),))
 
     def with_failure(self, failure: FailedAttempt) -> Self:
-        """Returns the history after this failure, without what is too old or too long."""
+        """Returns the attempt record after this failure, without what is too old or too long."""
         reason = failure.reason[:REASON_CHARACTERS_MAX]
         failures = [*self.failures, replace(failure, reason=reason)]
         traced = [position for position, one in enumerate(failures) if one.traceback]
@@ -108,8 +110,8 @@ class History(Stored, frozen=True, kw_only=True):
             failures[position] = replace(failures[position], traceback="")
         return replace(self, attempts=failure.attempt, failures=tuple(failures[-REASONS_KEPT:]))
 
-    def shortened(self) -> "History":
-        """Returns the history for a full store, which fits into SHORT_NOTE_BYTES."""
+    def shortened(self) -> "AttemptRecord":
+        """Returns the attempt record for a full store, which fits into SHORT_NOTE_BYTES."""
         reason = self.reason.encode("ascii", "replace").decode()[:SHORT_REASON_CHARACTERS]
         reason = "".join(one if one.isprintable() else " " for one in reason)
         last = [
@@ -119,12 +121,12 @@ class History(Stored, frozen=True, kw_only=True):
         return replace(self, unknown={}, failures=tuple(last))
 
     def with_interruptions(self, count: int, now_ms: int) -> Self:
-        """Returns the history after this many attempts without a result."""
-        history, last = self, self.attempts + count
+        """Returns the attempt record after this many attempts without a result."""
+        past, last = self, self.attempts + count
         for attempt in range(max(self.attempts, last - REASONS_KEPT) + 1, last + 1):
             failure = FailedAttempt(attempt=attempt, reason=NO_RESULT, at_ms=now_ms)
-            history = history.with_failure(failure)
-        return replace(history, interruptions=self.interruptions + count) if count else self
+            past = past.with_failure(failure)
+        return replace(past, interruptions=self.interruptions + count) if count else self
 
 
 class ConsumerRecord(Stored, frozen=True, kw_only=True):
@@ -166,26 +168,28 @@ def counted_ranges(prefix: bytes, now_ms: int) -> list[tuple[bytes, bytes]]:
     ready, due, timed, taken, dead = (
         (prefix + kind, prefix_end(prefix + kind)) for kind in (READY, DUE, TIMED, TAKEN, DEAD)
     )
-    return [ready, due, timed, (prefix + timed_place(b"", now_ms + 1), timed[1]), taken, dead]
+    return [ready, due, timed, (prefix + timed_key(b"", now_ms + 1), timed[1]), taken, dead]
 
 
 def waiting_since_ms(prefix: bytes, keys: Iterable[bytes], now_ms: int) -> int | None:
     """Returns since when the oldest due message has waited for a worker, or None if none waits.
-    `keys` are those of the claims and of the first places."""
+    `keys` are those of the claims and of the first index keys."""
     rests = {key.removeprefix(prefix) for key in keys}
     free = (rest for rest in rests if TAKEN + rest not in rests)
     times = (
         min(parsed.due_ms, now_ms)
-        for place in free
-        if (parsed := parse_place(place))
-        and (parsed.due_ms <= now_ms or not place.startswith(TIMED))
+        for index_key in free
+        if (parsed := parse_index_key(index_key))
+        and (parsed.due_ms <= now_ms or not index_key.startswith(TIMED))
     )
     return min(times, default=None)
 
 
-def history_of(prefix: bytes, key: bytes, value: bytes) -> History:
-    """Returns the history in the value of a place or of a dead letter."""
-    return History.from_note(value if key.startswith(prefix + DEAD) else split_value(value)[1])
+def attempt_record_of(prefix: bytes, key: bytes, value: bytes) -> AttemptRecord:
+    """Returns the attempt record in the value of an index key or of a dead letter."""
+    return AttemptRecord.from_note(
+        value if key.startswith(prefix + DEAD) else split_value(value)[1]
+    )
 
 
 def task_of(beginning: bytes) -> tuple[str, str]:

@@ -25,7 +25,7 @@ _NO_END = b"\0"
 _LOCK_FOLDERS = tuple(PREFIX_OF_KIND[kind] for kind in BLOCKING_KINDS)
 _FOLDERS = (JOBS, QUEUES, *_LOCK_FOLDERS)
 _LOCKS = re.compile(b"|".join(_LOCK_FOLDERS))
-_JOBS = re.compile(rb"_jobs/(?=every/|once/|history/)")
+_JOBS = re.compile(rb"_jobs/(?=every/|once/|recent/)")
 _SEPARATOR = re.compile(rb"[/:]")
 
 

@@ -47,7 +47,7 @@ class AdminBackend(Backend, Protocol):
 
     discovery: Discovery
 
-    async def greet_nodes(self, is_done: Predicate, limit_s: float) -> bool:
+    async def probe_nodes(self, is_done: Predicate, limit_s: float) -> bool:
         """Greets all nodes until `is_done`. Returns False after `limit_s` seconds."""
         ...
 
@@ -72,7 +72,7 @@ class BaseAdmin(ProcessBound):
 
     async def _known_nodes(self, timeout_s: float | None) -> tuple[MemberAddresses, ...]:
         discovery = self._backend.discovery
-        await self._backend.greet_nodes(
+        await self._backend.probe_nodes(
             lambda: bool(discovery.members or discovery.refusal), self._limit(timeout_s)
         )
         if not discovery.members:
@@ -111,7 +111,7 @@ class BaseAdmin(ProcessBound):
         """Returns the seconds that a call may take."""
         check_timeout(timeout_s)
         return (
-            max(self._backend.keeper.timeout_s, default_s_min) if timeout_s is None else timeout_s
+            max(self._backend.renewer.timeout_s, default_s_min) if timeout_s is None else timeout_s
         )
 
 

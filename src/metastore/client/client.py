@@ -49,7 +49,7 @@ from metastore.client.jobs.once import Once
 from metastore.client.jobs.periodic import PeriodicJob
 from metastore.client.jobs.tick import GivenFunction, JobFunction
 from metastore.client.leases.background import BackgroundEnvironment
-from metastore.client.leases.keeper import RELEASE_S, Keeper, in_use_except_by
+from metastore.client.leases.renewer import RELEASE_S, LeaseRenewer, in_use_except_by
 from metastore.client.machines.replicated import GivenMachine, ReplicatedMachine
 from metastore.client.namespace import WHOLE_STORE, Namespace
 from metastore.client.ops import Operation
@@ -113,7 +113,7 @@ class BaseClient(ProcessBound):
     _security: ClientSecurity | None
     _discovery: Discovery
     _driver: Driver
-    _keeper: Keeper
+    _renewer: LeaseRenewer
 
     def __init__(
         self,
@@ -137,7 +137,7 @@ class BaseClient(ProcessBound):
             self._security = origin._security
             self._discovery = origin._discovery
             self._driver = origin._driver
-            self._keeper = origin._keeper
+            self._renewer = origin._renewer
         else:
             self._origin = None
             self._namespace = WHOLE_STORE
@@ -146,7 +146,7 @@ class BaseClient(ProcessBound):
             self._security = target.security
             self._discovery = Discovery(target.endpoints, is_pinned)
             self._driver = Driver(self._environment, self._discovery, self._security)
-            self._keeper = Keeper(self._driver, self._environment, timeout_s)
+            self._renewer = LeaseRenewer(self._driver, self._environment, timeout_s)
         self._set_up()
         if redirection.active and self._origin is None:
             redirection.active.adopt(self)
@@ -156,13 +156,13 @@ class BaseClient(ProcessBound):
 
     def __repr__(self) -> str:
         scope = f" namespace={self._namespace.prefix!r}" if self._namespace.prefix else ""
-        closed = " closed" if self._keeper.is_closing else ""
+        closed = " closed" if self._renewer.is_closing else ""
         return f"<{type(self).__name__} of {self._discovery.addresses}{scope}{closed}>"
 
     @property
     def is_closed(self) -> bool:
         """Whether `close` was called, or the program is ending."""
-        return self._keeper.is_closing
+        return self._renewer.is_closing
 
     def namespace(self, prefix: str | bytes) -> Self:
         """Returns a client that sees only the keys that start with `prefix`, and sees them without
@@ -870,8 +870,8 @@ class Client(BaseClient):
                 Without this argument, `every` is a decorator that leaves the function as it is.
             name: Identifies the job in the cluster. Default: the name of the function.
             timezone: The zone of a cron expression and of `tick.time`, such as "Europe/Berlin".
-            time_limit_s: A run fails after this number of seconds: `tick.stop` is set, a coroutine is
-                cancelled, and the next tick runs. None means no limit.
+            time_limit_s: A run fails after this number of seconds: `tick.stop` is set, a coroutine
+                is cancelled, and the next tick runs. None means no limit.
             at_most_once: A run that was interrupted, for example by a crash, is not repeated.
                 Otherwise a tick has three attempts.
             ttl_s: The seconds after which another process takes over if this one fails. Default:
@@ -1029,17 +1029,17 @@ class Client(BaseClient):
         if self._origin is not None:
             return
         limit_s, thread = self._limit(timeout_s), threading.current_thread()
-        keeper, driver = self._keeper, self._driver
-        if must_close_later(keeper):
+        renewer, driver = self._renewer, self._driver
+        if must_close_later(renewer):
             later = partial(Context().run, self.close, timeout_s)
             threading.Thread(target=later, name="metastore-close", daemon=True).start()
             return
-        for pause_s in finish_runs(keeper, timeout_s):
+        for pause_s in finish_runs(renewer, timeout_s):
             time.sleep(pause_s)
-        if driver.is_interrupted() or keeper.has_work_of(thread):
-            if keeper.close(in_use_except_by(None), limit_s, driver.close) is not None:
+        if driver.is_interrupted() or renewer.has_work_of(thread):
+            if renewer.close(in_use_except_by(None), limit_s, driver.close) is not None:
                 return
-        elif (closed := keeper.close(in_use_except_by(thread), limit_s)) is not None:
+        elif (closed := renewer.close(in_use_except_by(thread), limit_s)) is not None:
             closed.wait(limit_s + 2 * RELEASE_S)
         driver.close()
 
@@ -1099,7 +1099,7 @@ class BlockingBackend(Backend):
     def __init__(self, client: Client) -> None:
         self._client = client._origin or client
         self.namespace = client._namespace
-        self.keeper = client._keeper
+        self.renewer = client._renewer
         self.discovery = client._discovery
 
     async def sleep(self, seconds: float) -> None:
@@ -1120,7 +1120,7 @@ class BlockingBackend(Backend):
     ) -> list[BatchResult]:
         return self._client._do(operations, timeout_s, level)
 
-    async def greet_nodes(self, is_done: Predicate, limit_s: float) -> bool:
+    async def probe_nodes(self, is_done: Predicate, limit_s: float) -> bool:
         return self._client._driver.wait(is_done, self.now() + limit_s, asks=True)
 
     async def ask_statuses(
@@ -1133,7 +1133,7 @@ class BlockingBackend(Backend):
         return threading.current_thread()
 
     def callback(self, function: Callable[[], object]) -> Callable[[], None]:
-        return partial(_call_in_thread, function, self.keeper.environment.has_threads)
+        return partial(_call_in_thread, function, self.renewer.environment.has_threads)
 
     def watch(self, key: bytes, range_end: bytes, start_revision: int) -> "BlockingWatch":
         return BlockingWatch(self._client.watch(key, range_end, start_revision=start_revision))

@@ -180,7 +180,12 @@ def enqueue(
         # The nodes do not know the Clock of a test, so they get the time that is left.
         delay_ms, at_ms = max(0, at_ms - int(now_s * 1000)), 0
     return Enqueue(
-        to_queue_prefix(queue), to_value(value, json), delay_ms, at_ms, priority, uses_reserve=False
+        to_queue_prefix(queue),
+        to_value(value, json),
+        delay_ms,
+        at_ms,
+        priority,
+        uses_headroom=False,
     )
 
 

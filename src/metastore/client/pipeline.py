@@ -282,7 +282,7 @@ class Pipeline(ProcessBound):
             raise ClientMisused("the `with` block of this pipeline has ended; make a new pipeline")
         size = len(call.plain_request)
         if len(self._under_way) >= self._window or self._size_bytes + size > PIPELINE_BYTES_MAX:
-            self._wait_for_room(call)
+            self._wait_for_capacity(call)
         if self._driver.now() < self._refuses_until:
             call.fail(Unavailable("not sent, because earlier requests were not served in time"))
             self._failed.append(future)
@@ -299,7 +299,7 @@ class Pipeline(ProcessBound):
             self.send()
         return future
 
-    def _wait_for_room(self, call: PendingRequest) -> None:
+    def _wait_for_capacity(self, call: PendingRequest) -> None:
         """Waits until the call can be sent. Its time limit starts after the wait.
 
         If the cluster serves nothing, each full window ends only by its time limit. So that the
@@ -320,7 +320,7 @@ class Pipeline(ProcessBound):
         """Waits until fewer than `count` requests with at most `bytes_max` bytes are in flight, or
         none at all. Returns False if this was already the case."""
 
-        def has_room() -> bool:
+        def has_capacity() -> bool:
             return not self._under_way or (
                 len(self._under_way) < count and self._size_bytes <= bytes_max
             )
@@ -328,14 +328,14 @@ class Pipeline(ProcessBound):
         def is_below() -> bool:
             while self._under_way and self._under_way[0]._call.is_done:
                 self._note_end(self._under_way.popleft())
-            if not has_room():
+            if not has_capacity():
                 futures, self._under_way = self._under_way, deque()
                 for future in futures:
                     if future._call.is_done:
                         self._note_end(future)
                     else:
                         self._under_way.append(future)
-            return has_room()
+            return has_capacity()
 
         has_waited = False
         while self._under_way and not is_below():

@@ -22,7 +22,12 @@ from metastore.client.connections.client_keys import ClientSecurity
 from metastore.client.connections.driver import FOREVER_S
 from metastore.client.connections.environment import CannotConnect, Channel
 from metastore.client.connections.local_channel import LocalChannel
-from metastore.client.connections.sockets import NO_ROOM, SocketChannel, SocketPoll, has_room
+from metastore.client.connections.sockets import (
+    NO_DESCRIPTORS,
+    SocketChannel,
+    SocketPoll,
+    has_descriptors,
+)
 from metastore.client.errors import ClientClosed, Unavailable
 from metastore.client.leases.background import Background
 from metastore.client.leases.lease_state import LeaseState
@@ -44,8 +49,8 @@ class SocketEnvironment:
     def __init__(
         self, context: "zmq.Context[zmq.Socket[bytes]] | None" = None, private_id: bytes = b""
     ) -> None:
-        if not has_room():
-            raise Unavailable(NO_ROOM)
+        if not has_descriptors():
+            raise Unavailable(NO_DESCRIPTORS)
         self._first_context = context if context is not None else zmq.Context.instance()
         self._private_id = private_id
         self._process_id = os.getpid()
@@ -60,8 +65,8 @@ class SocketEnvironment:
     def connect(self, endpoint: str, curve: CurveClient | None) -> Channel:
         if (folder := folder_or_none(endpoint)) is not None:
             return LocalChannel(folder / FOLDER_SOCKET)
-        if not has_room():
-            raise CannotConnect(NO_ROOM)
+        if not has_descriptors():
+            raise CannotConnect(NO_DESCRIPTORS)
         return SocketChannel(self._context, endpoint, curve, self._private_id)
 
     def thread_id(self) -> int:

@@ -179,8 +179,8 @@ class Feed:
     def is_current(self) -> bool:
         return self._reader._stream.is_current
 
-    def has_news(self) -> bool:
-        return self._reader._stream.has_news()
+    def has_updates(self) -> bool:
+        return self._reader._stream.has_updates()
 
 
 class Watch(BaseWatch):
@@ -295,13 +295,13 @@ class Watch(BaseWatch):
             driver.check_open()
         if self._now() >= deadline and not has_unread():
             driver.pump()  # otherwise a program that only polls would never receive anything
-        has_news = driver.wait(lambda: stream.has_news() or has_unread(), deadline)
+        has_updates = driver.wait(lambda: stream.has_updates() or has_unread(), deadline)
         # Read this before the batches. Another thread may receive events and the error now, and the
         # events come first.
         error = stream.error
         if error is not None and not (has_unread() or stream.is_closed):
             raise error.with_traceback(None)
-        return has_news
+        return has_updates
 
 
 def open_watch(driver: Driver, stream: WatchState, timeout_s: float, namespace: Namespace) -> Watch:

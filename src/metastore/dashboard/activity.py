@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 from typing import Any, TypeVar
 
 from metastore.activity.findings import judge_lock
-from metastore.activity.job_listing import FOLDER_OF, JobInfo, with_history
+from metastore.activity.job_listing import FOLDER_OF, JobInfo, with_recent_runs
 from metastore.activity.queue_listing import AttemptInfo, QueueInfo, with_messages
 from metastore.activity.queues import queue_prefix
 from metastore.activity.search import Namespaces
@@ -64,8 +64,8 @@ async def read_jobs(
     activity = await survey(reader, await searches.find(calls, prefix), datetime.now(UTC))
     # A row does not move when its state changes, because a click would then hit another job.
     ordered = sorted(activity.jobs, key=lambda job: job.kind == "once")
-    jobs = await with_history(reader, _page_of(ordered, page, opened), has_failures=False)
-    jobs = [(await with_history(reader, [j]))[0] if _key_of(j) == opened else j for j in jobs]
+    jobs = await with_recent_runs(reader, _page_of(ordered, page, opened), has_failures=False)
+    jobs = [(await with_recent_runs(reader, [j]))[0] if _key_of(j) == opened else j for j in jobs]
     queues = [
         await with_messages(reader, queue, INNER_ROWS_MAX) if _key_of(queue) == opened else queue
         for queue in _page_of(activity.queues, page, opened)

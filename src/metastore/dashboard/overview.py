@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from metastore.base import clock
-from metastore.client.cluster.status_client import ANSWER_S
+from metastore.client.cluster.status_client import STATUS_TIMEOUT_S
 from metastore.etcd.calls import ApiError
 from metastore.etcd.node_client import NodeClient
 from metastore.health.statuses import has_leader
@@ -75,7 +75,7 @@ class Overview:
             if self._link.status_address.startswith(IPC):  # a folder's node may have no address
                 self._places[self._link.node_id] = self._link.status_address
             found, read_ms = await asyncio.gather(
-                self._link.statuses(self._places.values(), ANSWER_S), self._measure_read()
+                self._link.statuses(self._places.values(), STATUS_TIMEOUT_S), self._measure_read()
             )
         finally:
             self._read_at = clock.now()
@@ -93,7 +93,7 @@ class Overview:
     async def _first_places(self) -> dict[int, str]:
         """Returns the status addresses. The own node may have failed before the first page asks."""
         try:
-            return _places_of((await self._link.status(ANSWER_S),))
+            return _places_of((await self._link.status(STATUS_TIMEOUT_S),))
         except ApiError:
             if members := self._link.known_members():
                 return {member.node_id: member.status for member in members}

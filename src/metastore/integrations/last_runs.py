@@ -40,8 +40,8 @@ class LastRuns:
         for name in heapq.nsmallest(len(unknown) - UNKNOWN_MAX, unknown, key=times.__getitem__):
             del times[name]
         put = ops.put(self._key, json={name: time.isoformat() for name, time in times.items()})
-        entry = self._leadership._entry
-        is_leader = create_revision(self._store._namespace.short_key(entry.key)) == entry.revision
+        leased = self._leadership._leased
+        is_leader = create_revision(self._store._namespace.short_key(leased.key)) == leased.revision
         while True:
             self._leadership.check()
             try:
@@ -49,7 +49,7 @@ class LastRuns:
                     self.times = times
                     self.inherited.intersection_update(times)
                     return
-                entry.lose()
+                leased.lose()
             except (Unavailable, OutcomeUnknown):
                 self.lost.wait(RETRY_S)
 

@@ -42,8 +42,8 @@ class Program:
         return is_own
 
     def dispatchers(self) -> list[Dispatcher]:
-        keepers = {client._keeper for client in list(self._clients)}
-        return [one for one in dispatchers() if one.keeper in keepers]
+        renewers = {client._renewer for client in list(self._clients)}
+        return [one for one in dispatchers() if one.renewer in renewers]
 
     @contextmanager
     def held_running(self) -> Iterator[None]:
@@ -65,7 +65,7 @@ class Program:
         self._clients = {
             client: module
             for client, module in list(self._clients.items())
-            if not client._keeper.is_closing
+            if not client._renewer.is_closing
         }
         self._older = {*self._clients, *dispatchers()}
 
@@ -97,7 +97,7 @@ class Program:
         another lifespan with the same store. So `close` only stops the jobs of the test."""
 
         def pauses(timeout_s: float | None) -> Iterator[float]:
-            own = [one for one in self._started_by_test() if one.keeper is client._keeper]
+            own = [one for one in self._started_by_test() if one.renewer is client._renewer]
             return finish(own, timeout_s)
 
         def close(timeout_s: float | None = None) -> None:
@@ -141,7 +141,7 @@ def clients_of_other_stores(cluster: LocalCluster | None) -> list[str]:
         if type(module) is type(sys)  # other kinds of modules can load themselves when asked
         for name, value in list(vars(module).items())
         if (type(value) is Client or type(value) is aio.Client)
-        and not value._keeper.is_closing
+        and not value._renewer.is_closing
         and not (cluster and _belongs_to(value, cluster))
     ]
 

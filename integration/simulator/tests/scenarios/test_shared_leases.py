@@ -1,4 +1,4 @@
-"""Races between the recipes and the keeper of their shared lease, each at its exact moment."""
+"""Races between the recipes and the renewer of their shared lease, each at its exact moment."""
 
 import asyncio
 from collections.abc import Coroutine
@@ -31,7 +31,7 @@ class Program:
         cluster.start()
         cluster.settle()
         self.agent = Agent(cluster.simulation, cluster.networks.clients, cluster.endpoints, "a")
-        self.backend: Any = SimulatedBackend(self.agent.turning, self.agent.keeper, lambda: None)
+        self.backend: Any = SimulatedBackend(self.agent.turning, self.agent.renewer, lambda: None)
 
     def run(self, coroutine: Coroutine[Any, Any, None]) -> None:
         task = SimulatedLoop(self.cluster.simulation).start(coroutine)
@@ -81,10 +81,10 @@ def test_a_barrier_does_not_count_a_party_twice_that_was_cancelled_and_waits_aga
     program.run(main())
 
 
-def test_a_message_is_done_if_its_request_fails_while_the_keeper_lists_the_keys(
+def test_a_message_is_done_if_its_request_fails_while_the_renewer_lists_the_keys(
     program: Program,
 ) -> None:
-    backend, perform = program.backend, program.backend.keeper.perform
+    backend, perform = program.backend, program.backend.renewer.perform
 
     async def fail(*_: object) -> None:
         raise Unavailable("no node")
@@ -95,7 +95,7 @@ def test_a_message_is_done_if_its_request_fails_while_the_keeper_lists_the_keys(
         message = await queue.take()
         assert message is not None
 
-        async def perform_for_the_keeper(operations: Any, deadline: float) -> Any:
+        async def perform_for_the_renewer(operations: Any, deadline: float) -> Any:
             if type(operations[0]) is LeaseTimeToLive and message.is_held:
                 backend.perform = fail
                 with suppress(Unavailable):
@@ -103,7 +103,7 @@ def test_a_message_is_done_if_its_request_fails_while_the_keeper_lists_the_keys(
                 del backend.perform
             return await perform(operations, deadline)
 
-        backend.keeper.perform = perform_for_the_keeper
+        backend.renewer.perform = perform_for_the_renewer
         await asyncio.sleep(TTL_S)
         assert await queue.count() == 0
 
@@ -113,18 +113,18 @@ def test_a_message_is_done_if_its_request_fails_while_the_keeper_lists_the_keys(
 def test_a_worker_returns_with_the_last_of_the_values_that_it_has_set_meanwhile(
     program: Program,
 ) -> None:
-    backend, perform, values = program.backend, program.backend.keeper.perform, ["3", "2", "1"]
+    backend, perform, values = program.backend, program.backend.renewer.perform, ["3", "2", "1"]
 
     async def main() -> None:
         registry = AsyncRegistry(backend, "registry")
 
-        async def perform_for_the_keeper(operations: Any, *deadline: float) -> Any:
+        async def perform_for_the_renewer(operations: Any, *deadline: float) -> Any:
             if type(operations[0]) is Txn and values:  # each announcement
                 await worker.set_value(values.pop())
             return await perform(operations, *deadline)
 
         async with registry.register("worker", "0", ttl_s=TTL_S) as worker:
-            backend.keeper.perform = perform_for_the_keeper
+            backend.renewer.perform = perform_for_the_renewer
             await backend.perform([delete_range(worker.key)])
             await asyncio.sleep(TTL_S)
             assert (await registry.workers())["worker"].text == "3"

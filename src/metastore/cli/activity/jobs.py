@@ -5,9 +5,9 @@ from datetime import UTC, datetime
 
 import click
 
-from metastore.activity.entries import Participant
 from metastore.activity.findings import judge_job
 from metastore.activity.job_listing import FOLDER_OF, JobInfo, JobKind, RunInfo
+from metastore.activity.participants import Participant
 from metastore.cli.activity.listing import (
     find_or_none,
     list_all,

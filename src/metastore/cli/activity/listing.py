@@ -8,8 +8,8 @@ from typing import Any, TypeVar
 
 import click
 
-from metastore.activity.entries import Participant
 from metastore.activity.findings import ActivityFinding, Subject
+from metastore.activity.participants import Participant
 from metastore.activity.queue_listing import ClaimInfo
 from metastore.activity.survey import Activity
 from metastore.cli.exit_codes import ExitCode, warn

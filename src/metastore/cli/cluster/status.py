@@ -34,7 +34,7 @@ from metastore.cli.terminal.printing import (
     write_document,
     write_item,
 )
-from metastore.client.cluster.status_client import ANSWER_S, REFUSED_S, ask_statuses
+from metastore.client.cluster.status_client import REFUSED_S, STATUS_TIMEOUT_S, ask_statuses
 from metastore.client.errors import Unavailable
 from metastore.health.findings import ERROR, Finding
 from metastore.health.verdict import Health, Verdict, judge
@@ -82,7 +82,7 @@ def view_cluster(ctx: click.Context, previous: ClusterView | None = None) -> Clu
 
 def limit_s(ctx: click.Context) -> float:
     """Returns for how many seconds to wait for the reply of a node."""
-    return given_timeout(ctx) or ANSWER_S
+    return given_timeout(ctx) or STATUS_TIMEOUT_S
 
 
 def _find_nodes(ctx: click.Context) -> tuple[dict[int, str], str | None]:

@@ -19,7 +19,7 @@ from metastore.cli.terminal.printing import (
     write_document,
 )
 from metastore.client.client import Client
-from metastore.client.cluster.status_client import ANSWER_S, ask_statuses
+from metastore.client.cluster.status_client import STATUS_TIMEOUT_S, ask_statuses
 from metastore.client.connections.client_keys import ClientSecurity
 from metastore.client.errors import MetastoreError
 from metastore.transport.addresses import address_for_client, folder_or_none
@@ -112,7 +112,7 @@ def create(
 def _secrets_of_nodes(client: Client, security: ClientSecurity | None) -> list[Sequence[str]]:
     """Returns the fingerprints in the secret file of each node that answers, the newest last."""
     places = [node.status for node in client.admin.known_nodes()]
-    statuses = ask_statuses(zmq.Context.instance(), places, ANSWER_S, security)
+    statuses = ask_statuses(zmq.Context.instance(), places, STATUS_TIMEOUT_S, security)
     return [status["secrets"] for status in statuses.values() if status.get("secrets")]
 
 

@@ -6,7 +6,7 @@ from typing import Any
 import zmq
 
 from metastore.cli.terminal.printing import UNCUT_WIDTH, make_table, table_text
-from metastore.client.cluster.status_client import ANSWER_S, ask_statuses
+from metastore.client.cluster.status_client import STATUS_TIMEOUT_S, ask_statuses
 from metastore.client.connections.client_keys import ClientSecurity
 
 COLUMNS = ("node_id", "state", "term", "leader_id", "commit", "applied")
@@ -15,7 +15,7 @@ COLUMNS = ("node_id", "state", "term", "leader_id", "commit", "applied")
 def ask_all(
     sockets: Sequence[str],
     method: str = "raft_status",
-    timeout_s: float = ANSWER_S,
+    timeout_s: float = STATUS_TIMEOUT_S,
     security: ClientSecurity | None = None,
 ) -> list[dict[str, Any]]:
     """Returns the reply of each status socket, or {"error": …} if there is none."""

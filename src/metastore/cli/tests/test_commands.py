@@ -14,7 +14,7 @@ from click.testing import Result
 from metastore import __version__
 from metastore.cli import bulk
 from metastore.cli.terminal.json_lines import encode_line
-from metastore.client.cluster.status_client import ANSWER_S
+from metastore.client.cluster.status_client import STATUS_TIMEOUT_S
 from metastore.transport.addresses import NodeAddress
 
 Run = Callable[..., Result]
@@ -179,7 +179,8 @@ def test_status_does_not_wait_for_stopped_nodes_one_after_the_other(
         cluster[node_id].stop()
     started = time.monotonic()
     assert run("--endpoints", cluster[1].address, "status").exit_code == 1
-    assert time.monotonic() - started < 4 * ANSWER_S  # sequential requests would take longer
+    # Sequential requests would take longer.
+    assert time.monotonic() - started < 4 * STATUS_TIMEOUT_S
 
 
 def test_status_exits_with_3_if_the_cluster_has_no_leader(make_cluster: Any, run: Run) -> None:

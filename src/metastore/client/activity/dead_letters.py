@@ -17,7 +17,7 @@ from metastore.transport.protocol.queue_keys import (
     DEAD,
     join_value,
     parse_dead_key,
-    ready_place,
+    ready_key,
 )
 
 BATCH_MESSAGES = 100
@@ -66,8 +66,8 @@ async def _end(requests: Requests, prefix: bytes, keys: Sequence[bytes], is_requ
     def ending(dead: bytes) -> Operation:
         message_id, priority = parse_dead_key(dead.removeprefix(prefix))
         if is_requeued:
-            place = ready_place(message_id, round(time.time() * 1000), priority)
-            change = ops.put(prefix + place, join_value(0, b""))
+            index_key = ready_key(message_id, round(time.time() * 1000), priority)
+            change = ops.put(prefix + index_key, join_value(0, b""))
         else:
             change = ops.delete(prefix + BODIES + message_id)
         return ops.txn(create_revision(dead) > 0, [ops.delete(dead), change])

@@ -8,23 +8,23 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from metastore.activity.entries import entries_by_name, participant_of
 from metastore.activity.job_listing import (
     FOLDER_OF,
     JobInfo,
     JobKind,
-    entries_of,
+    participants_range,
     read_named_jobs,
-    with_history,
+    with_recent_runs,
 )
-from metastore.activity.jobs import Record, history_prefix
+from metastore.activity.jobs import Record, recent_runs_prefix
+from metastore.activity.participants import participant_of, participants_by_name
 from metastore.client import ops
 from metastore.client.activity.reading import RequestReader, Requests, item_of
 from metastore.client.arguments import to_name
 from metastore.client.comparisons import Comparison, create_revision, mod_revision
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import InvalidRequest, RequestRefused
-from metastore.client.recipes.holder import from_reserve
+from metastore.client.recipes.holder import with_headroom
 from metastore.client.results import KeyValue, RangeResult, TxnResult, decode_only
 from metastore.transport.protocol.operations import Operation
 
@@ -54,7 +54,7 @@ class JobControl:
             return None
         reader = RequestReader(self._requests)
         jobs = await read_named_jobs(reader, self._namespace, found[0], [self._name])
-        return next(iter(await with_history(reader, jobs)), None)
+        return next(iter(await with_recent_runs(reader, jobs)), None)
 
     async def run_now(self) -> None:
         await self._change(lambda record: replace(record, is_requested=True))
@@ -75,9 +75,9 @@ class JobControl:
             if (stored := await self._find_or_none()) is None:
                 raise self._no_job()
             kind, item = stored
-            entries = entries_of(item.key)
-            found = decode_only(await self._requests.perform([entries]), RangeResult)
-            if processes := entries_by_name(map(item_of, found)).get(item.key):
+            participants = participants_range(item.key)
+            found = decode_only(await self._requests.perform([participants]), RangeResult)
+            if processes := participants_by_name(map(item_of, found)).get(item.key):
                 first = participant_of(processes[0])
                 raise RequestRefused(
                     f"the process {first.host}:{first.pid} has the job {self.shown}, and would "
@@ -85,10 +85,10 @@ class JobControl:
                 )
             unchanged = [
                 mod_revision(item.key) == item.mod_revision,
-                create_revision(entries.key, entries.range_end) <= found.revision,
+                create_revision(participants.key, participants.range_end) <= found.revision,
             ]
-            history = history_prefix(self._namespace, FOLDER_OF[kind], self._name)
-            if await self._txn(unchanged, [ops.delete(item.key), ops.delete(history, prefix=True)]):
+            recent = recent_runs_prefix(self._namespace, FOLDER_OF[kind], self._name)
+            if await self._txn(unchanged, [ops.delete(item.key), ops.delete(recent, prefix=True)]):
                 return
 
     async def _change(self, change: Callable[[Record], Record]) -> None:
@@ -98,7 +98,7 @@ class JobControl:
             if (changed := change(record)) == record:
                 return
             # A person must be able to pause the job that has filled the store.
-            put = from_reserve(ops.put(key, changed.encode()))
+            put = with_headroom(ops.put(key, changed.encode()))
             if await self._txn([mod_revision(key) == revision], [put]):
                 return
 

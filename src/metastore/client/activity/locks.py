@@ -12,8 +12,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import islice
 
-from metastore.activity.entries import label_or_none, name_or_none
 from metastore.activity.locks import PREFIX_OF_KIND, LockInfo, locks_among
+from metastore.activity.participants import label_or_none, name_or_none
 from metastore.activity.queues import CONSUMER_ROLE
 from metastore.activity.reader import first_keys
 from metastore.client import ops

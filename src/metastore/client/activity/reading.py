@@ -84,5 +84,5 @@ async def readable_namespaces(reader: RequestReader, prefix: bytes) -> Namespace
 
 async def activity_of(backend: Backend) -> Activity:
     """Returns the activity of a client's namespace, judged by the clock of this client."""
-    now = datetime.fromtimestamp(backend.keeper.environment.wall_time(), UTC)
+    now = datetime.fromtimestamp(backend.renewer.environment.wall_time(), UTC)
     return await read_activity(backend, backend.namespace.prefix, now=now)

@@ -53,32 +53,32 @@ class WriteWindow:
             self._free_count -= 1
             return
         limit_s = call.deadline - clock.now()
-        turn = asyncio.get_running_loop().create_future()
-        self._waiting.append(turn)
+        slot = asyncio.get_running_loop().create_future()
+        self._waiting.append(slot)
         served_before = self._served_count
         try:
             # The writes before this one are sent when the program waits for the first time.
             await asyncio.sleep(0)
-            await self._wait(turn, limit_s)
+            await self._wait(slot, limit_s)
         except BaseException:
-            if not turn.cancel():  # the turn came at the same moment
+            if not slot.cancel():  # the turn came at the same moment
                 self._pass_on()
             raise
         if self._served_count != served_before:
             call.deadline = clock.now() + limit_s
 
-    async def _wait(self, turn: "asyncio.Future[None]", limit_s: float) -> None:
+    async def _wait(self, slot: "asyncio.Future[None]", limit_s: float) -> None:
         served_count, may_wait_again = self._served_count, True
-        while not turn.done():
+        while not slot.done():
             began_s = clock.now()
             # This wait does not cancel the turn, so the call keeps its place.
-            await asyncio.wait((turn,), timeout=limit_s)
+            await asyncio.wait((slot,), timeout=limit_s)
             if may_wait_again and clock.now() - began_s > limit_s + BLOCKED_S:
                 # The program has blocked the loop, which has not seen the replies yet. On a busy
                 # machine every timer is late, so this happens only once between two replies.
                 may_wait_again = False
                 continue
-            if not turn.done() and self._served_count == served_count:
+            if not slot.done() and self._served_count == served_count:
                 raise Unavailable(
                     f"not sent, because {UNANSWERED_MAX} earlier writes of this client are in "
                     f"flight, and the cluster has served none of them for {limit_s:.3g} s"
@@ -93,9 +93,9 @@ class WriteWindow:
 
     def _pass_on(self) -> None:
         while self._waiting:
-            turn = self._waiting.popleft()
-            if not turn.done():
-                turn.set_result(None)
+            slot = self._waiting.popleft()
+            if not slot.done():
+                slot.set_result(None)
                 return
         self._free_count += 1
 
@@ -208,7 +208,7 @@ class Bridge(ForkAware):
 
         thread = self._thread()
         waiting = self._expect(None)
-        thread.begin_wait(Wait(stream.has_news, finish))
+        thread.begin_wait(Wait(stream.has_updates, finish))
         return waiting
 
     def open_stream(self, stream: WatchState) -> None:

@@ -41,7 +41,7 @@ from metastore.client.jobs.handles import finish_runs, must_close_later
 from metastore.client.jobs.once import AsyncOnce
 from metastore.client.jobs.periodic import AsyncPeriodicJob
 from metastore.client.jobs.tick import GivenFunction, JobFunction
-from metastore.client.leases.keeper import RELEASE_S, in_use_except_by
+from metastore.client.leases.renewer import RELEASE_S, in_use_except_by
 from metastore.client.machines.replicated import AsyncReplicatedMachine, GivenMachine
 from metastore.client.namespace import WHOLE_STORE
 from metastore.client.ops import Operation
@@ -651,12 +651,12 @@ class Client(BaseClient, AsyncOnly):
         if self._origin is not None:
             return
         limit_s = self._limit(timeout_s)
-        if must_close_later(self._keeper):
+        if must_close_later(self._renewer):
             Context().run(start_task, self.close(timeout_s))
             return
-        for pause_s in finish_runs(self._keeper, timeout_s):
+        for pause_s in finish_runs(self._renewer, timeout_s):
             await asyncio.sleep(pause_s)
-        closed = self._keeper.close(in_use_except_by(self._make_backend().caller()), limit_s)
+        closed = self._renewer.close(in_use_except_by(self._make_backend().caller()), limit_s)
         try:
             if closed is not None and not closed.is_set():
                 with suppress(Unavailable):  # the thread of the client has failed
@@ -702,7 +702,7 @@ class AsyncBackend(Backend):
     def __init__(self, client: Client) -> None:
         self._client = client._origin or client
         self.namespace = client._namespace
-        self.keeper = client._keeper
+        self.renewer = client._renewer
         self.discovery = client._discovery
 
     async def sleep(self, seconds: float) -> None:
@@ -722,7 +722,7 @@ class AsyncBackend(Backend):
     ) -> list[BatchResult]:
         return await self._client._do(operations, timeout_s, level)
 
-    async def greet_nodes(self, is_done: Predicate, limit_s: float) -> bool:
+    async def probe_nodes(self, is_done: Predicate, limit_s: float) -> bool:
         return await self._client._bridge.wait(is_done, limit_s, asks=True)
 
     async def ask_statuses(

@@ -74,7 +74,7 @@ class DriverThread:
         self._calls_count = 0  # calls that the driver has not finished yet
         self._streams: set[WatchState] = set()
         self._waits: dict[Wait, None] = {}
-        self._streams_with_news: dict[WatchState, None] = {}  # followed streams that have news
+        self._updated_streams: dict[WatchState, None] = {}  # followed streams that have news
         self._thread = threading.Thread(target=self._run, name=THREAD_NAME, daemon=True)
         self._thread.start()
 
@@ -157,7 +157,7 @@ class DriverThread:
     def _must_return(self) -> bool:
         """Returns whether the thread must return from the driver, because there is a command, a
         result or news. The driver calls this method while its lock is held."""
-        has_work = bool(self._commands or self._finished or self._streams_with_news)
+        has_work = bool(self._commands or self._finished or self._updated_streams)
         return has_work or any(wait.is_done() for wait in self._waits)
 
     def _run_commands(self) -> None:
@@ -174,8 +174,8 @@ class DriverThread:
         while self._finished:
             self._calls_count -= 1
             self._post(self._finished.popleft())
-        if self._streams_with_news:
-            streams, self._streams_with_news = self._streams_with_news, {}
+        if self._updated_streams:
+            streams, self._updated_streams = self._updated_streams, {}
             self._post(partial(self._deliver, self._driver.lend(streams)))
         for wait in [wait for wait in self._waits if wait.is_done()]:
             del self._waits[wait]
@@ -192,7 +192,7 @@ class DriverThread:
         self._driver.open_stream(stream)
 
     def _follow(self, stream: WatchState) -> None:
-        stream.on_news = lambda: self._streams_with_news.update({stream: None})
+        stream.on_update = lambda: self._updated_streams.update({stream: None})
         self._open(stream)
 
     def _close(self, *streams: WatchState) -> None:

@@ -38,7 +38,7 @@ class Watch(BaseWatch, AsyncOnly):
         self._bridge = bridge
         self._timeout_s = timeout_s
         self._batches: deque[EventBatch] = deque()
-        self._news: Waiting | None = None
+        self._update: Waiting | None = None
         self._is_begun = self._is_open = self._is_closed = False
         try:
             asyncio.get_running_loop()
@@ -130,7 +130,7 @@ class Watch(BaseWatch, AsyncOnly):
 
     def _restart(self) -> None:
         super()._restart()
-        self._batches, self._news = deque(), None
+        self._batches, self._update = deque(), None
         if self._is_begun and not self._is_closed:
             # No thread uses the stream now, and the loop must not see its old state.
             self._stream.rewind(self._untaken_revision)
@@ -143,24 +143,25 @@ class Watch(BaseWatch, AsyncOnly):
         while not self._is_closed:
             if self._batches or self._unread or is_woken():
                 return True
-            news = self._listen()
-            if news.get_loop() is not asyncio.get_running_loop():
+            update = self._listen()
+            if update.get_loop() is not asyncio.get_running_loop():
                 # The future belongs to the other loop, so it would never wake this one.
                 raise ClientMisused("the watch belongs to another event loop; make a new one")
             remaining_s = min(deadline - clock.now(), FOREVER_S)
-            if self._stream.has_news():  # has arrived in time, but is still in the driver's thread
+            # Has arrived in time, but is still in the driver's thread.
+            if self._stream.has_updates():
                 remaining_s = max(remaining_s, HANDOVER_S)
-            # Unlike wait_for, this does not cancel `news` at the time-out. The next call waits for
-            # the same future.
-            await asyncio.wait([news], timeout=max(0.0, remaining_s))
-            if not news.done():
+            # Unlike wait_for, this does not cancel `update` at the time-out. The next call waits
+            # for the same future.
+            await asyncio.wait([update], timeout=max(0.0, remaining_s))
+            if not update.done():
                 if clock.now() < deadline:
                     continue
                 return False
-            news.result()
+            update.result()
             # Another coroutine may have taken this batch while more of them wait in the stream.
             error = self._stream.error
-            is_on_its_way = self._stream.has_batch() or self._news is not news
+            is_on_its_way = self._stream.has_batch() or self._update is not update
             if error is not None and not (self._batches or self._unread or is_on_its_way):
                 raise error.with_traceback(None)
         return False
@@ -168,6 +169,6 @@ class Watch(BaseWatch, AsyncOnly):
     def _listen(self) -> Waiting:
         """Returns the future for the next batch. The first call requests the first batch in
         advance, so that `get` with a time-out of 0 can return an event."""
-        if self._news is None or self._news.done():  # done: its batch was already taken
-            self._news = self._bridge.listen(self._stream, self._batches)
-        return self._news
+        if self._update is None or self._update.done():  # done: its batch was already taken
+            self._update = self._bridge.listen(self._stream, self._batches)
+        return self._update

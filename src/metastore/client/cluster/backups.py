@@ -24,7 +24,7 @@ from metastore.client.connections.client_keys import (
 from metastore.client.connections.connection import refusal_error
 from metastore.client.connections.environment import CannotConnect
 from metastore.client.connections.local_channel import LocalChannel
-from metastore.client.connections.sockets import NO_ROOM, CooperativePoller, has_room
+from metastore.client.connections.sockets import NO_DESCRIPTORS, CooperativePoller, has_descriptors
 from metastore.client.errors import InvalidRequest, Unavailable
 from metastore.transport.addresses import FOLDER_SOCKET, address_for_client, folder_or_none
 from metastore.transport.dialing import connect_socket
@@ -44,7 +44,7 @@ from metastore.transport.request_client import Reply, RequestClient
 from metastore.transport.sockets import HANDSHAKE_FAILURES, use_private_id
 
 WINDOW_PIECES = 4  # pieces that were requested and have not arrived yet
-GREETING_S = 1.0  # between two HELLO frames, which check that a busy node still runs
+HELLO_INTERVAL_S = 1.0  # between two HELLO frames, which check that a busy node still runs
 RETRY_S = 0.2  # until the next request to a node that is behind or busy
 QUESTION = schema.encode_request([ListAlarms()])  # a read that every client may do
 
@@ -195,8 +195,8 @@ def _open(
     lookup_s: float,
     private_id: bytes = b"",
 ) -> RequestClient:
-    if not has_room():
-        raise Unavailable(NO_ROOM)
+    if not has_descriptors():
+        raise Unavailable(NO_DESCRIPTORS)
     socket = context.socket(zmq.DEALER)
     socket.linger = 1000  # ms, to send the last frame, which lets the node delete the backup
     use_private_id(socket, private_id)
@@ -291,7 +291,7 @@ class _BackupRequests:
             if time.monotonic() > deadline:
                 raise _TooLate(f"{self.address} has not made the backup in time")
             self.wait(self._send(envelope.Hello))
-            reply = self._receive(request_id, min(deadline - time.monotonic(), GREETING_S))
+            reply = self._receive(request_id, min(deadline - time.monotonic(), HELLO_INTERVAL_S))
             if reply is not None:
                 return reply
 

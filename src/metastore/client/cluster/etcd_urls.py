@@ -53,18 +53,18 @@ def find_by_urls(
         for url in urls
         for step in (0, 1)
     }
-    answers = ask({address for address, _ in guesses})
-    found = [address for address, port in guesses if port in _ports_of(answers[address])]
+    replies = ask({address for address, _ in guesses})
+    found = [address for address, port in guesses if port in _ports_of(replies[address])]
     if not found:
         with ThreadPoolExecutor(THREADS_MAX) as threads:
             named = list(filter(None, threads.map(partial(_named_by_gateway, timeout_s), urls)))
-        answers |= ask(named)
-        found = [address for address in named if "error" not in answers[address]]
+        replies |= ask(named)
+        found = [address for address in named if "error" not in replies[address]]
         if named and not found:
-            where, reason = named[0].removeprefix("tcp://"), answers[named[0]]["error"]["message"]
+            where, reason = named[0].removeprefix("tcp://"), replies[named[0]]["error"]["message"]
             raise Unavailable(f"the gateway answers, but its node at {where} does not: {reason}")
     return [
-        MemberAddresses(answers[at]["node_id"], _own_member(answers[at]).get("client", ""), at)
+        MemberAddresses(replies[at]["node_id"], _own_member(replies[at]).get("client", ""), at)
         for at in found
     ]
 

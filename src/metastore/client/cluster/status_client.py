@@ -23,7 +23,12 @@ from metastore.client.connections.client_keys import (
     ClientSecurity,
     why_failed,
 )
-from metastore.client.connections.sockets import NO_ROOM, NO_SOCKET, CooperativePoller, has_room
+from metastore.client.connections.sockets import (
+    NO_DESCRIPTORS,
+    NO_SOCKET,
+    CooperativePoller,
+    has_descriptors,
+)
 from metastore.health.rules import ADD_ADDRESS
 from metastore.transport.addresses import IPC
 from metastore.transport.dialing import Dialing
@@ -32,11 +37,11 @@ from metastore.transport.sockets import HANDSHAKE_FAILURES, close_monitor, open_
 
 # Seconds for a reply. With the handshake, a request takes six round trips, so this is enough for
 # nodes on other continents.
-ANSWER_S = 2.0
+STATUS_TIMEOUT_S = 2.0
 REFUSED_S = 0.5  # for a node whose port is closed; a stopped node must not delay the others
 NO_ADDRESS = f"its address is not known; {ADD_ADDRESS}"
 NOT_LET_IN = "not_let_in"  # error code: the node is reachable, but refuses this client
-_TROUBLES = HANDSHAKE_FAILURES | zmq.EVENT_CLOSED | zmq.EVENT_CONNECTED
+_MONITORED_EVENTS = HANDSHAKE_FAILURES | zmq.EVENT_CLOSED | zmq.EVENT_CONNECTED
 LOOKUP_POLL_S = 0.005  # seconds between two checks of a host name that is being resolved
 
 
@@ -59,7 +64,7 @@ def ask_statuses(
     try:
         for question in questions:
             question.ask()
-        while unanswered := [question for question in questions if question.answer is None]:
+        while unanswered := [question for question in questions if question.reply is None]:
             are_closed = all(question.is_closed for question in unanswered)
             limit_s = min(timeout_s, refused_s) if are_closed else timeout_s
             remaining_s = started_s + limit_s - time.monotonic()
@@ -76,15 +81,15 @@ def ask_statuses(
         for question in questions:
             question.close()
     return {
-        question.address: question.answer
-        or _error("no_reply", f"no answer within {round(limit_s, 2):g} s{question.trouble}")
+        question.address: question.reply
+        or _error("no_reply", f"no answer within {round(limit_s, 2):g} s{question.failure_hint}")
         for question in questions
     }
 
 
 class _Question:
     """A status request to one node. During a rotation of the secret, the keys are tried one after
-    the other. `answer` is None until the request has ended."""
+    the other. `reply` is None until the request has ended."""
 
     def __init__(
         self,
@@ -95,8 +100,8 @@ class _Question:
     ) -> None:
         self._request = msgpack.packb({"method": method})
         self.address = address
-        self.answer: dict[str, Any] | None = None
-        self.trouble = ""  # why there may be no reply
+        self.reply: dict[str, Any] | None = None
+        self.failure_hint = ""  # why there may be no reply
         self.is_closed = False  # whether the last attempt to connect has failed
         self._connected_s = 0.0
         # The sockets to wait for: the REQ socket and its monitor.
@@ -118,14 +123,14 @@ class _Question:
         if self._dialing.is_under_way:
             self._send()
             return False
-        self.trouble = f"; {self._dialing.failure}" if self._dialing.failure else ""
+        self.failure_hint = f"; {self._dialing.failure}" if self._dialing.failure else ""
         return True
 
     def proceed(self) -> None:
         """Processes a reply or a failure, if any has arrived."""
         request, monitor = self.sockets
         try:
-            self.answer = _decode(request.recv(zmq.NOBLOCK))
+            self.reply = _decode(request.recv(zmq.NOBLOCK))
             return
         except zmq.ZMQError as error:
             # EAGAIN: no reply has arrived. EFSM: the request could not be sent. In both cases, the
@@ -155,20 +160,20 @@ class _Question:
     def ask(self) -> None:
         """Sends the request on a new connection."""
         if not self.address:
-            self.answer = _error("no_address", NO_ADDRESS)
+            self.reply = _error("no_address", NO_ADDRESS)
             return
-        if not has_room():
-            self.answer = _error("no_descriptors", NO_ROOM)
+        if not has_descriptors():
+            self.reply = _error("no_descriptors", NO_DESCRIPTORS)
             return
         self.is_closed, self._connected_s = False, time.monotonic()
         try:
             with ExitStack() as undo:
                 request = undo.enter_context(self._context.socket(zmq.REQ))
                 request.linger = 0
-                self.sockets = (request, open_monitor(self._context, request, _TROUBLES))
+                self.sockets = (request, open_monitor(self._context, request, _MONITORED_EVENTS))
                 undo.pop_all()
         except zmq.ZMQError as error:
-            self.answer = _error("no_sockets", NO_SOCKET.format(error))
+            self.reply = _error("no_sockets", NO_SOCKET.format(error))
             return
         try:
             address = self.address
@@ -177,7 +182,7 @@ class _Question:
                 address = IPC + self._short_paths.enter_context(short_path(path))
             self._dialing = Dialing(request, address, self._curve)
         except (zmq.ZMQError, OSError) as error:
-            self.answer = _error("bad_address", str(error))
+            self.reply = _error("bad_address", str(error))
             return
         self._send()
 
@@ -197,27 +202,28 @@ class _Question:
     def _on_failed(self, event: int) -> None:
         reason = why_failed(event, self._curve, time.monotonic() - self._connected_s)
         if reason == TOO_SLOW:
-            self.trouble = f"; {reason}"
+            self.failure_hint = f"; {reason}"
             self.close()
             self.ask()
         elif self._curve is None:
-            self.trouble = f"; {reason}"  # the node may only be stopping, and libzmq reconnects
+            # The node may only be stopping, and libzmq reconnects.
+            self.failure_hint = f"; {reason}"
         elif self._other_curves:
             self._curve = self._other_curves.pop()
             self.close()
             self.ask()
         else:
-            self.answer = _error(NOT_LET_IN, reason)
+            self.reply = _error(NOT_LET_IN, reason)
 
 
 def _decode(data: bytes) -> dict[str, Any]:
     try:
-        answer = msgpack.unpackb(data, strict_map_key=False)
+        reply = msgpack.unpackb(data, strict_map_key=False)
     except Exception as error:
         return _error("malformed", f"the answer is not msgpack: {type(error).__name__}")
-    if not isinstance(answer, dict):
+    if not isinstance(reply, dict):
         return _error("malformed", "the answer is not a map")
-    return answer
+    return reply
 
 
 def _error(code: str, message: str) -> dict[str, Any]:

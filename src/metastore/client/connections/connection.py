@@ -39,7 +39,8 @@ FRAMES_MAX = 512  # the maximum number of frames in a multipart message
 # The maximum size of a multipart message in bytes, unless a single frame is larger.
 FRAMES_BYTES_MAX = 1 << 20
 RECEIVE_MESSAGES_MAX = 256  # the maximum number of messages received in one turn
-FAREWELL_MS_MAX = 200  # milliseconds for sending the last message after the connection was closed
+# Milliseconds for sending the last message after the connection was closed.
+SESSION_CLOSE_MS_MAX = 200
 NOTICE_ID = 0  # replaces the request id of a frame that gets no reply
 _REFUSALS: dict[str, type[InvalidRequest | RequestRefused]] = {
     ErrorCode.INVALID: InvalidRequest,
@@ -111,8 +112,8 @@ class PendingRequest:
         self.operations = operations
         self.plain_request = self.request = schema.encode_request(operations)
         self.is_read = is_read_only(operations)
-        # For a harmless request, it does not matter whether the cluster applied it twice, once or
-        # not at all.
+        # For an idempotent request, it does not matter whether the cluster applied it twice, once
+        # or not at all.
         self.is_idempotent = self.is_read or all(op.is_idempotent for op in operations)
         self.is_repeatable = self.is_idempotent or _repeats_itself(operations)
         # The store contains the sessions, and requests about members never reach the store.
@@ -239,8 +240,8 @@ class Connection:
         # Calls that were sent again because the node was silent. Its reply can still arrive.
         self.late: dict[int, PendingRequest] = {}
         self.streams: dict[int, WatchState] = {}  # by the request id of the WATCH
-        self.greeting_ids: set[int] = set()  # request ids of HELLO frames without a reply
-        self.greeted_cluster_id = 0  # the cluster id in the last HELLO
+        self.hello_ids: set[int] = set()  # request ids of HELLO frames without a reply
+        self.hello_cluster_id = 0  # the cluster id in the last HELLO
         # The HELLO that waits for a new leader: its request id (0: none), `other_than` and time.
         self.question_id, self.other_than, self.asked_at = 0, 0, -math.inf
         self.node_id = 0  # like `voters`, from the last WELCOME
@@ -252,18 +253,18 @@ class Connection:
         self.made_at = now()
         self.heard_at = self.made_at
         self._unanswered_since = 0.0  # when the first request after heard_at was sent
-        self._greeted_at = 0.0  # when the first HELLO after heard_at was queued, if any
+        self._hello_at = 0.0  # when the first HELLO after heard_at was queued, if any
         self._outbox: deque[tuple[int, bytes]] = deque()
         self._now = now
 
-    def greet(self, request_id: int, cluster_id: int) -> None:
+    def send_hello(self, request_id: int, cluster_id: int) -> None:
         """Queues a HELLO, which asks the node for its id, the leader and the members."""
-        self.greeting_ids.add(request_id)
-        self.greeted_cluster_id = cluster_id
-        if not self._is_greeted():
+        self.hello_ids.add(request_id)
+        self.hello_cluster_id = cluster_id
+        if not self._is_hello_pending():
             # The time of queueing counts, not the time of sending, because the channel to a stopped
             # node can be full.
-            self._greeted_at = self._now()
+            self._hello_at = self._now()
         self._outbox.append((request_id, envelope.Hello(request_id, cluster_id).encode()))
 
     def ask_for_leader(self, request_id: int, cluster_id: int, other_than: int) -> None:
@@ -310,7 +311,7 @@ class Connection:
                 self._outbox.extendleft(reversed(batch))
                 return
             # A HELLO must not restart the time of calls that already wait.
-            expected = self.waiting or self.greeting_ids
+            expected = self.waiting or self.hello_ids
             expects_reply = any(key in expected or key in self.streams for key, _ in batch)
             if expects_reply and self._unanswered_since <= self.heard_at:
                 self._unanswered_since = now
@@ -337,9 +338,7 @@ class Connection:
         """Returns whether a queued frame must still be sent. A call that timed out before sending
         was reported as not applied, so it must not be sent. Closed watches are not sent either."""
         return (
-            request_id in self.waiting
-            or request_id in self.greeting_ids
-            or request_id in self.streams
+            request_id in self.waiting or request_id in self.hello_ids or request_id in self.streams
         )
 
     def receive(self) -> Iterator[bytes]:
@@ -377,13 +376,13 @@ class Connection:
     def is_doubtful(self, now: float) -> bool:
         """Returns whether a reply is overdue, so that the client must send a HELLO. The node may be
         stopped, or busy with one long request (Hash). Only a working node replies to the HELLO."""
-        return self._is_reply_overdue(now, SILENCE_S_MAX) and not self._is_greeted()
+        return self._is_reply_overdue(now, SILENCE_S_MAX) and not self._is_hello_pending()
 
     def is_silent(self, now: float) -> bool:
         """Returns whether a reply is overdue and the node has not replied to a HELLO either. The
         node may have been stopped. Only a message from the node ends this state, not the time-out
         of the calls."""
-        is_ignored = self._is_greeted() and now - self._greeted_at > DOUBT_S_MAX
+        is_ignored = self._is_hello_pending() and now - self._hello_at > DOUBT_S_MAX
         return is_ignored and self._is_reply_overdue(now, SILENCE_S_MAX)
 
     def is_slow(self, now: float) -> bool:
@@ -394,9 +393,9 @@ class Connection:
         is_expected = bool(self.waiting) or self._unanswered_since > self.heard_at
         return is_expected and now - max(self.heard_at, self._unanswered_since) > limit_s
 
-    def _is_greeted(self) -> bool:
+    def _is_hello_pending(self) -> bool:
         """Returns whether a HELLO is in flight and no message has arrived since."""
-        return self._greeted_at > self.heard_at
+        return self._hello_at > self.heard_at
 
     def is_overdue(self, now: float) -> bool:
         """Returns whether the node has not answered the first HELLO in time."""

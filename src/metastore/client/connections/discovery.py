@@ -13,34 +13,34 @@ from metastore.transport.addresses import address_for_client, folder_or_none, fo
 from metastore.transport.limits import RequestLimits
 from metastore.transport.protocol.envelope import MemberAddresses, TimelineId
 
-PAUSE_S_MIN = 0.02  # seconds of the first pause after a failure
-PAUSE_S_MAX = 0.5  # seconds; the pause doubles up to this value
+BACKOFF_S_MIN = 0.02  # seconds of the first backoff after a failure
+BACKOFF_S_MAX = 0.5  # seconds; the backoff doubles up to this value
 NO_LEADER = "the nodes know no leader; is a majority of them running?"
 QUARANTINED_S = 5.0  # seconds until the client tries a quarantined replica again
 ELECTION_S = 1.0  # seconds in which a new leader is expected after the loss of the old one
-# Redirects followed in a row before a pause. Two nodes can redirect to each other for a while.
+# Redirects followed in a row before a backoff. Two nodes can redirect to each other for a while.
 REDIRECTS_MAX = 2
 
 
-class Pause:
-    """A pause that doubles with every failure. The first success resets the pause."""
+class Backoff:
+    """A backoff that doubles with every failure. The first success resets the backoff."""
 
     __slots__ = ("_length_s", "until")
 
     def __init__(self) -> None:
-        self._length_s = PAUSE_S_MIN
+        self._length_s = BACKOFF_S_MIN
         self.until = 0.0
 
     def extend(self, now: float) -> None:
-        """Starts the next pause. Does nothing during a pause, so that several failures at the same
-        time count as one."""
+        """Starts the next backoff. Does nothing during a backoff, so that several failures at the
+        same time count as one."""
         if now < self.until:
             return
         self.until = now + self._length_s
-        self._length_s = min(self._length_s * 2, PAUSE_S_MAX)
+        self._length_s = min(self._length_s * 2, BACKOFF_S_MAX)
 
     def forget(self) -> None:
-        self._length_s = PAUSE_S_MIN
+        self._length_s = BACKOFF_S_MIN
         self.until = 0.0
 
 
@@ -63,16 +63,16 @@ class Discovery:
         self.reason = "no node has been reached yet"  # why there is no leader to send requests to
         # The error of a node that refused this client permanently.
         self.refusal: MetastoreError | None = None
-        self.pause = Pause()  # for all requests that need the leader
+        self.backoff = Backoff()  # for all requests that need the leader
         self._node_of: dict[str, int] = {}  # endpoint -> id of the node that answered there
-        self._pauses: dict[str, Pause] = {}  # endpoint -> pause after failures to reach it
+        self._backoffs: dict[str, Backoff] = {}  # endpoint -> backoff after failures to reach it
         self._redirects_count = 0
         self._answered: set[str] = set()  # endpoints where a node of the cluster has answered
         self._logged_leader_id = 0
         self._failed_leader = (0, 0.0)  # its id, and until when a new leader is expected
         self._lost_at: dict[str, float] = {}  # endpoint -> when a working connection broke
         # True while the client cannot reach the leader, and another node forwards requests to it.
-        self.is_detouring = False
+        self.is_forwarding = False
         self._quarantined: dict[
             str, float
         ] = {}  # endpoint -> time until which the client avoids it
@@ -128,14 +128,16 @@ class Discovery:
             self._forget_unlisted(endpoint)
         # Only the new or the old leader can replace the current leader id, because the report of a
         # follower can be outdated. An exception is a leader that the client cannot reach.
-        if node_id in (leader_id, self.leader_id) or not self.leader_id or self.is_detouring:
+        if node_id in (leader_id, self.leader_id) or not self.leader_id or self.is_forwarding:
             self.leader_id = leader_id
         if not self.leader_id:
             self.reason = NO_LEADER
         elif self.leader_id != self._logged_leader_id:
             found = self.leader_endpoint_or_none()
             # A follower can still report a leader that has failed.
-            if leader_id == node_id or not (found in self._pauses or found in self._silent_leaders):
+            if leader_id == node_id or not (
+                found in self._backoffs or found in self._silent_leaders
+            ):
                 self._logged_leader_id = self.leader_id
                 address = found and address_for_client(found)
                 LOG.info("leader found: node=%d endpoint=%s", self.leader_id, address)
@@ -144,12 +146,12 @@ class Discovery:
         """Returns whether the program gave this endpoint and a node of the cluster has used it. If
         another cluster answers there now, it has replaced the old one. An endpoint that was only
         reported by nodes proves nothing, because its address may now belong to another machine."""
-        places = self._answered | {member.client for member in self.members.values()}
-        return endpoint in self.given and endpoint in places
+        known = self._answered | {member.client for member in self.members.values()}
+        return endpoint in self.given and endpoint in known
 
     def have_others_failed(self, endpoint: str) -> bool:
         """Returns whether the last attempt to reach each other endpoint has failed."""
-        return all(other in self._pauses for other in self.endpoints() if other != endpoint)
+        return all(other in self._backoffs for other in self.endpoints() if other != endpoint)
 
     def forget_cluster(self) -> None:
         """Removes all information about a cluster that was replaced by another one."""
@@ -165,7 +167,7 @@ class Discovery:
         self._node_of.clear()
         self._answered.clear()
         self._quarantined.clear()
-        self.is_detouring = False
+        self.is_forwarding = False
 
     def on_redirect(self, endpoint: str, leader_id: int, now: float) -> None:
         """Processes the reply of a node that does not lead. `leader_id` is the leader that this
@@ -180,10 +182,10 @@ class Discovery:
         if not leader_id or self._redirects_count > REDIRECTS_MAX:
             self.leader_id = 0
             self.reason = "the nodes reached do not agree on a leader yet"
-            self.pause.extend(now)
+            self.backoff.extend(now)
 
     def on_unavailable(self, now: float) -> None:
-        self.pause.extend(now)
+        self.backoff.extend(now)
 
     def on_quarantined(self, endpoint: str, reason: str, now: float) -> None:
         """Avoids a quarantined replica for QUARANTINED_S seconds. Such a replica serves no clients
@@ -192,10 +194,10 @@ class Discovery:
         self.reason = reason
         if endpoint == self.leader_endpoint_or_none():
             self.leader_id = 0  # the node transfers its leadership, or has already done so
-            self.pause.extend(now)
+            self.backoff.extend(now)
 
     def on_served(self) -> None:
-        self.pause.forget()
+        self.backoff.forget()
         self._redirects_count = 0
 
     def on_lost(
@@ -205,12 +207,12 @@ class Discovery:
         now: float,
         *,
         is_refusal: bool = False,
-        pauses: bool = True,
+        backs_off: bool = True,
     ) -> None:
         """Processes the end of a connection or a failed attempt to connect.
 
         is_refusal: the node runs, but refuses this client.
-        pauses: the client waits before the next attempt to connect.
+        backs_off: the client waits before the next attempt to connect.
         """
         if is_refusal:
             self._refusing.add(endpoint)
@@ -225,19 +227,19 @@ class Discovery:
         if endpoint in self._node_of:
             self._lost_at[endpoint] = now
             self.suspect_leader(endpoint, now)
-        if pauses:
-            if endpoint not in self._pauses:  # once for each outage, not for each attempt
+        if backs_off:
+            if endpoint not in self._backoffs:  # once for each outage, not for each attempt
                 # A failover is routine, but only a person can end a refusal.
                 level = logging.WARNING if is_refusal else logging.INFO
                 text = "node lost: endpoint=%s reason=%s"
                 LOG.log(level, text, address_for_client(endpoint), reason)
-            self._pauses.setdefault(endpoint, Pause()).extend(now)
-        if endpoint == self.leader_endpoint_or_none() and not self.is_detouring:
+            self._backoffs.setdefault(endpoint, Backoff()).extend(now)
+        if endpoint == self.leader_endpoint_or_none() and not self.is_forwarding:
             self.leader_id = self._logged_leader_id = 0
         self._node_of.pop(endpoint, None)  # another node may answer there next
 
     def on_reached(self, endpoint: str) -> None:
-        self._pauses.pop(endpoint, None)
+        self._backoffs.pop(endpoint, None)
         self._lost_at.pop(endpoint, None)
         self._refusing.discard(endpoint)
 
@@ -269,12 +271,12 @@ class Discovery:
     def is_out_of_reach(self, endpoint: str, now: float) -> bool:
         """Returns whether the client fails to connect to the endpoint. Returns False during the
         first second after a working connection broke."""
-        is_failing = endpoint in self._pauses
+        is_failing = endpoint in self._backoffs
         return is_failing and now - self._lost_at.get(endpoint, -ELECTION_S) >= ELECTION_S
 
     def may_connect(self, endpoint: str, now: float) -> bool:
-        pause = self._pauses.get(endpoint)
-        return pause is None or now >= pause.until
+        backoff = self._backoffs.get(endpoint)
+        return backoff is None or now >= backoff.until
 
     def leader_endpoint_or_none(self) -> str | None:
         """Returns the endpoint of the leader, or None. Prefers an endpoint at which the leader has
@@ -302,7 +304,7 @@ class Discovery:
         """Removes all endpoints that are neither in the new member list of the leader nor given by
         the program. Keeps `endpoint`, at which the leader has answered, even if the leader
         advertises another address."""
-        places = {member.client for member in self.members.values()} | {*self.given, endpoint}
-        for by_endpoint in (self._node_of, self._pauses, self._lost_at):
-            for unlisted in by_endpoint.keys() - places:
+        known = {member.client for member in self.members.values()} | {*self.given, endpoint}
+        for by_endpoint in (self._node_of, self._backoffs, self._lost_at):
+            for unlisted in by_endpoint.keys() - known:
                 del by_endpoint[unlisted]

@@ -471,7 +471,7 @@ class Driver(ForkAware):
         if now - self._swept_at > SWEEP_S:
             router.sweep(now)
             self._swept_at = now
-        ready = self._wait_for_news(min(timeout_s, self.poll_timeout_s))
+        ready = self._poll_connections(min(timeout_s, self.poll_timeout_s))
         now = self._turned_at = self.now()
         self._receive(ready, now)
         router.send()  # now, because this may be the last turn
@@ -485,7 +485,7 @@ class Driver(ForkAware):
             if not connection.is_closed:
                 self._router.receive(connection, now)
 
-    def _wait_for_news(self, timeout_s: float) -> list[Connection]:
+    def _poll_connections(self, timeout_s: float) -> list[Connection]:
         nodes, poll = self._router.nodes, self._poll
         if self._polled_changes_count != nodes.changes_count:
             self._by_channel = {c.channel: c for c in nodes.connections.values()}

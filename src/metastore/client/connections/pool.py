@@ -19,7 +19,7 @@ QUESTION_S_MIN = 0.05  # seconds between two equal questions about the leader to
 REFRESH_S = 1.0  # seconds between two updates of the member list while there are no errors
 QUESTION_S_MAX = 3.0  # seconds after which the client repeats a question without a reply
 NEXT_ENDPOINT_S = 0.1  # seconds for an endpoint to answer before the client tries the next one
-DETOUR_S = 0.3  # seconds for the leader to answer before another node is asked to forward
+FORWARD_AFTER_S = 0.3  # seconds for the leader to answer before another node is asked to forward
 DIRECT_AGAIN_S = 5.0  # seconds between two attempts to reach the leader while another node forwards
 OLDER_TIMELINE = (
     "this node has the store from before a restore, and this client has used the restored one. "
@@ -46,8 +46,8 @@ class ConnectionPool:
         self._security = security
         self._with_old_key: set[str] = set()  # endpoints whose next connection uses the old secret
         self._request_ids = itertools.count(1)
-        self._greeted_at: dict[str, float] = {}
-        self._detour: Connection | None = None  # to the node that forwards to the leader
+        self._hello_at: dict[str, float] = {}
+        self._forwarder: Connection | None = None  # to the node that forwards to the leader
         self._avoided = ""  # the endpoint of the last node that could not forward
         # The endpoint of a leader that could not be reached, and when to try it again.
         self._unreached_leader = ""
@@ -75,21 +75,21 @@ class ConnectionPool:
         addresses one after the other. The client must receive the new addresses before the last old
         one stops working."""
         for endpoint, connection in self.connections.items():
-            is_due = now - self._greeted_at.get(endpoint, 0.0) > REFRESH_S
-            if is_due and connection.is_ready and not connection.greeting_ids:
-                self.greet(connection, now)
+            is_due = now - self._hello_at.get(endpoint, 0.0) > REFRESH_S
+            if is_due and connection.is_ready and not connection.hello_ids:
+                self.send_hello(connection, now)
 
-    def greet(self, connection: Connection, now: float) -> None:
+    def send_hello(self, connection: Connection, now: float) -> None:
         """Queues a HELLO. The client no longer waits for replies to earlier ones."""
-        connection.greeting_ids.clear()
-        self._greeted_at[connection.endpoint] = now
-        connection.greet(self.next_id(), self.discovery.cluster_id)
+        connection.hello_ids.clear()
+        self._hello_at[connection.endpoint] = now
+        connection.send_hello(self.next_id(), self.discovery.cluster_id)
 
     def leader_or_none(self, now: float) -> Connection | None:
         """Returns the connection for requests that need the leader, or None. If the client cannot
         reach the leader, returns the connection to a node that forwards requests; see
-        `is_detour`."""
-        if now < self.discovery.pause.until:
+        `is_forwarder`."""
+        if now < self.discovery.backoff.until:
             if not self.discovery.leader_id:
                 self.ask_everyone(now)
             return None
@@ -97,32 +97,32 @@ class ConnectionPool:
         direct = None if endpoint is None else self._direct_or_none(endpoint, now)
         if direct is not None and direct.is_ready and not direct.is_silent(now):
             # New requests must not overtake those that are still being forwarded.
-            if self._detour is not None and self._detour.has_forwarded():
+            if self._forwarder is not None and self._forwarder.has_forwarded():
                 return None
-            self._end_detour()
+            self._stop_forwarding()
             return direct
         if self._is_leader_out_of_reach(endpoint, direct, now):
-            return self._detour_or_none(now)
+            return self._forwarder_or_none(now)
         if direct is None or direct.is_silent(now):
             self.discovery.leader_id = 0
             self.ask_everyone(now)
         return None
 
-    def farewell_connection_or_none(self) -> Connection | None:
+    def connected_leader_or_none(self) -> Connection | None:
         """Returns the existing connection to the leader, or to the node that forwards to it.
         Returns None if there is none."""
         endpoint = self.discovery.leader_endpoint_or_none()
-        return self._detour or self.connections.get(endpoint or "")
+        return self._forwarder or self.connections.get(endpoint or "")
 
-    def is_detour(self, connection: Connection) -> bool:
+    def is_forwarder(self, connection: Connection) -> bool:
         """Returns whether the node of this connection forwards requests to the leader."""
-        return connection is self._detour
+        return connection is self._forwarder
 
     def _direct_or_none(self, endpoint: str, now: float) -> Connection | None:
         """Returns the connection to the leader itself. While another node forwards, the client
         tries to reach the leader only every DIRECT_AGAIN_S seconds. Otherwise a host name that
         cannot be resolved could delay all connections."""
-        if self._detour is not None and endpoint not in self.connections:
+        if self._forwarder is not None and endpoint not in self.connections:
             if endpoint == self._unreached_leader and now < self._next_dial_at:
                 return None
             self._unreached_leader, self._next_dial_at = endpoint, now + DIRECT_AGAIN_S
@@ -138,30 +138,30 @@ class ConnectionPool:
         if direct is None:
             return False
         if not direct.is_ready:
-            return now - direct.made_at > DETOUR_S
+            return now - direct.made_at > FORWARD_AFTER_S
         return direct.is_silent(now - ELECTION_S)  # after a crash, another node would lead by now
 
-    def _detour_or_none(self, now: float) -> Connection | None:
-        detour = self._detour
-        if detour is None or detour.is_silent(now):
-            detour = self.any_or_none(now, [self._avoided])
-        if detour is None:
+    def _forwarder_or_none(self, now: float) -> Connection | None:
+        forwarder = self._forwarder
+        if forwarder is None or forwarder.is_silent(now):
+            forwarder = self.any_or_none(now, [self._avoided])
+        if forwarder is None:
             self.discovery.leader_id = 0
             self.ask_everyone(now)
             return None
-        self._detour, self.discovery.is_detouring = detour, True
-        return detour
+        self._forwarder, self.discovery.is_forwarding = forwarder, True
+        return forwarder
 
-    def on_detour_failed(self, connection: Connection) -> None:
+    def on_forwarding_failed(self, connection: Connection) -> None:
         """Chooses another node to forward, because this one could not. Does nothing while this node
         still forwards other requests, because new requests must not overtake them."""
-        if connection is self._detour and not connection.has_forwarded():
-            self._avoided, self._detour = connection.endpoint, None
+        if connection is self._forwarder and not connection.has_forwarded():
+            self._avoided, self._forwarder = connection.endpoint, None
 
-    def _end_detour(self) -> None:
-        self._detour = None
+    def _stop_forwarding(self) -> None:
+        self._forwarder = None
         self._avoided = ""
-        self.discovery.is_detouring = False
+        self.discovery.is_forwarding = False
 
     def any_or_none(self, now: float, avoided: Sequence[str] = ()) -> Connection | None:
         """Returns the connection to the first endpoint that answers and has data, in the order
@@ -197,7 +197,7 @@ class ConnectionPool:
 
     def connection_or_none(self, endpoint: str, now: float) -> Connection | None:
         """Returns the connection to the endpoint, and creates it if necessary. Returns None during
-        the pause after a failure."""
+        the backoff after a failure."""
         connection = self.connections.get(endpoint)
         if connection is None and self.discovery.may_connect(endpoint, now):
             curve = self._next_curve_or_none(endpoint)
@@ -207,7 +207,7 @@ class ConnectionPool:
                 self.discovery.on_lost(endpoint, str(error), now)
                 return None
             connection = Connection(channel, endpoint, self._environment.now, curve)
-            self.greet(connection, now)
+            self.send_hello(connection, now)
             self.connections[endpoint] = connection
             self.changes_count += 1
         return connection
@@ -227,7 +227,7 @@ class ConnectionPool:
         return connection.curve in self._security.curves()[:-1]
 
     def on_welcome(self, connection: Connection, welcome: envelope.Welcome) -> None:
-        connection.greeting_ids.discard(welcome.request_id)
+        connection.hello_ids.discard(welcome.request_id)
         if self.discovery.cluster_id in (0, welcome.cluster_id):
             connection.refusal = self._follow_timeline(connection, welcome)
             if connection.refusal:
@@ -252,7 +252,7 @@ class ConnectionPool:
         if welcome.request_id == connection.question_id:
             connection.question_id = 0
             if welcome.leader_id not in (0, connection.other_than):
-                self.discovery.pause.until = 0.0  # the client has waited for this
+                self.discovery.backoff.until = 0.0  # the client has waited for this
 
     def _follow_timeline(self, connection: Connection, welcome: envelope.Welcome) -> str:
         """Moves the client to the timeline of this node if that has replaced the known one. Returns
@@ -282,8 +282,8 @@ class ConnectionPool:
         others = (other for other in self.connections.values() if other is not connection)
         return any(other.is_ready and not other.not_serving for other in others)
 
-    def on_greeting_failed(self, connection: Connection, failure: envelope.Error) -> None:
-        connection.greeting_ids.discard(failure.request_id)
+    def on_hello_failed(self, connection: Connection, failure: envelope.Error) -> None:
+        connection.hello_ids.discard(failure.request_id)
         text = f"{connection.address}: {failure.message or failure.code}"
         if failure.code == ErrorCode.WRONG_CLUSTER:
             self._on_other_cluster(connection, refusal_error(failure.code, text))
@@ -299,8 +299,8 @@ class ConnectionPool:
         """Processes the reply of a node that belongs to another cluster. If a cluster restored from
         a backup has replaced the old one, the client continues with the restored cluster."""
         now = self._environment.now()
-        if connection.greeted_cluster_id != self.discovery.cluster_id:
-            self.greet(connection, now)  # the HELLO had the id of the replaced cluster
+        if connection.hello_cluster_id != self.discovery.cluster_id:
+            self.send_hello(connection, now)  # the HELLO had the id of the replaced cluster
             return
         is_old_cluster_alive = any(
             other.is_ready and not other.check_broken() and not other.is_silent(now)
@@ -310,7 +310,7 @@ class ConnectionPool:
         if self.discovery.is_given_member(connection.endpoint) and not is_old_cluster_alive:
             self.discovery.forget_cluster()
             self.on_cluster_replaced(connection)
-            self.greet(connection, now)
+            self.send_hello(connection, now)
         elif connection.endpoint in self.discovery.given:
             self.discovery.refusal = error
         else:  # an address reported by a node, which leads to another cluster from this machine
@@ -321,10 +321,10 @@ class ConnectionPool:
         """Closes a connection. The caller must handle the calls that were in flight on it."""
         if self.connections.get(connection.endpoint) is connection:
             del self.connections[connection.endpoint]
-            self._greeted_at.pop(connection.endpoint, None)
+            self._hello_at.pop(connection.endpoint, None)
         self.changes_count += 1
-        if connection is self._detour:
-            self._detour = None
+        if connection is self._forwarder:
+            self._forwarder = None
         has_another_key = self._has_another_key(connection)
         if has_another_key:
             self._with_old_key.add(connection.endpoint)
@@ -333,7 +333,7 @@ class ConnectionPool:
             reason,
             now,
             is_refusal=bool(connection.refusal),
-            pauses=not has_another_key,
+            backs_off=not has_another_key,
         )
         connection.close()
 

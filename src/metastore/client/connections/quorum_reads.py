@@ -54,7 +54,7 @@ class QuorumReads:
         """Asks enough followers for a confirmation, which is valid only for calls that have already
         begun. Returns None, and sends nothing, if too few followers are available."""
         count = len(leader.voters) // 2
-        if not count or now < self._declined_until or self._nodes.is_detour(leader):
+        if not count or now < self._declined_until or self._nodes.is_forwarder(leader):
             return None
         followers = {
             one.node_id: one

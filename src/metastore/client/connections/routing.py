@@ -24,7 +24,7 @@ from contextlib import suppress
 
 from metastore.client.connections.client_keys import ClientSecurity
 from metastore.client.connections.connection import (
-    FAREWELL_MS_MAX,
+    SESSION_CLOSE_MS_MAX,
     SILENCE_S_MAX,
     Connection,
     PendingRequest,
@@ -79,7 +79,7 @@ _ARRAY_4, _UINT_64, _ARRAY_16 = 0x94, 0xCF, 0xDC
 _SMALL_ARRAY, _SMALL_ARRAY_MAX = 0x90, 15
 HEADER_BYTES_MAX = _HEADER.size + 2  # the surrounding array can need two more bytes
 
-NO_ANSWER = "no answer; is it running, and is the port of the node right?"
+NO_WELCOME = "no answer; is it running, and is the port of the node right?"
 SILENT = "it does not answer"
 NO_REPLY = "no reply in time; is a majority of the nodes running?"
 _TRY_LATER = frozenset((ErrorCode.NOT_LEADER, ErrorCode.UNAVAILABLE))
@@ -213,7 +213,7 @@ class Sessions:
         call.session = None
         call.request = call.plain_request
 
-    def farewell_or_none(self) -> PendingRequest | None:
+    def closing_or_none(self) -> PendingRequest | None:
         """Returns the call that closes the session, or None if there is no session."""
         self._settle()
         if self._session is None:
@@ -316,17 +316,17 @@ class Router:
             self._on_too_large(connection, call, limits.too_large(len(call.plain_request)))
             return
         # Every node can serve reads without forwarding them.
-        is_forwarded = self.nodes.is_detour(connection) and not call.is_read
+        is_forwarded = self.nodes.is_forwarder(connection) and not call.is_read
         connection.queue(self.nodes.next_id(), call, is_forwarded=is_forwarded)
 
     def _on_too_large(self, connection: Connection, call: PendingRequest, text: str) -> None:
         """Refuses a call only after a new WELCOME of the node. Another node with a higher limit may
         lead by now, and a call that is never sent gets no redirection."""
-        if call.doubted is connection and not connection.greeting_ids:
+        if call.doubted is connection and not connection.hello_ids:
             self._refuse(call, InvalidRequest(text))
             return
-        if not connection.greeting_ids:
-            self.nodes.greet(connection, self._now())
+        if not connection.hello_ids:
+            self.nodes.send_hello(connection, self._now())
         call.doubted, call.reason = connection, text
         self.parked.append(call)
 
@@ -366,8 +366,8 @@ class Router:
             self._on_welcome(connection, reply, now)
         elif reply.request_id in connection.confirming:
             self._quorum_reads.on_confirmation(connection, reply.request_id, b"", now)
-        elif reply.request_id in connection.greeting_ids:
-            self.nodes.on_greeting_failed(connection, reply)
+        elif reply.request_id in connection.hello_ids:
+            self.nodes.on_hello_failed(connection, reply)
         elif not self.watching.on_failure(connection, reply, now):
             self._on_failure(connection, reply, now)
 
@@ -375,7 +375,7 @@ class Router:
         was_leader = welcome.node_id == self.discovery.leader_id
         former = self.nodes.connections.get(self.discovery.leader_endpoint_or_none() or "")
         self.nodes.on_welcome(connection, welcome)
-        if not welcome.leader_id and (was_leader or not self.nodes.is_detour(connection)):
+        if not welcome.leader_id and (was_leader or not self.nodes.is_forwarder(connection)):
             self._move_reads(connection)
         is_new = not was_leader and welcome.leader_id == welcome.node_id == self.discovery.leader_id
         if is_new and former is not None and former.is_slow(now):
@@ -464,7 +464,7 @@ class Router:
         if failure.code in (ErrorCode.UNAVAILABLE, ErrorCode.OUTCOME_UNKNOWN):
             self.nodes.ask_for_leader(connection, failure.leader_id, now)  # its news end the pause
         if call.is_forwarded and failure.code in _TRY_LATER:
-            self.nodes.on_detour_failed(connection)
+            self.nodes.on_forwarding_failed(connection)
             self.discovery.on_unavailable(now)
             self._park(call)
         elif failure.code == ErrorCode.NOT_LEADER:
@@ -528,7 +528,7 @@ class Router:
             if failure := connection.channel.name_failure:
                 self._drop(connection, failure, now)
             elif connection.is_overdue(now):
-                self._drop(connection, NO_ANSWER, now)
+                self._drop(connection, NO_WELCOME, now)
             elif connection.is_silent(now):
                 self._on_silent(connection, now)
             elif connection.is_doubtful(now):
@@ -548,11 +548,11 @@ class Router:
         long call were sent again, the cluster would process it twice, and the call might never
         end."""
         self.watching.on_owing(connection)
-        self.nodes.greet(connection, now)
+        self.nodes.send_hello(connection, now)
         connection.send_queued()  # now, because the time for the reply has already started
 
     def _on_silent(self, connection: Connection, now: float) -> None:
-        self.discovery.on_silent(connection.endpoint, SILENT if connection.is_ready else NO_ANSWER)
+        self.discovery.on_silent(connection.endpoint, SILENT if connection.is_ready else NO_WELCOME)
         self._move_all(connection, sent_before=now - SILENCE_S_MAX)
         self.nodes.ask_everyone(now)
 
@@ -623,17 +623,17 @@ class Router:
             self._refuse(call, error)
         self.parked.clear()
         self.watching.close(error)
-        self._send_farewell()
+        self._close_session()
         for connection in self.nodes.connections.values():
             for call in connection.waiting.values():
                 end_call(call, error, "the client was closed")
         self.nodes.close()
 
-    def _send_farewell(self) -> None:
+    def _close_session(self) -> None:
         """Closes the session in the cluster, if this is possible without waiting."""
-        farewell = self._sessions.farewell_or_none()
-        leader = self.nodes.farewell_connection_or_none()
-        if farewell is not None and leader is not None and leader.is_ready:
-            self._queue(leader, farewell)
+        closing = self._sessions.closing_or_none()
+        leader = self.nodes.connected_leader_or_none()
+        if closing is not None and leader is not None and leader.is_ready:
+            self._queue(leader, closing)
             leader.send_queued()
-            leader.close(FAREWELL_MS_MAX)
+            leader.close(SESSION_CLOSE_MS_MAX)

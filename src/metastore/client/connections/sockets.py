@@ -40,7 +40,7 @@ NO_SOCKET = "no more ZeroMQ sockets in this process ({}); close clients, or shar
 LOOKUP_POLL_S = 0.002  # between two checks of a host name that is being resolved
 # The first socket of a process also needs those of the context and its threads.
 PIPES_NEEDED = 16  # two descriptors each
-NO_ROOM = (
+NO_DESCRIPTORS = (
     "this process has too few file descriptors left for a connection; close some, or raise the "
     "limit (ulimit -n)"
 )
@@ -212,7 +212,7 @@ class SocketPoll:
             os.close(self._wake_writer)
 
 
-def has_room() -> bool:
+def has_descriptors() -> bool:
     """Returns whether the process can open the file descriptors for another ZeroMQ socket.
 
     If libzmq cannot open one, it ends the whole process with SIGABRT. This function tries more than

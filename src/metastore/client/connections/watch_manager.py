@@ -62,7 +62,7 @@ class WatchManager:
         `reopen`, because the child may never read them."""
         self.streams = dict(parent.streams)
         for stream in self.streams:
-            stream.on_news, stream.is_answered = None, False
+            stream.on_update, stream.is_answered = None, False
 
     def reopen(self, stream: WatchState, revision: int) -> None:
         self._cancel(stream)

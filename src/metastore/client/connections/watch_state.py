@@ -25,8 +25,8 @@ class EventBatch(NamedTuple):
 
 
 class WatchState:
-    """The state of one watch. While no node serves the watch, `endpoint` is "" and `stale_reason` is the
-    reason."""
+    """The state of one watch. While no node serves the watch, `endpoint` is "" and `stale_reason`
+    is the reason."""
 
     def __init__(self, key: bytes, range_end: bytes, start_revision: int, flags: int) -> None:
         self.key = key
@@ -52,7 +52,7 @@ class WatchState:
         self.stale_reason = "no node has been reached yet"
         self.accepted_revision = 0  # the revision of the node when it accepted the watch
         # Called by the driving thread after each change, while the driver's lock is held.
-        self.on_news: Callable[[], None] | None = None
+        self.on_update: Callable[[], None] | None = None
         self._flags = flags
         self._batches: deque[EventBatch] = deque()
         self._fragments: list[WatchEvent] = []  # events of a revision that is not complete yet
@@ -156,13 +156,13 @@ class WatchState:
         self.notify()
 
     def notify(self) -> None:
-        if self.on_news is not None:
-            self.on_news()
+        if self.on_update is not None:
+            self.on_update()
 
     def has_batch(self) -> bool:
         return bool(self._batches)
 
-    def has_news(self) -> bool:
+    def has_updates(self) -> bool:
         return bool(self._batches) or self.error is not None or self.is_closed
 
     def is_ready(self) -> bool:

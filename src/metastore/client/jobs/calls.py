@@ -29,7 +29,7 @@ from typing import Any, ClassVar, Protocol
 from metastore.client.errors import ClientClosed, LeaseLost
 from metastore.client.jobs.function import Function
 from metastore.client.leases.background import AsyncSignal
-from metastore.client.leases.lease_state import LeaseEntry
+from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.recipes.leader import start_task
 from metastore.integrations.servers import run_contexts
 
@@ -62,15 +62,15 @@ class Call:
         function: What to call.
         make_argument: Returns the argument of the function. Gets this call and the signal `stop`,
             which is a threading.Event for a plain function, and an AsyncSignal for a coroutine.
-        entry: The right of this process to make the call.
+        leased: The right of this process to make the call.
     """
 
     def __init__(
-        self, function: Function, make_argument: Callable[["Call", Any], object], entry: LeaseEntry
+        self, function: Function, make_argument: Callable[["Call", Any], object], leased: LeasedKey
     ) -> None:
-        self.entry = entry
+        self.leased = leased
         self.stop = threading.Event()
-        self.started_at = entry.lease.now()  # set again when it begins
+        self.started_at = leased.lease.now()  # set again when it begins
         self.duration_s: float | None = None  # until it has ended
         # Whether the function has given up because of its process, and not because of its work.
         self.was_interrupted = False
@@ -101,15 +101,15 @@ class Call:
         failure, self._failure, self._coroutine = self._failure, None, None
         if failure is not None:
             is_reaction = isinstance(failure, _REACTIONS)
-            is_stopped = self.stop.is_set() or self.entry.is_lost
+            is_stopped = self.stop.is_set() or self.leased.is_lost
             self.was_interrupted = (is_stopped and is_reaction) or _is_caused_by_exit(failure)
         return failure
 
     def check(self) -> None:
         """Raises LeaseLost if the function must end."""
-        self.entry.check()
+        self.leased.check()
         if self.stop.is_set():
-            raise LeaseLost(self.entry.lease.id, "the run was asked to stop")
+            raise LeaseLost(self.leased.lease.id, "the run was asked to stop")
 
     def interrupt(self, *, cancels: bool = False) -> None:
         """Asks the function to end. With `cancels`, also cancels a coroutine."""
@@ -162,18 +162,18 @@ class Call:
         return [frame for frame, _ in traceback.walk_stack(innermost)] if innermost else []
 
     def _begin(self) -> bool:
-        if self.stop.is_set() or self.entry.is_lost or not self._gate.acquire(blocking=False):
+        if self.stop.is_set() or self.leased.is_lost or not self._gate.acquire(blocking=False):
             return False
-        self.started_at = self.entry.lease.now()
+        self.started_at = self.leased.lease.now()
         self.has_begun = True
         _CALLING.set((*_CALLING.get(), self))
         return True
 
     def _end(self, failure: BaseException | None) -> None:
         self._failure, self._on_interrupt, self._greenlet = failure, bool, None
-        if os.getpid() != self.entry.process_id and failure is not None:
+        if os.getpid() != self.leased.process_id and failure is not None:
             raise failure  # the function has forked, and this is the child
-        self.duration_s = self.entry.lease.now() - self.started_at
+        self.duration_s = self.leased.lease.now() - self.started_at
 
     def _run_in_thread(self, loop: asyncio.AbstractEventLoop | None) -> None:
         self._thread_id = threading.get_ident()

@@ -83,9 +83,9 @@ class Dispatcher(ABC):
                 f"time_limit_s must be seconds above 0, or None, not {time_limit_s!r}"
             )
         self._program = client._make_backend()  # also keeps the client in memory
-        self.keeper, self.namespace = self._program.keeper, self._program.namespace
-        self.keeper.check_open()
-        if not self.keeper.environment.has_threads:
+        self.renewer, self.namespace = self._program.renewer, self._program.namespace
+        self.renewer.check_open()
+        if not self.renewer.environment.has_threads:
             raise ClientMisused("a simulated cluster has no threads; use a LocalCluster")
         self.name = name
         self.function = function
@@ -126,7 +126,7 @@ class Dispatcher(ABC):
         """Starts in this process, which can be a child of the one that has declared it."""
         if not self.is_stopped:
             self.process_id = os.getpid()
-            runner = Runner.join(self.keeper)
+            runner = Runner.join(self.renewer)
             self.backend, self._runner = RunnerBackend(runner, self.namespace), runner
             runner.start(self._run)
 
@@ -154,7 +154,7 @@ class Dispatcher(ABC):
         return self not in _DISPATCHERS or self.process_id != os.getpid()
 
     def has_store_of(self, other: "Dispatcher | Backend") -> bool:
-        return not {*self.keeper.driver.endpoints}.isdisjoint(other.keeper.driver.endpoints)
+        return not {*self.renewer.driver.endpoints}.isdisjoint(other.renewer.driver.endpoints)
 
     @property
     def is_calling_here(self) -> bool:
@@ -162,7 +162,7 @@ class Dispatcher(ABC):
         return any(call.is_calling_here for call in list(self._calls))
 
     async def _run(self) -> None:
-        while not (self.is_stopped or self.keeper.is_closing):
+        while not (self.is_stopped or self.renewer.is_closing):
             try:
                 await self._wait_until_fit()
                 if self.can_begin:
@@ -183,7 +183,7 @@ class Dispatcher(ABC):
         self._on_end()
 
     async def _back_off(self, error: Exception) -> None:
-        if self.is_stopped or self.keeper.is_closing:
+        if self.is_stopped or self.renewer.is_closing:
             return
         self.is_busy, self.idle_after = bool(self._calls), math.inf
         text = "a %s cannot run, trying again in %g s name=%r: %s"
@@ -215,21 +215,21 @@ class Dispatcher(ABC):
     async def wait(self, deadline: float = math.inf) -> None:
         """Waits at most until the deadline. Returns earlier after `wake`, after an event of an open
         watch, and whenever `ended_calls` may have work. Raises ClientClosed."""
-        self.keeper.check_open()
+        self.renewer.check_open()
         for call, late_at in self._calls.items():
             if call.has_begun:
                 deadline = min(deadline, late_at, call.started_at + self.time_limit_s)
             else:
                 begun_by = call.started_at + self.ttl_s
-                deadline = min(deadline, late_at, begun_by, self.keeper.now() + self.time_limit_s)
+                deadline = min(deadline, late_at, begun_by, self.renewer.now() + self.time_limit_s)
         if not self._is_woken:
             await pause(deadline)
         self._is_woken = False
 
     async def rest(self, seconds: float) -> None:
         """Waits for this time, or until the dispatcher is stopped."""
-        deadline = self.keeper.now() + seconds
-        while self.keeper.now() < deadline and not self.is_stopped:
+        deadline = self.renewer.now() + seconds
+        while self.renewer.now() < deadline and not self.is_stopped:
             await pause(deadline)
 
     async def persist(
@@ -242,7 +242,7 @@ class Dispatcher(ABC):
                 return await request()
             except (Unavailable, OutcomeUnknown) as error:
                 check()
-                self.keeper.check_open()
+                self.renewer.check_open()
                 if not has_warned:
                     has_warned = True
                     LOG.warning(
@@ -258,7 +258,7 @@ class Dispatcher(ABC):
         if self._abandoned:
             self._abandoned = [call for call in self._abandoned if not call.is_done]
         is_fit = not self._is_blocked and len(self._abandoned) < self.abandoned_max
-        return is_fit and not (self.is_stopped or self.keeper.is_closing)
+        return is_fit and not (self.is_stopped or self.renewer.is_closing)
 
     def begin(self, call: Call, late_after_s: float) -> None:
         """Begins a call, which `ended_calls` returns later. Without a time limit, a call that takes
@@ -267,7 +267,8 @@ class Dispatcher(ABC):
         self._calls[call] = (
             call.started_at + late_after_s if self.time_limit_s == math.inf else math.inf
         )
-        if self.is_stopped:  # looked at after the entry, because `stop` does it in the other order
+        # Looked at after the LeasedKey, because `stop` does it in the other order.
+        if self.is_stopped:
             call.interrupt()
         try:
             if self._runner is not None:
@@ -282,12 +283,12 @@ class Dispatcher(ABC):
     def ended_calls(self) -> list[tuple[Call, BaseException | None]]:
         """Returns the calls that are over, each with its exception. A call that has exceeded its
         time limit has TimedOut, and is not `is_done`. One without `has_begun` is no attempt."""
-        now, ended = self.keeper.now(), list[tuple[Call, BaseException | None]]()
+        now, ended = self.renewer.now(), list[tuple[Call, BaseException | None]]()
         for call, late_at in self._calls.items():
             age_s = now - call.started_at
             if call.is_done:
                 ended.append((call, call.take_failure()))
-            elif (call.stop.is_set() or call.entry.is_lost) and call.withdraw():
+            elif (call.stop.is_set() or call.leased.is_lost) and call.withdraw():
                 ended.append((call, None))
             elif age_s >= self.ttl_s and call.withdraw():
                 ended.append((call, None))
@@ -345,10 +346,10 @@ class Dispatcher(ABC):
         else:
             with suppress(RuntimeError):  # the loop is closed
                 self.loop.call_soon_threadsafe(unblock)
-        while not (self.can_begin or self.is_stopped or self.keeper.is_closing):
+        while not (self.can_begin or self.is_stopped or self.renewer.is_closing):
             if self.loop is not None and self.loop.is_closed():
                 self.stop()
-            await self.wait(self.keeper.now() + BACKOFF_S_MIN)
+            await self.wait(self.renewer.now() + BACKOFF_S_MIN)
 
 
 def _running_loop(kind: str) -> asyncio.AbstractEventLoop:

@@ -16,7 +16,7 @@ from metastore.client.jobs.calls import Threads
 from metastore.client.jobs.dispatcher import LOG, Dispatcher, dispatchers
 from metastore.client.jobs.servers import start_or_defer
 from metastore.client.leases.background import AsyncSignal
-from metastore.client.leases.keeper import Keeper
+from metastore.client.leases.renewer import LeaseRenewer
 from metastore.client.process_bound import AsyncOnly, ProcessBound
 from metastore.client.recipes.leader import start_task
 
@@ -46,7 +46,7 @@ class BaseHandle(ProcessBound, Generic[Started]):
         dispatcher.stop()
         deadline = math.inf if timeout_s is None else time.monotonic() + timeout_s
         while not dispatcher.has_ended and time.monotonic() < deadline:
-            if dispatcher.is_calling_here or dispatcher.keeper.driver.is_interrupted():
+            if dispatcher.is_calling_here or dispatcher.renewer.driver.is_interrupted():
                 return
             yield POLL_INTERVAL_S
 
@@ -128,18 +128,18 @@ class AsyncHandle(BaseHandle[Started], AsyncOnly):
             await asyncio.sleep(pause_s)
 
 
-def must_close_later(keeper: Keeper) -> bool:
+def must_close_later(renewer: LeaseRenewer) -> bool:
     """Returns whether `close` must wait for runs, but cannot do so here: in one of these runs, or
     in a signal handler that has interrupted the client."""
-    own = [one for one in dispatchers() if one.keeper is keeper]
+    own = [one for one in dispatchers() if one.renewer is renewer]
     is_in_run = any(one.is_calling_here for one in own)
-    return is_in_run or (bool(own) and keeper.driver.is_interrupted())
+    return is_in_run or (bool(own) and renewer.driver.is_interrupted())
 
 
-def finish_runs(keeper: Keeper, timeout_s: float | None) -> Iterator[float]:
+def finish_runs(renewer: LeaseRenewer, timeout_s: float | None) -> Iterator[float]:
     """Stops the jobs and consumers of a client. Yields the seconds that the caller must sleep,
     until their runs have ended. The client stays open meanwhile, because the functions use it."""
-    return finish([one for one in dispatchers() if one.keeper is keeper], timeout_s)
+    return finish([one for one in dispatchers() if one.renewer is renewer], timeout_s)
 
 
 def finish(stopped: Iterable[Dispatcher], timeout_s: float | None) -> Iterator[float]:
@@ -167,7 +167,7 @@ def finish(stopped: Iterable[Dispatcher], timeout_s: float | None) -> Iterator[f
             one.awaited_until = -math.inf
 
 
-@atexit.register  # runs before the hook of the keeper, which was registered earlier
+@atexit.register  # runs before the hook of the renewer, which was registered earlier
 def _finish_at_exit() -> None:
     with suppress(KeyboardInterrupt):  # the runs then count as interrupted
         for pause_s in finish(dispatchers(), None):

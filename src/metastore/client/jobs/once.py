@@ -22,7 +22,7 @@ from metastore.client.jobs.record import Election, StoredRecord, result_of, wall
 from metastore.client.jobs.schedule import to_datetime
 from metastore.client.jobs.tick import make_tick
 from metastore.client.leases.background import AsyncSignal
-from metastore.client.leases.lease_state import LeaseEntry
+from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.process_bound import check_process
 from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.contender import REQUEST_S_MIN
@@ -43,7 +43,7 @@ class Once:
     ) -> None:
         check_timeout(timeout_s)
         self._backend = client._make_backend()
-        self._keeper = self._backend.keeper
+        self._renewer = self._backend.renewer
         self._election = Election(client, ONCE + to_name(name), ttl_s)
         self._stored = StoredRecord(self._backend, ONCE, name)
         self._function = Function(function)
@@ -66,38 +66,38 @@ class Once:
 
     async def _load(self) -> None:
         left_s = max(REQUEST_S_MIN, self._deadline - self._backend.now())
-        await self._stored.load(min(left_s, self._keeper.timeout_s))
+        await self._stored.load(min(left_s, self._renewer.timeout_s))
 
-    async def _win(self) -> LeaseEntry:
-        entry = await self._persist(partial(self._election.win, b"", self._deadline))
-        if entry is None:
+    async def _win(self) -> LeasedKey:
+        leased = await self._persist(partial(self._election.win, b"", self._deadline))
+        if leased is None:
             text = f"{self._name!r} was not done within {self._timeout_s:g} s"
             raise TimedOut(f"{text}; another call runs it")
-        with self._keeper.lock:
-            self._keeper.stoppable.add(entry)
-        return entry
+        with self._renewer.lock:
+            self._renewer.stoppable.add(leased)
+        return leased
 
-    async def _work(self, entry: LeaseEntry) -> None:
+    async def _work(self, leased: LeasedKey) -> None:
         """Calls the function, unless the job is done. Raises the exception of the function."""
         await self._persist(self._load)  # the process for which this one has waited may be done
-        if (run := await self._claim(entry)) is None:
+        if (run := await self._claim(leased)) is None:
             return
         argument = partial(make_tick, to_datetime(run.tick_ms), self._stored.revision, run.attempt)
-        call = self._election.call = Call(self._function, argument, entry)
-        self._keeper.check_open()  # a `close` before this point has found no call to tell
+        call = self._election.call = Call(self._function, argument, leased)
+        self._renewer.check_open()  # a `close` before this point has found no call to tell
         process_id = os.getpid()
         cancellation = await self._make(call)
         check_process(process_id)  # the function has forked, and returned in the child
         failure = call.take_failure()
         if not call.has_begun:
-            failure = LeaseLost(entry.lease.id, "it ended before the run began")
+            failure = LeaseLost(leased.lease.id, "it ended before the run began")
         result = result_of(run, call, failure)
         store = partial(self._stored.update, partial(_with_result, result), ended=result)
         if failure is None and cancellation is None:
             self._run = run
-            await self._persist(store, entry)
+            await self._persist(store, leased)
             return
-        is_replaced = not call.has_begun or (result.outcome == INTERRUPTED and entry.is_lost)
+        is_replaced = not call.has_begun or (result.outcome == INTERRUPTED and leased.is_lost)
         if call.has_begun:
             with suppress(
                 MetastoreError
@@ -108,7 +108,7 @@ class Once:
         if failure is not None and not is_replaced:
             raise failure
 
-    async def _claim(self, entry: LeaseEntry) -> Run | None:
+    async def _claim(self, leased: LeasedKey) -> Run | None:
         """Returns the run that may begin, or None if the job is done."""
         before = self._stored.record.current or self._stored.record.last
         run = self._stored.new_run(wall_ms(self._backend), before.attempt + 1 if before else 1)
@@ -116,11 +116,11 @@ class Once:
         def claim(record: Record) -> Record | None:
             if _has_succeeded(record):  # perhaps late, while a process that has now ended ran it
                 return replace(record, current=None) if record.current else None
-            own = {"writer": entry.revision, "function": self._function.origin}
+            own = {"writer": leased.revision, "function": self._function.origin}
             return replace(record, current=run, runs_count=run.number, **own)
 
-        # A program can make any number of these records, so they must not fill the reserve.
-        await self._persist(partial(self._stored.update, claim, leader=entry, uses_reserve=False))
+        # A program can make any number of these records, so they must not fill the headroom.
+        await self._persist(partial(self._stored.update, claim, leader=leased, uses_headroom=False))
         return run if run.is_same(self._stored.record.current) else None
 
     async def _make(self, call: Call) -> BaseException | None:
@@ -129,7 +129,7 @@ class Once:
         return None
 
     async def _persist(
-        self, request: Callable[[], Awaitable[T]], succeeded: LeaseEntry | None = None
+        self, request: Callable[[], Awaitable[T]], succeeded: LeasedKey | None = None
     ) -> T:
         """Repeats a request during an outage, until the time limit. The result of a function that
         has `succeeded` waits at least as long as its lease."""
@@ -137,7 +137,7 @@ class Once:
             try:
                 return await request()
             except (LeaseLost, Unavailable, OutcomeUnknown) as error:
-                self._keeper.check_open()
+                self._renewer.check_open()
                 if self._backend.now() >= self._deadline and (not succeeded or succeeded.is_lost):
                     text = f"{self._name!r} was not done within {self._timeout_s:g} s: {error}"
                     if succeeded:
@@ -155,20 +155,20 @@ class AsyncOnce(Once):
     """One call of `once` of the asyncio client. A plain function runs in a thread."""
 
     async def _make(self, call: Call) -> BaseException | None:
-        loop, news, cancellation = asyncio.get_running_loop(), AsyncSignal(), None
+        loop, finished, cancellation = asyncio.get_running_loop(), AsyncSignal(), None
 
         def report() -> None:
             with suppress(RuntimeError):  # the loop is closed
-                loop.call_soon_threadsafe(news.set)
+                loop.call_soon_threadsafe(finished.set)
 
         call.start(Threads(), loop, contextvars.copy_context(), report)
         while not call.is_done:  # also after a cancellation: the next run must not begin before
             try:
-                await news.wait()
+                await finished.wait()
             except asyncio.CancelledError as error:
                 cancellation = error
                 call.interrupt(cancels=True)
-            news.clear()
+            finished.clear()
         return cancellation
 
 

@@ -25,7 +25,7 @@ from metastore.client.jobs.record import Election, StoredRecord, result_of, wall
 from metastore.client.jobs.runner import RunnerWatch
 from metastore.client.jobs.schedule import Schedule, to_datetime, to_schedule
 from metastore.client.jobs.tick import make_tick
-from metastore.client.leases.lease_state import LeaseEntry
+from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.recipes.backend import Backend, HasBackend
 
 ATTEMPTS_MAX = 3  # of one tick
@@ -84,11 +84,11 @@ class Scheduler(Dispatcher):
         self._stored = StoredRecord(self.backend, EVERY, self._short_name)
         try:
             win = partial(election.win, self.function.origin.encode(errors="replace"))
-            if entry := await self.persist(win, self._check_running):
-                entry.protects_work, self.idle_after = False, -1
+            if leased := await self.persist(win, self._check_running):
+                leased.protects_work, self.idle_after = False, -1
                 while self.can_begin:
                     with suppress(Compacted):
-                        await self._lead(election, entry)
+                        await self._lead(election, leased)
         except LeaseLost:
             await election.resign()
             await self.rest(RETRY_S)
@@ -98,11 +98,11 @@ class Scheduler(Dispatcher):
         else:
             await election.resign()
 
-    def _check_running(self, entry: LeaseEntry | None = None) -> None:
-        if entry is not None:
-            entry.check()
+    def _check_running(self, leased: LeasedKey | None = None) -> None:
+        if leased is not None:
+            leased.check()
         if self.is_stopped:
-            raise LeaseLost(entry.lease.id if entry else 0, "the job was stopped")
+            raise LeaseLost(leased.lease.id if leased else 0, "the job was stopped")
 
     async def _meet_leader(self, key: bytes) -> None:
         for item in await self.backend.range(key, b""):
@@ -119,14 +119,14 @@ class Scheduler(Dispatcher):
             )
             LOG.warning(text, self.name, self.function.origin, origin)
 
-    async def _lead(self, election: Election, entry: LeaseEntry) -> None:
+    async def _lead(self, election: Election, leased: LeasedKey) -> None:
         """Runs ticks until this process must stop leading."""
-        stored, check = self._stored, partial(self._check_running, entry)
+        stored, check = self._stored, partial(self._check_running, leased)
         loaded_at = await self.persist(stored.load, check)
         refreshes = -1
         async with self.backend.watch(stored.key, b"", loaded_at + 1) as watch:
             while self.can_begin:
-                entry.check()
+                leased.check()
                 if _newest_revision(watch) > max(stored.revision, loaded_at) or (
                     0 <= refreshes < self.refreshes
                 ):
@@ -134,11 +134,11 @@ class Scheduler(Dispatcher):
                     loaded_at = await self.persist(stored.load, check)
                     continue
                 refreshes = self.refreshes
-                if pause_s := await self._turn(election, entry):
+                if pause_s := await self._step(election, leased):
                     self.idle_after = -1 if self._repeat else refreshes
-                    await self.wait(self.keeper.now() + min(pause_s, PAUSE_S_MAX))
+                    await self.wait(self.renewer.now() + min(pause_s, PAUSE_S_MAX))
 
-    async def _turn(self, election: Election, entry: LeaseEntry) -> float:
+    async def _step(self, election: Election, leased: LeasedKey) -> float:
         """Takes one step, or returns the seconds until the next one is due."""
         record, now_ms = self._stored.record, wall_ms(self.backend)
         self.due_ms = math.inf if record.is_paused else self._due_ms(record, now_ms)
@@ -146,34 +146,34 @@ class Scheduler(Dispatcher):
         if record.is_paused and interrupted and interrupted.tick_ms == record.last_tick_ms:
             interrupted = None  # a pause holds back the ticks of the schedule, but no requested run
         self._repeat = self._repeat if interrupted else None
-        if record.writer != entry.revision:
-            await self._update(entry, partial(self._taken_over, entry, now_ms))
+        if record.writer != leased.revision:
+            await self._update(leased, partial(self._taken_over, leased, now_ms))
             self._compare_origin(record.function)
         elif record.resumed_ms:
-            await self._store_next_tick(entry, record, now_ms)
+            await self._store_next_tick(leased, record, now_ms)
         elif record.current is not None:
-            await self._store_interruption(entry, replace(record.current, error=NO_RESULT))
+            await self._store_interruption(leased, replace(record.current, error=NO_RESULT))
         elif interrupted is not None:
-            if (pause_s := self._repeat_at(interrupted) - self.keeper.now()) > 0:
+            if (pause_s := self._repeat_at(interrupted) - self.renewer.now()) > 0:
                 return pause_s
-            await self._tick(election, entry, interrupted.tick_ms, interrupted.attempt + 1)
+            await self._tick(election, leased, interrupted.tick_ms, interrupted.attempt + 1)
         elif self.due_ms <= now_ms:  # one run stands for all ticks that were missed
             tick_ms = max(int(self.due_ms), self.schedule.latest(now_ms))
             ticks = {"last_tick_ms": tick_ms, "next_tick_ms": self.schedule.after(now_ms)}
-            await self._tick(election, entry, tick_ms, 1, is_requested=False, **ticks)
+            await self._tick(election, leased, tick_ms, 1, is_requested=False, **ticks)
         elif record.is_requested:
             tick_ms = now_ms + (now_ms == record.settled_tick_ms)
-            await self._tick(election, entry, tick_ms, 1, is_requested=False)
+            await self._tick(election, leased, tick_ms, 1, is_requested=False)
         elif not record.is_paused and record.next_tick_ms != self.due_ms:
-            await self._store_next_tick(entry, record, now_ms)
+            await self._store_next_tick(leased, record, now_ms)
         else:
             self._report_clock(record, now_ms)
             return (self.due_ms - now_ms) / 1000
         return 0
 
-    async def _store_next_tick(self, entry: LeaseEntry, record: Record, now_ms: int) -> None:
+    async def _store_next_tick(self, leased: LeasedKey, record: Record, now_ms: int) -> None:
         changed = replace(record, next_tick_ms=self._due_ms(record, now_ms), resumed_ms=0)
-        await self._update(entry, lambda found: changed if found == record else None)
+        await self._update(leased, lambda found: changed if found == record else None)
 
     def _due_ms(self, record: Record, now_ms: int) -> int:
         """Returns the next tick. It is in the past if ticks were missed."""
@@ -199,30 +199,30 @@ class Scheduler(Dispatcher):
     def _repeat_at(self, run: Run) -> float:
         if self._repeat is None or not run.is_same(self._repeat[0]):
             delay_s = REPEAT_DELAY_S * 2 ** min(run.attempt - 1, ATTEMPTS_MAX)
-            self._repeat = (run, self.keeper.now() + delay_s)
+            self._repeat = (run, self.renewer.now() + delay_s)
         return self._repeat[1]
 
-    def _taken_over(self, entry: LeaseEntry, now_ms: int, record: Record) -> Record:
+    def _taken_over(self, leased: LeasedKey, now_ms: int, record: Record) -> Record:
         # After a change of the schedule, a tick of the old one runs only if it is overdue.
         is_kept = record.schedule == self.schedule.text or record.next_tick_ms <= now_ms
         record = replace(record, next_tick_ms=record.next_tick_ms if is_kept else 0)
         return replace(
             record,
-            writer=entry.revision,
+            writer=leased.revision,
             function=self.function.origin,
             schedule=self.schedule.text,
             leading_since_ms=now_ms,
             next_tick_ms=self._due_ms(record, now_ms),
         )
 
-    async def _update(self, entry: LeaseEntry, change: Callable[[Record], Record | None]) -> bool:
-        update = partial(self._stored.update, change, leader=entry)
+    async def _update(self, leased: LeasedKey, change: Callable[[Record], Record | None]) -> bool:
+        update = partial(self._stored.update, change, leader=leased)
         # After a stop, a claim must still get its answer, or its tick counts as interrupted.
-        check = entry.check if self.is_busy else partial(self._check_running, entry)
+        check = leased.check if self.is_busy else partial(self._check_running, leased)
         return await self.persist(update, check)
 
     async def _tick(
-        self, election: Election, entry: LeaseEntry, tick_ms: int, attempt: int, **changes: Any
+        self, election: Election, leased: LeasedKey, tick_ms: int, attempt: int, **changes: Any
     ) -> None:
         """Claims a run together with the `changes` of the record, makes it, and stores its end."""
         before = self._stored.record
@@ -239,18 +239,18 @@ class Scheduler(Dispatcher):
             return replace(record, current=None, **undone) if run.is_same(record.current) else None
 
         # Set before the look at `can_begin`, because `close` does the same in the other order.
-        self.is_busy = entry.protects_work = True
+        self.is_busy = leased.protects_work = True
         try:
-            if self.can_begin and await self._update(entry, claim):
-                call, failure = await self._call(election, entry, run)
+            if self.can_begin and await self._update(leased, claim):
+                call, failure = await self._call(election, leased, run)
                 if not call.has_begun:
-                    await self._store_end(entry, give_back, None)
+                    await self._store_end(leased, give_back, None)
                 elif (result := result_of(run, call, failure)).outcome == INTERRUPTED:
-                    await self._store_interruption(entry, result)
+                    await self._store_interruption(leased, result)
                 else:
-                    await self._store_result(entry, result, failure)
+                    await self._store_result(leased, result, failure)
         finally:
-            self.is_busy = entry.protects_work = False
+            self.is_busy = leased.protects_work = False
 
     def _late_after_ms(self, record: Record, now_ms: int) -> int:
         if self.time_limit_s != math.inf:
@@ -259,11 +259,11 @@ class Scheduler(Dispatcher):
         return max(LATE_MS_MIN, LATE_FACTOR * record.usual_ms, until_next_ms)
 
     async def _call(
-        self, election: Election, entry: LeaseEntry, run: Run
+        self, election: Election, leased: LeasedKey, run: Run
     ) -> tuple[Call, BaseException | None]:
         time = to_datetime(run.tick_ms, self.schedule.zone)
         argument = partial(make_tick, time, self._stored.revision, run.attempt)
-        election.call = Call(self.function, argument, entry)
+        election.call = Call(self.function, argument, leased)
         self.begin(election.call, (run.late_after_ms or 0) / 1000)
         while not (ended := self.ended_calls()):
             await self.wait()
@@ -271,7 +271,7 @@ class Scheduler(Dispatcher):
         return ended[0]
 
     async def _store_result(
-        self, entry: LeaseEntry, run: Run, failure: BaseException | None
+        self, leased: LeasedKey, run: Run, failure: BaseException | None
     ) -> None:
         def change(record: Record) -> Record | None:
             last = record.last
@@ -280,12 +280,12 @@ class Scheduler(Dispatcher):
 
         if run.outcome != OK:
             LOG.error("a job has failed name=%r", self.name, exc_info=failure)
-        if entry.is_lost:
+        if leased.is_lost:
             text = "a job has lost its lease during a run, so runs may have overlapped name=%r: %s"
-            LOG.warning(text, self.name, entry.lost_reason or entry.lease.lost_reason)
-        await self._store_end(entry, change, run)
+            LOG.warning(text, self.name, leased.lost_reason or leased.lease.lost_reason)
+        await self._store_end(leased, change, run)
 
-    async def _store_interruption(self, entry: LeaseEntry, run: Run) -> None:
+    async def _store_interruption(self, leased: LeasedKey, run: Run) -> None:
         def change(record: Record) -> Record | None:
             return record.with_result(run) if run.is_same(record.current) else None
 
@@ -294,7 +294,7 @@ class Scheduler(Dispatcher):
         is_final = run.attempt >= self._attempts_max and not is_settled
         text = f"attempt {run.attempt} of {self._attempts_max} was interrupted: {run.error}"
         run = replace(run, outcome=FAILED if is_final else INTERRUPTED, error=text)
-        if await self._store_end(entry, change, run):
+        if await self._store_end(leased, change, run):
             where = f"name={self.name!r} process={run.host}:{run.pid}"
             if is_final:
                 LOG.error("a job has failed %s: %s", where, text)
@@ -302,11 +302,11 @@ class Scheduler(Dispatcher):
                 LOG.warning("a run of a job was interrupted %s: %s", where, text)
 
     async def _store_end(
-        self, entry: LeaseEntry, change: Callable[[Record], Record | None], ended: Run | None
+        self, leased: LeasedKey, change: Callable[[Record], Record | None], ended: Run | None
     ) -> bool:
         def check() -> None:
             if self.is_stopped:
-                entry.check()
+                leased.check()
 
         return await self.persist(partial(self._stored.update, change, ended=ended), check)
 
@@ -369,7 +369,7 @@ def _start(kind: type[BasePeriodicJob], new: Scheduler) -> BasePeriodicJob:
     known = [job for job in known if not (job._dispatcher.is_stopped or job._dispatcher.has_ended)]
     for job in known:
         old = job._dispatcher
-        is_same_client = old.keeper is new.keeper
+        is_same_client = old.renewer is new.renewer
         if not old.has_store_of(new):
             continue
         if new.function.replaces(old.function):

@@ -22,18 +22,18 @@ from metastore.activity.jobs import (
     OK,
     Record,
     Run,
-    history_items,
-    history_prefix,
+    recent_run_items,
+    recent_runs_prefix,
 )
 from metastore.client import ops
 from metastore.client.arguments import INT64_MAX, to_name
 from metastore.client.comparisons import mod_revision
 from metastore.client.errors import MetastoreError, RequestRefused
 from metastore.client.jobs.calls import Call, reason_of, traceback_of
-from metastore.client.leases.lease_state import LeaseEntry
+from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.recipes.backend import Backend, HasBackend
 from metastore.client.recipes.contender import Contender
-from metastore.client.recipes.holder import from_reserve
+from metastore.client.recipes.holder import with_headroom
 from metastore.client.recipes.lock_queue import QueueView
 from metastore.client.results import RangeResult, TxnResult, decode_only
 
@@ -51,16 +51,16 @@ class Election(Contender):
     def __init__(self, client: HasBackend, key: bytes, ttl_s: int | timedelta) -> None:
         super().__init__(client, key, b"", ttl_s=ttl_s)
         self._needed_prefix = self._backend.namespace.whole_key(JOBS)  # for its record and history
-        self.on_loss: Callable[[], object] = bool  # called by the keeper, and must not block
-        # Gets the key of the leader's entry before this process waits.
+        self.on_loss: Callable[[], object] = bool  # called by the renewer, and must not block
+        # Gets the key of the leader's LeasedKey before this process waits.
         self.before_waiting: Callable[[bytes], Awaitable[None]] | None = None
 
     @property
     def is_leader(self) -> bool:
         return self._is_valid
 
-    async def win(self, value: bytes, deadline: float = math.inf) -> LeaseEntry | None:
-        """Returns the entry of this process when it leads, or None at the deadline. Raises
+    async def win(self, value: bytes, deadline: float = math.inf) -> LeasedKey | None:
+        """Returns the LeasedKey of this process when it leads, or None at the deadline. Raises
         LeaseLost and the errors of requests."""
         if await self._obtain(value, deadline - self._backend.now(), is_in_block=True):
             return self._held
@@ -68,25 +68,25 @@ class Election(Contender):
 
     def leave(self) -> None:
         """Ends a wait in `win` at its next look. Any thread can call this method."""
-        if (entry := self._own(self._entry)) is not None and not entry.is_held:
-            entry.lose("the job was stopped")
+        if (leased := self._own(self._leased)) is not None and not leased.is_held:
+            leased.lose("the job was stopped")
 
     async def resign(self) -> None:
         if self.call is not None and self.call.has_begun and not self.call.is_done:
             return  # the next run must not begin before the lease has ended
-        entry, self._entry = self._own(self._entry), None
-        if entry is not None:
-            with suppress(MetastoreError):  # the keeper repeats the request
-                await self._release(entry)
+        leased, self._leased = self._own(self._leased), None
+        if leased is not None:
+            with suppress(MetastoreError):  # the renewer repeats the request
+                await self._release(leased)
 
-    async def _wait(self, entry: LeaseEntry, view: QueueView, deadline: float) -> bool:
-        if self.before_waiting and view.entries and view.entries[0].key != entry.key:
-            await self.before_waiting(view.entries[0].key)
-        return await super()._wait(entry, view, deadline)
+    async def _wait(self, leased: LeasedKey, view: QueueView, deadline: float) -> bool:
+        if self.before_waiting and view.participants and view.participants[0].key != leased.key:
+            await self.before_waiting(view.participants[0].key)
+        return await super()._wait(leased, view, deadline)
 
-    def _on_loss(self, entry: LeaseEntry) -> None:
-        if (call := self.call) is not None and call.entry is entry:
-            call.interrupt(cancels=entry.is_lost)
+    def _on_loss(self, leased: LeasedKey) -> None:
+        if (call := self.call) is not None and call.leased is leased:
+            call.interrupt(cancels=leased.is_lost)
         self.on_loss()
 
 
@@ -96,7 +96,7 @@ class StoredRecord:
     def __init__(self, backend: Backend, kind: bytes, name: str | bytes) -> None:
         self._backend = backend
         self.key = backend.namespace.whole_key(kind + to_name(name), "name")
-        self._history = history_prefix(backend.namespace.prefix, kind, to_name(name))
+        self._recent = recent_runs_prefix(backend.namespace.prefix, kind, to_name(name))
         self.record = NO_RECORD
         self.revision = 0  # of the record, or 0 if there is none
 
@@ -112,23 +112,23 @@ class StoredRecord:
         self,
         change: Callable[[Record], Record | None],
         *,
-        leader: LeaseEntry | None = None,
+        leader: LeasedKey | None = None,
         ended: Run | None = None,
-        uses_reserve: bool = True,
+        uses_headroom: bool = True,
     ) -> bool:
         """Stores `change` of the record. Returns False if `change` returns None.
 
         Args:
             change: It can get a record that contains its own change, if a reply was lost.
-            leader: Raises LeaseLost unless this entry is still in the queue.
+            leader: Raises LeaseLost unless this LeasedKey is still in the queue.
             ended: The run to add to the history.
-            uses_reserve: Whether a full store accepts the write.
+            uses_headroom: Whether a full store accepts the write.
         """
         while (record := change(self.record)) is not None:
             items = [(self.key, record.encode())]
-            items += history_items(self._history, record, ended) if ended else []
+            items += recent_run_items(self._recent, record, ended) if ended else []
             puts = [ops.put(key, value) for key, value in items]
-            puts = [from_reserve(put) for put in puts] if uses_reserve else puts
+            puts = [with_headroom(put) for put in puts] if uses_headroom else puts
             write = ops.txn(mod_revision(self.key) == self.revision, puts, [ops.get(self.key)])
             fenced = await self._backend.txn(leader.ownership if leader else [], [write])
             if leader and not fenced:
@@ -141,7 +141,7 @@ class StoredRecord:
         return False
 
     def new_run(self, tick_ms: int, attempt: int) -> Run:
-        host, pid = self._backend.keeper.environment.process()
+        host, pid = self._backend.renewer.environment.process()
         number, now_ms = self.record.runs_count + 1, wall_ms(self._backend)
         return Run(
             number=number, tick_ms=tick_ms, attempt=attempt, host=host, pid=pid, started_ms=now_ms
@@ -168,13 +168,13 @@ def _decode(value: bytes) -> Record:
 
 
 def wall_ms(backend: Backend) -> int:
-    return max(0, int(backend.keeper.environment.wall_time() * 1000))
+    return max(0, int(backend.renewer.environment.wall_time() * 1000))
 
 
 def result_of(run: Run, call: Call, failure: BaseException | None) -> Run:
     """Returns the run with the result of its call."""
     outcome = OK if failure is None else INTERRUPTED if call.was_interrupted else FAILED
-    duration_s = call.duration_s or call.entry.lease.now() - call.started_at
+    duration_s = call.duration_s or call.leased.lease.now() - call.started_at
     return replace(
         run,
         duration_ms=round(duration_s * 1000),

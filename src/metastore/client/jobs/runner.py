@@ -13,7 +13,7 @@ from metastore.client.connections.connection import PendingRequest, decode_call
 from metastore.client.errors import ClientClosed
 from metastore.client.jobs.calls import Threads
 from metastore.client.leases.background import Background, Work, pause
-from metastore.client.leases.keeper import Keeper
+from metastore.client.leases.renewer import LeaseRenewer
 from metastore.client.namespace import WHOLE_STORE, Namespace
 from metastore.client.recipes.backend import Backend
 from metastore.client.results import BatchResult
@@ -21,45 +21,46 @@ from metastore.client.watch import Event, Feed, Watch, make_stream
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.operations import Operation
 
-_RUNNERS: dict[tuple[int, Keeper], "Runner"] = {}  # by the process, and the keeper of the client
+# By the process, and the renewer of the client.
+_RUNNERS: dict[tuple[int, LeaseRenewer], "Runner"] = {}
 
 
 class Runner:
     """Exists from the start of the first coroutine to the end of the last one."""
 
-    def __init__(self, keeper: Keeper) -> None:
-        self.keeper = keeper
-        self.background = Background(keeper.driver, keeper.environment, "metastore-jobs")
+    def __init__(self, renewer: LeaseRenewer) -> None:
+        self.renewer = renewer
+        self.background = Background(renewer.driver, renewer.environment, "metastore-jobs")
         self.threads = Threads()
         self._count = 0
 
     @classmethod
-    def join(cls, keeper: Keeper) -> "Runner":
+    def join(cls, renewer: LeaseRenewer) -> "Runner":
         """Returns the runner of a client. The caller must start a coroutine, which calls `leave` at
         its end."""
-        with keeper.lock:
-            if (runner := _RUNNERS.get((os.getpid(), keeper))) is None:
-                runner = _RUNNERS[os.getpid(), keeper] = cls(keeper)
+        with renewer.lock:
+            if (runner := _RUNNERS.get((os.getpid(), renewer))) is None:
+                runner = _RUNNERS[os.getpid(), renewer] = cls(renewer)
             runner._count += 1
             return runner
 
     def start(self, work: Work) -> None:
-        with self.keeper.lock:
+        with self.renewer.lock:
             self.background.start(work)
 
     def leave(self) -> None:
-        with self.keeper.lock:
+        with self.renewer.lock:
             self._count -= 1
             if not self._count:
                 self.background.is_stopped = True
-                del _RUNNERS[os.getpid(), self.keeper]
+                del _RUNNERS[os.getpid(), self.renewer]
 
 
 class RunnerBackend(Backend):
     """The backend for the coroutines of a runner. A call suspends only its own coroutine."""
 
     def __init__(self, runner: Runner, namespace: Namespace) -> None:
-        self.keeper = runner.keeper
+        self.renewer = runner.renewer
         self.namespace = namespace
         self._background = runner.background
 
@@ -72,7 +73,7 @@ class RunnerBackend(Backend):
         timeout_s: float | None = None,
         level: ReadLevel = ReadLevel.LINEARIZABLE,
     ) -> list[BatchResult]:
-        deadline = self.now() + (self.keeper.timeout_s if timeout_s is None else timeout_s)
+        deadline = self.now() + (self.renewer.timeout_s if timeout_s is None else timeout_s)
         call = PendingRequest(operations, level, deadline, use_sessions=True)
         await self._background.complete([call], deadline)
         return decode_call(call)
@@ -110,7 +111,7 @@ class RunnerWatch:
         self._reader = Watch(self._driver, self._stream, WHOLE_STORE)
 
     async def __aenter__(self) -> "RunnerWatch":
-        self._stream.on_news = partial(self._background.wake_in_driver, self._background.running)
+        self._stream.on_update = partial(self._background.wake_in_driver, self._background.running)
         self._driver.open_stream(self._stream)
         self._background.calls_count += 1
         return self

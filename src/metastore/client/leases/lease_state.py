@@ -5,7 +5,7 @@ the moment when it *sent* the last confirmed keep-alive, by a clock that cannot 
 starts to count later, so the lease does not expire there while the client still relies on it. A
 process that was stopped detects the loss at its next check, not before.
 
-Any thread can use these objects. keeper.py sends the requests.
+Any thread can use these objects. renewer.py sends the requests.
 """
 
 import itertools
@@ -29,8 +29,8 @@ CLOSED = "the client was closed"
 
 
 class LeaseState:
-    """One lease. All keys of a lease with `is_shared` are entries, and the program cannot see such
-    a lease. A lost lease stays lost."""
+    """One lease. All keys of a lease with `is_shared` are LeasedKeys, and the program cannot see
+    such a lease. A lost lease stays lost."""
 
     def __init__(
         self, lease_id: int, ttl_s: int, now: Callable[[], float], *, is_shared: bool = False
@@ -40,18 +40,18 @@ class LeaseState:
         self.now = now
         self.is_shared = self.is_renewed = is_shared
         self.ends_at = math.inf  # until the cluster has confirmed the lease
-        self.used_at = now()  # when the lease last had an entry
+        self.used_at = now()  # when the lease last had a LeasedKey
         self.revision = 0  # of the store, at the last confirmation
-        self.entries: dict[LeaseEntry, None] = {}
-        self.entry_of_key: dict[bytes, LeaseEntry] = {}
+        self.leased_keys: dict[LeasedKey, None] = {}
+        self.by_key: dict[bytes, LeasedKey] = {}
         self.numbers = itertools.count(1)  # for the keys of locks
         self.queues: set[bytes] = set()  # the prefixes of those in which it can have claims
-        self.has_keys = False  # whether an entry has ever tried to write a key
+        self.has_keys = False  # whether a LeasedKey has ever tried to write a key
         self.endings: deque[Operation] = deque()  # releases that the cluster has not confirmed
         self.kept_object: object = None  # a Lease that must live without the program's reference
-        self.is_kept = False  # whether the keeper has begun to look after the lease
-        self.is_due = False  # whether the keeper must look at the lease now
-        self.wake: Callable[[], None] = lambda: None  # wakes the keeper; never blocks
+        self.is_kept = False  # whether the renewer has begun to look after the lease
+        self.is_due = False  # whether the renewer must look at the lease now
+        self.wake: Callable[[], None] = lambda: None  # wakes the renewer; never blocks
         self._process_id = os.getpid()
         # Reentrant, because a signal handler can interrupt a method that holds the lock.
         self._lock = threading.RLock()
@@ -63,7 +63,7 @@ class LeaseState:
         return self.ends_at != math.inf
 
     @property
-    def pause_s(self) -> float:
+    def interval_s(self) -> float:
         """The seconds between two keep-alives."""
         return self.ttl_s / KEEP_ALIVES_PER_TTL
 
@@ -72,7 +72,7 @@ class LeaseState:
         """The last time at which the lease was close to its end. The same outage can have ended the
         leases of other clients."""
         now = self.now()
-        return now if self.ends_at - now < self.pause_s else self._overdue_at
+        return now if self.ends_at - now < self.interval_s else self._overdue_at
 
     @property
     def lost_reason(self) -> str:
@@ -97,24 +97,25 @@ class LeaseState:
         self._lost_reason = self.lost_reason or reason
         self.wake()
 
-    def remove(self, entry: "LeaseEntry") -> None:
-        self.entries.pop(entry, None)
-        if self.entry_of_key.get(entry.key) is entry:
-            self.entry_of_key.pop(entry.key, None)
+    def remove(self, leased: "LeasedKey") -> None:
+        self.leased_keys.pop(leased, None)
+        if self.by_key.get(leased.key) is leased:
+            self.by_key.pop(leased.key, None)
         self.used_at = self.now()
 
 
 class Owner(Protocol):
-    """An object of the program that can have an entry; see recipes/holder.py."""
+    """An object of the program that can have a LeasedKey; see recipes/holder.py."""
 
-    _entry: "LeaseEntry | None"
+    _leased: "LeasedKey | None"
 
-    def _on_loss(self, entry: "LeaseEntry") -> None: ...
+    def _on_loss(self, leased: "LeasedKey") -> None: ...
 
 
-class LeaseEntry:
-    """One acquisition: the key of a lock, of a taken message or of a registration. The entry of a
-    Lease object has no key. `caller` identifies the thread or the asyncio task that has made it."""
+class LeasedKey:
+    """One acquisition: the key of a lock, of a taken message or of a registration. The LeasedKey of
+    a Lease object has no key. `caller` identifies the thread or the asyncio task that has made
+    it."""
 
     def __init__(self, owner: Owner, lease: LeaseState, caller: object) -> None:
         self.owner = weakref.ref(owner)
@@ -125,20 +126,20 @@ class LeaseEntry:
         self.key = b""
         self.revision = 0  # at which the key was written, or 0 if this is not confirmed
         self.writes_after = math.inf  # a revision, while the write of the key is in flight
-        self.ending: Operation | None = None  # releases the entry, and does no harm if repeated
+        self.ending: Operation | None = None  # releases the LeasedKey, and does no harm if repeated
         self.is_held = False  # the program has got the lock, the message and so on
         self.is_in_block = False  # of a `with` statement
         self.protects_work = True  # after an early release, two processes could do the same work
         self.unwanted_since = math.inf
         self.lost_reason = ""  # of the key; the lease has its own
-        self.shown_as = ""  # names the entry in the log; if it is empty, a loss is not logged
+        self.shown_as = ""  # names the LeasedKey in the log; if it is empty, a loss is not logged
 
     @property
     def is_wanted(self) -> bool:
-        """Whether the owner still exists and uses this entry. So the owner can end an entry with
-        one assignment, which no KeyboardInterrupt can cut in two."""
+        """Whether the owner still exists and uses this LeasedKey. So the owner can end a LeasedKey
+        with one assignment, which no KeyboardInterrupt can cut in two."""
         owner = self.owner()
-        return owner is not None and owner._entry is self
+        return owner is not None and owner._leased is self
 
     @property
     def is_lost(self) -> bool:
@@ -146,11 +147,11 @@ class LeaseEntry:
 
     @property
     def ownership(self) -> list[Comparison]:
-        """The condition that the key still belongs to this entry."""
+        """The condition that the key still belongs to this LeasedKey."""
         return [lease_of(self.key) == self.lease.id, create_revision(self.key) <= self.revision]
 
     def check(self) -> None:
-        """Raises LeaseLost if the program can no longer rely on the entry."""
+        """Raises LeaseLost if the program can no longer rely on the LeasedKey."""
         if reason := self.lease.lost_reason or self.lost_reason:
             self._log_loss()
             raise LeaseLost(self.lease.id, reason)
@@ -160,8 +161,8 @@ class LeaseEntry:
         self.key = key
         self.revision = revision
         self.writes_after = math.inf
-        other = self.lease.entry_of_key.get(key)
-        self.lease.entry_of_key[key] = self
+        other = self.lease.by_key.get(key)
+        self.lease.by_key[key] = self
         if other is not None and other is not self:
             other.lose(f"this client has written its key {key!r} again")
 
@@ -170,12 +171,12 @@ class LeaseEntry:
         self.lease.wake()
 
     def forget(self) -> None:
-        """Ends an entry that has no key in the store."""
+        """Ends a LeasedKey that has no key in the store."""
         self.lease.remove(self)
 
     def abandon(self) -> None:
-        """Ends an entry whose key may exist. The keeper deletes the key. Never blocks."""
-        if self in self.lease.entries and self.process_id == os.getpid():
+        """Ends a LeasedKey whose key may exist. The renewer deletes the key. Never blocks."""
+        if self in self.lease.leased_keys and self.process_id == os.getpid():
             if self.ending is not None:
                 self.lease.endings.append(self.ending)
             self.forget()
@@ -184,12 +185,12 @@ class LeaseEntry:
 
     def report_loss(self) -> None:
         owner = self.owner()
-        if owner is not None and owner._entry is self and self.is_held:
+        if owner is not None and owner._leased is self and self.is_held:
             owner._on_loss(self)
             self._log_loss()
 
     def _log_loss(self) -> None:
-        """Logs once, whether the program or the keeper finds the loss first."""
+        """Logs once, whether the program or the renewer finds the loss first."""
         reason = self.lease.lost_reason or self.lost_reason
         if self.is_held and reason not in ("", CLOSED) and self.process_id == os.getpid():
             shown_as, self.shown_as = self.shown_as, ""

@@ -102,7 +102,7 @@ class Follower:
 
     def new_id(self) -> bytes:
         """Returns an id that no other process uses, even after a fork."""
-        return b"%024x" % self._backend.keeper.environment.randbelow(1 << 96)
+        return b"%024x" % self._backend.renewer.environment.randbelow(1 << 96)
 
     def outdated(self) -> MachineStopped:
         text = f"another process has used a newer version than {self.version}; upgrade this process"

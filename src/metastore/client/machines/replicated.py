@@ -67,7 +67,7 @@ class BaseReplicatedMachine(ProcessBound, ForkAware):
         self._is_whole = True
         self._failure: MetastoreError | None = None  # the last one of the follower
         self._is_closed = False
-        with self._backend.keeper.lock:
+        with self._backend.renewer.lock:
             self._adopt(machine)
 
     def _adopt(self, machine: object) -> None:
@@ -79,7 +79,7 @@ class BaseReplicatedMachine(ProcessBound, ForkAware):
             except TypeError:
                 use.kept = machine
         elif user is not None:
-            has_ended = user._is_closed or user._backend.keeper.is_closing
+            has_ended = user._is_closed or user._backend.renewer.is_closing
             if not has_ended and user._process_id == self._process_id:
                 raise ClientMisused(
                     f"this object is in use by the state machine {user._name!r}; share that "

@@ -8,12 +8,12 @@ from metastore.client.comparisons import mod_revision
 from metastore.client.paging import read_all
 from metastore.client.recipes.backend import Backend
 from metastore.client.results import KeyValue
-from metastore.transport.protocol.queue_keys import TIMED, parse_place, timed_place
+from metastore.transport.protocol.queue_keys import TIMED, parse_index_key, timed_key
 
 
 class DelayedMessage(NamedTuple):
-    item: KeyValue  # of its place
-    place: bytes
+    item: KeyValue  # of its index key
+    index_key: bytes
     message_id: bytes
     due_ms: int
     priority: int
@@ -24,9 +24,9 @@ async def delayed_messages(backend: Backend) -> list[DelayedMessage]:
     _, items = await read_all(backend.range, b"\0", b"\0")
     found = []
     for item in items:
-        _, _, place = split_key(item.key) or (b"", b"", b"")
-        if place.startswith(TIMED) and (parsed := parse_place(place)):
-            found.append(DelayedMessage(item, place, *parsed))
+        _, _, index_key = split_key(item.key) or (b"", b"", b"")
+        if index_key.startswith(TIMED) and (parsed := parse_index_key(index_key)):
+            found.append(DelayedMessage(item, index_key, *parsed))
     return found
 
 
@@ -36,9 +36,9 @@ async def advance_messages(
     """Moves these delayed messages, or all, as if this time had passed. Messages that are added or
     fail meanwhile keep their delay."""
     messages = await delayed_messages(backend) if messages is None else messages
-    for item, place, message_id, due_ms, priority in messages:
-        prefix = item.key.removesuffix(place)
-        moved = prefix + timed_place(message_id, due_ms - round(seconds * 1000), priority)
+    for item, index_key, message_id, due_ms, priority in messages:
+        prefix = item.key.removesuffix(index_key)
+        moved = prefix + timed_key(message_id, due_ms - round(seconds * 1000), priority)
         if moved != item.key:
             is_same = mod_revision(item.key) == item.mod_revision
             changes = [ops.delete(item.key), ops.put(moved, item.value)]

@@ -1,7 +1,8 @@
 """Claims messages and ends their claims, many in one request.
 
-Each claimed message has an entry under the shared lease (recipes/holder.py). If a message loses its
-entry before it has an ending, leases/keeper.py returns it to the queue, which costs no attempt.
+Each claimed message has a LeasedKey under the shared lease (recipes/holder.py). If a message loses
+its LeasedKey before it has an ending, leases/renewer.py returns it to the queue, which costs no
+attempt.
 """
 
 from collections.abc import Iterable, Sequence
@@ -9,11 +10,11 @@ from typing import Generic, NamedTuple, TypeVar
 
 from metastore.client import ops
 from metastore.client.comparisons import lease_of, version
-from metastore.client.leases.lease_state import LeaseEntry
+from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.queues.message import BaseMessage, QueueRules
 from metastore.client.queues.waiting import Outlook
 from metastore.client.recipes.backend import Backend
-from metastore.client.recipes.holder import Holder, deletion_of, from_reserve
+from metastore.client.recipes.holder import Holder, deletion_of, with_headroom
 from metastore.client.results import (
     BatchResult,
     ClaimResult,
@@ -31,27 +32,27 @@ AnyMessage = TypeVar("AnyMessage", bound=BaseMessage)
 
 
 class Ended(NamedTuple):
-    """A message that has given up its entry, and whose ending has not been sent."""
+    """A message that has given up its LeasedKey, and whose ending has not been sent."""
 
     message: BaseMessage
-    entry: LeaseEntry
+    leased: LeasedKey
     ending: Settle
 
 
-def end(message: BaseMessage, entry: LeaseEntry, ending: Settle) -> Ended:
-    """From now on, the keeper sends the ending unless the caller does so in time."""
-    entry.ending = ending
-    message._entry = None
-    return Ended(message, entry, ending)
+def end(message: BaseMessage, leased: LeasedKey, ending: Settle) -> Ended:
+    """From now on, the renewer sends the ending unless the caller does so in time."""
+    leased.ending = ending
+    message._leased = None
+    return Ended(message, leased, ending)
 
 
 def give_back(messages: Iterable[BaseMessage]) -> None:
-    """Leaves messages that the program has not received to the keeper."""
+    """Leaves messages that the program has not received to the renewer."""
     for message in messages:
-        entry, message._entry = message._entry, None
-        if entry is not None:
-            entry.ending = None
-            entry.abandon()
+        leased, message._leased = message._leased, None
+        if leased is not None:
+            leased.ending = None
+            leased.abandon()
 
 
 def first_request(ended: Sequence[Ended]) -> int:
@@ -64,18 +65,18 @@ def first_request(ended: Sequence[Ended]) -> int:
     return len(ended)
 
 
-def _give_entry(message: BaseMessage, pending: LeaseEntry, revision: int) -> LeaseEntry:
-    entry = message._entry = LeaseEntry(message, pending.lease, pending.caller)
+def _attach_claim(message: BaseMessage, pending: LeasedKey, revision: int) -> LeasedKey:
+    leased = message._leased = LeasedKey(message, pending.lease, pending.caller)
     message._lease_id = pending.lease.id
-    entry.confirm(message._rules.prefix + TAKEN + message._place, revision)
-    # Set before the checks, because the keeper does the same in the other order.
-    entry.is_held = True
-    pending.lease.entries[entry] = None
-    return entry
+    leased.confirm(message._rules.prefix + TAKEN + message._index_key, revision)
+    # Set before the checks, because the renewer does the same in the other order.
+    leased.is_held = True
+    pending.lease.leased_keys[leased] = None
+    return leased
 
 
 class Exchange(Holder, Generic[AnyMessage]):
-    """One request that ends messages, claims others, or both. If it fails, the keeper repeats the
+    """One request that ends messages, claims others, or both. If it fails, the renewer repeats the
     endings.
 
     Attributes:
@@ -103,60 +104,63 @@ class Exchange(Holder, Generic[AnyMessage]):
         """Claims at most `limit` messages in the queue of `outlook`. Updates all outlooks."""
         rules = outlook.rules
 
-        async def claim(entry: LeaseEntry) -> bool:
+        async def claim(leased: LeasedKey) -> bool:
             def make() -> list[Operation]:
-                entry.lease.queues.add(rules.prefix)
+                leased.lease.queues.add(rules.prefix)
                 looks = (Claim(other.rules.prefix, 0, 0) for other in others)
-                return [Claim(rules.prefix, min(limit, CLAIMED_MAX), entry.lease.id), *looks]
+                return [Claim(rules.prefix, min(limit, CLAIMED_MAX), leased.lease.id), *looks]
 
             sent_at = self._backend.now()
-            results = await self._keeper.write(entry, make, self._perform)
+            results = await self._renewer.write(leased, make, self._perform)
             claimed = [decode_only([result], ClaimResult) for result in results]
-            self._hold(entry, kind, rules, claimed[0])
+            self._hold(leased, kind, rules, claimed[0])
             for one, result in zip((outlook, *others), claimed, strict=True):
                 one.on_claim(result, sent_at)
-            return False  # the entry has only protected the claims while they were unknown
+            return False  # the LeasedKey has only protected the claims while they were unknown
 
         try:
-            await self._take(self._keeper.shared_lease(rules.ttl_s), claim)
+            await self._take(self._renewer.shared_lease(rules.ttl_s), claim)
         finally:
             self._abandon_endings()
 
     async def reclaim(self, message: BaseMessage) -> None:
         """Claims a message again after the loss of its lease, unless it is gone or another worker
         has it. `message.is_held` tells the result. This counts as no attempt."""
-        if message._new_timelines != self._keeper.new_timelines:
+        if message._new_timelines != self._renewer.new_timelines:
             return  # its key can belong to another message now
         rules = message._rules
-        place, key = rules.prefix + message._place, rules.prefix + TAKEN + message._place
+        index_key, key = (
+            rules.prefix + message._index_key,
+            rules.prefix + TAKEN + message._index_key,
+        )
 
-        async def claim(entry: LeaseEntry) -> bool:
+        async def claim(leased: LeasedKey) -> bool:
             def make() -> list[Operation]:
-                entry.lease.queues.add(rules.prefix)
-                put = from_reserve(ops.put(key, str(message._claimed_ms), lease=entry.lease))
+                leased.lease.queues.add(rules.prefix)
+                put = with_headroom(ops.put(key, str(message._claimed_ms), lease=leased.lease))
                 # The cluster ends a lease later than its holder, so the old claim can still exist.
                 free_or_own = (version(key) == 0, lease_of(key) == message._lease_id)
-                return [ops.txn([version(place) > 0, one], [put]) for one in free_or_own]
+                return [ops.txn([version(index_key) > 0, one], [put]) for one in free_or_own]
 
-            results = await self._keeper.write(entry, make, self._perform)
+            results = await self._renewer.write(leased, make, self._perform)
             if done := [txn for one in results if (txn := decode_only([one], TxnResult))]:
-                held = _give_entry(message, entry, done[-1].revision)
+                held = _attach_claim(message, leased, done[-1].revision)
                 held.ending = deletion_of(held)
-            entry.forget()
+            leased.forget()
             return False
 
-        await self._take(self._keeper.shared_lease(rules.ttl_s), claim)
+        await self._take(self._renewer.shared_lease(rules.ttl_s), claim)
 
     def _hold(
-        self, pending: LeaseEntry, kind: type[AnyMessage], rules: QueueRules, claimed: ClaimResult
+        self, pending: LeasedKey, kind: type[AnyMessage], rules: QueueRules, claimed: ClaimResult
     ) -> None:
         for row in claimed.messages:
             message = kind(self._backend, rules, row, claimed)
             self.taken.append(message)
-            _give_entry(message, pending, claimed.revision)
+            _attach_claim(message, pending, claimed.revision)
         pending.forget()
         if claimed.messages:
-            self._keeper.check_open()
+            self._renewer.check_open()
             pending.check()
 
     async def _perform(self, operations: Sequence[Operation]) -> list[BatchResult]:
@@ -164,13 +168,13 @@ class Exchange(Holder, Generic[AnyMessage]):
         ended = self._ended
         try:
             results = await self._backend.perform([*(one.ending for one in ended), *operations])
-            for (message, entry, ending), result in zip(ended, results, strict=False):
+            for (message, leased, ending), result in zip(ended, results, strict=False):
                 raise_if_refused(result)
-                entry.forget()
+                leased.forget()
                 if result:
                     message._on_settled(ending)
                 else:
-                    self.lost.append(Ended(message, entry, ending))
+                    self.lost.append(Ended(message, leased, ending))
             self._ended = ()
             return results[len(ended) :]
         finally:
@@ -178,5 +182,5 @@ class Exchange(Holder, Generic[AnyMessage]):
 
     def _abandon_endings(self) -> None:
         for one in self._ended:
-            one.entry.abandon()
+            one.leased.abandon()
         self._ended = ()

@@ -15,7 +15,7 @@ from contextlib import AsyncExitStack
 from functools import partial
 from typing import Any
 
-from metastore.activity.entries import Label
+from metastore.activity.participants import Label
 from metastore.activity.queues import CONSUMER_ROLE, CONSUMERS, NO_RESULT, ConsumerRecord
 from metastore.client import ops
 from metastore.client.arguments import NOT_GIVEN, check_number
@@ -26,22 +26,22 @@ from metastore.client.jobs.dispatcher import LOG, RETRY_S, Dispatcher, dispatche
 from metastore.client.jobs.function import Function
 from metastore.client.jobs.handles import AsyncHandle, BaseHandle, Handle
 from metastore.client.jobs.runner import RunnerWatch
-from metastore.client.leases.lease_state import LeaseEntry
+from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.queues.claims import Ended, Exchange, end, first_request, give_back
 from metastore.client.queues.consumed import make_argument
 from metastore.client.queues.message import BaseMessage, QueueRules
 from metastore.client.queues.waiting import Outlook
 from metastore.client.recipes.backend import HasBackend
-from metastore.client.recipes.holder import Holder, from_reserve
+from metastore.client.recipes.holder import Holder, with_headroom
 from metastore.client.results import PutResult, decode_only
 from metastore.transport.protocol.operations import Ending, Operation, Settle
 from metastore.transport.protocol.queue_keys import BODIES, dead_key
 
 CONCURRENCY_MAX = 10_000
 # Most processes end for reasons other than a message, so one interruption makes no suspect.
-SUSPECT_INTERRUPTIONS = 2
+POISON_INTERRUPTIONS = 2
 ALONE_S_MAX = 60.0  # a suspect and the other calls wait at most this long for each other
-TURN_S = 2.0  # until a suspect looks again whether that of another consumer has ended
+POISON_RETRY_S = 2.0  # until a suspect looks again whether that of another consumer has ended
 # A call is very late if it takes this long, and so many times as long as any that has succeeded.
 LATE_S_MIN, LATE_FACTOR = 300.0, 3
 LATE_S_MAX = 10**9
@@ -56,31 +56,31 @@ class Presence(Holder):
     record: ConsumerRecord | None = None  # the last one that was announced
 
     async def announce(self, rules: QueueRules, concurrency: int, record: ConsumerRecord) -> None:
-        environment, self.record = self._keeper.environment, record
+        environment, self.record = self._renewer.environment, record
         self._since_ms = self._since_ms or round(environment.wall_time() * 1000)
         label = Label(CONSUMER_ROLE, concurrency, *environment.process(), self._since_ms).encode()
 
-        async def write(entry: LeaseEntry) -> bool:
+        async def write(leased: LeasedKey) -> bool:
             def make() -> list[Operation]:
-                lease, prefix = entry.lease, rules.prefix + CONSUMERS
-                entry.key = b"%s%x-%x%s" % (prefix, lease.id, next(lease.numbers), label)
-                entry.ending = ops.delete(entry.key)
-                put = ops.put(entry.key, record.encode(), lease=lease)
-                return [from_reserve(put)]
+                lease, prefix = leased.lease, rules.prefix + CONSUMERS
+                leased.key = b"%s%x-%x%s" % (prefix, lease.id, next(lease.numbers), label)
+                leased.ending = ops.delete(leased.key)
+                put = ops.put(leased.key, record.encode(), lease=lease)
+                return [with_headroom(put)]
 
-            results = await self._keeper.write(entry, make, self._backend.perform)
-            entry.confirm(entry.key, decode_only(results, PutResult).revision)
+            results = await self._renewer.write(leased, make, self._backend.perform)
+            leased.confirm(leased.key, decode_only(results, PutResult).revision)
             return True
 
         self.withdraw()
-        await self._take(self._keeper.shared_lease(rules.ttl_s), write)
+        await self._take(self._renewer.shared_lease(rules.ttl_s), write)
 
     def withdraw(self) -> None:
-        """Leaves the deletion of the key to the keeper."""
-        entry, self._entry = self._entry, None
-        if entry is not None:
-            entry.abandon()
-            self._keeper.unpin(entry)
+        """Leaves the deletion of the key to the renewer."""
+        leased, self._leased = self._leased, None
+        if leased is not None:
+            leased.abandon()
+            self._renewer.unpin(leased)
 
 
 class MessageDispatcher(Dispatcher):
@@ -127,7 +127,7 @@ class MessageDispatcher(Dispatcher):
         try:
             while self.can_begin:
                 try:
-                    await self.persist(partial(self._turn, presence), self._check_running)
+                    await self.persist(partial(self._step, presence), self._check_running)
                 except LeaseLost:
                     await self.rest(RETRY_S)
         except ClientClosed:
@@ -141,22 +141,22 @@ class MessageDispatcher(Dispatcher):
         if not self.can_begin:
             raise LeaseLost(0, "the consumer was stopped")
 
-    async def _turn(self, presence: Presence) -> None:
+    async def _step(self, presence: Presence) -> None:
         """Sends the request that is due, or waits."""
         self._collect()
         await self._follow_changes()
-        room, now = self._room(), self.keeper.now()
+        capacity, now = self._capacity(), self.renewer.now()
         if presence.record is not self._record:
             presence.withdraw()
         if not (presence._is_valid or self._ended):
             await presence.announce(self.rules, self.concurrency, self._record)
             self._outlook.reset()
-        elif self._ended or (room and self._outlook.claim_at <= now):
-            await self._exchange(room if presence._is_valid else 0)
-        elif room and self._watch is None:
+        elif self._ended or (capacity and self._outlook.claim_at <= now):
+            await self._exchange(capacity if presence._is_valid else 0)
+        elif capacity and self._watch is None:
             watch = self.backend.watch(*self._outlook.watched)
             self._watch = await self._watching.enter_async_context(watch)
-        elif room:
+        elif capacity:
             await self.wait(self._outlook.claim_at)
         else:
             is_held_back = self._alone_until is not None and now < self._alone_until
@@ -167,9 +167,9 @@ class MessageDispatcher(Dispatcher):
 
         def check() -> None:
             if self.is_stopped:  # without the lease, the program must not wait for the cluster
-                self._ended = [one for one in self._ended if not one.entry.is_lost]
+                self._ended = [one for one in self._ended if not one.leased.is_lost]
 
-        async def turn() -> None:
+        async def step() -> None:
             self._collect()
             if self._ended:
                 await self._exchange(0)
@@ -180,20 +180,20 @@ class MessageDispatcher(Dispatcher):
         presence.withdraw()
         while self._running or self._ended:
             try:
-                await self.persist(turn, check)
+                await self.persist(step, check)
             except ClientClosed:
                 raise
             except Exception as error:
-                self._ended = []  # the keeper repeats them
+                self._ended = []  # the renewer repeats them
                 LOG.error("a consumer cannot end messages queue=%r: %s", self.name, error)
         self.is_busy, self.idle_after = False, -1
 
-    def _room(self) -> int:
+    def _capacity(self) -> int:
         """Returns how many messages the consumer can begin now."""
-        room = self.concurrency - len(self._running)
+        capacity = self.concurrency - len(self._running)
         if self._alone_until is None:
-            return room
-        return 0 if self._running and self.keeper.now() < self._alone_until else min(room, 1)
+            return capacity
+        return 0 if self._running and self.renewer.now() < self._alone_until else min(capacity, 1)
 
     # Waiting for messages
 
@@ -216,15 +216,15 @@ class MessageDispatcher(Dispatcher):
 
     # Requests
 
-    async def _exchange(self, room: int) -> None:
-        """Ends the messages of one request, and begins at most `room` new ones."""
+    async def _exchange(self, capacity: int) -> None:
+        """Ends the messages of one request, and begins at most `capacity` new ones."""
         # Set before the look at `can_begin`, because `close` does the same in the other order.
         self.is_busy, self.idle_after = True, -1
         try:
             count = first_request(self._ended)
             exchange = Exchange[BaseMessage](self.backend, self._ended[:count])
-            if room and count == len(self._ended) and self.can_begin:
-                await self._claim(exchange, room)
+            if capacity and count == len(self._ended) and self.can_begin:
+                await self._claim(exchange, capacity)
             else:
                 self._outlook.reset()
                 await exchange.settle()
@@ -232,10 +232,10 @@ class MessageDispatcher(Dispatcher):
         finally:
             self.is_busy = bool(self._running or self._ended)
 
-    async def _claim(self, exchange: Exchange[BaseMessage], room: int) -> None:
+    async def _claim(self, exchange: Exchange[BaseMessage], capacity: int) -> None:
         taken, count = exchange.taken, len(self._ended)
         try:
-            await exchange.claim(BaseMessage, room, self._outlook)
+            await exchange.claim(BaseMessage, capacity, self._outlook)
             await self._confirm(exchange, count)
             if not taken and self._outlook.needs_watch:
                 self.idle_after = self._seen_refreshes
@@ -251,24 +251,24 @@ class MessageDispatcher(Dispatcher):
             self._outlook.reset()
             raise
         for message in taken:
-            if (entry := message._entry) is not None:
-                call = Call(self.function, partial(make_argument, message), entry)
+            if (leased := message._leased) is not None:
+                call = Call(self.function, partial(make_argument, message), leased)
                 message._report = partial(call.interrupt, cancels=True)
                 self._running[call] = message
                 self.begin(call, self._record.late_after_s)
 
     async def _confirm(self, exchange: Exchange[BaseMessage], count: int) -> None:
         """Forgets the first `count` endings, which the exchange has sent."""
-        for message, entry, ending in exchange.lost:
-            if message._new_timelines != self.keeper.new_timelines:
+        for message, leased, ending in exchange.lost:
+            if message._new_timelines != self.renewer.new_timelines:
                 continue  # its key can belong to another message now
             if ending.ending == Ending.DONE:
-                # The next claim removes a place without a body, so no further attempt begins.
+                # The next claim removes an index key without a body, so no further attempt begins.
                 message_id = b"%020d" % message.id
                 body = self.rules.prefix + BODIES + message_id
                 dead = self.rules.prefix + dead_key(message_id, message._priority)
                 await self.backend.txn(create_revision(dead) == 0, [ops.delete(body)])
-            elif not entry.is_lost:  # an earlier request has ended it, without a reply
+            elif not leased.is_lost:  # an earlier request has ended it, without a reply
                 message._on_settled(ending)
         del self._ended[:count]
 
@@ -279,64 +279,66 @@ class MessageDispatcher(Dispatcher):
         for message in taken:
             if not message.failures:
                 continue
-            entry, history = message._held, message._history
+            leased, past = message._held, message._past
             if message._was_interrupted:
                 text = "a message was interrupted queue=%r id=%d attempt=%d: %s"
-                LOG.warning(text, self.name, message.id, history.attempts, NO_RESULT)
-            if message._was_interrupted or self.rules.is_last(history.attempts):
-                self._end_message(message, entry, message._postponement(entry))
-            elif _is_suspect(message):
-                if any(map(_is_suspect, self._running_elsewhere())):
-                    self._end_message(message, entry, message._postponement(entry, TURN_S))
+                LOG.warning(text, self.name, message.id, past.attempts, NO_RESULT)
+            if message._was_interrupted or self.rules.is_last(past.attempts):
+                self._end_message(message, leased, message._postponement(leased))
+            elif _is_poison(message):
+                if any(map(_is_poison, self._running_elsewhere())):
+                    self._end_message(
+                        message, leased, message._postponement(leased, POISON_RETRY_S)
+                    )
                     continue
                 if any(self.rules.is_last(one.attempts) for one in self._running.values()):
-                    self._end_message(message, entry, message._postponement(entry, ALONE_S_MAX))
+                    self._end_message(message, leased, message._postponement(leased, ALONE_S_MAX))
                     continue
-                self._alone_until = self.keeper.now() + ALONE_S_MAX
+                self._alone_until = self.renewer.now() + ALONE_S_MAX
                 if not is_alone:
-                    self._end_message(message, entry, message._ending(entry, Ending.RELEASE))
+                    self._end_message(message, leased, message._ending(leased, Ending.RELEASE))
 
     def _running_elsewhere(self) -> Iterator[BaseMessage]:
         """The consumers of a client share one thread, so no lock is needed."""
         for other in dispatchers():
-            if isinstance(other, MessageDispatcher) and other.keeper is self.keeper:
+            if isinstance(other, MessageDispatcher) and other.renewer is self.renewer:
                 yield from () if other is self else other._running.values()
 
     # Results
 
     def _collect(self) -> None:
         for call, failure in self.ended_calls():
-            message, entry = self._running.pop(call), call.entry
+            message, leased = self._running.pop(call), call.leased
             message._report = None
-            if call.has_begun and entry.is_lost:
+            if call.has_begun and leased.is_lost:
                 text = "a consumer has lost its lease, so a message may run twice queue=%r id=%d"
                 LOG.warning(text, self.name, message.id)
             if not call.has_begun:
-                self._end_message(message, entry, message._ending(entry, Ending.RELEASE))
+                self._end_message(message, leased, message._ending(leased, Ending.RELEASE))
             elif failure is None:
                 late_after_s = LATE_FACTOR * (call.duration_s or 0)
                 if late_after_s > self._record.late_after_s and self.time_limit_s == math.inf:
                     self._set_late_after(late_after_s)
-                self._end_message(message, entry, message._ending(entry, Ending.DONE))
-            elif not (call.was_interrupted and (call.stop.is_set() or entry.is_lost)):
+                self._end_message(message, leased, message._ending(leased, Ending.DONE))
+            elif not (call.was_interrupted and (call.stop.is_set() or leased.is_lost)):
                 text = "a message has failed queue=%r id=%d attempt=%d"
                 LOG.error(text, self.name, message.id, message.attempts, exc_info=failure)
-                self._end_message(message, entry, message._failure(entry, failure))
-            elif entry.is_lost:  # the next claim counts the attempt
+                self._end_message(message, leased, message._failure(leased, failure))
+            elif leased.is_lost:  # the next claim counts the attempt
                 give_back([message])
                 self._outlook.reset()
             else:
-                self._end_message(message, entry, message._ending(entry, Ending.RELEASE))
+                self._end_message(message, leased, message._ending(leased, Ending.RELEASE))
         self.is_busy = bool(self._running or self._ended)
 
-    def _end_message(self, message: BaseMessage, entry: LeaseEntry, ending: Settle) -> None:
-        self._ended.append(end(message, entry, ending))
+    def _end_message(self, message: BaseMessage, leased: LeasedKey, ending: Settle) -> None:
+        self._ended.append(end(message, leased, ending))
 
 
-def _is_suspect(message: BaseMessage) -> bool:
-    history = message._history
-    return history.reason == NO_RESULT and (
-        history.interruptions >= SUSPECT_INTERRUPTIONS or message._rules.is_last(message.attempts)
+def _is_poison(message: BaseMessage) -> bool:
+    past = message._past
+    return past.reason == NO_RESULT and (
+        past.interruptions >= POISON_INTERRUPTIONS or message._rules.is_last(message.attempts)
     )
 
 

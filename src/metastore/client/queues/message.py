@@ -8,7 +8,7 @@ from typing import Self
 
 from msgspec.structs import replace
 
-from metastore.activity.queues import FailedAttempt, History
+from metastore.activity.queues import AttemptRecord, FailedAttempt
 from metastore.client.arguments import INT64_MAX
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import (
@@ -20,39 +20,40 @@ from metastore.client.errors import (
 )
 from metastore.client.jobs.calls import reason_of, traceback_of
 from metastore.client.jobs.dispatcher import LOG
-from metastore.client.leases.lease_state import LeaseEntry
+from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.process_bound import AsyncOnly
 from metastore.client.recipes.backend import Backend
 from metastore.client.recipes.holder import Holder
 from metastore.client.results import ClaimResult, HasValue
 from metastore.transport.protocol.operations import Ending, Settle
-from metastore.transport.protocol.queue_keys import parse_place
+from metastore.transport.protocol.queue_keys import parse_index_key
 
 RETRY_DELAY_S_MAX = 3600  # the delay stops growing here
-NOTE_BYTES_MAX = 800 << 10  # above the longest history that workers write, and below one request
-_NO_HISTORY = History()
+# Above the longest attempt record that workers write, and below one request.
+NOTE_BYTES_MAX = 800 << 10
+_NO_ATTEMPTS = AttemptRecord()
 
 
 class MalformedMessage(Exception):
     """No further attempt can succeed, so a message that fails with this error is dead at once."""
 
 
-def read_history(note: bytes) -> History:
-    """Returns the history in a note, which any client with write access can have forged."""
+def read_attempt_record(note: bytes) -> AttemptRecord:
+    """Returns the attempt record in a note, which any client with write access can have forged."""
     with suppress(RecursionError):
-        history = History.from_note(note)
-        counts = (history.attempts, history.interruptions, history.rejections)
+        past = AttemptRecord.from_note(note)
+        counts = (past.attempts, past.interruptions, past.rejections)
         if all(0 <= count <= INT64_MAX for count in counts):
-            return history
-    return History(failures=(FailedAttempt(attempt=0, reason="its history is malformed"),))
+            return past
+    return AttemptRecord(failures=(FailedAttempt(attempt=0, reason="its history is malformed"),))
 
 
-def _note_of(history: History) -> bytes:
-    """A forged history can be too large or too deeply nested to be stored again."""
+def _note_of(past: AttemptRecord) -> bytes:
+    """A forged attempt record can be too large or too deeply nested to be stored again."""
     with suppress(RecursionError):
-        if len(note := history.encode()) <= NOTE_BYTES_MAX:
+        if len(note := past.encode()) <= NOTE_BYTES_MAX:
             return note
-    return history.shortened().encode()
+    return past.shortened().encode()
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,18 +119,18 @@ class BaseMessage(Holder, HasValue):
         """`row` is one of the messages of `claimed`."""
         super().__init__(backend)
         self._rules = rules
-        self._place, claims, note, self.value = row
-        self._history = read_history(note) if note else _NO_HISTORY
+        self._index_key, claims, note, self.value = row
+        self._past = read_attempt_record(note) if note else _NO_ATTEMPTS
         # Whether the worker of the last attempt has ended without a result.
         self._was_interrupted = claims > 1
         if self._was_interrupted:
-            self._history = self._history.with_interruptions(claims - 1, self._wall_ms())
-        message_id, _, self._priority = parse_place(self._place) or (b"0", 0, 0)
+            self._past = self._past.with_interruptions(claims - 1, self._wall_ms())
+        message_id, _, self._priority = parse_index_key(self._index_key) or (b"0", 0, 0)
         self.id = int(message_id)
-        self.queue, self.attempts = rules.name, self._history.attempts + 1
+        self.queue, self.attempts = rules.name, self._past.attempts + 1
         self.fencing_token, self._is_store_full = claimed.revision, claimed.is_full
         self._claimed_ms, self._lease_id = claimed.now_ms, 0
-        self._new_timelines = self._keeper.new_timelines
+        self._new_timelines = self._renewer.new_timelines
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.id} attempts={self.attempts} {self._state_text}>"
@@ -137,7 +138,7 @@ class BaseMessage(Holder, HasValue):
     @property
     def failures(self) -> tuple[FailedAttempt, ...]:
         """The last 50 failures of earlier attempts, oldest first."""
-        return self._history.failures
+        return self._past.failures
 
     @property
     def is_held(self) -> bool:
@@ -153,19 +154,21 @@ class BaseMessage(Holder, HasValue):
         self._held.check()
 
     def _wall_ms(self) -> int:
-        return round(self._keeper.environment.wall_time() * 1000)
+        return round(self._renewer.environment.wall_time() * 1000)
 
     def _ending(
-        self, entry: LeaseEntry, ending: Ending, delay_s: float = 0, note: bytes = b""
+        self, leased: LeasedKey, ending: Ending, delay_s: float = 0, note: bytes = b""
     ) -> Settle:
         prefix, delay_ms = self._rules.prefix, round(delay_s * 1000)
-        return Settle(prefix, self._place, entry.lease.id, entry.revision, ending, delay_ms, note)
+        return Settle(
+            prefix, self._index_key, leased.lease.id, leased.revision, ending, delay_ms, note
+        )
 
     def _failure(
-        self, entry: LeaseEntry, cause: BaseException | str, *, is_final: bool = False
+        self, leased: LeasedKey, cause: BaseException | str, *, is_final: bool = False
     ) -> Settle:
         """Returns the ending of this attempt after an exception, or for a reason."""
-        host, pid = self._keeper.environment.process()
+        host, pid = self._renewer.environment.process()
         failure = FailedAttempt(
             attempt=self.attempts,
             reason=cause if isinstance(cause, str) else reason_of(cause),
@@ -174,68 +177,68 @@ class BaseMessage(Holder, HasValue):
             host=host,
             pid=pid,
         )
-        self._history = self._history.with_failure(failure)
-        return self._postponement(entry, is_final=is_final or isinstance(cause, MalformedMessage))
+        self._past = self._past.with_failure(failure)
+        return self._postponement(leased, is_final=is_final or isinstance(cause, MalformedMessage))
 
     def _postponement(
-        self, entry: LeaseEntry, delay_s_min: float = 0, *, is_final: bool = False
+        self, leased: LeasedKey, delay_s_min: float = 0, *, is_final: bool = False
     ) -> Settle:
-        """Returns the ending that stores the history, and lets the message wait or die."""
-        history = self._history.shortened() if self._is_store_full else self._history
-        attempts, note = history.attempts, _note_of(history)
+        """Returns the ending that stores the attempt record, and lets the message wait or die."""
+        past = self._past.shortened() if self._is_store_full else self._past
+        attempts, note = past.attempts, _note_of(past)
         if is_final or self._rules.is_last(attempts):
-            return self._ending(entry, Ending.DEAD, note=note)
+            return self._ending(leased, Ending.DEAD, note=note)
         return self._ending(
-            entry, Ending.RETRY, max(delay_s_min, self._rules.delay_s(attempts)), note
+            leased, Ending.RETRY, max(delay_s_min, self._rules.delay_s(attempts)), note
         )
 
     def _on_settled(self, ending: Settle) -> None:
         if ending.ending == Ending.DEAD:
-            text, history = "a message is dead queue=%r id=%d attempts=%d: %.200s", self._history
-            LOG.error(text, self.queue, self.id, history.attempts, history.reason)
+            text, past = "a message is dead queue=%r id=%d attempts=%d: %.200s", self._past
+            LOG.error(text, self.queue, self.id, past.attempts, past.reason)
 
-    async def _settle(self, entry: LeaseEntry, ending: Settle) -> None:
-        if not await self._end(entry, ending):
-            entry.lose()
-            entry.check()
+    async def _settle(self, leased: LeasedKey, ending: Settle) -> None:
+        if not await self._end(leased, ending):
+            leased.lose()
+            leased.check()
         self._on_settled(ending)
 
-    async def _finish(self, entry: LeaseEntry, ending: Ending = Ending.DONE) -> None:
-        await self._settle(entry, self._ending(entry, ending))
+    async def _finish(self, leased: LeasedKey, ending: Ending = Ending.DONE) -> None:
+        await self._settle(leased, self._ending(leased, ending))
 
-    async def _fail(self, entry: LeaseEntry, cause: object) -> None:
+    async def _fail(self, leased: LeasedKey, cause: object) -> None:
         cause = cause if isinstance(cause, BaseException) else str(cause)
-        await self._settle(entry, self._failure(entry, cause))
+        await self._settle(leased, self._failure(leased, cause))
 
-    async def _reject(self, entry: LeaseEntry, reason: str, rejections_max: int) -> None:
+    async def _reject(self, leased: LeasedKey, reason: str, rejections_max: int) -> None:
         """Fails the message. Its rejection number `rejections_max` makes it a dead letter."""
-        count = self._history.rejections + 1
-        self._history = replace(self._history, rejections=count)
+        count = self._past.rejections + 1
+        self._past = replace(self._past, rejections=count)
         reason = f"rejection {count} of {rejections_max}: {reason}"
-        await self._settle(entry, self._failure(entry, reason, is_final=count >= rejections_max))
+        await self._settle(leased, self._failure(leased, reason, is_final=count >= rejections_max))
 
     def _begin_block(self) -> None:
         self._held.is_in_block = True
 
-    async def _end_block(self, entry: LeaseEntry | None, error: BaseException | None) -> None:
-        if (entry := self._own(entry)) is None:  # the block has ended the message itself
+    async def _end_block(self, leased: LeasedKey | None, error: BaseException | None) -> None:
+        if (leased := self._own(leased)) is None:  # the block has ended the message itself
             return
         if error is None:
             try:
-                await self._finish(entry)
+                await self._finish(leased)
             except (Unavailable, OutcomeUnknown, LeaseLost) as problem:
                 # The work is done, so an exception would only end the loop of the worker.
                 text = "a message may run again, as its end is unconfirmed queue=%r id=%d: %s"
                 LOG.warning(text, self.queue, self.id, problem)
             return
         with suppress(OperationalError, ClientClosed):  # the caller gets the error of the block
-            await self._fail(entry, error)
+            await self._fail(leased, error)
 
     def __del__(self) -> None:
-        entry = self._own(self._entry)
-        if entry is None or entry not in entry.lease.entries or sys.is_finalizing():
+        leased = self._own(self._leased)
+        if leased is None or leased not in leased.lease.leased_keys or sys.is_finalizing():
             return
-        entry.abandon()
+        leased.abandon()
         text = f"the {self._kind} {self.id} was dropped while it was held, which releases it"
         LOG.warning("%s", text)
         warnings.warn(f"{text}; keep the object, or use `with`", ResourceWarning, stacklevel=2)
@@ -273,8 +276,8 @@ class QueueMessage(BaseMessage):
         return self
 
     def __exit__(self, _: object, error: BaseException | None, *__: object) -> None:
-        entry, self._entry = self._entry, None
-        run(self._end_block(entry, error))
+        leased, self._leased = self._leased, None
+        run(self._end_block(leased, error))
 
 
 class AsyncQueueMessage(BaseMessage, AsyncOnly):
@@ -300,5 +303,5 @@ class AsyncQueueMessage(BaseMessage, AsyncOnly):
         return self
 
     async def __aexit__(self, _: object, error: BaseException | None, *__: object) -> None:
-        entry, self._entry = self._entry, None
-        await self._end_block(entry, error)
+        leased, self._leased = self._leased, None
+        await self._end_block(leased, error)

@@ -135,7 +135,7 @@ class Prefetcher:
                 self._taking.interrupt()
                 self._taking = None
 
-    def _room(self) -> int:
+    def _capacity(self) -> int:
         if not self._queues:
             return 0
         if self._prefetch_count:
@@ -143,13 +143,13 @@ class Prefetcher:
         return 0 if self._undelivered else UNDELIVERED_MAX
 
     def _has_work(self) -> bool:
-        return bool(self._is_closed or self._is_woken or self._room())
+        return bool(self._is_closed or self._is_woken or self._capacity())
 
     def _run(self) -> None:
         try:
             while not self._is_closed:
                 try:
-                    self._turn()
+                    self._step()
                 except OperationalError as error:
                     LOG.warning("cannot take or end messages; trying again: %s", error)
                     with self._changed:
@@ -168,7 +168,7 @@ class Prefetcher:
                 self._is_closed = True
                 self._changed.notify_all()
 
-    def _turn(self) -> None:
+    def _step(self) -> None:
         with self._changed:
             is_recovering = self._is_in_grace()
             if is_recovering:
@@ -190,8 +190,8 @@ class Prefetcher:
         with self._changed:
             ended, self._ended = self._ended, {}
             is_current = queues is self._queues and self._flushes == self._flushed
-            room = self._room() if is_current and self._may_take() else 0
-            self._taking = queues[0] if room else None
+            capacity = self._capacity() if is_current and self._may_take() else 0
+            self._taking = queues[0] if capacity else None
         done = [message for message, outcome in ended.items() if outcome == "done"]
         for lost in (message for message in done if not message.is_held):
             text = "the lease of a message has ended, so it can run again queue=%r id=%d"
@@ -199,8 +199,8 @@ class Prefetcher:
         _return_unfinished(ended)
         self._unconfirmed += done
         taken: list[QueueMessage] = []
-        if room:
-            taken = queues[0].take_many(room, others=queues[1:], done=done)
+        if capacity:
+            taken = queues[0].take_many(capacity, others=queues[1:], done=done)
         else:
             self._any_queue.done_many(done)
         if not self._may_take():  # a worker may still be running what this call has taken
@@ -234,12 +234,12 @@ class Prefetcher:
 
     @property
     def _has_lost_lease(self) -> bool:
-        return any(one._entry and one._entry.is_lost for one in self._presences.values())
+        return any(one._leased and one._leased.is_lost for one in self._presences.values())
 
     def _extend_grace(self) -> None:
         for presence in self._presences.values():
-            if entry := presence._entry:
-                self._grace_ends_at = max(self._grace_ends_at, entry.lease.overdue_at + GRACE_S)
+            if leased := presence._leased:
+                self._grace_ends_at = max(self._grace_ends_at, leased.lease.overdue_at + GRACE_S)
 
     def _is_in_grace(self) -> bool:
         self._extend_grace()
@@ -274,7 +274,7 @@ class Prefetcher:
             run(self._backend.perform([ops.get(self._any_queue._prefix)]))
 
     def _unless_refused(self, write: Callable[[], object]) -> None:
-        """Skips a write to a store without a reserve, which the worker must still empty."""
+        """Skips a write to a store without headroom, which the worker must still empty."""
         for _ in range(2):  # the first error can come from an outage that has just ended
             with suppress(Unavailable):
                 write()

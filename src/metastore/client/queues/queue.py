@@ -50,7 +50,7 @@ from metastore.client.queues.message import (
     DeadLetter,
     QueueMessage,
     QueueRules,
-    read_history,
+    read_attempt_record,
 )
 from metastore.client.queues.waiting import WatchingOutlook
 from metastore.client.recipes.backend import HasBackend
@@ -63,13 +63,13 @@ from metastore.transport.protocol.queue_keys import (
     BODIES,
     DEAD,
     DUE,
-    PLACE_KINDS,
+    INDEX_KINDS,
     READY,
     TAKEN,
     TIMED,
     is_message_id,
     parse_dead_key,
-    parse_place,
+    parse_index_key,
 )
 
 ATTEMPTS_MAX = 10
@@ -138,7 +138,7 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
             except (Unavailable, OutcomeUnknown, LeaseLost) as error:
                 was_interrupted, self._is_interrupted = self._is_interrupted, False
                 is_late = backend.now() + RETRY_S >= deadline
-                if backend.keeper.is_closing or is_late or was_interrupted:
+                if backend.renewer.is_closing or is_late or was_interrupted:
                     raise
                 if not has_warned:
                     has_warned = True
@@ -153,7 +153,7 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
         try:
             while not taken and (due := await self._next_due(outlooks, deadline)):
                 # A random choice, so that a busy queue does not starve the others.
-                chosen = due.pop(backend.keeper.environment.randbelow(len(due)))
+                chosen = due.pop(backend.renewer.environment.randbelow(len(due)))
                 exchange = Exchange[AnyMessage](chosen.backend, ended[:])
                 ended.clear()
                 taken = exchange.taken
@@ -194,14 +194,16 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
         """Removes the messages whose last attempt has ended without a result, as dead ones."""
         exhausted = [one for one in taken if one._rules.is_last(one.attempts - 1)]
         ended = [end(one, one._held, one._postponement(one._held)) for one in exhausted]
-        taken[:] = [one for one in taken if one._entry is not None]
+        taken[:] = [one for one in taken if one._leased is not None]
         await self._settle(ended)
 
     def _end_as_done(self, argument: str, messages: Sequence[AnyMessage]) -> list[Ended]:
         self._check_own(argument, messages, self._message_class)
-        with self._backend.keeper.lock:
-            entries = {message: message._held for message in messages}
-            return [end(one, held, one._ending(held, Ending.DONE)) for one, held in entries.items()]
+        with self._backend.renewer.lock:
+            leased_keys = {message: message._held for message in messages}
+            return [
+                end(one, held, one._ending(held, Ending.DONE)) for one, held in leased_keys.items()
+            ]
 
     async def _done_many(self, messages: Sequence[AnyMessage]) -> list[AnyMessage]:
         lost = await self._settle(self._end_as_done("messages", messages))
@@ -218,13 +220,14 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
 
     def _check_own(self, argument: str, objects: Sequence[Any], kind: type[Any]) -> None:
         if not isinstance(objects, list | tuple) or not all(
-            isinstance(one, kind) and one._backend.keeper is self._backend.keeper for one in objects
+            isinstance(one, kind) and one._backend.renewer is self._backend.renewer
+            for one in objects
         ):
             raise InvalidRequest(f"{argument} must be a list of {kind.__name__}s of this client")
 
     async def _count(self) -> int:
         counts = [
-            ops.range(self._prefix + kind, prefix=True, count_only=True) for kind in PLACE_KINDS
+            ops.range(self._prefix + kind, prefix=True, count_only=True) for kind in INDEX_KINDS
         ]
         results = await self._backend.perform(counts)
         return sum(decode_only([result], RangeResult).count for result in results)
@@ -240,13 +243,13 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
                     break
         return count
 
-    async def _delete_free(self, places: Sequence[KeyValue]) -> int:
+    async def _delete_free(self, index_keys: Sequence[KeyValue]) -> int:
         prefix, deletions, count = self._prefix, [], 0
-        for item in places:
-            if parsed := parse_place(place := item.key.removeprefix(prefix)):
+        for item in index_keys:
+            if parsed := parse_index_key(index_key := item.key.removeprefix(prefix)):
                 is_free = [
                     create_revision(item.key) > 0,
-                    create_revision(prefix + TAKEN + place) == 0,
+                    create_revision(prefix + TAKEN + index_key) == 0,
                 ]
                 keys = (item.key, prefix + BODIES + parsed.message_id)
                 deletions.append(ops.txn(is_free, [ops.delete(key) for key in keys]))
@@ -263,7 +266,7 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
         for start in range(0, len(keys), MESSAGES_PER_REQUEST):
             # A message without a body was requeued or discarded in between.
             for body in await self._get_all(keys[start : start + MESSAGES_PER_REQUEST]):
-                past = read_history(notes[digits := body.key.removeprefix(bodies)])
+                past = read_attempt_record(notes[digits := body.key.removeprefix(bodies)])
                 found.append(
                     DeadLetter(int(digits), body.value, past.attempts, past.reason, past.failures)
                 )
@@ -403,7 +406,7 @@ class Queue(BaseQueue[QueueMessage]):
         If no thread is in such a call of this object, the next call does not wait.
         """
         self._is_interrupted = True
-        self._backend.keeper.driver.wake()
+        self._backend.renewer.driver.wake()
 
     def done_many(self, messages: Sequence[QueueMessage]) -> list[QueueMessage]:
         """Calls `done` for messages of any queues of this client, with one request.
@@ -446,10 +449,10 @@ class Queue(BaseQueue[QueueMessage]):
 
     async def _wait_for_one_of(self, feeds: Sequence[Feed], deadline: float) -> None:
         await feeds[0].wait(
-            deadline, lambda: self._is_interrupted or any(feed.has_news() for feed in feeds)
+            deadline, lambda: self._is_interrupted or any(feed.has_updates() for feed in feeds)
         )
         for feed in feeds:
-            if feed.has_news():
+            if feed.has_updates():
                 await feed.wait(deadline)  # returns at once, or raises the error of the watch
 
 

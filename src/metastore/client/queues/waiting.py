@@ -1,4 +1,4 @@
-"""Decides when an idle worker claims again, from its last claim and a watch of the places.
+"""Decides when an idle worker claims again, from its last claim and a watch of the index keys.
 
 The reply to a claim contains the time of the leader, so the clock of the worker only measures
 durations. A watch does not receive the bodies of the messages.
@@ -11,14 +11,14 @@ from metastore.client.recipes.backend import Backend
 from metastore.client.results import ClaimResult
 from metastore.client.watch import Event, Feed
 from metastore.transport.protocol.operations import prefix_end
-from metastore.transport.protocol.queue_keys import DUE, TAKEN, TIMED, parse_place
+from metastore.transport.protocol.queue_keys import DUE, TAKEN, TIMED, parse_index_key
 
 # All idle workers see a new message. One that has come too late for it waits a random time before
 # its next claim, so that a message does not cost one request for each idle worker.
 BACKOFFS_MS = (0, 20, 100, 500)
 # While a message is delayed, the clock of the leader can jump, or another node can become leader.
 CLOCK_CHECK_S = 60.0
-FREE_PLACES_MAX = 1000  # with more, a claim is due whatever the watch reports
+FREE_KEYS_MAX = 1000  # with more, a claim is due whatever the watch reports
 REPLY_S_MAX = 1.0  # a later reply can be the stored one of a repeated request, with an old time
 
 
@@ -32,9 +32,9 @@ class Outlook:
         self._offset_s = 0.0  # from the clock of the leader to that of the worker
         self._check_at = -math.inf  # when to claim in any case
         self._due_at = math.inf  # of the next delayed message
-        self._free: set[bytes] = set()  # places that have become free since the claim
+        self._free: set[bytes] = set()  # index keys that have become free since the claim
         self._free_at = math.inf
-        self._left = b""  # the place that was deleted last
+        self._left = b""  # the index key that was deleted last
         self._misses = 0
         self._backoff_s = 0.0
 
@@ -61,7 +61,7 @@ class Outlook:
         elif min(self._due_at, self._free_at) <= sent_at:
             self._misses = min(self._misses + 1, len(BACKOFFS_MS) - 1)
         limit_ms = BACKOFFS_MS[self._misses]
-        self._backoff_s = self.backend.keeper.environment.randbelow(limit_ms + 1) / 1000
+        self._backoff_s = self.backend.renewer.environment.randbelow(limit_ms + 1) / 1000
         self._revision = claimed.revision
         self._offset_s = min(now, sent_at + REPLY_S_MAX) - claimed.now_ms / 1000
         self._check_at = self._due_at = self._free_at = math.inf
@@ -79,21 +79,21 @@ class Outlook:
         if event.item.mod_revision <= self._revision:
             return
         free, is_put = self._free, event.kind == "put"
-        place = event.item.key.removeprefix(self.rules.prefix)
-        if place.startswith(TAKEN):
-            place = place.removeprefix(TAKEN)
-            (free.discard if is_put or place == self._left else free.add)(place)
+        index_key = event.item.key.removeprefix(self.rules.prefix)
+        if index_key.startswith(TAKEN):
+            index_key = index_key.removeprefix(TAKEN)
+            (free.discard if is_put or index_key == self._left else free.add)(index_key)
             self._left = b""
         elif not is_put:
-            free.discard(place)
-            self._left = place  # the deletion of its claim follows
-        elif event.item.version == 1 and (parsed := parse_place(place)):
-            if place.startswith(TIMED):
+            free.discard(index_key)
+            self._left = index_key  # the deletion of its claim follows
+        elif event.item.version == 1 and (parsed := parse_index_key(index_key)):
+            if index_key.startswith(TIMED):
                 self._expect(parsed.due_ms)
             else:
-                free.add(place)
+                free.add(index_key)
         self._free_at = min(self._free_at, self.backend.now()) if free else math.inf
-        if len(free) > FREE_PLACES_MAX:
+        if len(free) > FREE_KEYS_MAX:
             self.reset()
 
     def _expect(self, due_ms: int) -> None:

@@ -7,11 +7,11 @@ from typing import Unpack
 from metastore.client import ops
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import MetastoreError, TimedOut
-from metastore.client.leases.lease_state import LeaseEntry
+from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.log import LOG
 from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.contender import Contender, LockOptions
-from metastore.client.recipes.holder import from_reserve
+from metastore.client.recipes.holder import with_headroom
 from metastore.client.recipes.lock_holder import describe_holder
 from metastore.client.recipes.lock_queue import QueueView
 
@@ -38,8 +38,8 @@ class BaseAcquisition(Contender):
     ) -> None:
         super().__init__(client, name, reserved, **options)
         self._role, self._holders_max = role, limit
-        # These three are set once, when the cluster has confirmed the entry. Unlike `_entry`, they
-        # keep their values after a timeout and after the release.
+        # These three are set once, when the cluster has confirmed the LeasedKey. Unlike `_leased`,
+        # they keep their values after a timeout and after the release.
         self._key = b""
         self._revision = 0
         self._entered_at = 0.0  # by the monotonic clock
@@ -64,25 +64,29 @@ class BaseAcquisition(Contender):
         process was paused for too long, the value is False as soon as the process continues."""
         return self._is_valid
 
-    async def _wait(self, entry: LeaseEntry, view: QueueView, deadline: float) -> bool:
-        self._key, self._revision, self._entered_at = entry.key, entry.revision, self._backend.now()
-        if deadline == math.inf and self._waits_for_itself(entry, view):
-            if await super()._wait(entry, view, self._entered_at + LONG_WAIT_S):
+    async def _wait(self, leased: LeasedKey, view: QueueView, deadline: float) -> bool:
+        self._key, self._revision, self._entered_at = (
+            leased.key,
+            leased.revision,
+            self._backend.now(),
+        )
+        if deadline == math.inf and self._waits_for_itself(leased, view):
+            if await super()._wait(leased, view, self._entered_at + LONG_WAIT_S):
                 return True
             # Not an error, because a thread of a pool may hold the lock for another request.
             LOG.warning("a caller waits for a lock that it has not released name=%r", self._name)
-        has_won = await super()._wait(entry, view, deadline)
+        has_won = await super()._wait(leased, view, deadline)
         if has_won and self._backend.now() - self._entered_at >= LONG_WAIT_S:
             # The label has the time of the request, which is too early as the start of the hold.
-            since = from_reserve(ops.put(entry.key, b"%d" % self._wall_ms(), lease=entry.lease))
-            self._keeper.send_later(ops.txn(entry.ownership, [since]))
+            since = with_headroom(ops.put(leased.key, b"%d" % self._wall_ms(), lease=leased.lease))
+            self._renewer.send_later(ops.txn(leased.ownership, [since]))
         return has_won
 
-    def _waits_for_itself(self, entry: LeaseEntry, view: QueueView) -> bool:
+    def _waits_for_itself(self, leased: LeasedKey, view: QueueView) -> bool:
         """Returns whether the thread or task that waits has also acquired the lock."""
-        own = (entry.lease.entry_of_key.get(item.key) for item in view.entries)
+        own = (leased.lease.by_key.get(item.key) for item in view.participants)
         return self._holders_max == 1 and any(
-            one is not None and one.is_held and one.caller == entry.caller for one in own
+            one is not None and one.is_held and one.caller == leased.caller for one in own
         )
 
     async def _timed_out(self) -> TimedOut:
@@ -98,13 +102,13 @@ class BaseAcquisition(Contender):
 
     async def _leave_block(self, error: object) -> None:
         """Releases the acquisition, unless the program has released it inside the block."""
-        with self._keeper.lock:
-            entry, self._entry = self._entry, None
-        await self._end_block(entry, error)
+        with self._renewer.lock:
+            leased, self._leased = self._leased, None
+        await self._end_block(leased, error)
 
     def _abandon(self) -> None:
-        """Leaves the release to the keeper, which deletes the key in the background."""
-        self._entry = None
+        """Leaves the release to the renewer, which deletes the key in the background."""
+        self._leased = None
 
 
 class Acquisition(BaseAcquisition):

@@ -12,7 +12,7 @@ from typing import Any, Protocol
 from metastore.client import ops
 from metastore.client.arguments import to_level
 from metastore.client.comparisons import Comparison
-from metastore.client.leases.keeper import Keeper
+from metastore.client.leases.renewer import LeaseRenewer
 from metastore.client.namespace import Namespace
 from metastore.client.results import BatchResult, RangeResult, TxnResult, decode_only
 from metastore.client.watch import Event, Feed
@@ -50,7 +50,7 @@ class Backend(LockQueueBackend, Protocol):
     """All calls that the recipes need. They take and return whole keys, so a recipe must put its
     name into the `namespace` of its client."""
 
-    keeper: Keeper
+    renewer: LeaseRenewer
     namespace: Namespace
 
     async def perform(
@@ -76,7 +76,7 @@ class Backend(LockQueueBackend, Protocol):
         return decode_only(results, RangeResult)
 
     def now(self) -> float:
-        return self.keeper.now()
+        return self.renewer.now()
 
     def caller(self) -> object:
         """Identifies the current thread or asyncio task."""

@@ -1,9 +1,9 @@
 """Barriers: clients wait until all of them have arrived.
 
-Each client has an entry in a queue (lock_queue.py). The client that finds all entries sets the key
-`_barriers/<name>/state` to "open", and `reset` sets it to "closed". The two values alternate. So if
-the key has changed since a client arrived, the barrier has been open for this client, however late
-it looks.
+Each client has a LeasedKey in a queue (lock_queue.py). The client that finds all LeasedKeys sets
+the key `_barriers/<name>/state` to "open", and `reset` sets it to "closed". The two values
+alternate. So if the key has changed since a client arrived, the barrier has been open for this
+client, however late it looks.
 """
 
 from contextlib import suppress
@@ -15,11 +15,11 @@ from metastore.client.arguments import INT64_MAX, check_number, to_name, to_ttl
 from metastore.client.comparisons import mod_revision, value
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import OperationalError
-from metastore.client.leases.lease_state import LeaseEntry
+from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.process_bound import ProcessBound
 from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.contender import TTL_S, Contender, naming_permission
-from metastore.client.recipes.holder import from_reserve
+from metastore.client.recipes.holder import with_headroom
 from metastore.client.recipes.lock_queue import QueueView
 
 OPEN, CLOSED = b"open", b"closed"
@@ -44,24 +44,24 @@ class _Party(Contender):
         try:
             return await self._obtain(b"", timeout_s)
         finally:
-            entry, self._entry = self._entry, None
-            if entry is not None:
+            leased, self._leased = self._leased, None
+            if leased is not None:
                 with suppress(OperationalError):
-                    await self._end(entry, ops.delete(entry.key))
+                    await self._end(leased, ops.delete(leased.key))
 
-    async def _wait(self, entry: LeaseEntry, view: QueueView, deadline: float) -> bool:
+    async def _wait(self, leased: LeasedKey, view: QueueView, deadline: float) -> bool:
         key = self._state_key
         while True:
             found = await self._backend.range(key, b"")
             changed = found.items[0].mod_revision if found.items else 0
-            if changed > entry.revision or (changed and found.items[0].value == OPEN):
+            if changed > leased.revision or (changed and found.items[0].value == OPEN):
                 self.passed = changed
                 return True
-            # Older entries belong to parties that have passed, and have not left yet.
-            if sum(one.create_revision > changed for one in view.entries) >= self._parties:
-                opening = from_reserve(ops.put(key, OPEN))
+            # Older LeasedKeys belong to parties that have passed, and have not left yet.
+            if sum(one.create_revision > changed for one in view.participants) >= self._parties:
+                opening = with_headroom(ops.put(key, OPEN))
                 await self._backend.txn(mod_revision(key) == changed, [opening])
-            elif not await self._watch(entry, (key, b""), found.revision, bool, deadline):
+            elif not await self._watch(leased, (key, b""), found.revision, bool, deadline):
                 return False
 
 
@@ -98,7 +98,7 @@ class BaseBarrier(ProcessBound):
         key = prefix + b"state"
         is_passed = [value(key) == OPEN, mod_revision(key) < (self._passed or INT64_MAX - 1) + 1]
         with naming_permission("write", prefix):
-            await backend.txn(is_passed, [from_reserve(ops.put(key, CLOSED))])
+            await backend.txn(is_passed, [with_headroom(ops.put(key, CLOSED))])
 
 
 class Barrier(BaseBarrier):

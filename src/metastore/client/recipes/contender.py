@@ -1,7 +1,7 @@
-"""The part that locks, elections and barriers share: an entry in a queue (lock_queue.py).
+"""The part that locks, elections and barriers share: a LeasedKey in a queue (lock_queue.py).
 
 An uncontended lock needs one request to enter the queue and read it, and one to leave. A waiting
-client watches only the entry directly before its own.
+client watches only the LeasedKey directly before its own.
 """
 
 import math
@@ -12,7 +12,7 @@ from datetime import timedelta
 from functools import partial
 from typing import TypedDict
 
-from metastore.activity.entries import Label
+from metastore.activity.participants import Label
 from metastore.client import ops
 from metastore.client.arguments import check_timeout, to_name, to_ttl
 from metastore.client.errors import (
@@ -25,9 +25,9 @@ from metastore.client.errors import (
     TimedOut,
     Unavailable,
 )
-from metastore.client.leases.lease_state import CLOSED, LeaseEntry
+from metastore.client.leases.lease_state import CLOSED, LeasedKey
 from metastore.client.recipes.backend import HasBackend
-from metastore.client.recipes.holder import Holder, from_reserve
+from metastore.client.recipes.holder import Holder, with_headroom
 from metastore.client.recipes.lease import BaseLease
 from metastore.client.recipes.lock_queue import LockQueue, QueueView
 from metastore.client.results import DeleteResult, PutResult, RangeResult, decode_only
@@ -36,7 +36,7 @@ from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import Operation
 
 TTL_S = 10  # the default of all recipes
-POLL_INTERVAL_S = 3.0  # between two checks of the client's own entry during a wait
+POLL_INTERVAL_S = 3.0  # between two checks of the client's own LeasedKey during a wait
 REQUEST_S_MIN = 1.0  # for the first request, even if the lock has a shorter limit
 FIRST_READ_KEYS = 32  # a longer queue is read with requests of its own
 
@@ -70,7 +70,7 @@ class Contender(Holder):
     The keys of the queue begin with the namespace, `reserved` and the name (activity/locks.py).
     """
 
-    _role = ""  # for the label of its entries
+    _role = ""  # for the label of its LeasedKeys
     _is_loss_logged = True  # False if the subclass reports a loss in another way
     _holders_max = 1
     _is_crowded = False  # whether the queue was longer than its first read
@@ -142,11 +142,11 @@ class Contender(Holder):
         Raises:
             ClientMisused: This object is not the holder.
         """
-        entry = self._held
-        return 0.0 if entry.is_lost else max(0.0, entry.lease.ends_at - entry.lease.now())
+        leased = self._held
+        return 0.0 if leased.is_lost else max(0.0, leased.lease.ends_at - leased.lease.now())
 
     def _wall_ms(self) -> int:
-        return max(0, int(self._keeper.environment.wall_time() * 1000))
+        return max(0, int(self._renewer.environment.wall_time() * 1000))
 
     async def _obtain(
         self, value: bytes, timeout_s: float | None, *, is_in_block: bool = False
@@ -156,87 +156,88 @@ class Contender(Holder):
         limit_s = self._timeout_s if timeout_s is None else timeout_s
         deadline = math.inf if limit_s is None else self._backend.now() + limit_s
 
-        async def acquire(entry: LeaseEntry) -> bool:
+        async def acquire(leased: LeasedKey) -> bool:
             is_settled = False
             try:
-                view = await self._enter(entry, value, deadline)
-                is_settled = has_won = await self._wait(entry, view, deadline)
+                view = await self._enter(leased, value, deadline)
+                is_settled = has_won = await self._wait(leased, view, deadline)
                 if not has_won:
-                    with suppress(OperationalError):  # the keeper then deletes the key
-                        await self._end(entry, ops.delete(entry.key))
+                    with suppress(OperationalError):  # the renewer then deletes the key
+                        await self._end(leased, ops.delete(leased.key))
                         is_settled = True
                 return has_won
             finally:
-                if entry.key and not is_settled:
-                    self._keeper.given_up.append(entry.key)
+                if leased.key and not is_settled:
+                    self._renewer.given_up.append(leased.key)
 
         given = self._lease
-        lease = self._keeper.shared_lease(self._ttl_s) if given is None else given._state
+        lease = self._renewer.shared_lease(self._ttl_s) if given is None else given._state
         return await self._take(lease, acquire, is_in_block=is_in_block)
 
-    async def _enter(self, entry: LeaseEntry, value: bytes, deadline: float) -> QueueView:
+    async def _enter(self, leased: LeasedKey, value: bytes, deadline: float) -> QueueView:
         queue = self._queue
         reading = schema.range_(
             queue.start, queue.end, limit=FIRST_READ_KEYS, keys_only=True, no_count=True
         )
 
         # A barrier would count the keys of earlier attempts, and a lock would wait for them.
-        given_up = self._keeper.given_up
+        given_up = self._renewer.given_up
         earlier = [key for key in given_up.copy() if key.startswith(queue.prefix)]
 
-        process = self._keeper.environment.process()
+        process = self._renewer.environment.process()
         label = Label(self._role, self._holders_max, *process, self._wall_ms()).encode()
 
         def make() -> list[Operation]:
-            lease = entry.lease
-            if entry.key:
-                given_up.append(entry.key)
-                earlier.append(entry.key)
-            entry.key = b"%s-%x%s" % (queue.key_of(lease.id), next(lease.numbers), label)
-            entry.ending = schema.delete_range(entry.key)
-            writing = from_reserve(schema.put(entry.key, value, lease=lease.id))
+            lease = leased.lease
+            if leased.key:
+                given_up.append(leased.key)
+                earlier.append(leased.key)
+            leased.key = b"%s-%x%s" % (queue.key_of(lease.id), next(lease.numbers), label)
+            leased.ending = schema.delete_range(leased.key)
+            writing = with_headroom(schema.put(leased.key, value, lease=lease.id))
             return [writing, *map(schema.delete_range, earlier), reading]
 
-        limit_s = min(self._keeper.timeout_s, max(REQUEST_S_MIN, deadline - self._backend.now()))
+        limit_s = min(self._renewer.timeout_s, max(REQUEST_S_MIN, deadline - self._backend.now()))
         perform = partial(self._backend.perform, timeout_s=limit_s)
         with naming_permission("write", self._needed_prefix):
-            written, *_, read = await self._keeper.write(entry, make, perform)
+            written, *_, read = await self._renewer.write(leased, make, perform)
         for key in earlier:
             with suppress(ValueError):  # another thread has deleted it, too
                 given_up.remove(key)
-        entry.confirm(entry.key, decode_only([written], PutResult).revision)
+        leased.confirm(leased.key, decode_only([written], PutResult).revision)
         found = decode_only([read], RangeResult)
         view = queue.view_of(found.revision, found.items)
-        self._is_crowded = len(view.entries) == FIRST_READ_KEYS
-        return await self._read(entry) if found.more else view
+        self._is_crowded = len(view.participants) == FIRST_READ_KEYS
+        return await self._read(leased) if found.more else view
 
-    async def _read(self, entry: LeaseEntry) -> QueueView:
-        """Returns the queue, or at least as many entries before this one as can hold a place."""
+    async def _read(self, leased: LeasedKey) -> QueueView:
+        """Returns the queue, or at least as many LeasedKeys before this one as can hold a place."""
         if self._is_crowded:  # otherwise each of N waiters would read N keys
-            view = await self._queue.read_until(entry.revision, self._holders_max + 1)
+            view = await self._queue.read_until(leased.revision, self._holders_max + 1)
             if view is not None:
                 return view
         return await self._queue.read()
 
-    async def _wait(self, entry: LeaseEntry, view: QueueView, deadline: float) -> bool:
-        """Returns True when the entry has one of the first places, and False at the deadline."""
+    async def _wait(self, leased: LeasedKey, view: QueueView, deadline: float) -> bool:
+        """Returns True when the LeasedKey has one of the first places, and False at the
+        deadline."""
         queue = self._queue
 
         def is_departure(event: Event) -> bool:
-            return not queue.is_entry(event.item)
+            return not queue.is_participant(event.item)
 
         while True:
-            before = view.before(entry.key, entry.revision, entry.lease.id)
+            before = view.before(leased.key, leased.revision, leased.lease.id)
             if len(before) < self._holders_max:
                 return True
             keys = (before[-1].key, b"") if self._holders_max == 1 else (queue.start, queue.end)
-            if not await self._watch(entry, keys, view.revision, is_departure, deadline):
+            if not await self._watch(leased, keys, view.revision, is_departure, deadline):
                 return False
-            view = await self._read(entry)
+            view = await self._read(leased)
 
     async def _watch(
         self,
-        entry: LeaseEntry,
+        leased: LeasedKey,
         keys: tuple[bytes, bytes],
         revision: int,
         is_awaited: Callable[[Event], bool],
@@ -249,25 +250,25 @@ class Contender(Holder):
         with suppress(Compacted):
             async with self._backend.watch(*keys, revision + 1) as watch:
                 while (remaining_s := deadline - self._backend.now()) > 0:
-                    entry.check()
+                    leased.check()
                     event = await watch.get(min(POLL_INTERVAL_S, remaining_s))
                     if event is not None and is_awaited(event):
                         return True
                 return False
         return True
 
-    async def _release(self, entry: LeaseEntry) -> None:
+    async def _release(self, leased: LeasedKey) -> None:
         """Raises LeaseLost if the place was lost before. Raises Unavailable or OutcomeUnknown if
         the cluster did not confirm the release."""
-        was_lost = entry.is_lost
+        was_lost = leased.is_lost
         try:
-            deletion = await self._end(entry, schema.delete_range(entry.key))
+            deletion = await self._end(leased, schema.delete_range(leased.key))
         finally:
             if was_lost:
-                entry.check()
+                leased.check()
         if not decode_only([deletion], DeleteResult).deleted:
-            entry.lose()
-            entry.check()
+            leased.lose()
+            leased.check()
 
     async def _begin_block(self, value: bytes) -> None:
         if not await self._obtain(value, None, is_in_block=True):
@@ -280,13 +281,13 @@ class Contender(Holder):
         wait = f" within {self._timeout_s:g} s" if self._timeout_s else ""
         return f"the {self._role} {self._name!r} was not free{wait}"
 
-    async def _end_block(self, entry: LeaseEntry | None, error: object) -> None:
+    async def _end_block(self, leased: LeasedKey | None, error: object) -> None:
         """If the block has failed, its error goes before one of the release."""
-        if (entry := self._own(entry)) is None:
+        if (leased := self._own(leased)) is None:
             return
-        lease = entry.lease
+        lease = leased.lease
         if lease.lost_reason == CLOSED and lease.now() < lease.ends_at:
             return  # the lease has lasted until now, and ends by its TTL
         ignored = (Exception,) if error else (Unavailable, OutcomeUnknown, ClientClosed)
         with suppress(*ignored):
-            await self._release(entry)
+            await self._release(leased)

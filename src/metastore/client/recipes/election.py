@@ -51,12 +51,12 @@ class BaseElection(Contender):
         return await self._obtain(own_value, timeout_s)
 
     async def _proclaim(self, value: str | bytes) -> None:
-        entry = self._held
-        entry.check()
-        put = ops.put(entry.key, value, lease=entry.lease)
-        if not await self._backend.txn(entry.ownership, [put]):
-            entry.lose()
-            entry.check()
+        leased = self._held
+        leased.check()
+        put = ops.put(leased.key, value, lease=leased.lease)
+        if not await self._backend.txn(leased.ownership, [put]):
+            leased.lose()
+            leased.check()
 
     async def _leader(self) -> KeyValue | None:
         with naming_permission("read", self._needed_prefix):
@@ -129,8 +129,8 @@ class Election(BaseElection):
         return self
 
     def __exit__(self, error: type[BaseException] | None, *_: object) -> None:
-        entry, self._entry = self._entry, None
-        run(self._end_block(entry, error))
+        leased, self._leased = self._leased, None
+        run(self._end_block(leased, error))
 
 
 class AsyncElection(BaseElection, AsyncOnly):
@@ -175,5 +175,5 @@ class AsyncElection(BaseElection, AsyncOnly):
         return self
 
     async def __aexit__(self, error: type[BaseException] | None, *_: object) -> None:
-        entry, self._entry = self._entry, None
-        await self._end_block(entry, error)
+        leased, self._leased = self._leased, None
+        await self._end_block(leased, error)

@@ -1,8 +1,8 @@
-"""The base of all objects that hold an entry under a lease: locks, messages, and more.
+"""The base of all objects that hold a LeasedKey under a lease: locks, messages, and more.
 
 Python can raise KeyboardInterrupt at the start of any function, and asyncio can cancel any `await`.
-So an object gives up its entry first, with a plain assignment to `_entry`, and only then tries to
-delete the key. If this attempt does not reach its end, leases/keeper.py deletes the key.
+So an object gives up its LeasedKey first, with a plain assignment to `_leased`, and only then tries
+to delete the key. If this attempt does not reach its end, leases/renewer.py deletes the key.
 """
 
 import os
@@ -13,140 +13,140 @@ from msgspec import structs
 
 from metastore.client import ops
 from metastore.client.errors import ClientClosed, ClientMisused, LeaseLost, Unavailable
-from metastore.client.leases.lease_state import LeaseEntry, LeaseState
+from metastore.client.leases.lease_state import LeasedKey, LeaseState
 from metastore.client.process_bound import AsyncOnly, ProcessBound
 from metastore.client.recipes.backend import Backend
 from metastore.client.results import BatchResult, raise_if_refused
 from metastore.transport.protocol.operations import Enqueue, ExtendedPut, Flag, Operation, Put
 
 
-def from_reserve(operation: Operation) -> Operation:
+def with_headroom(operation: Operation) -> Operation:
     """Returns the put so that a full store accepts it, too."""
     match operation:
         case ExtendedPut():
             return structs.replace(operation, flags=operation.flags | Flag.HEADROOM)
         case Enqueue():
-            return structs.replace(operation, uses_reserve=True)
+            return structs.replace(operation, uses_headroom=True)
         case Put(key=key, value=value, lease=lease, flags=flags):
             return ExtendedPut(key, value, lease, flags | Flag.HEADROOM, ttl_s=0)
     raise TypeError(f"a {type(operation).__name__} is no put")
 
 
-def deletion_of(entry: LeaseEntry) -> Operation:
-    return ops.txn(entry.ownership, [ops.delete(entry.key)])
+def deletion_of(leased: LeasedKey) -> Operation:
+    return ops.txn(leased.ownership, [ops.delete(leased.key)])
 
 
 class Holder(ProcessBound):
-    """An object with at most one entry at a time."""
+    """An object with at most one LeasedKey at a time."""
 
-    _entry: LeaseEntry | None = None
+    _leased: LeasedKey | None = None
     _kind = ""  # for messages
-    _not_held = ""  # the message for a use without an entry
+    _not_held = ""  # the message for a use without a LeasedKey
     _protects_work = True  # whether an early release lets two processes do the same work
-    _is_pinned = True  # whether the entry stays if the program drops the object
+    _is_pinned = True  # whether the LeasedKey stays if the program drops the object
 
     def __init__(self, backend: Backend, on_lost: Callable[[], object] | None = None) -> None:
         self._backend = backend
-        self._keeper = backend.keeper
+        self._renewer = backend.renewer
         self._on_lost = on_lost
         self._report: Callable[[], None] | None = None
 
-    def _own(self, entry: LeaseEntry | None) -> LeaseEntry | None:
-        """Returns the entry, unless this process has only inherited it through a fork."""
-        return entry if entry is not None and entry.process_id == os.getpid() else None
+    def _own(self, leased: LeasedKey | None) -> LeasedKey | None:
+        """Returns the LeasedKey, unless this process has only inherited it through a fork."""
+        return leased if leased is not None and leased.process_id == os.getpid() else None
 
     @property
-    def _held(self) -> LeaseEntry:
-        """The entry, even if it was lost. Raises ClientMisused if the object holds none."""
-        entry = self._own(self._entry)
-        if entry is None or not entry.is_held:
+    def _held(self) -> LeasedKey:
+        """The LeasedKey, even if it was lost. Raises ClientMisused if the object holds none."""
+        leased = self._own(self._leased)
+        if leased is None or not leased.is_held:
             raise ClientMisused(self._not_held)
-        return entry
+        return leased
 
     @property
     def _shown_as(self) -> str:
-        """Names the entry in the log when it is lost. Empty if the owner reports its losses."""
+        """Names the LeasedKey in the log when it is lost. Empty if the owner reports its losses."""
         return ""
 
     @property
     def _is_valid(self) -> bool:
-        entry = self._entry
-        return entry is not None and entry.is_held and not entry.is_lost
+        leased = self._leased
+        return leased is not None and leased.is_held and not leased.is_lost
 
     @property
     def _state_text(self) -> str:
-        """Describes the entry for `repr`."""
-        entry = self._own(self._entry)
-        if entry is None:
+        """Describes the LeasedKey for `repr`."""
+        leased = self._own(self._leased)
+        if leased is None:
             return "not held"
-        return "lost" if entry.is_lost else "held" if entry.is_held else "waiting"
+        return "lost" if leased.is_lost else "held" if leased.is_held else "waiting"
 
-    def _detach(self) -> LeaseEntry:
-        """Gives up the entry and returns it. Of several threads, only one succeeds."""
-        with self._keeper.lock:
-            entry, self._entry = self._held, None
-        return entry
+    def _detach(self) -> LeasedKey:
+        """Gives up the LeasedKey and returns it. Of several threads, only one succeeds."""
+        with self._renewer.lock:
+            leased, self._leased = self._held, None
+        return leased
 
     async def _take(
         self,
         lease: LeaseState,
-        acquire: Callable[[LeaseEntry], Awaitable[bool]],
+        acquire: Callable[[LeasedKey], Awaitable[bool]],
         *,
         is_in_block: bool = False,
     ) -> bool:
-        """Makes an entry, and holds it if `acquire` returns True."""
-        self._keeper.check_open()
-        entry, is_taken = LeaseEntry(self, lease, self._backend.caller()), False
-        entry.is_in_block, entry.protects_work = is_in_block, self._protects_work
-        entry.shown_as = self._shown_as
+        """Makes a LeasedKey, and holds it if `acquire` returns True."""
+        self._renewer.check_open()
+        leased, is_taken = LeasedKey(self, lease, self._backend.caller()), False
+        leased.is_in_block, leased.protects_work = is_in_block, self._protects_work
+        leased.shown_as = self._shown_as
         try:
-            with self._keeper.lock:
-                if self._own(self._entry) is not None:
+            with self._renewer.lock:
+                if self._own(self._leased) is not None:
                     raise ClientMisused(
                         f"this {self._kind} is already held or requested; give each thread and "
                         "each task an object of its own"
                     )
-                self._entry = entry
+                self._leased = leased
             if self._on_lost is not None:
                 self._report = self._backend.callback(self._on_lost)
-            if await acquire(entry):
+            if await acquire(leased):
                 if self._is_pinned:
-                    self._keeper.pin(entry)
-                # Set before the checks, because the keeper does the same in the other order.
-                entry.is_held = True
-                self._keeper.check_open()
-                entry.check()
+                    self._renewer.pin(leased)
+                # Set before the checks, because the renewer does the same in the other order.
+                leased.is_held = True
+                self._renewer.check_open()
+                leased.check()
                 is_taken = True
         except (ClientClosed, LeaseLost):
-            if self._keeper.is_closing:  # after this call had begun
+            if self._renewer.is_closing:  # after this call had begun
                 raise Unavailable("the client was closed") from None
             raise
         finally:
             if not is_taken:
-                if self._entry is entry:
-                    self._entry = None
-                entry.abandon()
-                self._keeper.unpin(entry)
+                if self._leased is leased:
+                    self._leased = None
+                leased.abandon()
+                self._renewer.unpin(leased)
         return is_taken
 
     async def _end(
-        self, entry: LeaseEntry, ending: Operation, timeout_s: float | None = None
+        self, leased: LeasedKey, ending: Operation, timeout_s: float | None = None
     ) -> BatchResult:
-        """Releases an entry that the object has given up. If the request fails, the keeper repeats
-        it."""
-        entry.ending = ending
+        """Releases a LeasedKey that the object has given up. If the request fails, the renewer
+        repeats it."""
+        leased.ending = ending
         try:
             (result,) = await self._backend.perform([ending], timeout_s)
             raise_if_refused(result)
-            entry.forget()
+            leased.forget()
             return result
         finally:
-            entry.abandon()
-            self._keeper.unpin(entry)
+            leased.abandon()
+            self._renewer.unpin(leased)
 
-    def _on_loss(self, entry: LeaseEntry) -> None:
-        """Called by the thread of the keeper, which must not wait."""
-        self._keeper.unpin(entry)
+    def _on_loss(self, leased: LeasedKey) -> None:
+        """Called by the thread of the renewer, which must not wait."""
+        self._renewer.unpin(leased)
         if self._report is not None:
             self._report()
 

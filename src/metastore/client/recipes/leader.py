@@ -26,7 +26,7 @@ from metastore.client.errors import (
     Unavailable,
 )
 from metastore.client.leases.background import AsyncSignal, Signal
-from metastore.client.leases.lease_state import LeaseEntry
+from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.log import LOG
 from metastore.client.process_bound import AsyncOnly, ProcessBound
 from metastore.client.recipes.backend import HasBackend
@@ -42,16 +42,16 @@ _RUNNING: "set[asyncio.Task[Any]]" = set()  # the event loop has only weak refer
 class BaseLeadership(Generic[Lost]):
     """The part that the leaderships of the threaded and the asyncio client share."""
 
-    def __init__(self, entry: LeaseEntry, lost: Lost) -> None:
-        self._entry = entry
+    def __init__(self, leased: LeasedKey, lost: Lost) -> None:
+        self._leased = leased
         self._must_stop = False
         # Set when another process may lead, or when this one must stop leading. The function must
         # then stop its work and return. `lost.wait(seconds)` returns whether it is set.
         self.lost = lost
-        self.fencing_token = entry.revision  # greater than the token of any earlier leader
+        self.fencing_token = leased.revision  # greater than the token of any earlier leader
 
     def __repr__(self) -> str:
-        state = "lost" if self._must_stop or self._entry.is_lost else "held"
+        state = "lost" if self._must_stop or self._leased.is_lost else "held"
         return f"<{type(self).__name__} fencing_token={self.fencing_token} {state}>"
 
     def check(self) -> None:
@@ -60,9 +60,9 @@ class BaseLeadership(Generic[Lost]):
         Raises:
             LeaseLost: Another process may lead, or this one must stop leading.
         """
-        self._entry.check()
+        self._leased.check()
         if self._must_stop:
-            raise LeaseLost(self._entry.lease.id, "the leader was asked to stop")
+            raise LeaseLost(self._leased.lease.id, "the leader was asked to stop")
 
 
 class Leadership(BaseLeadership[Signal]):
@@ -77,7 +77,7 @@ class BaseCampaign(BaseElection, ABC):
     _leadership: BaseLeadership[Any] | None = None
 
     @abstractmethod
-    def _make_leadership(self, entry: LeaseEntry) -> BaseLeadership[Any]: ...
+    def _make_leadership(self, leased: LeasedKey) -> BaseLeadership[Any]: ...
 
     @abstractmethod
     async def _work(self, leadership: Any) -> Any:
@@ -98,8 +98,8 @@ class BaseCampaign(BaseElection, ABC):
                         raise  # from another lock that the work uses
                     continue
             finally:
-                entry, self._entry = self._entry, None
-                has_led = await self._resign(entry)
+                leased, self._leased = self._leased, None
+                has_led = await self._resign(leased)
             if has_led and not leadership._must_stop:
                 return result
 
@@ -139,48 +139,48 @@ class BaseCampaign(BaseElection, ABC):
         return f"{self._name!r} had another leader for {self._timeout_s:g} s"
 
     def _check_running(self) -> None:
-        self._keeper.check_open()
+        self._renewer.check_open()
         if self._is_stopped:
             raise ClientClosed("the leader was stopped")
 
     def _begin_leading(self) -> BaseLeadership[Any]:
-        entry = self._held
-        leadership = self._make_leadership(entry)
+        leased = self._held
+        leadership = self._make_leadership(leased)
         self._report = self._backend.callback(leadership.lost.set)
         self._leadership = leadership
-        with self._keeper.lock:
-            self._keeper.stoppable.add(entry)
+        with self._renewer.lock:
+            self._renewer.stoppable.add(leased)
         self._check_running()  # a stop before this point has found no work to tell
         return leadership
 
-    async def _resign(self, entry: LeaseEntry | None) -> bool:
+    async def _resign(self, leased: LeasedKey | None) -> bool:
         """Returns whether this process has led until now."""
         self._leadership = None
-        if (entry := self._own(entry)) is None:
+        if (leased := self._own(leased)) is None:
             return False
         try:
-            await self._release(entry)
+            await self._release(leased)
         except LeaseLost:
             return False
         except MetastoreError:
-            pass  # the keeper repeats the request
+            pass  # the renewer repeats the request
         return True
 
-    def _on_loss(self, entry: LeaseEntry) -> None:
-        if (leadership := self._leadership) is not None and leadership._entry is entry:
+    def _on_loss(self, leased: LeasedKey) -> None:
+        if (leadership := self._leadership) is not None and leadership._leased is leased:
             leadership._must_stop = True
-            super()._on_loss(entry)
+            super()._on_loss(leased)
 
     def stop(self) -> bool:
         """Asks the work to stop, or leaves the election. Returns whether the work may run."""
         self._is_stopped = True
-        if (entry := self._own(self._entry)) is None:
+        if (leased := self._own(self._leased)) is None:
             return False
-        if entry.is_held:
-            self._on_loss(entry)
+        if leased.is_held:
+            self._on_loss(leased)
             return True
-        entry.lose("the leader was stopped")
-        entry.abandon()
+        leased.lose("the leader was stopped")
+        leased.abandon()
         return False
 
 
@@ -192,8 +192,8 @@ class ThreadedCampaign(BaseCampaign):
         super().__init__(client, name, **options)
         self._function = work
 
-    def _make_leadership(self, entry: LeaseEntry) -> Leadership:
-        return Leadership(entry, self._keeper.environment.make_signal())
+    def _make_leadership(self, leased: LeasedKey) -> Leadership:
+        return Leadership(leased, self._renewer.environment.make_signal())
 
     async def _work(self, leadership: Leadership) -> Any:
         if inspect.iscoroutine(result := self._function(leadership)):
@@ -221,7 +221,7 @@ class BaseLeader(ProcessBound):
 
     def _limit(self, timeout_s: float | None) -> float:
         check_timeout(timeout_s)
-        return self._campaign._keeper.timeout_s if timeout_s is None else timeout_s
+        return self._campaign._renewer.timeout_s if timeout_s is None else timeout_s
 
 
 class Leader(BaseLeader):
@@ -230,8 +230,8 @@ class Leader(BaseLeader):
 
     def __init__(self, campaign: BaseCampaign) -> None:
         super().__init__(campaign)
-        campaign._keeper.check_open()
-        if not campaign._keeper.environment.has_threads:
+        campaign._renewer.check_open()
+        if not campaign._renewer.environment.has_threads:
             raise ClientMisused("a simulated cluster has no threads; use lead()")
         self._thread = threading.Thread(
             target=lambda: run(campaign.lead_until_stopped()), name="metastore-lead", daemon=True
@@ -285,8 +285,8 @@ class AsyncCampaign(BaseCampaign):
         super().__init__(client, name, **options)
         self._function = work
 
-    def _make_leadership(self, entry: LeaseEntry) -> AsyncLeadership:
-        return AsyncLeadership(entry, AsyncSignal())
+    def _make_leadership(self, leased: LeasedKey) -> AsyncLeadership:
+        return AsyncLeadership(leased, AsyncSignal())
 
     async def _work(self, leadership: AsyncLeadership) -> Any:
         if not inspect.isawaitable(result := self._function(leadership)):
@@ -318,7 +318,7 @@ class AsyncLeader(BaseLeader, AsyncOnly):
 
     def __init__(self, campaign: BaseCampaign) -> None:
         super().__init__(campaign)
-        campaign._keeper.check_open()
+        campaign._renewer.check_open()
         self._task = start_task(campaign.lead_until_stopped())
 
     async def stop(self, timeout_s: float | None = None) -> bool:

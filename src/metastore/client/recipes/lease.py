@@ -1,6 +1,6 @@
 """Leases: the cluster deletes the keys of a lease when the client no longer renews it.
 
-leases/lease_state.py describes when a lease counts as lost, and leases/keeper.py renews it.
+leases/lease_state.py describes when a lease counts as lost, and leases/renewer.py renews it.
 """
 
 from collections.abc import Callable
@@ -17,7 +17,7 @@ from metastore.client.errors import (
     RequestRefused,
     Unavailable,
 )
-from metastore.client.leases.lease_state import ENDED, LeaseEntry, LeaseState
+from metastore.client.leases.lease_state import ENDED, LeasedKey, LeaseState
 from metastore.client.process_bound import AsyncOnly, check_process
 from metastore.client.recipes.backend import Backend
 from metastore.client.recipes.holder import Holder
@@ -36,9 +36,9 @@ class BaseLease(Holder):
         self.ttl_s = state.ttl_s  # as granted, in seconds
         self._state = state
         self._report = None if on_lost is None else backend.callback(on_lost)
-        self._entry = self._own_entry = LeaseEntry(self, state, backend.caller())
-        self._entry.is_held = True
-        state.entries[self._entry] = None
+        self._leased = self._own_leased = LeasedKey(self, state, backend.caller())
+        self._leased.is_held = True
+        state.leased_keys[self._leased] = None
 
     def __repr__(self) -> str:
         state = "alive" if self.is_alive else f"lost: {self._state.lost_reason}"
@@ -58,7 +58,7 @@ class BaseLease(Holder):
         sent_at = backend.now()
         results = await backend.perform([ops.lease_grant(ttl_s, lease_id)], timeout_s)
         granted = decode_only(results, LeaseGrant)
-        state = LeaseState(granted.lease, granted.ttl_s, backend.keeper.now)
+        state = LeaseState(granted.lease, granted.ttl_s, backend.renewer.now)
         state.confirm(granted.ttl_s, sent_at, granted.revision)
         lease = cls(backend, state, on_lost)
         state.is_renewed = keep_alive
@@ -67,9 +67,9 @@ class BaseLease(Holder):
         return lease
 
     def _keep(self) -> None:
-        if not self._own_entry.is_in_block:
+        if not self._own_leased.is_in_block:
             self._state.kept_object = self  # a program can keep only the id
-        self._keeper.keep(self._state)
+        self._renewer.keep(self._state)
 
     @property
     def is_alive(self) -> bool:
@@ -112,28 +112,28 @@ class BaseLease(Holder):
         return renewed.ttl_s
 
     def _begin_block(self) -> None:
-        """From now on, the keeper revokes the lease if the end of the block is interrupted."""
-        self._own_entry.ending = ops.lease_revoke(self.id)
-        self._own_entry.is_in_block = True
+        """From now on, the renewer revokes the lease if the end of the block is interrupted."""
+        self._own_leased.ending = ops.lease_revoke(self.id)
+        self._own_leased.is_in_block = True
         self._state.kept_object = None
 
     async def _revoke(self, timeout_s: float | None) -> None:
-        check_process(self._own_entry.process_id)
-        self._entry = None
+        check_process(self._own_leased.process_id)
+        self._leased = None
         revocation = ops.lease_revoke(self.id)
         try:
             self._state.lose("it was revoked")
-            await self._end(self._own_entry, revocation, timeout_s)
+            await self._end(self._own_leased, revocation, timeout_s)
         except RequestRefused as error:
             if error.code != Code.NOT_FOUND:
                 raise
         except BaseException as error:
             if not isinstance(error, Exception):  # cancelled or interrupted
-                self._keeper.send_later(revocation)
+                self._renewer.send_later(revocation)
             raise
 
     async def _end_block(self) -> None:
-        if self._own(self._own_entry) is not None:
+        if self._own(self._own_leased) is not None:
             with suppress(Unavailable, OutcomeUnknown, ClientClosed):  # then the lease expires
                 await self._revoke(None)
 
@@ -173,7 +173,7 @@ class Lease(BaseLease):
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._entry = None
+        self._leased = None
         run(self._end_block())
 
 
@@ -199,5 +199,5 @@ class AsyncLease(BaseLease, AsyncOnly):
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        self._entry = None
+        self._leased = None
         await self._end_block()

@@ -9,7 +9,8 @@ the `fencing_token` of the acquisition with every change. The resource must refu
 is lower than one it has received before. Tokens only grow.
 
 A lock object excludes nobody by itself. Each `acquire` creates an acquisition (acquisition.py) with
-its own entry in the store, so the threads of one process wait in the same queue as other processes.
+its own LeasedKey in the store, so the threads of one process wait in the same queue as other
+processes.
 """
 
 import sys

@@ -7,7 +7,7 @@ began. The length of the wait is then a lower bound of the result, and otherwise
 
 from dataclasses import astuple
 
-from metastore.activity.entries import participant_of
+from metastore.activity.participants import participant_of
 from metastore.activity.reader import Item
 from metastore.client import ops
 from metastore.client.recipes.backend import Backend
@@ -38,7 +38,9 @@ async def describe_holder(
     ]
     holders, earlier_holders = (
         # The earlier revision may have been compacted.
-        [*filter(queue.is_entry, found.items)][:limit] if isinstance(found, RangeResult) else None
+        [*filter(queue.is_participant, found.items)][:limit]
+        if isinstance(found, RangeResult)
+        else None
         for found in await backend.perform(reads, REQUEST_S_MIN)
     )
     if not holders:
@@ -50,14 +52,16 @@ async def describe_holder(
     if holder.since is None or not (is_same or oldest.value):
         bound = "at least" if is_same else "at most"
         return f"{holder.process} has held it for {bound} {duration(waited_s)}"
-    held_s = max(0.0, backend.keeper.environment.wall_time() - holder.since.timestamp())
+    held_s = max(0.0, backend.renewer.environment.wall_time() - holder.since.timestamp())
     if earlier_holders is not None:
         held_s = max(held_s, waited_s) if is_same else min(held_s, waited_s)
     return f"{holder.process} has held it for {duration(held_s)}"
 
 
-async def _with_value(backend: Backend, entry: KeyValue) -> KeyValue:
-    if entry.version == 1:  # the value is empty until the holder stores a time in it
-        return entry
-    found = decode_only(await backend.perform([ops.get(entry.key)], REQUEST_S_MIN), RangeResult)
-    return found.items[0] if found.items else entry
+async def _with_value(backend: Backend, participant: KeyValue) -> KeyValue:
+    if participant.version == 1:  # the value is empty until the holder stores a time in it
+        return participant
+    found = decode_only(
+        await backend.perform([ops.get(participant.key)], REQUEST_S_MIN), RangeResult
+    )
+    return found.items[0] if found.items else participant

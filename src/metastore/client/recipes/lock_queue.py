@@ -1,17 +1,17 @@
-"""The queue of a lock or an election: its entries in the store, and their order.
+"""The queue of a lock or an election: its participant keys in the store, and their order.
 
-Each holder and each waiting client has one entry, which is attached to a lease. The entry that was
-created first is the first of the queue. activity/entries.py describes the keys. Other keys that
-start with the name are not entries, for example those of a lock with a longer name. etcd's clients
-wait for all these keys, so they exclude our clients that use `etcd_compatible`. The etcd gateway
-uses this queue, too.
+Each holder and each waiting client has one participant key, which is attached to a lease. The
+participant key that was created first is the first of the queue. activity/participants.py describes
+the keys. Other keys that start with the name are not participant keys, for example those of a lock
+with a longer name. etcd's clients wait for all these keys, so they exclude our clients that use
+`etcd_compatible`. The etcd gateway uses this queue, too.
 """
 
 from collections.abc import AsyncGenerator, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
-from metastore.activity.entries import SUFFIX
+from metastore.activity.participants import SUFFIX
 from metastore.client.arguments import prefix_range
 from metastore.client.errors import Compacted, LeaseLost, ResponseTooLarge
 from metastore.client.paging import scan_pages
@@ -21,17 +21,18 @@ from metastore.client.results import KeyValue
 
 @dataclass(frozen=True, slots=True)
 class QueueView:
-    """The entries at one revision, in the order of their creation and without their values."""
+    """The participant keys at one revision, in the order of their creation and without their
+    values."""
 
     revision: int
-    entries: tuple[KeyValue, ...]
+    participants: tuple[KeyValue, ...]
 
     def before(self, key: bytes, revision: int, lease_id: int) -> Sequence[KeyValue]:
-        """Returns the entries before the one that was created at `revision`. Raises LeaseLost if
-        this entry is gone."""
-        for position, entry in enumerate(self.entries):
-            if (entry.key, entry.create_revision) == (key, revision):
-                return self.entries[:position]
+        """Returns the participant keys before the one that was created at `revision`. Raises
+        LeaseLost if this participant key is gone."""
+        for position, participant in enumerate(self.participants):
+            if (participant.key, participant.create_revision) == (key, revision):
+                return self.participants[:position]
         raise LeaseLost(lease_id, "it ended while waiting in the queue; its key is gone")
 
 
@@ -48,18 +49,20 @@ class LockQueue:
     def key_of(self, lease_id: int) -> bytes:
         return self.prefix + b"%x" % lease_id
 
-    def is_entry(self, item: KeyValue) -> bool:
-        """Returns whether the item is the entry of a holder or a waiting client."""
+    def is_participant(self, item: KeyValue) -> bool:
+        """Returns whether the item is the participant key of a holder or a waiting client."""
         suffix = SUFFIX.fullmatch(item.key, len(self.prefix))
         return item.lease != 0 and suffix is not None and suffix[1] == b"%x" % item.lease
 
     def view_of(self, revision: int, items: Iterable[KeyValue]) -> QueueView:
         """Returns the queue, given all keys of its range."""
-        entries = sorted(filter(self.is_entry, items), key=lambda item: item.create_revision)
-        return QueueView(revision, tuple(entries))
+        participants = sorted(
+            filter(self.is_participant, items), key=lambda item: item.create_revision
+        )
+        return QueueView(revision, tuple(participants))
 
     async def read(self) -> QueueView:
-        """Returns all entries of the queue."""
+        """Returns all participant keys of the queue."""
         while True:
             # Read in the order of the keys, because sorting by creation would read all keys that
             # start with the name.
@@ -67,12 +70,12 @@ class LockQueue:
             pages = scan_pages(read, self.start, self.end, keys_only=True, key_after=skip)
             with suppress(Compacted):  # between two pages: read the queue again
                 views = [self.view_of(page.revision, page) async for page in pages]
-                entries = (entry for view in views for entry in view.entries)
-                return self.view_of(views[0].revision, entries)
+                participants = (participant for view in views for participant in view.participants)
+                return self.view_of(views[0].revision, participants)
 
     async def read_until(self, revision: int, count: int) -> QueueView | None:
-        """Returns the last `count` entries that were created up to `revision`, or all of them if
-        there are fewer. Returns None if other keys are in the way; use `read` then."""
+        """Returns the last `count` participant keys that were created up to `revision`, or all of
+        them if there are fewer. Returns None if other keys are in the way; use `read` then."""
         with suppress(ResponseTooLarge):  # the node sorts all keys of the range
             found = await self.backend.range(
                 self.start,
@@ -84,35 +87,37 @@ class LockQueue:
                 max_create_revision=revision,
             )
             view = self.view_of(found.revision, found.items)
-            if len(view.entries) == count or not found.more:
+            if len(view.participants) == count or not found.more:
                 return view
         return None
 
     async def first(self) -> tuple[int, KeyValue | None]:
-        """Returns (revision, first entry with its value). The entry is None if the queue is
-        empty."""
+        """Returns (revision, first participant key with its value). The participant key is None if
+        the queue is empty."""
         while True:
             view = await self.read()
-            if not view.entries:
+            if not view.participants:
                 return view.revision, None
-            first = view.entries[0]
+            first = view.participants[0]
             found = await self.backend.range(first.key, b"")
-            # New entries are added at the end, so this entry is the first one as long as it exists.
+            # New participant keys are added at the end, so this participant key is the first one as
+            # long as it exists.
             for item in found.items:
-                if self.is_entry(item) and item.create_revision == first.create_revision:
+                if self.is_participant(item) and item.create_revision == first.create_revision:
                     return found.revision, item
 
     def _next_candidate(self, key: bytes) -> bytes:
-        """Returns the smallest key after `key` that can be an entry. Skips all keys that have the
-        same beginning as `key` up to the first character that no entry can contain there."""
+        """Returns the smallest key after `key` that can be a participant key. Skips all keys that
+        have the same beginning as `key` up to the first character that no participant key can
+        contain there."""
         digits = SUFFIX.match(key, len(self.prefix))
         end = digits.end() if digits else len(self.prefix)
         return key + b"\0" if end == len(key) else prefix_range(key[: end + 1])[1]
 
 
 async def observe(queue: LockQueue, timeout_s: float) -> AsyncGenerator[tuple[int, KeyValue], None]:
-    """Yields (revision, first entry) now, and whenever the first entry or its value changes. Ends
-    after `timeout_s` seconds without a change."""
+    """Yields (revision, first participant key) now, and whenever the first participant key or its
+    value changes. Ends after `timeout_s` seconds without a change."""
     backend = queue.backend
     while True:
         revision, first = await queue.first()
@@ -123,8 +128,9 @@ async def observe(queue: LockQueue, timeout_s: float) -> AsyncGenerator[tuple[in
         with suppress(Compacted):  # read the queue again
             async with backend.watch(start, end, revision + 1) as watch:
                 while (event := await watch.get(deadline - backend.now())) is not None:
-                    if queue.is_entry(event.item) == (first is None):
-                        break  # the first candidate has arrived, or the first entry is gone
+                    if queue.is_participant(event.item) == (first is None):
+                        # The first candidate has arrived, or the first participant key is gone.
+                        break
                     if first is not None:
                         yield event.item.mod_revision, event.item
                         deadline = backend.now() + timeout_s

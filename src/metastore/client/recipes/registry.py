@@ -24,13 +24,13 @@ from metastore.client.errors import (
     OperationalError,
 )
 from metastore.client.leases.background import pause
-from metastore.client.leases.keeper import Perform
-from metastore.client.leases.lease_state import LeaseEntry
+from metastore.client.leases.lease_state import LeasedKey
+from metastore.client.leases.renewer import Perform
 from metastore.client.log import LOG
 from metastore.client.process_bound import AsyncOnly, ProcessBound
 from metastore.client.recipes.backend import Backend, HasBackend
 from metastore.client.recipes.contender import TTL_S
-from metastore.client.recipes.holder import Holder, Opening, deletion_of, from_reserve
+from metastore.client.recipes.holder import Holder, Opening, deletion_of, with_headroom
 from metastore.client.recipes.mirror import AsyncMirror, Mirror
 from metastore.client.results import KeyValue, RangeResult, TxnResult, decode_only
 from metastore.transport.protocol.operations import Operation
@@ -58,82 +58,84 @@ class BaseRegistration(Holder):
         return f"<{type(self).__name__} {self.key!r} {self._state_text}>"
 
     async def _open(self) -> Self:
-        lease = self._keeper.shared_lease(self._ttl_s)
+        lease = self._renewer.shared_lease(self._ttl_s)
         await self._take(lease, partial(self._announce, self._backend.perform, None))
         return self
 
     async def _announce(
-        self, perform: Perform, former_lease: int | None, entry: LeaseEntry
+        self, perform: Perform, former_lease: int | None, leased: LeasedKey
     ) -> bool:
         """Writes the key if it is missing or has `former_lease`, or in any case for None."""
 
         def make() -> list[Operation]:
-            put = [from_reserve(ops.put(self._key, self._value, lease=entry.lease))]
+            put = [with_headroom(ops.put(self._key, self._value, lease=leased.lease))]
             if former_lease is None:
                 return [ops.txn([], put)]
             takeover = [ops.txn(lease_of(self._key) == former_lease, put)] if former_lease else []
             return [ops.txn(create_revision(self._key) == 0, put, takeover)]
 
-        done = decode_only(await self._keeper.write(entry, make, perform), TxnResult)
+        done = decode_only(await self._renewer.write(leased, make, perform), TxnResult)
         if is_written := done.succeeded or any(done.results):
-            entry.confirm(self._key, done.revision)
-            entry.ending = deletion_of(entry)
+            leased.confirm(self._key, done.revision)
+            leased.ending = deletion_of(leased)
         return is_written
 
-    def _on_loss(self, entry: LeaseEntry) -> None:
-        if not (self._is_returning or self._keeper.is_closing):
+    def _on_loss(self, leased: LeasedKey) -> None:
+        if not (self._is_returning or self._renewer.is_closing):
             self._is_returning = True
             LOG.warning("a worker has lost its registration and will return key=%r", self._key)
-            # A weak reference, because the keeper unpins a worker that this client has replaced.
-            self._keeper.start(partial(_return, weakref.ref(self), entry))
+            # A weak reference, because the renewer unpins a worker that this client has replaced.
+            self._renewer.start(partial(_return, weakref.ref(self), leased))
 
-    async def _try_to_return(self, entry: LeaseEntry, former_lease: int) -> bool:
-        value, entry.revision, entry.lost_reason = self._value, 0, ""
+    async def _try_to_return(self, leased: LeasedKey, former_lease: int) -> bool:
+        value, leased.revision, leased.lost_reason = self._value, 0, ""
         try:
-            self._is_replaced = not await self._announce(self._keeper.perform, former_lease, entry)
+            self._is_replaced = not await self._announce(
+                self._renewer.perform, former_lease, leased
+            )
             while not self._is_replaced:
                 self._is_returning = False  # from here on, `set_value` writes its value itself
                 if value == self._value:
                     break
                 value, self._is_returning = self._value, True
-                await self._announce(self._keeper.perform, entry.lease.id, entry)
+                await self._announce(self._renewer.perform, leased.lease.id, leased)
         except MetastoreError:
-            entry.revision = 0
-        if not (entry.revision and entry.is_wanted):
-            entry.abandon()
-        self._is_returning = not entry.revision or entry.is_lost
+            leased.revision = 0
+        if not (leased.revision and leased.is_wanted):
+            leased.abandon()
+        self._is_returning = not leased.revision or leased.is_lost
         return not self._is_returning
 
     async def _set_value(self, value: str | bytes) -> None:
-        entry, self._value = self._held, to_bytes(value, "value")
-        if not (self._is_returning or entry.is_lost):
-            put = ops.put(self._key, self._value, lease=entry.lease)
-            done = await self._backend.txn(entry.ownership, [put], [ops.get(self._key)])
+        leased, self._value = self._held, to_bytes(value, "value")
+        if not (self._is_returning or leased.is_lost):
+            put = ops.put(self._key, self._value, lease=leased.lease)
+            done = await self._backend.txn(leased.ownership, [put], [ops.get(self._key)])
             if isinstance(found := done.results[0], RangeResult):
                 self._is_replaced = bool(found.items)
-                entry.lose()
+                leased.lose()
         if self._is_replaced:
-            raise LeaseLost(entry.lease.id, f"another worker has registered {self._key!r}")
+            raise LeaseLost(leased.lease.id, f"another worker has registered {self._key!r}")
 
-    async def _close(self, entry: LeaseEntry | None) -> None:
-        if (entry := self._own(entry)) is None:
+    async def _close(self, leased: LeasedKey | None) -> None:
+        if (leased := self._own(leased)) is None:
             return
-        self._keeper.unpin(entry)
-        if not entry.lost_reason:
+        self._renewer.unpin(leased)
+        if not leased.lost_reason:
             with suppress(OperationalError, ClientClosed):  # the key then ends later
-                await self._end(entry, deletion_of(entry))
+                await self._end(leased, deletion_of(leased))
 
 
-async def _return(reference: "weakref.ref[BaseRegistration]", entry: LeaseEntry) -> None:
-    """Announces a worker again, in the thread of the keeper."""
+async def _return(reference: "weakref.ref[BaseRegistration]", leased: LeasedKey) -> None:
+    """Announces a worker again, in the thread of the renewer."""
     # The cluster can still have the key under a lease that the client has given up.
-    former_lease = entry.lease.id if entry.lease.lost_reason else 0
-    while (worker := reference()) and entry.is_wanted and not worker._keeper.is_closing:
-        if await worker._try_to_return(entry, former_lease):
+    former_lease = leased.lease.id if leased.lease.lost_reason else 0
+    while (worker := reference()) and leased.is_wanted and not worker._renewer.is_closing:
+        if await worker._try_to_return(leased, former_lease):
             LOG.warning("a worker has announced itself again key=%r", worker._key)
             return
         del worker
-        await pause(entry.lease.now() + RETRY_S)
+        await pause(leased.lease.now() + RETRY_S)
 
 
 class Registration(BaseRegistration):
@@ -151,15 +153,15 @@ class Registration(BaseRegistration):
 
     def close(self) -> None:
         """Removes the worker from the registry."""
-        entry, self._entry = self._entry, None
-        run(self._close(entry))
+        leased, self._leased = self._leased, None
+        run(self._close(leased))
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
-        entry, self._entry = self._entry, None
-        run(self._close(entry))
+        leased, self._leased = self._leased, None
+        run(self._close(leased))
 
 
 class AsyncRegistration(BaseRegistration, AsyncOnly):
@@ -174,8 +176,8 @@ class AsyncRegistration(BaseRegistration, AsyncOnly):
 
     async def close(self) -> None:
         """Removes the worker from the registry."""
-        entry, self._entry = self._entry, None
-        await self._close(entry)
+        leased, self._leased = self._leased, None
+        await self._close(leased)
 
     async def __aenter__(self) -> Self:
         return self

@@ -7,7 +7,7 @@ from metastore import Client
 
 
 def fail_next(client: Client, error: BaseException, *, is_applied: bool = False) -> None:
-    """Lets the next request of the program raise the error. The keeper is not affected."""
+    """Lets the next request of the program raise the error. The renewer is not affected."""
     perform = client._perform
 
     def fail(*arguments: Any) -> Any:

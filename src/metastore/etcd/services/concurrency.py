@@ -148,7 +148,7 @@ class QueuePosition:
         if not isinstance(result, RangeResult) or not result.items:
             raise WrongVersion("the node answered a transaction with the other branch")
         found = result.items[0]
-        if not self.queue.is_entry(found):
+        if not self.queue.is_participant(found):
             raise RequestRefused(
                 f"the key {self.key!r} exists, but is not attached to lease {self.lease_id:x}; "
                 "delete the key, or use another lease for this lock or election"
@@ -229,7 +229,7 @@ class Waiters:
         ranges = [(previous.key, b""), (place.key, b"")]
         try:
             async with LinkWatch(self._link, ranges, place.seen_revision + 1) as watch:
-                while place.queue.is_entry((await watch.get()).item):
+                while place.queue.is_participant((await watch.get()).item):
                     continue  # only the value has changed
         except errors.Compacted:
             return

@@ -22,7 +22,7 @@ from metastore.client.arguments import TTL_MAX_S, prefix_range, to_name, to_queu
 from metastore.client.client import Client
 from metastore.client.comparisons import lease_of, version
 from metastore.client.errors import ClientClosed, InvalidRequest, OperationalError, PermissionDenied
-from metastore.client.recipes.holder import from_reserve
+from metastore.client.recipes.holder import with_headroom
 from metastore.client.results import RangeResult
 from metastore.integrations.celery.outages import LOG
 from metastore.integrations.celery.stores import KEYS
@@ -83,7 +83,7 @@ def keep_forever(store: Client, queue: str) -> None:
     keys = _keys_of(queue)
     with suppress(PermissionDenied):
         if store.get(keys.mark) is not None:
-            forever = from_reserve(ops.put(keys.used, ""))
+            forever = with_headroom(ops.put(keys.used, ""))
             store.txn([], [forever, ops.delete(keys.mark), ops.delete(keys.in_index)])
 
 
@@ -145,7 +145,7 @@ class ExpiringQueues:
             ops.put(keys.in_index, ""),
         ]
         is_kept_forever = [version(keys.used) > 0, lease_of(keys.used) == 0]
-        store.txn(is_kept_forever, [], [from_reserve(put) for put in puts])
+        store.txn(is_kept_forever, [], [with_headroom(put) for put in puts])
         self._bind_again(queue)
         self._renew_at[queue] = now + pause_s
 

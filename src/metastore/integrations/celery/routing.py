@@ -25,7 +25,7 @@ from metastore.client import ops
 from metastore.client.arguments import to_queue_prefix
 from metastore.client.client import Client
 from metastore.client.errors import ClientClosed, Compacted, InvalidRequest, OperationalError
-from metastore.client.recipes.holder import from_reserve
+from metastore.client.recipes.holder import with_headroom
 from metastore.client.recipes.registry import Registration
 from metastore.client.results import KeyValue, raise_if_refused
 from metastore.client.watch import Watch
@@ -93,7 +93,7 @@ class Exchange:
         key, value = self._key(queue, pattern), json.dumps(Binding(queue, pattern, expires))
         if (found := self.store.get(key)) is None or found.value != value.encode():
             # A worker must start in a full store.
-            self.store.txn([], [from_reserve(ops.put(key, value))])
+            self.store.txn([], [with_headroom(ops.put(key, value))])
 
     def unbind(self, queue: str, pattern: str) -> None:
         self.store.delete(self._key(queue, pattern))
@@ -122,7 +122,7 @@ class Exchange:
             key += f"/{uuid.uuid4().hex}/{len(starts)}"
         for start in starts:
             # Workers must obey commands in a full store, and the key takes no room afterwards.
-            put = from_reserve(ops.put(key, message[start : start + PART_BYTES]))
+            put = with_headroom(ops.put(key, message[start : start + PART_BYTES]))
             raise_if_refused(self.store.batch([put, ops.delete(key)], return_errors=True)[0])
 
     def _key(self, queue: str, pattern: str) -> str:

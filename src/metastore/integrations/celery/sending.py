@@ -22,13 +22,13 @@ from metastore.client import ops
 from metastore.client.client import Client
 from metastore.client.comparisons import version
 from metastore.client.errors import OperationalError, OutcomeUnknown, RequestRefused, Unavailable
-from metastore.client.recipes.holder import from_reserve
+from metastore.client.recipes.holder import with_headroom
 from metastore.client.results import PutResult, TxnResult
 from metastore.integrations.celery.outages import LOG, running_request, through_outage
 from metastore.integrations.celery.stores import KEYS
 from metastore.integrations.urls import SharedStore
 
-RESERVE_S = 15.0  # nothing repeats a request for the reserve, so it waits longer than others
+HEADROOM_S = 15.0  # nothing repeats a request for the headroom, so it waits longer than others
 LONG_COUNTDOWN_S = 60  # a shorter one is not worth a second request
 DAY_S = 86_400
 LAST_PRIORITY = 9
@@ -59,11 +59,11 @@ def _send_from_task(store: Client, puts: Sequence[ops.Operation], request: Any) 
         return through_outage("send a task", lambda: store.txn([], puts, timeout_s=math.inf))
     except RequestRefused:
         # In a full store, one message can take the place of the task: its retry or its successor.
-        if request.get("has_used_reserve"):
+        if request.get("has_used_headroom"):
             raise
-        request.has_used_reserve = True
-        with suppress(Unavailable):  # the reserve is used up, too
-            return store.txn([], [from_reserve(put) for put in puts], timeout_s=RESERVE_S)
+        request.has_used_headroom = True
+        with suppress(Unavailable):  # the headroom is used up, too
+            return store.txn([], [with_headroom(put) for put in puts], timeout_s=HEADROOM_S)
         raise
 
 
@@ -71,9 +71,9 @@ def revoke(store: Client, task_ids: Iterable[object]) -> None:
     """Lets the waiting messages of these tasks expire, so that a worker ends them as revoked."""
     for task_id in task_ids:
         prefix = _index_of(task_id)
-        for entry in store.range(prefix, prefix=True):
+        for item in store.range(prefix, prefix=True):
             # Whoever can write the index must not make this client change any other key.
-            key = entry.key.removeprefix(prefix)
+            key = item.key.removeprefix(prefix)
             body = store.get(key) if key.startswith(QUEUES) else None
             if body is None or (message := _message_or_none(body.value, task_id)) is None:
                 continue

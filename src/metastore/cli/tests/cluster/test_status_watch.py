@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from metastore.client.cluster.status_client import ANSWER_S
+from metastore.client.cluster.status_client import STATUS_TIMEOUT_S
 
 WAIT_S = 20.0
 
@@ -71,7 +71,7 @@ def test_a_terminal_shows_the_newest_status_and_ctrl_c_restores_the_cursor(clust
             shown += piece
     except OSError:  # the process has closed the terminal
         pass
-    assert process.wait(WAIT_S + ANSWER_S) == 0
+    assert process.wait(WAIT_S + STATUS_TIMEOUT_S) == 0
     os.close(terminal)
     assert b"\x1b[1A" in shown  # the second status replaces the first one
     assert shown.endswith(b"\x1b[?25h")  # the cursor is visible again

@@ -11,7 +11,7 @@ from metastore import Client, InvalidRequest, RequestRefused
 from metastore.client.activity.job_control import Job, JobControl
 from metastore.transport.protocol.operations import Txn
 
-KEY, HISTORY = "_jobs/every/digest", "_jobs/history/every/digest/#runs/1"
+KEY, RECENT = "_jobs/every/digest", "_jobs/recent/every/digest/#runs/1"
 RECORD = {"writer": 1, "schedule": "every 60 s", "next_tick_ms": 5, "of_a_later_version": [1]}
 
 
@@ -54,7 +54,7 @@ def test_an_action_keeps_a_result_that_arrives_meanwhile(simulated: SimulatedClu
 def test_a_job_is_removed_only_while_no_process_has_it(simulated: SimulatedCluster) -> None:
     client = simulated.client()
     neighbour, lease = f"{KEY}/daily", client.lease(600)
-    for key in (KEY, HISTORY, neighbour):
+    for key in (KEY, RECENT, neighbour):
         client.put(key, json=RECORD)
     entry = f"{KEY}/{lease.id:x}-1@job,web,7,1"
     with pytest.raises(RequestRefused, match="the process web:7 has the job 'digest'"):

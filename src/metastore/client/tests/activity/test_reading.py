@@ -11,10 +11,10 @@ from integration.simulator.simulated import SimulatedCluster
 from metastore import Activity, Client, ops
 from metastore.activity import search, survey
 from metastore.activity.jobs import Record, Run
-from metastore.activity.queues import REASONS_KEPT, ConsumerRecord, History, task_of
+from metastore.activity.queues import REASONS_KEPT, AttemptRecord, ConsumerRecord, task_of
 from metastore.client.activity.reading import read_activity
 from metastore.client.coroutine_runner import run
-from metastore.transport.protocol.queue_keys import ready_place, timed_place
+from metastore.transport.protocol.queue_keys import ready_key, timed_key
 
 NOW_MS, MINUTE_MS = 1_800_000_000_000, 60_000
 ID = b"%020d" % 7
@@ -94,15 +94,15 @@ def test_a_queue_has_a_backlog_only_if_a_due_message_waits(simulated: SimulatedC
     client, old_ms = simulated.client(), NOW_MS - 20 * MINUTE_MS
     for name, keys in {
         b"dead": [b"dead/" + ID],
-        b"delayed": [timed_place(ID, NOW_MS + MINUTE_MS)],
-        b"due": [timed_place(ID, old_ms)],
-        b"fresh": [ready_place(ID, NOW_MS - MINUTE_MS)],
-        b"old": [ready_place(ID, old_ms)],
+        b"delayed": [timed_key(ID, NOW_MS + MINUTE_MS)],
+        b"due": [timed_key(ID, old_ms)],
+        b"fresh": [ready_key(ID, NOW_MS - MINUTE_MS)],
+        b"old": [ready_key(ID, old_ms)],
         b"starved": [
-            *(ready_place(b"%020d" % number, NOW_MS, 1 + number % 2) for number in range(20)),
-            ready_place(ID, old_ms, -1),
+            *(ready_key(b"%020d" % number, NOW_MS, 1 + number % 2) for number in range(20)),
+            ready_key(ID, old_ms, -1),
         ],
-        b"taken": [ready_place(ID, old_ms), b"taken/" + ready_place(ID, old_ms)],
+        b"taken": [ready_key(ID, old_ms), b"taken/" + ready_key(ID, old_ms)],
     }.items():
         client.batch([ops.put(b"_queues/%s/#%s" % (name, key), "0") for key in keys])
     assert [(one.name, one.rule) for one in Counting(client).activity().findings] == [
@@ -135,7 +135,7 @@ def test_a_taken_message_hangs_only_after_the_limit_of_its_consumer(
         (b"long", 3600, consumer),
         (b"take", 300, other),
     ):
-        prefix, place = b"_queues/%s/#" % name, ready_place(ID, 0)
+        prefix, place = b"_queues/%s/#" % name, ready_key(ID, 0)
         record = ConsumerRecord(function="send", late_after_s=late_after_s)
         client.put(prefix + b"consumers/1-1@consumer,web,9,1", record.encode(), lease=consumer)
         client.put(prefix + b"taken/" + place, str(NOW_MS - 10 * MINUTE_MS), lease=holder)
@@ -148,7 +148,7 @@ def test_a_taken_message_hangs_only_after_the_limit_of_its_consumer(
 def test_a_message_that_returns_without_end_is_found(simulated: SimulatedCluster) -> None:
     client = simulated.client()
     for name, claims in ((b"again", "12"), (b"usual", "10")):
-        client.put(b"_queues/%s/#%s" % (name, ready_place(ID, NOW_MS)), claims)
+        client.put(b"_queues/%s/#%s" % (name, ready_key(ID, NOW_MS)), claims)
     (finding,) = Counting(client).activity().findings
     assert (finding.name, finding.rule) == (b"again", "queue_failing")
 
@@ -178,7 +178,7 @@ def test_many_messages_and_finished_jobs_are_skipped(
     client = simulated.client()
     put_many(client, "_jobs/once/%d", 1000, Record(writer=1, last=a_run(1, outcome="ok")).encode())
     put_job(client, "_jobs/once/z", has_process=False, consecutive_failures=1)
-    client.put("_jobs/history/once/z/#failures/1", a_run(1, outcome="failed").encode())
+    client.put("_jobs/recent/once/z/#failures/1", a_run(1, outcome="failed").encode())
     put_many(client, f"_queues/a/#ready/100-%020d-{NOW_MS:015}", 1000, b"0")
     client.put(b"_queues/b/#dead/" + ID, "")
     reads = Counting(client)
@@ -216,7 +216,7 @@ def test_forged_records_give_short_findings(simulated: SimulatedCluster) -> None
     put_job(client, f"_jobs/every/{long}", has_process=False, consecutive_failures=1, last=last)
     notes = (b'{"attempts":%s}' % (b"9" * 4300), b'{"attempts":NaN}', b"[" * 100_000, b"1", b"[]")
     for number, note in enumerate(notes):
-        client.put(b"_queues/%d/#%s" % (number, ready_place(ID, NOW_MS)), b"1 " + note)
+        client.put(b"_queues/%d/#%s" % (number, ready_key(ID, NOW_MS)), b"1 " + note)
     findings = Counting(client).activity().findings
     assert [one.rule for one in findings] == ["job_failing", "job_without_process"]
     assert max(len(str(one)) for one in findings) < 2000
@@ -224,7 +224,7 @@ def test_forged_records_give_short_findings(simulated: SimulatedCluster) -> None
 
 def test_only_the_last_failures_of_a_note_are_converted() -> None:
     listed = b",".join(b'{"attempt":%d,"reason":""}' % number for number in range(1000))
-    failures = History.from_note(b'{"failures":[%s]}' % listed).failures
+    failures = AttemptRecord.from_note(b'{"failures":[%s]}' % listed).failures
     assert [one.attempt for one in failures] == list(range(1000 - REASONS_KEPT, 1000))
 
 

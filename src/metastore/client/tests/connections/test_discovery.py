@@ -2,7 +2,7 @@
 
 import pytest
 
-from metastore.client.connections.discovery import PAUSE_S_MAX, REDIRECTS_MAX, Discovery, Pause
+from metastore.client.connections.discovery import BACKOFF_S_MAX, REDIRECTS_MAX, Backoff, Discovery
 from metastore.transport.protocol.envelope import MemberAddresses
 
 MEMBERS = [
@@ -35,10 +35,10 @@ def test_a_redirect_loop_between_two_nodes_ends_with_a_pause() -> None:
     discovery.on_welcome("tcp://n3:7002", 5, 3, 2, MEMBERS)
     for turn in range(REDIRECTS_MAX + 1):
         here, there = ("tcp://n2:7002", 3) if turn % 2 == 0 else ("tcp://n3:7002", 2)
-        assert discovery.pause.until == 0.0
+        assert discovery.backoff.until == 0.0
         discovery.on_redirect(here, there, now=1.0)
     assert discovery.leader_id == 0
-    assert discovery.pause.until > 1.0
+    assert discovery.backoff.until > 1.0
 
 
 def test_only_a_greeting_from_the_new_leader_itself_replaces_the_current_leader() -> None:
@@ -54,20 +54,20 @@ def test_an_unreachable_leader_is_dropped_and_contacted_again_after_a_pause() ->
     discovery.on_lost("tcp://n2:7002", "connection refused", now=1.0)
     assert discovery.leader_id == 0
     assert not discovery.may_connect("tcp://n2:7002", now=1.0)
-    assert discovery.may_connect("tcp://n2:7002", now=1.0 + PAUSE_S_MAX)
+    assert discovery.may_connect("tcp://n2:7002", now=1.0 + BACKOFF_S_MAX)
 
 
 def test_a_burst_of_failures_extends_the_pause_once_and_pauses_have_a_limit() -> None:
-    pause = Pause()
-    pause.extend(1.0)
-    first = pause.until
-    pause.extend(1.0)
-    assert pause.until == first
+    backoff = Backoff()
+    backoff.extend(1.0)
+    first = backoff.until
+    backoff.extend(1.0)
+    assert backoff.until == first
     now = 1.0
     for _ in range(20):
-        now = pause.until
-        pause.extend(now)
-    assert pause.until - now == PAUSE_S_MAX
+        now = backoff.until
+        backoff.extend(now)
+    assert backoff.until - now == BACKOFF_S_MAX
 
 
 def member(node_id: int, place: str) -> MemberAddresses:

@@ -76,7 +76,7 @@ def test_a_node_that_does_not_answer_the_greeting_is_silent(
     asked: Connection, clock: Clock
 ) -> None:
     clock.now += SILENCE_S_MAX + 0.1
-    asked.greet(2, 0)
+    asked.send_hello(2, 0)
     asked.send_queued()
     assert not asked.is_doubtful(clock.now + 0.1), "one greeting is enough"
     assert not asked.is_silent(clock.now + DOUBT_S_MAX)
@@ -87,7 +87,7 @@ def test_an_answered_greeting_restarts_the_time_until_a_node_is_doubtful(
     asked: Connection, clock: Clock
 ) -> None:
     clock.now += SILENCE_S_MAX + 0.1
-    asked.greet(2, 0)
+    asked.send_hello(2, 0)
     asked.send_queued()
     clock.now += DOUBT_S_MAX + 0.1
     hear(asked)
@@ -102,7 +102,7 @@ def test_a_greeting_without_a_pending_request_has_the_time_limit_of_a_request(
     cluster.leader.answers_greetings = False
     made = connect(cluster, clock)
     clock.now += 1.0
-    made.greet(1, 0)
+    made.send_hello(1, 0)
     made.send_queued()
     assert DOUBT_S_MAX < SILENCE_S_MAX
     assert not made.is_silent(clock.now + SILENCE_S_MAX)
@@ -114,9 +114,9 @@ def test_a_second_greeting_does_not_extend_the_time_limit_of_the_first(
     asked: Connection, clock: Clock
 ) -> None:
     clock.now += SILENCE_S_MAX
-    asked.greet(2, 0)
+    asked.send_hello(2, 0)
     clock.now += DOUBT_S_MAX
-    asked.greet(3, 0)
+    asked.send_hello(3, 0)
     assert asked.is_silent(clock.now + 0.1)
 
 

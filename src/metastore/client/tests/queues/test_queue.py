@@ -140,7 +140,7 @@ def test_a_waiting_worker_gets_delayed_messages_when_they_are_due_without_pollin
 ) -> None:
     client, producer = simulated.client(), simulated.client().pipeline()
     queue, began_at = client.queue("mails"), simulated.now
-    wall_s = client._keeper.environment.wall_time()
+    wall_s = client._renewer.environment.wall_time()
     queue.put("at", at=datetime.fromtimestamp(wall_s + 20, UTC))
     simulated.at(1, lambda: producer.batch([ops.enqueue("mails", "delay", delay_s=4.5)]) and None)
     requests, seen = count_requests(client), []
@@ -155,7 +155,7 @@ def test_a_delay_does_not_depend_on_the_clock_of_a_client(
     simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client = simulated.client()
-    monkeypatch.setattr(client._keeper.environment, "wall_time", lambda: 1.0)
+    monkeypatch.setattr(client._renewer.environment, "wall_time", lambda: 1.0)
     client.queue("mails").put("later", delay_s=10)
     assert client.queue("mails").take(9) is None
     take(client.queue("mails"), 2).done()

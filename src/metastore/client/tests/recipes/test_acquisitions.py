@@ -7,7 +7,7 @@ import pytest
 
 from integration.simulator.simulated import SimulatedCluster
 from metastore import Acquisition, Client, ClientMisused, LeaseLost, Lock, TimedOut, ops
-from metastore.activity.entries import Label
+from metastore.activity.participants import Label
 from metastore.client.tests.failing_requests import count_requests, keys_of
 
 HOUR_S = 3600
@@ -72,7 +72,7 @@ def test_a_caller_that_waits_for_itself_is_warned(
 
 def enter(client: Client, lease: int, age_s: float, role: str = "lock", limit: int = 1) -> bytes:
     """Adds the entry of a process whose clock says that it has arrived `age_s` seconds ago."""
-    since_ms = round(1000 * (client._keeper.environment.wall_time() - age_s))
+    since_ms = round(1000 * (client._renewer.environment.wall_time() - age_s))
     label = Label(role, limit, f"web-{lease}", 7, since_ms).encode()
     key = b"_%ss/jobs/%x-1%s" % (role.encode(), lease, label)
     client.batch([ops.lease_grant(600, lease), ops.put(key, "", lease=lease)])
@@ -107,7 +107,7 @@ def test_a_holder_that_took_over_during_the_wait_is_not_blamed_for_longer(
     first, second = enter(client, 1, HOUR_S), enter(client, 2, HOUR_S)
     handover = [ops.delete(first)]
     if skew_s is not None:
-        since_ms = 1000 * (client._keeper.environment.wall_time() + 3 + skew_s)
+        since_ms = 1000 * (client._renewer.environment.wall_time() + 3 + skew_s)
         handover.append(ops.put(second, str(round(since_ms)), lease=2))
     others = simulated.client().pipeline()
     simulated.at(3, lambda: others.batch(handover) and None)

@@ -72,12 +72,14 @@ def test_an_uncontended_lock_costs_one_request_to_take_and_one_to_release(client
     ],
 )
 def test_only_the_keys_of_entries_hold_a_lock(
-    client: Client, key: bytes, lease_id: int, is_entry: bool
+    client: Client, key: bytes, lease_id: int, is_participant: bool
 ) -> None:
     client.lease(60, 0x10)
     client.put(key, "", lease=lease_id)
-    assert (client.election("jobs", etcd_compatible=True).leader() is not None) == is_entry
-    assert (client.lock("jobs", etcd_compatible=True).acquire(timeout_s=0) is None) == is_entry
+    assert (client.election("jobs", etcd_compatible=True).leader() is not None) == is_participant
+    assert (
+        client.lock("jobs", etcd_compatible=True).acquire(timeout_s=0) is None
+    ) == is_participant
     client.close()
 
 

@@ -6,15 +6,15 @@ from integration.simulator.simulated import SimulatedCluster
 from metastore import LeaseLost
 
 
-@pytest.mark.parametrize("finder", ["keeper", "release"])
+@pytest.mark.parametrize("finder", ["renewer", "release"])
 def test_a_lost_lock_is_logged_once_with_its_reason(
     simulated: SimulatedCluster, caplog: pytest.LogCaptureFixture, finder: str
 ) -> None:
     client = simulated.client()
     with pytest.raises(LeaseLost), client.lock("invoice"):  # noqa: PT012
         client.delete("_locks/invoice/", prefix=True)
-        simulated.run_for(20 if finder == "keeper" else 0)
-        assert len(caplog.records) == (finder == "keeper")
+        simulated.run_for(20 if finder == "renewer" else 0)
+        assert len(caplog.records) == (finder == "renewer")
     simulated.run_for(20)
     (record,) = caplog.records
     assert (record.levelname, record.message) == (

@@ -2,8 +2,8 @@
 
 Locks, messages and registrations with the same time to live share one lease. It lives on after
 a release, so a key that the client has failed to delete would stay. After each keep-alive, the
-keeper therefore compares the keys of the lease with its entries. A key without an entry is deleted,
-whatever has left it behind. An entry without its key is reported as lost.
+renewer therefore compares the keys of the lease with its LeasedKeys. A key without a LeasedKey is
+deleted, whatever has left it behind. A LeasedKey without its key is reported as lost.
 """
 
 import atexit
@@ -35,7 +35,7 @@ from metastore.client.leases.background import (
     Work,
     pause,
 )
-from metastore.client.leases.lease_state import CLOSED, ENDED, NEW_TIMELINE, LeaseEntry, LeaseState
+from metastore.client.leases.lease_state import CLOSED, ENDED, NEW_TIMELINE, LeasedKey, LeaseState
 from metastore.client.log import LOG
 from metastore.client.process_bound import ForkAware, abandon
 from metastore.client.results import (
@@ -47,7 +47,7 @@ from metastore.client.results import (
     raise_if_refused,
 )
 from metastore.transport.protocol.operations import Ending, Operation, Settle, SharedLeaseGrant
-from metastore.transport.protocol.queue_keys import TAKEN, parse_place
+from metastore.transport.protocol.queue_keys import TAKEN, parse_index_key
 from metastore.transport.protocol.results import Code
 
 RETRY_S = 0.1  # after a failed keep-alive, until the next one
@@ -59,12 +59,13 @@ GIVEN_UP_MAX = 64  # older keys are left to the sweep, or to the end of their le
 
 Perform: TypeAlias = Callable[[Sequence[Operation]], Awaitable[list[BatchResult]]]
 
-_KEEPERS: "weakref.WeakSet[Keeper]" = weakref.WeakSet()
-_HOLDING: "set[Keeper]" = set()  # protects clients that hold something from the garbage collector
+_RENEWERS: "weakref.WeakSet[LeaseRenewer]" = weakref.WeakSet()
+# Protects clients that hold something from the garbage collector.
+_HOLDING: "set[LeaseRenewer]" = set()
 
 
-class Keeper(ForkAware):
-    """The keeper of one client. Any thread can use it. A forked process starts without leases.
+class LeaseRenewer(ForkAware):
+    """The renewer of one client. Any thread can use it. A forked process starts without leases.
     `timeout_s` is the default time limit of the client."""
 
     def __init__(
@@ -85,13 +86,13 @@ class Keeper(ForkAware):
         self._shared: dict[int, LeaseState] = {}  # by the requested time to live
         self._leases: dict[LeaseState, Work] = {}
         # With their owners. By key, so that a registration replaces an earlier one of its name.
-        self._pinned: dict[bytes, tuple[LeaseEntry, object]] = {}
+        self._pinned: dict[bytes, tuple[LeasedKey, object]] = {}
         # Keys of contenders that have stopped waiting, and that may still be in their queue.
         self.given_up: deque[bytes] = deque(maxlen=GIVEN_UP_MAX)
         self._closed: Signal | None = None
         self.is_closing = False
         # Entries of `lead`, whose work stops if it is asked to.
-        self.stoppable: weakref.WeakSet[LeaseEntry] = weakref.WeakSet()
+        self.stoppable: weakref.WeakSet[LeasedKey] = weakref.WeakSet()
 
     def _restart(self) -> None:
         abandon(self._background, self._pinned)
@@ -108,11 +109,11 @@ class Keeper(ForkAware):
             raise ClientClosed("the client is closed; make a new one")
 
     def start(self, work: Work) -> None:
-        """Runs a coroutine in the thread of the keeper. It can await `perform` and `pause`."""
+        """Runs a coroutine in the thread of the renewer. It can await `perform` and `pause`."""
         with self.lock:
             self._background.start(work)
             if self.environment.has_threads:
-                _KEEPERS.add(self)
+                _RENEWERS.add(self)
 
     async def perform(
         self, operations: Sequence[Operation], deadline: float | None = None
@@ -153,39 +154,40 @@ class Keeper(ForkAware):
                 self.start(work)
                 lease.is_kept = True
 
-    def pin(self, entry: LeaseEntry) -> None:
-        """Keeps the owner of the entry and its client in memory, even if the program drops both."""
+    def pin(self, leased: LeasedKey) -> None:
+        """Keeps the owner of the LeasedKey and its client in memory, even if the program drops
+        both."""
         with self.lock:
-            self._pinned[entry.key] = (entry, entry.owner())
+            self._pinned[leased.key] = (leased, leased.owner())
             if self.environment.has_threads:  # a simulated client ends with its simulation
                 _HOLDING.add(self)
 
-    def unpin(self, entry: LeaseEntry) -> None:
+    def unpin(self, leased: LeasedKey) -> None:
         with self.lock:
-            if (found := self._pinned.get(entry.key)) and found[0] is entry:
-                self._pinned.pop(entry.key, None)
+            if (found := self._pinned.get(leased.key)) and found[0] is leased:
+                self._pinned.pop(leased.key, None)
             if not self._pinned:
                 _HOLDING.discard(self)
 
     def _unpin_unwanted(self) -> None:
-        for entry, _ in self._pinned.copy().values():
-            if not entry.is_wanted:
-                self.unpin(entry)
+        for leased, _ in self._pinned.copy().values():
+            if not leased.is_wanted:
+                self.unpin(leased)
 
     async def write(
-        self, entry: LeaseEntry, make: Callable[[], Sequence[Operation]], perform: Perform
+        self, leased: LeasedKey, make: Callable[[], Sequence[Operation]], perform: Perform
     ) -> list[BatchResult]:
-        """Writes the key of an entry with one request, and returns the results. `make` returns the
-        operations for `entry.lease`, of which the first one writes. The caller must then confirm,
-        forget or abandon the entry. Raises LeaseLost and the errors of the request."""
+        """Writes the key of a LeasedKey with one request, and returns the results. `make` returns
+        the operations for `leased.lease`, of which the first one writes. The caller must then
+        confirm, forget or abandon the LeasedKey. Raises LeaseLost and the errors of the request."""
         for _ in range(LEASES_PER_WRITE):
-            if entry.lease.is_shared and entry.lease.lost_reason:
-                entry.forget()
-                entry.lease = self.shared_lease(entry.lease.ttl_s)
-            entry.check()
-            lease, sent_at = entry.lease, self.now()
-            entry.writes_after, lease.has_keys = lease.revision, True
-            lease.entries[entry] = None
+            if leased.lease.is_shared and leased.lease.lost_reason:
+                leased.forget()
+                leased.lease = self.shared_lease(leased.lease.ttl_s)
+            leased.check()
+            lease, sent_at = leased.lease, self.now()
+            leased.writes_after, lease.has_keys = lease.revision, True
+            lease.leased_keys[leased] = None
             self.keep(lease)
             # Every request that finds no confirmed lease asks for it, so none waits for another.
             grant = SharedLeaseGrant(lease.id, lease.ttl_s)
@@ -203,7 +205,7 @@ class Keeper(ForkAware):
                 # may have had it granted again.
                 if not granting or self.now() < sent_at + lease.ttl_s:
                     return results
-        raise LeaseLost(entry.lease.id, entry.lease.lost_reason or "its grant came too late")
+        raise LeaseLost(leased.lease.id, leased.lease.lost_reason or "its grant came too late")
 
     def _lose_all(self) -> None:
         """A new timeline can have a lease without its newest keys, and give these to others."""
@@ -215,7 +217,7 @@ class Keeper(ForkAware):
     # One coroutine for each lease
 
     async def _keep(self, lease: LeaseState) -> None:
-        due_at = min(self.now() + lease.pause_s, lease.ends_at - lease.ttl_s + lease.pause_s)
+        due_at = min(self.now() + lease.interval_s, lease.ends_at - lease.ttl_s + lease.interval_s)
         failure = None
         try:
             while not lease.lost_reason:
@@ -230,7 +232,9 @@ class Keeper(ForkAware):
             failure = None if isinstance(error, MetastoreError) else error
         self._leases.pop(lease, None)
         self._unpin_unwanted()
-        held = [entry for entry in list(lease.entries) if entry.is_held and entry.protects_work]
+        held = [
+            leased for leased in list(lease.leased_keys) if leased.is_held and leased.protects_work
+        ]
         _report_losses(lease)
         if failure is not None:  # only now, because the holders must learn of the loss
             raise failure
@@ -242,15 +246,15 @@ class Keeper(ForkAware):
         idle holder must not wait for its next keep-alive to learn of that."""
         look_at = self.now() + KEYS_POLL_S
         await pause(min(until, look_at))
-        if look_at <= self.now() < until and lease.entries and lease.is_granted:
+        if look_at <= self.now() < until and lease.leased_keys and lease.is_granted:
             with suppress(Unavailable, OutcomeUnknown):
                 await self._sweep(lease, min(until, self.now() + KEYS_POLL_S))
 
-    async def _revoke_after(self, held: Sequence[LeaseEntry], lease: LeaseState) -> None:
+    async def _revoke_after(self, held: Sequence[LeasedKey], lease: LeaseState) -> None:
         """Ends a lease that the new timeline may have, as soon as no work relies on it. Its keys
         would otherwise keep everybody waiting for a whole time to live."""
         deadline = self.now() + lease.ttl_s
-        while any(entry.is_wanted for entry in held):
+        while any(leased.is_wanted for leased in held):
             if self.now() >= deadline:
                 return
             await pause(self.now() + RETRY_S)
@@ -259,7 +263,7 @@ class Keeper(ForkAware):
 
     async def _look_after(self, lease: LeaseState) -> float:
         """Renews the lease and mends its keys. Returns the time of the next call."""
-        due_at = self.now() + lease.pause_s
+        due_at = self.now() + lease.interval_s
         _abandon_unwanted(lease)
         self._unpin_unwanted()
         try:
@@ -282,7 +286,7 @@ class Keeper(ForkAware):
 
     def _drop_if_idle(self, lease: LeaseState) -> bool:
         with self._lock:
-            is_unused = lease.is_shared and not lease.entries and not lease.endings
+            is_unused = lease.is_shared and not lease.leased_keys and not lease.endings
             if is_unused and self.now() - lease.used_at >= lease.ttl_s:
                 lease.lose("it was not used any more")
                 return True
@@ -292,14 +296,14 @@ class Keeper(ForkAware):
         await self._send_endings(lease, deadline)
         if not lease.has_keys:
             return
-        newest = max((entry.revision for entry in list(lease.entries)), default=0)
+        newest = max((leased.revision for leased in list(lease.leased_keys)), default=0)
         try:
             listing = [ops.lease_time_to_live(lease.id, keys=True)]
             listed = decode_only(await self.perform(listing, deadline), TimeToLive)
         except (Unavailable, OutcomeUnknown, ClientClosed):
             raise
         except MetastoreError as error:
-            # New entries get another lease, so that stray keys end with this one.
+            # New LeasedKeys get another lease, so that stray keys end with this one.
             LOG.warning("cannot check the keys of a lease lease=%x: %s", lease.id, error)
             with self._lock:
                 self._shared = {ttl: one for ttl, one in self._shared.items() if one is not lease}
@@ -325,11 +329,11 @@ class Keeper(ForkAware):
     def has_work_of(self, caller: object) -> bool:
         """Returns whether this thread runs the work of `lead`, for which it cannot wait."""
         with self.lock:
-            return any(entry.caller == caller and entry.is_wanted for entry in self.stoppable)
+            return any(leased.caller == caller and leased.is_wanted for leased in self.stoppable)
 
     def close(
         self,
-        is_in_use: Callable[[LeaseEntry], bool],
+        is_in_use: Callable[[LeasedKey], bool],
         limit_s: float,
         then: Callable[[], object] = bool,
     ) -> Signal | None:
@@ -346,17 +350,19 @@ class Keeper(ForkAware):
 
     async def _close(
         self,
-        is_in_use: Callable[[LeaseEntry], bool],
+        is_in_use: Callable[[LeasedKey], bool],
         deadline: float,
         then: Callable[[], object],
         closed: Signal,
     ) -> None:
         try:
             with self._lock:
-                working = [entry for entry in self.stoppable if entry.is_held and is_in_use(entry)]
-            for entry in working:
-                entry.report_loss()
-            while any(one in one.lease.entries for one in working) and self.now() < deadline:
+                working = [
+                    leased for leased in self.stoppable if leased.is_held and is_in_use(leased)
+                ]
+            for leased in working:
+                leased.report_loss()
+            while any(one in one.lease.leased_keys for one in working) and self.now() < deadline:
                 await pause(self.now() + CLOSING_POLL_S)
             requests = [[one] for lease in list(self._leases) for one in _end(lease, is_in_use)]
             with suppress(ClientClosed):
@@ -370,9 +376,9 @@ class Keeper(ForkAware):
             self.driver.wake()  # the asyncio client waits for the signal in the driver
 
 
-def in_use_except_by(caller: object) -> Callable[[LeaseEntry], bool]:
-    """Returns the test with which `close` of this thread or task finds the entries in use."""
-    return lambda entry: entry.protects_work and (entry.is_in_block or entry.caller != caller)
+def in_use_except_by(caller: object) -> Callable[[LeasedKey], bool]:
+    """Returns the test with which `close` of this thread or task finds the LeasedKeys in use."""
+    return lambda leased: leased.protects_work and (leased.is_in_block or leased.caller != caller)
 
 
 def _confirm(lease: LeaseState, result: BatchResult, sent_at: float) -> bool:
@@ -385,34 +391,36 @@ def _confirm(lease: LeaseState, result: BatchResult, sent_at: float) -> bool:
 
 def _report_losses(lease: LeaseState) -> None:
     is_all_lost = bool(lease.lost_reason)
-    for entry in list(lease.entries):
-        if is_all_lost or entry.lost_reason:
-            lease.remove(entry)
-            if entry.is_lost:  # otherwise, `write` has just moved it to a new lease
-                entry.report_loss()
+    for leased in list(lease.leased_keys):
+        if is_all_lost or leased.lost_reason:
+            lease.remove(leased)
+            if leased.is_lost:  # otherwise, `write` has just moved it to a new lease
+                leased.report_loss()
 
 
 def _abandon_unwanted(lease: LeaseState) -> None:
-    """Ends the entries whose owner was interrupted. An owner that is only in the middle of its
+    """Ends the LeasedKeys whose owner was interrupted. An owner that is only in the middle of its
     release gets time until the next keep-alive."""
     now = lease.now()
-    for entry in list(lease.entries):
-        if not entry.is_wanted:
-            entry.unwanted_since = min(entry.unwanted_since, now)
-            if now - entry.unwanted_since >= lease.pause_s / 2:
-                entry.abandon()
+    for leased in list(lease.leased_keys):
+        if not leased.is_wanted:
+            leased.unwanted_since = min(leased.unwanted_since, now)
+            if now - leased.unwanted_since >= lease.interval_s / 2:
+                leased.abandon()
 
 
 def _compare(lease: LeaseState, listed: TimeToLive) -> list[Operation]:
-    """Marks the entries whose keys are gone. Returns the deletions of the keys without an entry."""
+    """Marks the LeasedKeys whose keys are gone. Returns the deletions of the keys without a
+    LeasedKey."""
     keys = set(listed.keys)
     strays, settled = set(keys), float(listed.revision)
-    for entry in list(lease.entries):
-        # The key of a claim is unknown until its reply, so any newer key can belong to this entry.
-        settled = min(settled, entry.writes_after)
-        if 0 < entry.revision <= listed.revision and entry.key not in keys:
-            entry.lose()
-        strays.discard(entry.key)
+    for leased in list(lease.leased_keys):
+        # The key of a claim is unknown until its reply, so any newer key can belong to this
+        # LeasedKey.
+        settled = min(settled, leased.writes_after)
+        if 0 < leased.revision <= listed.revision and leased.key not in keys:
+            leased.lose()
+        strays.discard(leased.key)
     if not lease.is_shared:  # the other keys belong to the program
         strays = set(filter(re.compile(rb"/%x-[0-9a-f]+(@[^/]*)?\Z" % lease.id).search, strays))
     return [_undoing(lease, key, int(settled)) for key in sorted(strays)]
@@ -422,33 +430,35 @@ def _undoing(lease: LeaseState, key: bytes, revision: int) -> Operation:
     """Returns the operation that deletes a key of the lease, unless it is newer than `revision`. A
     claim that no worker has received does not count as an attempt."""
     for queue in list(lease.queues):
-        if key.startswith(queue + TAKEN) and parse_place(place := key.removeprefix(queue + TAKEN)):
-            return Settle(queue, place, lease.id, revision, Ending.RELEASE, 0, b"")
+        if key.startswith(queue + TAKEN) and parse_index_key(
+            index_key := key.removeprefix(queue + TAKEN)
+        ):
+            return Settle(queue, index_key, lease.id, revision, Ending.RELEASE, 0, b"")
     return ops.txn([lease_of(key) == lease.id, mod_revision(key) <= revision], [ops.delete(key)])
 
 
-def _end(lease: LeaseState, is_in_use: Callable[[LeaseEntry], bool]) -> list[Operation]:
+def _end(lease: LeaseState, is_in_use: Callable[[LeasedKey], bool]) -> list[Operation]:
     """Stops using the lease. Returns the operations that release what is not in use."""
     if lease.lost_reason:
         return []
-    entries = list(lease.entries)
-    unused = [entry for entry in entries if not (entry.is_held and is_in_use(entry))]
+    leased_keys = list(lease.leased_keys)
+    unused = [leased for leased in leased_keys if not (leased.is_held and is_in_use(leased))]
     lease.lose(CLOSED)
     _report_losses(lease)
-    if lease.is_renewed and len(unused) == len(entries):
+    if lease.is_renewed and len(unused) == len(leased_keys):
         return [*lease.endings, ops.lease_revoke(lease.id)]
-    return [*lease.endings, *(entry.ending for entry in unused if entry.key and entry.ending)]
+    return [*lease.endings, *(leased.ending for leased in unused if leased.key and leased.ending)]
 
 
 @atexit.register
 def _release_at_exit() -> None:
     """Only daemon threads can still use something when the program ends."""
 
-    def is_in_use(entry: LeaseEntry) -> bool:
-        return entry.protects_work and entry.thread is not main and entry.thread.is_alive()
+    def is_in_use(leased: LeasedKey) -> bool:
+        return leased.protects_work and leased.thread is not main and leased.thread.is_alive()
 
     main = threading.current_thread()
-    closing = [(one.close(is_in_use, one.timeout_s), one.timeout_s) for one in list(_KEEPERS)]
+    closing = [(one.close(is_in_use, one.timeout_s), one.timeout_s) for one in list(_RENEWERS)]
     for closed, limit_s in closing:
         if closed is not None:
             closed.wait(limit_s + 2 * RELEASE_S)

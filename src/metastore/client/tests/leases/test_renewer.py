@@ -1,4 +1,4 @@
-"""Tests that the keeper deletes keys without an owner, and keeps the keys that are in use."""
+"""Tests that the renewer deletes keys without an owner, and keeps the keys that are in use."""
 
 import gc
 import itertools
@@ -13,8 +13,8 @@ import pytest
 
 from integration.simulator.simulated import SimulatedCluster
 from metastore import Client, ClientClosed, Lease, OutcomeUnknown, Unavailable, ops
-from metastore.client.leases import keeper
-from metastore.client.leases.lease_state import LeaseEntry, LeaseState
+from metastore.client.leases import renewer
+from metastore.client.leases.lease_state import LeasedKey, LeaseState
 from metastore.client.results import TimeToLive
 from metastore.client.tests.failing_requests import fail_next, keys_of
 from metastore.transport.protocol.operations import Alarm, AlarmChange
@@ -97,7 +97,7 @@ def test_an_entry_stays_if_the_program_drops_its_object(
     (key,) = held(client)
     client.delete(key)
     simulated.run_for(10)
-    assert len(held(client)) == len(client._keeper._pinned) == (name == "registration")
+    assert len(held(client)) == len(client._renewer._pinned) == (name == "registration")
 
 
 def test_a_dropped_registration_that_its_client_has_replaced_does_not_return(
@@ -136,18 +136,18 @@ def test_a_write_that_arrives_after_its_caller_has_given_up_is_deleted(
 
 def test_the_key_of_a_claim_in_flight_is_no_stray() -> None:
     lease = LeaseState(7, 10, float, is_shared=True)
-    entry = LeaseEntry(LeaseState(8, 10, float), lease, None)  # type: ignore[arg-type]
-    entry.writes_after, lease.entries[entry] = 20, None
-    (deletion,) = keeper._compare(lease, TimeToLive(25, 9, 10, (b"claim",)))
+    leased = LeasedKey(LeaseState(8, 10, float), lease, None)  # type: ignore[arg-type]
+    leased.writes_after, lease.leased_keys[leased] = 20, None
+    (deletion,) = renewer._compare(lease, TimeToLive(25, 9, 10, (b"claim",)))
     assert deletion.compares[1].operand == 21  # only if its mod_revision is less
 
 
 def test_an_entry_that_is_newer_than_the_list_of_keys_is_not_lost() -> None:
     lease = LeaseState(7, 10, float, is_shared=True)
-    entry = LeaseEntry(LeaseState(8, 10, float), lease, None)  # type: ignore[arg-type]
-    lease.entries[entry] = None
-    entry.confirm(b"key", 26)
-    assert (keeper._compare(lease, TimeToLive(25, 9, 10, ())), entry.is_lost) == ([], False)
+    leased = LeasedKey(LeaseState(8, 10, float), lease, None)  # type: ignore[arg-type]
+    lease.leased_keys[leased] = None
+    leased.confirm(b"key", 26)
+    assert (renewer._compare(lease, TimeToLive(25, 9, 10, ())), leased.is_lost) == ([], False)
 
 
 @pytest.mark.extended
@@ -194,7 +194,7 @@ def test_ctrl_c_at_any_point_leaves_nothing_held(
             sys.settrace(None)
         simulated.run_for(10)
         assert held(client) == [], place
-        assert not client._keeper._pinned, place
+        assert not client._renewer._pinned, place
         assert not getattr(used, "_blocks", None), place
     assert len(errors) > 20
     errors.clear()
@@ -202,7 +202,7 @@ def test_ctrl_c_at_any_point_leaves_nothing_held(
 
 
 def is_in_event(frame: Any) -> bool:
-    """Returns whether the frame belongs to a finalizer, or to the keeper with its own thread."""
+    """Returns whether the frame belongs to a finalizer, or to the renewer with its own thread."""
     while frame is not None and frame.f_code.co_name not in ("step", "__del__"):
         frame = frame.f_back
     return frame is not None

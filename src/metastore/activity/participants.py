@@ -1,8 +1,8 @@
 """The keys with which processes line up for a lock, an election or a job.
 
-The key of an entry is `<name>/<lease id in hex>` for a client of etcd. Our clients append
+The key of a participant key is `<name>/<lease id in hex>` for a client of etcd. Our clients append
 `-<number in hex>`, because their locks share a lease, and a Label. client/recipes/lock_queue.py
-writes the entries, and waits for them.
+writes the participant keys, and waits for them.
 """
 
 import re
@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from metastore.activity.reader import Item
 
-# The part of an entry's key after the name. A lease id has at most 16 digits.
+# The part of a participant key's key after the name. A lease id has at most 16 digits.
 SUFFIX = re.compile(rb"([0-9a-f]{0,16})(?:-[0-9a-f]{0,16}(?:@[^/]*)?)?")
 _LABEL = re.compile(rb"@([a-z]+)([0-9]{0,19}),([^/,]*),([0-9]{1,10}),([0-9]{1,14})\Z")
 _LABEL_BYTES_MAX = 512  # a host name has at most 255
@@ -22,31 +22,32 @@ _NOT_IN_HOST = re.compile(r"[^\w.-]", re.ASCII)
 
 
 class Label(NamedTuple):
-    """The end of an entry's key, which shows people who has made the entry. It is part of the key,
-    because the value of an election belongs to the program."""
+    """The end of a participant key's key, which shows people who has made the participant key. It
+    is part of the key, because the value of an election belongs to the program."""
 
     role: str  # "lock", "election" and so on
-    places: int  # how many of the first entries hold a place
+    capacity: int  # how many of the first participant keys hold a place
     host: str
     pid: int
     since_ms: int  # since 1970, by the clock of the host
 
     def encode(self) -> bytes:
-        places = "" if self.places == 1 else self.places
+        capacity = "" if self.capacity == 1 else self.capacity
         host = _NOT_IN_HOST.sub("_", self.host)
-        return f"@{self.role}{places},{host},{self.pid},{self.since_ms}".encode()
+        return f"@{self.role}{capacity},{host},{self.pid},{self.since_ms}".encode()
 
 
 def label_or_none(key: bytes) -> Label | None:
-    """Returns the label of an entry's key. The entries of etcd's clients have none."""
+    """Returns the label of a participant key's key. The participant keys of etcd's clients have
+    none."""
     if (found := _LABEL.search(key, max(0, len(key) - _LABEL_BYTES_MAX))) is None:
         return None
-    role, places, host, pid, since_ms = (part.decode(errors="replace") for part in found.groups())
-    return Label(role, int(places or 1), host, int(pid), int(since_ms))
+    role, capacity, host, pid, since_ms = (part.decode(errors="replace") for part in found.groups())
+    return Label(role, int(capacity or 1), host, int(pid), int(since_ms))
 
 
 def name_or_none(key: bytes, lease_id: int) -> bytes | None:
-    """Returns the name of the queue if this key of this lease is an entry."""
+    """Returns the name of the queue if this key of this lease is a participant key."""
     name, _, rest = key.rpartition(b"/")
     suffix = SUFFIX.fullmatch(rest)
     return name if name and lease_id and suffix and suffix[1] == b"%x" % lease_id else None
@@ -71,18 +72,23 @@ class Participant:
         return f"{self.host}:{self.pid}"
 
 
-def participant_of(entry: Item, since_ms: int = 0) -> Participant:
-    if (label := label_or_none(entry.key)) is None:
-        return Participant(None, None, None, entry.lease, entry.create_revision)
+def participant_of(participant: Item, since_ms: int = 0) -> Participant:
+    if (label := label_or_none(participant.key)) is None:
+        return Participant(None, None, None, participant.lease, participant.create_revision)
     # After a long wait, the value of a lock is the time at which it was acquired.
-    if label.role in ("lock", "semaphore") and entry.value.isdigit() and len(entry.value) <= 14:
-        since_ms = int(entry.value)
+    if (
+        label.role in ("lock", "semaphore")
+        and participant.value.isdigit()
+        and len(participant.value) <= 14
+    ):
+        since_ms = int(participant.value)
     since = utc_time(since_ms or label.since_ms)
-    return Participant(label.host, label.pid, since, entry.lease, entry.create_revision)
+    return Participant(label.host, label.pid, since, participant.lease, participant.create_revision)
 
 
-def entries_by_name(items: Iterable[Item]) -> dict[bytes, list[Item]]:
-    """Returns the entries among these keys. The first entry of each name is the oldest."""
+def participants_by_name(items: Iterable[Item]) -> dict[bytes, list[Item]]:
+    """Returns the participant keys among these keys. The first participant key of each name is the
+    oldest."""
     found = defaultdict(list)
     for item in sorted(items, key=lambda item: item.create_revision):
         if name := name_or_none(item.key, item.lease):
