@@ -90,7 +90,7 @@ class Cursors:
     def load(self, name: bytes, value: bytes) -> None:
         """Raises StorageDamaged if the meta row is invalid."""
         self._cursors[name] = decode(
-            Cursor, value, lambda problem: StorageDamaged(f"an invalid cursor {name!r}: {problem}")
+            Cursor, value, lambda problem: StorageDamaged(f"invalid cursor {name!r}: {problem}")
         )
 
 

@@ -36,7 +36,7 @@ CLAIM_BYTES_MAX = 1 << 20  # of all messages of a claim, unless it has only one
 NOTE_BYTES_MAX = 1 << 20  # workers write shorter notes; a claim drops a longer one
 MESSAGE_WORK = 16  # see write_costs.py; one request claims about 4,000 messages at most
 PROMOTED_MAX = CLAIMED_MAX  # delayed messages that one claim moves to the due ones
-NOT_AN_INDEX_KEY = invalid("this is not the place of a message")
+NOT_AN_INDEX_KEY = invalid("not a valid index key of a queue")
 
 
 class QueueOperations:

@@ -14,7 +14,7 @@ if sys.version_info < (3, 11):  # noqa: UP036 - before any syntax or module that
     )
 if sys.platform == "win32":
     raise SystemExit(
-        "MetaStore needs Linux or macOS, so on Windows, run it in WSL (`wsl --install`)."
+        "MetaStore requires Linux or macOS. On Windows, run it in WSL (`wsl --install`)."
     )
 
 import fcntl

@@ -206,7 +206,7 @@ def test_a_stored_command_is_never_reported_as_not_applied(
 
     monkeypatch.setattr(command_log.CommandLog, "append", append_and_lose_the_quorum)
     journal = simulated.client().state_machine("journal", Journal())
-    with pytest.raises(OutcomeUnknown, match="the command is stored"):
+    with pytest.raises(OutcomeUnknown, match="command was stored"):
         journal.apply("once")
 
 
@@ -263,12 +263,12 @@ def test_misuse_is_refused(simulated: SimulatedCluster) -> None:
         journal.apply(object())
     with pytest.raises(InvalidRequest, match="level must be"):
         journal.read(len, level="fresh")  # type: ignore[arg-type]
-    with pytest.raises(ClientMisused, match="must not use their"):
+    with pytest.raises(ClientMisused, match="must not be used from"):
         journal.read(lambda machine: journal.apply("inside"))
     assert journal.apply("outside") == 1
     journal.close()
     for use in (lambda: journal.apply("late"), lambda: journal.read(len)):  # type: ignore[arg-type]
-        with pytest.raises(ClientMisused, match="was closed"):
+        with pytest.raises(ClientMisused, match="is closed"):
             use()
 
 

@@ -62,7 +62,7 @@ def test_the_keys_of_a_mirror_are_text_without_the_prefix(simulated: SimulatedCl
         assert list(mirror) == ["", "größe", "\udcfe", "\udcff"]
         assert [mirror[key] for key in mirror] == [client.get(key) for key in keys]
         assert (mirror.get("config/größe"), mirror.get("port", 80)) == (None, 80)
-        with pytest.raises(InvalidRequest, match="text without the prefix"):
+        with pytest.raises(InvalidRequest, match="without the prefix"):
             mirror.get(keys[1])
 
 

@@ -208,7 +208,7 @@ def test_a_cluster_is_set_up_and_changed_under_a_writer_that_sees_no_error(
     writer.check()
     for old in (f"METASTORE_URL={old_url}", "METASTORE_SECRET_FILE=stolen METASTORE_ENDPOINTS=a"):
         refused = try_run(a, f"{old} metastore --timeout 1 get web/count")
-        assert (refused.returncode, "it has another secret" in refused.stderr) == (3, True)
+        assert (refused.returncode, "has a different secret" in refused.stderr) == (3, True)
     writer.check()
 
     run(a, ADMINISTRATOR + block("token revoke"))

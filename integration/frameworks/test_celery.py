@@ -411,7 +411,7 @@ def test_a_chain_continues_after_an_outage(tmp_path: Path) -> None:
             runs(workers, 1)
             cluster.kill(1)
             (tmp_path / "go").touch()
-            workers.wait_for_log(worker, "cannot connect; trying again")
+            workers.wait_for_log(worker, "cannot connect, retrying")
             cluster.start(1)
             assert (result.get(WAIT_S), len(runs(workers, 1))) == ("done!", 1)
 

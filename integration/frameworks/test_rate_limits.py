@@ -151,7 +151,7 @@ def test_a_url_without_a_folder_is_refused_and_not_quoted(
     rest: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    with pytest.raises(SettingsInvalid, match="name a folder") as raised:
+    with pytest.raises(SettingsInvalid, match="specify a folder") as raised:
         storage_from_string("metastore://" + rest)
     assert "s3cret" not in str(raised.value)
 

@@ -96,7 +96,7 @@ def test_a_run_that_exceeds_its_limit_fails_and_the_threads_are_limited(
     assert "within its time_limit_s of 0.1 s" in failure.error
     assert "self.gate.wait" in failure.traceback
     assert caplog.records[0].exc_info[0] is TimedOut
-    eventually("it says why", lambda: "3 runs go on after their time_limit_s" in caplog.text)
+    eventually("it says why", lambda: "3 runs are still running" in caplog.text)
     mine.gate.set()
     mine.wait_for(4)
 

@@ -43,7 +43,9 @@ def test_an_operator_finds_a_failing_job_and_acts_on_it(node: LocalCluster, firs
     command(node, "jobs", "--namespace", "shop/", "digest", "--pause")
     shown = json.loads(command(node, "jobs", "shop/digest", "-o", "json").stdout)
     assert (shown["state"], shown["findings"], len(shown["runs"])) == ("paused", [], 1)
-    assert "has the job" in command(node, "jobs", "shop/digest", "--remove", code=1).stderr
+    assert (
+        "still declares the job" in command(node, "jobs", "shop/digest", "--remove", code=1).stderr
+    )
     periodic.stop()
     command(node, "jobs", "shop/digest", "--resume")
     assert "has no process" in command(node, "jobs", code=1).stderr

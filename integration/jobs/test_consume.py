@@ -244,7 +244,9 @@ def test_a_very_late_call_is_logged_with_its_message_and_its_success_raises_the_
     queue, calls = first.queue("q"), Calls()
     message_id = queue.put("")
     with queue.consume(calls):
-        eventually("it is logged", lambda: f"very late queue='q' id={message_id}" in caplog.text)
+        eventually(
+            "it is logged", lambda: f"unusually long: queue='q' id={message_id}" in caplog.text
+        )
         assert (
             eventually("it is found", lambda: first.activity().findings)[0].rule == "queue_hanging"
         )

@@ -86,7 +86,7 @@ def test_a_clock_that_goes_back_repeats_no_tick_and_its_wait_is_logged(
     for hours in (1, -5, 3, 2, 1):
         clock.move(hours * HOUR_S)
     assert gaps_s(runs.ticks) == [HOUR_S]
-    assert sum("waits, and repeats no tick" in text for text in caplog.messages) == 1
+    assert sum("waiting for the clock" in text for text in caplog.messages) == 1
 
 
 def test_a_clock_that_is_corrected_applies_at_once(first: Client) -> None:
@@ -400,7 +400,7 @@ def test_a_job_without_permission_reports_it_and_runs_in_a_permitted_namespace(
             eventually("it has tried twice", lambda: len(caplog.messages) >= 2)
             assert time.monotonic() - began_at > 0.9
             assert "may not write '_jobs/every/job/" in caplog.messages[0]
-            assert "again in 2 s" in caplog.messages[1]
+            assert "retrying in 2 s" in caplog.messages[1]
             with pytest.raises(PermissionDenied):
                 client.once("migration", runs)
             shop = client.namespace("shop/")

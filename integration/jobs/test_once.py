@@ -20,7 +20,7 @@ def test_one_process_runs_the_function_and_the_others_wait(node: LocalCluster) -
         runs.wait_for(1)
         wait_for_waiters(client, 3)
         assert not any(call.done() for call in calls)
-        with pytest.raises(TimedOut, match="another call runs it"):
+        with pytest.raises(TimedOut, match="another caller"):
             client.once("migration", runs, timeout_s=0)
         runs.gate.set()
     assert sorted(call.result() for call in calls) == [False, False, False, True]
@@ -90,7 +90,7 @@ def test_once_waits_for_a_cluster_until_its_limit() -> None:
         client = cluster.client(timeout_s=5)
         cluster.kill(1)
         began_s = cluster.now
-        with pytest.raises(TimedOut, match="not done within 7 s"):
+        with pytest.raises(TimedOut, match="within 7 s"):
             client.once("migration", runs, timeout_s=7)
         assert cluster.now - began_s < 8
         cluster.at(20, lambda: cluster.start(1))
@@ -113,7 +113,7 @@ def test_a_result_is_stored_after_an_outage() -> None:
 @pytest.mark.parametrize("value", ["[]", f'{{"writer":1,"usual_ms":{10**30}}}'])
 def test_a_foreign_value_is_not_taken_for_a_record(first: Client, value: str) -> None:
     first.put("_jobs/once/migration", value)
-    with pytest.raises(RequestRefused, match="another name"):
+    with pytest.raises(RequestRefused, match="different job name"):
         first.once("migration", Runs())
 
 

@@ -147,7 +147,7 @@ def hang():
 {program}
 """)
     _, errors = process.communicate(timeout=WAIT_S)
-    assert (process.returncode, errors.count("waiting at most")) == (0, 1), errors
+    assert (process.returncode, errors.count("waiting up to")) == (0, 1), errors
 
 
 def test_a_signal_handler_can_stop_a_job_while_the_client_waits(start: Start) -> None:
@@ -174,7 +174,7 @@ def test_another_function_of_another_process_causes_a_warning(
     job_of(first)
     first.every(3600, Runs(), name="note")
     (text,) = eventually("it warns", lambda: caplog.messages)
-    assert "job_runs:Runs here, but app:note in another process" in text
+    assert "job_runs:Runs in this process but app:note" in text
 
 
 def test_a_waiter_takes_over_when_the_process_of_a_run_is_killed(
@@ -277,5 +277,5 @@ def test_deferred_jobs_run_in_the_worker_that_starts_them(start: Start, tmp_path
 def test_a_job_that_no_process_starts_causes_one_warning(start: Start, limit_s: int) -> None:
     code = f"from metastore.client.jobs import servers; servers.UNSTARTED_S = {limit_s}"
     master = start(code + FORKING_MASTER.format(in_worker="") + "sys.stdin.read()" * (not limit_s))
-    assert "start_jobs() in each worker names=['note']" in master.stderr.readline()
+    assert "start_jobs() in each worker: names=['note']" in master.stderr.readline()
     assert master.communicate(timeout=WAIT_S)[1] == ""

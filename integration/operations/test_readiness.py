@@ -76,7 +76,7 @@ def test_the_command_reports_a_node_that_does_not_run(
 ) -> None:
     reported = ready(make_cluster(1), 1)
     assert (reported.returncode, reported.stdout) == (3, "")
-    assert "no answer within 2 s" in reported.stderr
+    assert "no reply within 2 s" in reported.stderr
 
 
 @pytest.mark.parametrize(

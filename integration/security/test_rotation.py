@@ -110,7 +110,7 @@ def test_a_url_of_the_rotation_works_at_once_and_an_older_one_until_the_end(
         eventually("it has logged this", lambda: "secret replaced" in cluster.log(1))
         assert "secret file reloaded" in cluster.log(1)
         new.put("jobs/1", "after the rotation")
-        with pytest.raises(Unavailable, match="it has another secret"):
+        with pytest.raises(Unavailable, match="has a different secret"):
             old.get("jobs/1", timeout_s=1)
 
         first, second = json.loads(run("token", "list", "-o", "json"))

@@ -8,7 +8,7 @@ import pytest
 
 SCRIPTS = Path(__file__).parents[2] / "scripts"
 LIKE_WINDOWS = "import sys; sys.platform = 'win32'; sys.modules.update(fcntl=None, resource=None)"
-SENTENCE = "MetaStore needs Linux or macOS, so on Windows, run it in WSL (`wsl --install`)."
+SENTENCE = "MetaStore requires Linux or macOS. On Windows, run it in WSL (`wsl --install`)."
 
 
 @pytest.mark.parametrize("module", ["metastore", "metastore.cli.main", "environment"])

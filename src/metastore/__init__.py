@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Any
 
 if find_spec("fcntl") is None:
     raise ImportError(
-        "MetaStore needs Linux or macOS, so on Windows, run it in WSL (`wsl --install`)."
+        "MetaStore requires Linux or macOS. On Windows, run it in WSL (`wsl --install`)."
     )
 
 __version__ = "0.1.0"

@@ -110,7 +110,7 @@ class SimulatedBackend(Backend):
             await self.until(stream.is_ready, self.now() + TIMEOUT_S)
             if not stream.is_created:
                 raise stream.error or Unavailable(
-                    f"no node serves the watch; {stream.stale_reason}"
+                    f"no node is serving the watch; {stream.stale_reason}"
                 )
         except BaseException:
             watch._close()

@@ -90,7 +90,7 @@ def judge_lock(lock: LockInfo, now: datetime) -> list[ActivityFinding]:
         text = f"has been held by {holder.process} for {duration(holds_s[0])}"
     waiters = "1 waiter has waited for" if count == 1 else f"{count} waiters have waited for up to"
     text += f", and {waiters} {duration(waited_s)}"
-    advice = "end that process if it hangs; deleting its key is unsafe while it can still work"
+    advice = "stop that process if it is hung; deleting its key is unsafe while it is still running"
     return [_finding("lock", lock, "lock_hanging", text, advice)]
 
 
@@ -103,11 +103,11 @@ def _job_problems(job: JobInfo, now: datetime) -> Iterator[tuple[Rule, str, str]
         )
         if last is not None and last.error:
             text += f" ({last.error[:ERROR_CHARACTERS_MAX].splitlines()[0]})"
-        advice = "read its traceback, and run it again after the repair"
+        advice = "read its traceback, fix the cause and run it again"
         if last is not None and last.duration_s is None:  # its process has stored no result
             advice = (
-                f"read the log of {last.host}:{last.pid}, which shows the place of a crash if the "
-                "program runs with PYTHONFAULTHANDLER=1"
+                f"check the log of {last.host}:{last.pid}, which shows the location of a crash if "
+                "the process runs with PYTHONFAULTHANDLER=1"
             )
         yield "job_failing", text, advice
     if current is not None:
@@ -116,27 +116,27 @@ def _job_problems(job: JobInfo, now: datetime) -> Iterator[tuple[Rule, str, str]
             text = f"has been running for {duration(running_s)} on {current.host}:{current.pid}"
             advice = "restart that process if the run makes no progress"
             if job.kind == "every":
-                advice = "look for its stack in the log of that process, and give it a time_limit_s"
-            yield "job_hanging", f"{text}, and probably hangs", advice
+                advice = "look for its stack trace in that process's log, and set time_limit_s"
+            yield "job_hanging", f"{text} and is probably hung", advice
     elif job.leader is None and job.kind == "every":
-        advice = "start its program, or remove the job if it is no longer needed"
+        advice = "start its application, or remove the job if it is no longer needed"
         yield "job_without_process", "has no process", advice
     elif job.leader is None and last is not None and last.outcome == INTERRUPTED:
-        yield "job_without_process", "was interrupted, and has no process", "start its program"
+        yield "job_without_process", "was interrupted and has no process", "start its application"
     elif job.leader is not None and job.next_tick is not None:
         late_s = (now - job.next_tick).total_seconds()
         if late_s > OVERDUE_S:
             advice = f"check the log and the clock of {job.leader.host}:{job.leader.pid}"
-            yield "job_overdue", f"was due {duration(late_s)} ago, and has not begun", advice
+            yield "job_overdue", f"was due {duration(late_s)} ago but has not started", advice
 
 
 def _queue_problems(queue: QueueInfo, now: datetime) -> Iterator[tuple[Rule, str, str]]:
     if count := queue.dead_letter_count:
         text = "has 1 dead letter" if count == 1 else f"has {count} dead letters"
-        yield "queue_dead_letters", text, "read the reasons, then requeue or discard"
+        yield "queue_dead_letters", text, "check the failure reasons, then requeue or discard"
     if queue.most_attempts > ATTEMPTS_USUAL:
         text = f"has a message that has been tried {queue.most_attempts} times"
-        yield "queue_failing", text, "read its reasons and the logs of the workers"
+        yield "queue_failing", text, "check its failure reasons and the workers' logs"
     waited_s = (now - queue.waiting_since).total_seconds() if queue.waiting_since else 0
     if waited_s > BACKLOG_S:
         text = f"has a message that has waited for {duration(waited_s)}"
@@ -147,12 +147,10 @@ def _queue_problems(queue: QueueInfo, now: datetime) -> Iterator[tuple[Rule, str
         taken_s = (now - claim.since).total_seconds()
         if taken_s > max(one.late_after_s for one in queue.consumers):
             text = (
-                f"has had the message {claim.id} running for {duration(taken_s)} on "
-                f"{claim.host}:{claim.pid}, and its call probably hangs"
+                f"has had message {claim.id} running for {duration(taken_s)} on "
+                f"{claim.host}:{claim.pid}, and the call is probably hung"
             )
-            advice = (
-                "read the log of that process, and give it a time_limit_s (Celery: a time_limit)"
-            )
+            advice = "check that process's log, and set time_limit_s (time_limit in Celery)"
             yield "queue_hanging", text, advice
 
 

@@ -47,7 +47,7 @@ REASONS_KEPT = 50
 TRACEBACKS_KEPT = 3
 SHORT_REASON_CHARACTERS = 70
 REASON_CHARACTERS_MAX = 1000
-NO_RESULT = "its worker has ended or lost its lease, without a result"
+NO_RESULT = "the worker exited or lost its lease without reporting a result"
 _JSON_TEXT = rb'("(?:[^"\\]|\\.)*+")'
 _TASK = re.compile(rb'\{"task": ?%s, ?"task_id": ?%s' % (_JSON_TEXT, _JSON_TEXT))
 

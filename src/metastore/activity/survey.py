@@ -48,7 +48,7 @@ async def survey(
     omissions = []
     if namespaces.is_partial:
         omissions.append(
-            "not all keys were searched, so the jobs and queues of a namespace can be missing"
+            "not all keys were searched, so the jobs and queues of some namespaces may be missing"
         )
     prefixes = sorted(namespaces.prefixes)
     jobs = await _jobs(reader, prefixes, omissions) if "job" in subjects else []
@@ -99,6 +99,9 @@ async def _jobs(reader: Reader, namespaces: list[bytes], omissions: list[str]) -
         single, has_more = await read_jobs(reader, namespace, "once", keys_max)
         once_left -= len(single)
         if has_more:
-            omissions.append("only the first jobs of once() were read, and those that have failed")
+            omissions.append(
+                "there are too many once() jobs, so only the first ones and the failed ones were "
+                "read"
+            )
         jobs += sorted(periodic + single, key=lambda job: (job.name, job.kind))
     return jobs

@@ -45,7 +45,7 @@ def to_bytes(text: str | bytes, name: str) -> bytes:
             return text.encode()
         except UnicodeEncodeError:
             raise InvalidRequest(
-                f"{name} must be text that UTF-8 can encode, not {_as_text(text)}"
+                f"{name} must be encodable as UTF-8, not {_as_text(text)}"
             ) from None
     raise InvalidRequest(f"{name} must be bytes or str, not {_as_text(text)}")
 
@@ -56,20 +56,20 @@ def to_value(value: str | bytes | None, as_json: object) -> bytes:
         if isinstance(value, str | bytes):
             return to_bytes(value, "value")
         text = f"value must be bytes or str, not {_as_text(value)}"
-        raise InvalidRequest(f"{text}; json=... stores other objects")
+        raise InvalidRequest(f"{text}; use json=... to store other objects")
     if value is not None:
-        raise InvalidRequest("value and json exclude each other; give one of them")
+        raise InvalidRequest("value and json are mutually exclusive")
     try:
         # NaN is not JSON, so programs in other languages could not read it.
         return json.dumps(as_json, ensure_ascii=False, allow_nan=False, default=_to_plain).encode()
     except (TypeError, ValueError, RuntimeError) as error:
-        raise InvalidRequest(f"json cannot be stored: {error}") from None
+        raise InvalidRequest(f"cannot serialize the json argument: {error}") from None
 
 
 def _to_plain(value: object) -> object:
     """Converts an object that the module `json` does not know, such as a dataclass."""
     if isinstance(value, _BINARY):  # as Base64, they would silently come back as other data
-        raise TypeError("JSON has no bytes; decode them, or store them as the value")
+        raise TypeError("bytes are not JSON serializable; decode them, or pass them as the value")
     return msgspec.to_builtins(value, builtin_types=_BINARY, str_keys=True, enc_hook=_dump_model)
 
 
@@ -90,7 +90,7 @@ def to_name(name: str | bytes, argument: str = "name") -> bytes:
 def to_queue_prefix(name: str | bytes) -> bytes:
     """Returns the prefix of the keys of a queue, without the namespace."""
     if NAME_END in (data := to_name(name)):
-        raise InvalidRequest(f"the name of a queue must not contain '/#', as {name!r:.60} does")
+        raise InvalidRequest(f"a queue name must not contain '/#': {name!r:.60}")
     return queue_prefix(b"", data)
 
 
@@ -114,10 +114,10 @@ def check_number(
 ) -> None:
     """Checks a whole number from `minimum` to `maximum`. `of` is its unit, for the message."""
     if type(number) is not int or not minimum <= number <= maximum:
-        unit = f" of {of}" if of else ""
+        unit = f" number of {of}" if of else ""
         is_too_large = type(number) is int and number > maximum
         bound = f"at most {maximum}" if is_too_large else f"at least {minimum}"
-        text = f"{name} must be a whole number{unit}, {bound}, not {_as_text(number)}"
+        text = f"{name} must be an integer{unit}, {bound}, not {_as_text(number)}"
         raise InvalidRequest(text)
 
 
@@ -160,20 +160,22 @@ def check_function(name: str, function: object) -> None:
     if callable(function) and not inspect.iscoroutinefunction(function):
         return
     raise InvalidRequest(
-        f"{name} must be a plain function, not {_as_text(function)}; coroutines need the client "
-        "metastore.aio"
+        f"{name} must be a plain function, not {_as_text(function)}; use metastore.aio for "
+        "coroutine functions"
     )
 
 
 def check_operations(name: str, operations: object) -> None:
     """Checks a list of operations made by metastore.ops."""
     if isinstance(operations, Operation):
-        raise InvalidRequest(f"{name} must be a list of operations, not one: put it in [brackets]")
+        raise InvalidRequest(
+            f"{name} must be a list of operations, not a single operation; wrap it in [brackets]"
+        )
     if not isinstance(operations, list | tuple):
         raise InvalidRequest(f"{name} must be a list of operations, not {_as_text(operations)}")
     for position, operation in enumerate(operations):
         if not isinstance(operation, Operation):
-            text = f"{name}[{position}] must be an operation made by metastore.ops"
+            text = f"{name}[{position}] must be an operation created by metastore.ops"
             raise InvalidRequest(f"{text}, not {_as_text(operation)}")
 
 
@@ -226,5 +228,5 @@ def key_range(key: str | bytes, range_end: str | bytes, *, prefix: bool) -> tupl
     if not prefix:
         return start, end
     if end:
-        raise InvalidRequest("prefix and range_end exclude each other; give one of them")
+        raise InvalidRequest("prefix and range_end are mutually exclusive")
     return prefix_range(start)

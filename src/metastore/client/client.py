@@ -1084,11 +1084,13 @@ def make_call(
     if not operations:
         raise InvalidRequest("a request needs at least one operation")
     if len(operations) > OPERATIONS_MAX:
-        raise InvalidRequest(f"{len(operations)} operations are too many; at most {OPERATIONS_MAX}")
+        raise InvalidRequest(
+            f"too many operations in one request: {len(operations)} (at most {OPERATIONS_MAX})"
+        )
     call = PendingRequest(operations, level, deadline, use_sessions=use_sessions)
     if len(call.request) > REQUEST_BYTES_MAX:
-        text = f"the request has {len(call.request)} bytes, and no node accepts more than "
-        raise InvalidRequest(text + "10 MiB; store a large value in several keys")
+        text = f"the request is {len(call.request)} bytes, but no node accepts more than "
+        raise InvalidRequest(text + "10 MiB; split large values across several keys")
     return call
 
 

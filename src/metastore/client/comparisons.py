@@ -27,7 +27,9 @@ class Comparison:
         return f"{subject!r} {_SIGNS[wire.result]} {wire.operand!r}"
 
     def __bool__(self) -> bool:
-        raise TypeError("a comparison is decided by the cluster: give it to txn()")
+        raise TypeError(
+            "a comparison has no truth value because the cluster evaluates it; pass it to txn()"
+        )
 
 
 class Subject:
@@ -68,7 +70,7 @@ class Subject:
         """Returns the next lower or higher number, because the protocol has no operator for `>=`
         and `<=`."""
         if self._target is CompareTarget.VALUE:  # a text has no such neighbour
-            raise InvalidRequest("a value is compared with ==, !=, > or < only")
+            raise InvalidRequest("a value can only be compared with ==, !=, > or <")
         number: object = getattr(operand, "id", operand)  # for a Lease, as in _compare
         return number + step if isinstance(number, int) else operand
 
@@ -76,12 +78,12 @@ class Subject:
         wire_operand: bytes | int
         if self._target is CompareTarget.VALUE:
             if not isinstance(operand, str | bytes):
-                raise InvalidRequest("a value is compared with bytes or str")
+                raise InvalidRequest("a value must be compared with bytes or str")
             wire_operand = to_bytes(operand, "operand")
         else:
             number = getattr(operand, "id", operand)  # for a Lease, the operand is its id
             if type(number) is not int or abs(number) > INT64_MAX:
-                raise InvalidRequest(f"a {self._target.name.lower()} is compared with an int")
+                raise InvalidRequest(f"a {self._target.name.lower()} must be compared with an int")
             wire_operand = number
         wire = schema.compare(self._target, result, self._key, wire_operand, self._range_end)
         return Comparison(wire)

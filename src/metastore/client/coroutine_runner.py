@@ -45,7 +45,7 @@ class SharedIterator(ForkAware, Iterator[T]):
         with self._lock:
             if getattr(self._generator, "gi_running", False):
                 raise ClientMisused(
-                    "a fork or a signal handler interrupted this iteration; begin a new one"
+                    "a fork or a signal handler interrupted this iteration; start a new one"
                 )
             return next(self._generator)
 

@@ -18,7 +18,7 @@ class SafeLogger(logging.LoggerAdapter[logging.Logger]):
             self.logger.log(level, msg, *args, stacklevel=2, **options)
         except Exception as error:
             with suppress(Exception):
-                text = f"{msg} (the logging of the program has failed: %r)"
+                text = f"{msg} (the application's logging failed: %r)"
                 # Outside of the program's logging, and with the exception of the original record.
                 stderr = logging.Logger(self.logger.name)
                 stderr.log(level, text, *args, error, **options)

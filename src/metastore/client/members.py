@@ -57,7 +57,7 @@ def update(node_id: int, *, address: str | None = None, priority: int | None = N
     """Returns a change of the address or the priority of a member. Arguments that are None change
     nothing."""
     if priority is None and address is None:
-        raise InvalidRequest("nothing to update; give an address or a priority")
+        raise InvalidRequest("nothing to update; specify an address or a priority")
     addresses = NodeAddress("", "", "", "") if address is None else _address(address)
     chosen = None if priority is None else _priority(priority)
     return MemberUpdate(_id(node_id), *addresses, chosen, "")
@@ -67,7 +67,7 @@ def change_of(changes: Sequence[Change], *, force: bool) -> ChangeMembers:
     """Returns an operation that applies all changes or none. Raises InvalidRequest unless there are
     1 to 16 changes."""
     if not 1 <= len(changes) <= CHANGES_MAX:
-        raise InvalidRequest(f"{len(changes)} changes at once; make 1 to {CHANGES_MAX}")
+        raise InvalidRequest(f"expected 1 to {CHANGES_MAX} changes, got {len(changes)}")
     return member_ops.member_change(changes, is_forced=bool(force))
 
 

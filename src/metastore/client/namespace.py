@@ -94,7 +94,9 @@ class Namespace:
             case LeaseGrant() | LeaseRevoke() | LeaseKeepAlive() | LeaseTimeToLive():
                 return operation
         # Unknown operations are refused, so that a new one cannot leave the namespace.
-        raise InvalidRequest("a namespace takes only operations on keys and leases; use admin")
+        raise InvalidRequest(
+            "a namespace supports only operations on keys and leases; use client.admin"
+        )
 
     def _with_whole_range(self, ranged: _Ranged) -> _Ranged:
         key, range_end = self.whole_range(ranged.key, ranged.range_end)

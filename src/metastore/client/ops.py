@@ -75,7 +75,7 @@ def lease_id_of(lease: LeaseLike) -> int:
         return 0
     lease_id = getattr(lease, "id", lease)
     if type(lease_id) is not int:
-        raise InvalidRequest(f"lease must be a Lease or its id, not a {type(lease).__name__}")
+        raise InvalidRequest(f"lease must be a Lease or a lease ID, not a {type(lease).__name__}")
     return lease_id
 
 
@@ -111,7 +111,7 @@ def put(
     has_value = value is not None or json is not NOT_GIVEN
     if not has_value and not ignore_value:
         raise InvalidRequest(
-            "value is missing; give one, or ignore_value=True to keep the present one"
+            "value is missing; pass a value, or ignore_value=True to keep the current one"
         )
     plain = schema.put(
         to_bytes(key, "key"),
@@ -147,7 +147,7 @@ def _extended(plain: Put, flags: int, ttl_s: int | timedelta | None) -> Operatio
     if ttl_s is not None:
         ttl_s = to_ttl(ttl_s)
         if plain.lease:
-            raise InvalidRequest("ttl_s and lease exclude each other; give one of them")
+            raise InvalidRequest("ttl_s and lease are mutually exclusive")
     return ExtendedPut(plain.key, plain.value, plain.lease, plain.flags | flags, ttl_s or 0)
 
 
@@ -171,9 +171,9 @@ def enqueue(
     message, in 20 digits. `Queue.put` describes the other arguments."""
     check_number("priority", priority, minimum=PRIORITY_MIN, maximum=PRIORITY_MAX)
     if delay_s is not None and at is not None:
-        raise InvalidRequest("delay_s and at exclude each other; give one of them")
+        raise InvalidRequest("delay_s and at are mutually exclusive")
     if at is not None and (not isinstance(at, datetime) or at.utcoffset() is None):
-        raise InvalidRequest(f"at must be a datetime with a time zone, not {at!r:.60}")
+        raise InvalidRequest(f"at must be a timezone-aware datetime, not {at!r:.60}")
     delay_ms = 0 if delay_s is None else math.ceil(to_delay_s("delay_s", delay_s) * 1000)
     at_ms = 0 if at is None else max(0, math.ceil(at.timestamp() * 1000))
     if at_ms and redirection.active and (now_s := redirection.active.frozen_s()) is not None:
@@ -219,7 +219,7 @@ def hit(
     check_numbers(amount=amount, limit=0 if limit is None else limit)
     check_number("counters_max", counters_max, minimum=1)
     if not (window_ms := math.ceil(to_delay_s("window_s", window_s) * 1000)):
-        raise InvalidRequest("window_s must be more than 0")
+        raise InvalidRequest("window_s must be greater than 0")
     return Hit(start, rest, amount, window_ms, limit, counters_max)
 
 

@@ -55,7 +55,7 @@ async def scan_pages(
             continue
         except Compacted as error:
             text = f"revision {revision} was compacted during the scan"
-            raise Compacted(f"{text}; begin again", error.revision) from None
+            raise Compacted(f"{text}; restart the scan", error.revision) from None
         yield page
         if not page.more or not page.items:
             return

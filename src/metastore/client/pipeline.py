@@ -98,7 +98,9 @@ class Future(ProcessBound, Generic[Value]):
                 if timeout_s is None:
                     self._driver.wait_for_end(call)
                 elif not self._driver.wait(lambda: call.is_done, self._driver.now() + timeout_s):
-                    raise TimeoutError(f"no outcome within {timeout_s} s; the request is in flight")
+                    raise TimeoutError(
+                        f"no result within {timeout_s} s; the request is still in flight"
+                    )
             return self._decode(decode_call(call))
         except MetastoreError:
             self._is_failure_received = True
@@ -254,7 +256,9 @@ class Pipeline(ProcessBound):
         if error_type is None:
             self.finish()
             return
-        error = Unavailable("not sent, because the block of the pipeline has failed")
+        error = Unavailable(
+            "request not sent because the pipeline's `with` block raised an exception"
+        )
         with suppress(ClientMisused):  # for example, the client was closed in the block
             check_process(self._process_id)
             with self._lock:
@@ -279,12 +283,12 @@ class Pipeline(ProcessBound):
     def _add_future(self, future: "Future[Value]") -> "Future[Value]":
         call = future._call
         if self._has_block_ended:
-            raise ClientMisused("the `with` block of this pipeline has ended; make a new pipeline")
+            raise ClientMisused("this pipeline's `with` block has exited; create a new pipeline")
         size = len(call.plain_request)
         if len(self._under_way) >= self._window or self._size_bytes + size > PIPELINE_BYTES_MAX:
             self._wait_for_capacity(call)
         if self._driver.now() < self._refuses_until:
-            call.fail(Unavailable("not sent, because earlier requests were not served in time"))
+            call.fail(Unavailable("request not sent because earlier requests timed out"))
             self._failed.append(future)
             self._added_count += 1
             return future

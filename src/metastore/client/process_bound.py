@@ -19,8 +19,8 @@ def check_process(process_id: int) -> None:
     """Raises ClientMisused in a process that was forked from the one with this id."""
     if os.getpid() != process_id:
         raise ClientMisused(
-            "this object was made before a fork and belongs to the parent process; "
-            "get a new one from the client"
+            "this object was created before a fork and belongs to the parent process; get a new "
+            "one from the client"
         )
 
 
@@ -62,8 +62,8 @@ class AsyncOnly:
 
         def __enter__(self) -> NoReturn:
             raise ClientMisused(
-                "this object belongs to the asyncio client, so write `async with`; code without "
-                "asyncio needs the client of metastore.open or metastore.Client"
+                "this object belongs to the asyncio client, so use `async with`; for synchronous "
+                "code, use metastore.open or metastore.Client"
             )
 
         def __exit__(self, *_: object) -> None:
@@ -78,6 +78,7 @@ class ProcessBound:
     def __reduce_ex__(self, protocol: SupportsIndex) -> NoReturn:
         name = type(self).__name__
         raise TypeError(
-            f"a {name} cannot be pickled or copied, as its connections belong to this process; "
-            "make a new Client where you need it, and pass keys, values or results instead"
+            f"a {name} cannot be pickled or copied because its connections belong to this "
+            "process; create a new Client where you need it, and pass keys, values or results "
+            "instead"
         )

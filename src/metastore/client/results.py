@@ -95,7 +95,7 @@ class HasValue:
         if kind is float and type(found) is int:  # JSON has only one kind of number
             return float(found)
         if not isinstance(found, kind) or (kind is int and type(found) is bool):
-            raise ValueError(f"the value is not a {kind.__name__}, but {found!r:.60}")
+            raise ValueError(f"the value is not of type {kind.__name__}: {found!r:.60}")
         return found
 
 
@@ -509,14 +509,14 @@ def _of_members(result: Ok) -> BatchResult:
         case ReplicasOk():
             replicas = tuple(ReplicaState(*row) for row in result.replicas)
             return ReplicaCheck(result.leader_id, result.index, replicas)
-    raise WrongVersion(f"the node answered with a {type(result).__name__}")
+    raise WrongVersion(f"the node replied with an unexpected {type(result).__name__}")
 
 
 def _member(info: MemberInfo, leader_id: int) -> Member:
     if info.role not in tuple(Role) or info.state not in tuple(MemberState):
         raise WrongVersion(  # operators act on the result, so it must be understood completely
-            "the node's answer about the members cannot be read (unknown role or state); is it of "
-            "another version? A change that was requested may have been applied"
+            "cannot decode the node's member list (unknown role or state); the node may be "
+            "running a different version, and a requested change may have been applied"
         )
     fields = info._asdict()
     for name in ("client_urls", "peer_urls"):
@@ -530,7 +530,7 @@ def decode_only(results: list[BatchResult], expected: type[Value]) -> Value:
     result = results[0]
     raise_if_refused(result)
     if not isinstance(result, expected):
-        raise WrongVersion(f"the node answered with a {type(result).__name__}")
+        raise WrongVersion(f"the node replied with an unexpected {type(result).__name__}")
     return result
 
 

@@ -146,7 +146,7 @@ def _run(reference: "weakref.ref[Background]", wake_ups: "queue.SimpleQueue[None
             except ClientClosed:
                 background.wake_all()  # their requests and watches have ended
             except Exception:  # without this thread, no lease would be renewed or reported lost
-                LOG.exception("the connections of the client have failed")
+                LOG.exception("client connections failed")
                 time.sleep(RETRY_S)
             continue
         del background  # a reference would keep a dropped client in memory during the pause

@@ -72,13 +72,13 @@ def parse_endpoints(endpoints: str | Sequence[str]) -> list[str]:
     texts: list[Any] = list(endpoints) if is_several else [endpoints]
     if any(is_url(text if isinstance(text, str) else ascii(text)) for text in texts):
         # The errors below would quote the token.
-        raise InvalidRequest("endpoints: give a URL as one str, without other addresses")
+        raise InvalidRequest("endpoints: pass a URL as a single str, without other addresses")
     if not all(isinstance(text, str) for text in texts):
         text = f"endpoints must be addresses such as {DEFAULT_ADDRESS}, in a str or a list of str"
         raise InvalidRequest(f"{text}, not {endpoints!r}")
     parts = [part.strip() for text in texts for part in text.split(",") if part.strip()]
     if not parts:
-        raise InvalidRequest(f"endpoints is empty; name at least one, such as {DEFAULT_ADDRESS}")
+        raise InvalidRequest(f"endpoints is empty; specify at least one, such as {DEFAULT_ADDRESS}")
     try:
         return [parse_node_address(part).client for part in parts]
     except BadAddress as error:

@@ -68,7 +68,7 @@ def add(
 ) -> Operation:
     """Returns the operation of `admin.token_add`. Raises InvalidRequest."""
     if not isinstance(user, str) or not isinstance(public_key, str):
-        raise InvalidRequest("the user and the public key of a token must be text")
+        raise InvalidRequest("the user and the public key of a token must be of type str")
     permissions = dict.fromkeys(_ranges(read), Permission.READ)
     permissions |= dict.fromkeys(_ranges(write), Permission.READWRITE)
     grants = tuple(
@@ -80,9 +80,9 @@ def add(
 def revoke(user: str, token_id: int | None) -> Operation:
     """Returns the operation of `admin.token_revoke`. Raises InvalidRequest."""
     if not isinstance(user, str):
-        raise InvalidRequest("the user of a token must be text")
+        raise InvalidRequest("the user of a token must be of type str")
     if token_id is not None and not (type(token_id) is int and 0 < token_id < 1 << 63):
-        raise InvalidRequest(f"the id of a token is a number from 1 on, not {token_id!r}")
+        raise InvalidRequest(f"a token ID must be a positive integer, not {token_id!r}")
     return TokenRevoke(user, token_id or 0)
 
 

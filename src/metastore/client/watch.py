@@ -312,7 +312,7 @@ def open_watch(driver: Driver, stream: WatchState, timeout_s: float, namespace: 
     is_open = False
     try:
         if not driver.wait(stream.is_ready, driver.now() + timeout_s):
-            raise Unavailable(f"no node serves the watch; {stream.stale_reason}")
+            raise Unavailable(f"no node is serving the watch; {stream.stale_reason}")
         if stream.error is not None and not stream.is_created:
             raise stream.error.with_traceback(None)
         is_open = True
@@ -338,7 +338,7 @@ def make_stream(
     start, end = key_range(key, range_end, prefix=prefix)
     check_number("start_revision", start_revision)
     if not start:
-        raise InvalidRequest("key must not be empty; prefix=True watches all keys")
+        raise InvalidRequest("key must not be empty; use prefix=True to watch all keys")
     if end and end != b"\0" and end <= start:
         raise InvalidRequest("range_end must be greater than key, or the range is empty")
     flags: int = WatchFlag.CURRENT
@@ -348,7 +348,7 @@ def make_stream(
         flags |= WatchFlag.PROGRESS
     for name in [filters] if isinstance(filters, str) else filters:
         if name not in FILTERS:
-            raise InvalidRequest(f"filters must be of {', '.join(FILTERS)}, not {name!r}")
+            raise InvalidRequest(f"filters must be among {', '.join(FILTERS)}, not {name!r}")
         flags |= FILTERS[name]
     return WatchState(*namespace.whole_range(start, end), start_revision, flags)
 

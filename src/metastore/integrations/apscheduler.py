@@ -18,7 +18,7 @@ try:
     from apscheduler.jobstores.memory import MemoryJobStore
     from apscheduler.schedulers.base import BaseScheduler
 except ModuleNotFoundError as error:
-    raise ImportError("this module needs APScheduler 3: pip install 'apscheduler<4'") from error
+    raise ImportError("this module requires APScheduler 3: pip install 'apscheduler<4'") from error
 
 _RANDOM_ID = re.compile("[0-9a-f]{32}")  # of a job that was added without an id
 

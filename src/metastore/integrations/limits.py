@@ -20,7 +20,7 @@ try:
     from limits import storage
     from limits.aio import storage as aio_storage
 except ModuleNotFoundError as error:
-    raise ImportError("this module needs the package limits: pip install limits") from error
+    raise ImportError("this module requires the package limits: pip install limits") from error
 
 PREFIX = "_limits/"
 INDEX = PREFIX + "~"  # sorts after all counters

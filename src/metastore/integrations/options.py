@@ -22,7 +22,7 @@ def ignore_unknown(what: str, names: Iterable[str], known: Collection[str]) -> N
     for name in unknown:
         similar = difflib.get_close_matches(name, known, cutoff=0.75)
         if meant := URL_OPTION if name == "url" else next(iter(similar), ""):
-            raise SettingsInvalid(f"there is no {what} {name!r}; use {meant!r}")
+            raise SettingsInvalid(f"unknown {what} {name!r}; did you mean {meant!r}?")
     if unknown:
         _warn(what, unknown)
 

@@ -19,7 +19,7 @@ try:
     from pydantic_settings.sources.utils import parse_env_vars
 except ModuleNotFoundError as error:
     raise ImportError(
-        "this module needs pydantic-settings 2.9 or later: pip install -U pydantic-settings"
+        "this module requires pydantic-settings 2.9 or later: pip install -U pydantic-settings"
     ) from error
 
 LOG = logging.getLogger("metastore.settings")
@@ -123,7 +123,7 @@ class LiveSettings(ProcessBound, ForkAware, Generic[Settings]):
                 try:
                     self._current = self._parse(items)
                 except Exception as error:  # a validator of the program can raise any error
-                    text = "invalid settings, the last valid ones stay prefix=%r: %s"
+                    text = "invalid settings, keeping the last valid ones: prefix=%r error=%s"
                     LOG.error(text, self._prefix, _describe(error))
                 self._items = items
         return self._current
@@ -158,7 +158,9 @@ def _wait_for_quorum(read: Callable[[], T], prefix: str, timeout_s: float | None
                 raise TimedOut(text) from error
             if not has_warned:
                 has_warned = True
-                LOG.warning("the settings wait for the cluster prefix=%r: %s", prefix, error)
+                LOG.warning(
+                    "settings are waiting for the cluster: prefix=%r error=%s", prefix, error
+                )
             time.sleep(RETRY_S)
 
 
@@ -166,7 +168,7 @@ def _check_arguments(store: Client, prefix: str) -> None:
     if not isinstance(store, Client):
         raise InvalidRequest(f"store must be the result of metastore.open(), not {store!r}")
     if not isinstance(prefix, str):
-        raise InvalidRequest(f'prefix must be text, such as "config/", not {prefix!r}')
+        raise InvalidRequest(f'prefix must be a str, such as "config/", not {prefix!r}')
 
 
 def _describe(error: Exception) -> str:
@@ -175,4 +177,4 @@ def _describe(error: Exception) -> str:
         causes = [f"{'/'.join(map(str, one['loc']))}: {one['msg']}" for one in error.errors()]
         return "; ".join(causes)
     is_plain = isinstance(error, SettingsError | UnicodeDecodeError)
-    return str(error) if is_plain else f"a validator has raised {type(error).__name__}"
+    return str(error) if is_plain else f"a validator raised {type(error).__name__}"

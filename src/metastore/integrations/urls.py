@@ -74,8 +74,8 @@ def _open_in_thread(open_shared: Callable[[], SharedStore], timeout_s: float) ->
         run()
     if not futures.wait([opened], timeout_s).done:
         raise Unavailable(
-            f"the node of the folder did not reply within {timeout_s:g} s; check whether it is "
-            "paused or still starting"
+            f"the folder's node did not reply within {timeout_s:g} s; check whether it is paused "
+            "or still starting"
         )
     return opened.result()
 
@@ -108,8 +108,8 @@ def folder_or_none(url: str, cluster: str | None) -> str | None:
     """Returns the folder to open, or None for a cluster. Raises SettingsInvalid, which never quotes
     the URL."""
     advice = (
-        f"name a folder, as in {SCHEME}/var/lib/shop, or put the URL of a cluster into "
-        f"{URL_VARIABLE} or into the option {URL_OPTION!r}"
+        f"specify a folder, as in {SCHEME}/var/lib/shop, or put the cluster's URL in "
+        f"{URL_VARIABLE} or in the option {URL_OPTION!r}"
     )
     if not opening.names_folder_or_nothing(url):
         raise SettingsInvalid(f"this URL cannot have a host, a token or a query; {advice}")
@@ -117,5 +117,5 @@ def folder_or_none(url: str, cluster: str | None) -> str | None:
     if not (
         folder or cluster or url_of_environment_or_none() or os.environ.get(ENDPOINTS_VARIABLE)
     ):
-        raise SettingsInvalid(f"{SCHEME} names no store; {advice}")
+        raise SettingsInvalid(f"{SCHEME} does not specify a store; {advice}")
     return None if cluster else folder or None

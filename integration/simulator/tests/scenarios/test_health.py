@@ -16,7 +16,7 @@ from metastore import Client, RequestRefused
 from metastore.health.verdict import Health, Verdict, judge
 
 NOW = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
-MISSING = {"error": {"code": "no_reply", "message": "no answer within 0.5 s"}}
+MISSING = {"error": {"code": "no_reply", "message": "no reply within 0.5 s"}}
 
 
 class Observed:

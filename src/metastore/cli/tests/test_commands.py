@@ -99,7 +99,7 @@ def test_put_exits_with_4_if_the_outcome_is_unknown(run: Run, cluster: Any) -> N
     cluster.leader.default_act = "outcome_unknown"
     found = run("--timeout", "0.3", "put", "a", "1")
     assert found.exit_code == 4
-    assert "read the keys before repeating" in found.stderr
+    assert "read the keys" in found.stderr
 
 
 def test_commands_read_the_endpoints_from_a_cluster_file(

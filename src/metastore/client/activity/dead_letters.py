@@ -30,8 +30,8 @@ def to_message_id(given: object) -> int:
         return int(given)
     if type(given) is not int or not 0 <= given < MESSAGE_ID_END:
         raise InvalidRequest(
-            f"{given!r:.200} is not a message id; use the number that `put` returns and "
-            "`metastore queues NAME` shows"
+            f"{given!r:.200} is not a message ID; use the number returned by put() or shown by "
+            "`metastore queues NAME`"
         )
     return given
 

@@ -80,8 +80,8 @@ class JobControl:
             if processes := participants_by_name(map(item_of, found)).get(item.key):
                 first = participant_of(processes[0])
                 raise RequestRefused(
-                    f"the process {first.host}:{first.pid} has the job {self.shown}, and would "
-                    "store it again; remove the job from the program first, or pause it"
+                    f"process {first.host}:{first.pid} still declares the job {self.shown} and "
+                    "would recreate it; remove the job from the application first, or pause it"
                 )
             unchanged = [
                 mod_revision(item.key) == item.mod_revision,
@@ -111,12 +111,12 @@ class JobControl:
             raise self._no_job()
         kind, item = found
         if kind == "once":
-            text = f"{self.shown} is a job of once(), which runs only when a program calls it"
+            text = f"{self.shown} is a once() job, which runs only when the application calls it"
             raise RequestRefused(f"{text}; remove it to make the next call run it again")
         try:
             return Record.decode(item.value), item.mod_revision
         except ValueError:
-            raise RequestRefused(f"the key {item.key!r} is not the record of a job") from None
+            raise RequestRefused(f"the key {item.key!r} does not contain a job record") from None
 
     async def _txn(self, conditions: list[Comparison], changes: list[Operation]) -> bool:
         results = await self._requests.perform([ops.txn(conditions, changes)])
@@ -131,7 +131,7 @@ class JobControl:
         found = [(kind, item) for kind, one in results for item in decode_only([one], RangeResult)]
         if len(found) > 1:
             text = f"both every() and once() have a job {self.shown}"
-            raise InvalidRequest(f'{text}; give its kind, "every" or "once"')
+            raise InvalidRequest(f'{text}; specify the kind, "every" or "once"')
         return found[0] if found else None
 
 

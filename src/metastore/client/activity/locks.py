@@ -90,7 +90,9 @@ class LockListing:
             try:
                 results = await self._reader.perform_all(reads)
             except ResponseTooLarge:
-                raise ResponseTooLarge("a lease has too many keys to list; give a prefix") from None
+                raise ResponseTooLarge(
+                    "a lease has too many keys to list; specify a prefix"
+                ) from None
             self._leases = [
                 _lease_info(lease, found, keys_of.get(lease, found.keys))
                 for lease, result in zip(ids, results, strict=True)

@@ -80,8 +80,8 @@ class WriteWindow:
                 continue
             if not slot.done() and self._served_count == served_count:
                 raise Unavailable(
-                    f"not sent, because {UNANSWERED_MAX} earlier writes of this client are in "
-                    f"flight, and the cluster has served none of them for {limit_s:.3g} s"
+                    f"request not sent: this client has {UNANSWERED_MAX} writes in flight, and "
+                    f"the cluster has served none of them for {limit_s:.3g} s"
                 )
             served_count, may_wait_again = self._served_count, True
 
@@ -275,7 +275,7 @@ class Bridge(ForkAware):
             return  # the driver closes its connections in its own __del__
         self._is_closed = True  # a lock that was dropped with the client can still make a call
         self._driving.drop()  # before the warning, which a filter can turn into an exception
-        text = "an asyncio client was dropped without close()"
+        text = "an asyncio client was garbage collected without close()"
         warnings.warn(text, ResourceWarning, source=self, stacklevel=2)
 
     @property
@@ -287,7 +287,7 @@ class Bridge(ForkAware):
         closed or belongs to another loop. Raises Unavailable if the thread has failed."""
         self._follow_fork()
         if self._is_closed:
-            raise ClientClosed("the client is closed; make a new one")
+            raise ClientClosed("the client is closed; create a new one")
         if self._failure:
             raise Unavailable(self._failure)
         self._bind()
@@ -302,7 +302,9 @@ class Bridge(ForkAware):
         if self._loop is loop:
             return
         if self._loop is not None and not self._loop.is_closed():
-            raise ClientMisused("the client belongs to another event loop; make one for each loop")
+            raise ClientMisused(
+                "the client belongs to another event loop; create one for each loop"
+            )
         # Drop the calls of the closed loop. No coroutine waits for them any more.
         for call in self._pending.values():
             if call is not None:

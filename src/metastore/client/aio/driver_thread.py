@@ -147,7 +147,7 @@ class DriverThread:
             self._driver.close()
             self._post_callbacks()
         except BaseException as error:
-            self._on_end(f"the thread of the client failed with {error!r}; make a new client")
+            self._on_end(f"the client's I/O thread failed with {error!r}; create a new client")
             raise
         self._on_end("")
 

@@ -115,7 +115,7 @@ class Watch(BaseWatch, AsyncOnly):
             if stream is self._stream:  # otherwise another coroutine has done this
                 self._bridge.close_stream(stream)
                 self._stream, self._is_begun = stream.anew(), False  # the next use tries again
-            text = f"no node serves the watch; {stream.stale_reason}"
+            text = f"no node is serving the watch; {stream.stale_reason}"
             raise (stream.error or Unavailable(text)).with_traceback(None)
         self.revision = max(self.revision, stream.first_revision - 1)
         self._is_open = True
@@ -146,7 +146,7 @@ class Watch(BaseWatch, AsyncOnly):
             update = self._listen()
             if update.get_loop() is not asyncio.get_running_loop():
                 # The future belongs to the other loop, so it would never wake this one.
-                raise ClientMisused("the watch belongs to another event loop; make a new one")
+                raise ClientMisused("the watch belongs to another event loop; create a new one")
             remaining_s = min(deadline - clock.now(), FOREVER_S)
             # Has arrived in time, but is still in the driver's thread.
             if self._stream.has_updates():

@@ -148,7 +148,7 @@ def _fetch(
             piece = connection.wait(under_way.popleft())
             length = min(BACKUP_PIECE_BYTES_MAX, ready.size_bytes - done)
             if not isinstance(piece, Fetched) or len(piece.data) != length:
-                raise Unavailable(f"{connection.address} sent a piece of another size")
+                raise Unavailable(f"{connection.address} sent a backup chunk of the wrong size")
             digest.update(piece.data)
             write(piece.data)
             done += length
@@ -173,7 +173,7 @@ def _connect(
         return _FolderRequests(folder)
     if security is None:
         return _open(context, endpoint, None, timeout_s, private_id)
-    reason = "it does not answer; is the port of the node right?"
+    reason = "the node is not responding; check the node's port"
     for curve in security.curves():
         started_s = time.monotonic()
         with ExitStack() as unless_accepted:
@@ -269,7 +269,7 @@ class _BackupRequests:
         does not reply in time. Raises _RetryLater if the request can be repeated later."""
         reply = self._receive(request_id, self._silence_s)
         if reply is None:
-            raise Unavailable(f"{self.address} does not answer; is the port of the node right?")
+            raise Unavailable(f"{self.address} is not responding; check the node's port")
         return reply
 
     def insist(self, ask: Callable[[], int], deadline: float, look: Callable[[], None]) -> Reply:
@@ -289,7 +289,7 @@ class _BackupRequests:
         while True:
             look()
             if time.monotonic() > deadline:
-                raise _TooLate(f"{self.address} has not made the backup in time")
+                raise _TooLate(f"{self.address} did not create the backup in time")
             self.wait(self._send(envelope.Hello))
             reply = self._receive(request_id, min(deadline - time.monotonic(), HELLO_INTERVAL_S))
             if reply is not None:
@@ -299,7 +299,7 @@ class _BackupRequests:
         try:
             return self._client.send(make_frame)
         except zmq.Again:
-            raise Unavailable(f"{self.address} accepts no more requests") from None
+            raise Unavailable(f"{self.address} is not accepting more requests") from None
 
     def _receive(self, request_id: int, timeout_s: float) -> Reply | None:
         try:

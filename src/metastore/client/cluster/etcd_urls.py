@@ -62,7 +62,9 @@ def find_by_urls(
         found = [address for address in named if "error" not in replies[address]]
         if named and not found:
             where, reason = named[0].removeprefix("tcp://"), replies[named[0]]["error"]["message"]
-            raise Unavailable(f"the gateway answers, but its node at {where} does not: {reason}")
+            raise Unavailable(
+                f"the gateway is responding, but its node at {where} is not: {reason}"
+            )
     return [
         MemberAddresses(replies[at]["node_id"], _own_member(replies[at]).get("client", ""), at)
         for at in found

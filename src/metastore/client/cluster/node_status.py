@@ -128,7 +128,7 @@ def decode_status(node_id: int, reply: Mapping[str, Any]) -> NodeStatus:
             details=cast(StatusReply, reply),
         )
     except (AttributeError, KeyError, TypeError):
-        return _unreachable(node_id, "the reply contains no status; is the port of the node right?")
+        return _unreachable(node_id, "the reply contains no status; check the node's port")
 
 
 def _unreachable(node_id: int, error: str) -> NodeStatus:

@@ -82,7 +82,7 @@ def ask_statuses(
             question.close()
     return {
         question.address: question.reply
-        or _error("no_reply", f"no answer within {round(limit_s, 2):g} s{question.failure_hint}")
+        or _error("no_reply", f"no reply within {round(limit_s, 2):g} s{question.failure_hint}")
         for question in questions
     }
 
@@ -220,9 +220,9 @@ def _decode(data: bytes) -> dict[str, Any]:
     try:
         reply = msgpack.unpackb(data, strict_map_key=False)
     except Exception as error:
-        return _error("malformed", f"the answer is not msgpack: {type(error).__name__}")
+        return _error("malformed", f"the reply is not msgpack: {type(error).__name__}")
     if not isinstance(reply, dict):
-        return _error("malformed", "the answer is not a map")
+        return _error("malformed", "the reply is not a map")
     return reply
 
 

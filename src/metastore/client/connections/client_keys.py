@@ -12,16 +12,16 @@ from metastore.transport.encryption.tokens import Token
 from metastore.transport.errors import SecretFileInvalid
 from metastore.transport.limits import HANDSHAKE_SLOW_S
 
-CANNOT_CHECK = "it could not check our key; is it just starting or ending?"
+CANNOT_CHECK = "the node could not verify this client's key; it may be starting or stopping"
 OTHER_KEY = (
-    "it has another secret or none, or it disconnected; after a rotation, every node needs the new "
-    "secret file, and every client that file or a new URL"
+    "the node has a different secret or none, or it disconnected; after a rotation, every node "
+    "needs the new secret file, and every client needs that file or a new URL"
 )
-TOO_SLOW = "the handshake took too long; is the node paused, or the network very slow?"
+TOO_SLOW = "the handshake took too long; the node may be paused, or the network very slow"
 # libzmq does not always report whether the node uses keys or the port belongs to another program.
 NO_HANDSHAKE = (
-    "the handshake failed; is this the right port? A cluster with a secret needs a URL with a "
-    "token, or the secret file"
+    "the handshake failed; check the port, and if the cluster has a secret, use a URL with a "
+    "token or the secret file"
 )
 
 

@@ -142,7 +142,7 @@ class PendingRequest:
         self.index = 0  # of the log; see envelope.Results
         self.error: MetastoreError | None = None
         # Why the request has not been served so far.
-        self.reason = "its time limit ended before it could be sent"
+        self.reason = "the timeout expired before the request could be sent"
 
     @property
     def opens_session(self) -> bool:
@@ -370,7 +370,7 @@ class Connection:
         if self.refusal or self.is_ready:
             return self.refusal or "the connection broke"
         if self.channel.is_reached:
-            return "it disconnected without an answer; is the port of the node right?"
+            return "the node disconnected without replying; check the node's port"
         return "connection refused"
 
     def is_doubtful(self, now: float) -> bool:
@@ -421,17 +421,17 @@ def unknown_of(call: PendingRequest, reason: str) -> OutcomeUnknown:
     if not call.is_of_members:
         return unknown_write(reason)
     if isinstance(call.operations[0], CheckReplicas):
-        return OutcomeUnknown(f"{reason}; the check may still run, and it is safe to repeat it")
+        return OutcomeUnknown(f"{reason}; the check may still be running, and is safe to retry")
     return OutcomeUnknown(
-        f"{reason}; the members or the leader may have changed, or may change later: check the "
-        "member list first"
+        f"{reason}; the members or the leader may have changed, or may still change, so check the "
+        "member list before retrying"
     )
 
 
 def unknown_write(reason: str) -> OutcomeUnknown:
     return OutcomeUnknown(
-        f"{reason}; the write may have been applied or may still be: read the keys before "
-        "repeating it"
+        f"{reason}; the write may have been applied or may still be, so read the keys before "
+        "retrying"
     )
 
 
@@ -442,5 +442,5 @@ def refusal_error(code: str, text: str) -> InvalidRequest | RequestRefused:
 
 def too_large(size_bytes: int) -> ResponseTooLarge:
     return ResponseTooLarge(
-        f"the answer has {size_bytes} bytes, which is too large; read with a limit, or scan"
+        f"the reply is too large ({size_bytes} bytes); set a limit, or use scan()"
     )

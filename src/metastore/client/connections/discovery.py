@@ -15,7 +15,7 @@ from metastore.transport.protocol.envelope import MemberAddresses, TimelineId
 
 BACKOFF_S_MIN = 0.02  # seconds of the first backoff after a failure
 BACKOFF_S_MAX = 0.5  # seconds; the backoff doubles up to this value
-NO_LEADER = "the nodes know no leader; is a majority of them running?"
+NO_LEADER = "the cluster has no leader; check that a majority of the nodes is running"
 QUARANTINED_S = 5.0  # seconds until the client tries a quarantined replica again
 ELECTION_S = 1.0  # seconds in which a new leader is expected after the loss of the old one
 # Redirects followed in a row before a backoff. Two nodes can redirect to each other for a while.
@@ -156,8 +156,8 @@ class Discovery:
     def forget_cluster(self) -> None:
         """Removes all information about a cluster that was replaced by another one."""
         LOG.warning(
-            "the store was restored, recovered or replaced: this client has lost its locks and "
-            "leases, its watches end, and it continues with the new timeline"
+            "the store was restored, recovered or replaced: this client has lost its locks, "
+            "leases and watches, and continues on the new timeline"
         )
         self.timeline = None
         self.on_new_timeline()
@@ -181,7 +181,7 @@ class Discovery:
         self._redirects_count += 1
         if not leader_id or self._redirects_count > REDIRECTS_MAX:
             self.leader_id = 0
-            self.reason = "the nodes reached do not agree on a leader yet"
+            self.reason = "the reachable nodes do not agree on a leader yet"
             self.backoff.extend(now)
 
     def on_unavailable(self, now: float) -> None:
@@ -251,7 +251,7 @@ class Discovery:
             self.reason = f"{address_for_client(endpoint)}: {reason}"
         if is_leader:
             if endpoint not in self._silent_leaders:  # once, although other nodes still report it
-                LOG.info("leader does not answer: endpoint=%s", address_for_client(endpoint))
+                LOG.info("leader not responding: endpoint=%s", address_for_client(endpoint))
                 self._silent_leaders.add(endpoint)
             self.leader_id = self._logged_leader_id = 0
 

@@ -221,7 +221,7 @@ class Driver(ForkAware):
         # The whole process may have been stopped, and the driving thread has not continued yet.
         # Give that thread time for its turn.
         if not self.wait(is_done, self.now() + TURN_S_MAX):
-            text = "the time limit of the request has passed"
+            text = "the request timed out"
             raise Unavailable(text) if call.is_idempotent else unknown_of(call, text)
 
     @property
@@ -339,7 +339,8 @@ class Driver(ForkAware):
         self._end()  # before the warning, which a filter can turn into an exception
         if not was_closed:
             text = (
-                f"a client of {', '.join(self._router.discovery.given)} was dropped without close()"
+                f"a client of {', '.join(self._router.discovery.given)} was garbage collected "
+                "without close()"
             )
             warnings.warn(text, ResourceWarning, source=self, stacklevel=2)
 
@@ -363,8 +364,8 @@ class Driver(ForkAware):
             self._end()
         if pipelined_count:
             text = (
-                "the client was closed before a pipeline had ended (requests without a reply: "
-                f"{pipelined_count}); use a `with` block for the pipeline, or call its finish()"
+                "the client was closed before a pipeline had finished (requests without a reply: "
+                f"{pipelined_count}); use a `with` block for the pipeline, or call finish()"
             )
             warnings.warn(text, ResourceWarning, stacklevel=3)
 
@@ -396,9 +397,8 @@ class Driver(ForkAware):
         thread, because a wait would never end."""
         if self.is_interrupted():
             raise ClientMisused(
-                "a signal handler or __del__ interrupted a call of this client, and cannot make "
-                "another one; use a client of its own there, or make the call later. Only close() "
-                "works there"
+                "a signal handler or __del__ interrupted a call on this client, so only close() "
+                "is allowed; use a separate client there, or make the call later"
             )
 
     def is_interrupted(self) -> bool:
@@ -415,7 +415,7 @@ class Driver(ForkAware):
     def _check_open(self) -> None:
         if self.is_closed:
             self._end()
-            raise ClientClosed("the client is closed; make a new one")
+            raise ClientClosed("the client is closed; create a new one")
 
     def _wake_driver(self) -> None:
         if self._is_driven:

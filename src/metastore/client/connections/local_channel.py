@@ -35,7 +35,9 @@ class LocalChannel:
             if link is not None:
                 link.close()
             is_down = isinstance(error, FileNotFoundError | ConnectionRefusedError)
-            raise CannotConnect("its node is not running" if is_down else str(error)) from None
+            raise CannotConnect(
+                "the folder's node is not running" if is_down else str(error)
+            ) from None
         self._stream = FrameStream(link)
         self.descriptor = link.fileno()
 

@@ -22,10 +22,10 @@ NEXT_ENDPOINT_S = 0.1  # seconds for an endpoint to answer before the client tri
 FORWARD_AFTER_S = 0.3  # seconds for the leader to answer before another node is asked to forward
 DIRECT_AGAIN_S = 5.0  # seconds between two attempts to reach the leader while another node forwards
 OLDER_TIMELINE = (
-    "this node has the store from before a restore, and this client has used the restored one. "
-    "Stop the node; if the restore was undone, restart the program"
+    "this node has the store from before a restore, but this client has already used the "
+    "restored store; stop the node, or restart the application if the restore was undone"
 )
-OTHER_STORE = "this node belongs to another store than the nodes that this client has used"
+OTHER_STORE = "this node belongs to a different store than the nodes that this client has used"
 
 
 class ConnectionPool:

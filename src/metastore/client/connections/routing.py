@@ -79,11 +79,11 @@ _ARRAY_4, _UINT_64, _ARRAY_16 = 0x94, 0xCF, 0xDC
 _SMALL_ARRAY, _SMALL_ARRAY_MAX = 0x90, 15
 HEADER_BYTES_MAX = _HEADER.size + 2  # the surrounding array can need two more bytes
 
-NO_WELCOME = "no answer; is it running, and is the port of the node right?"
-SILENT = "it does not answer"
-NO_REPLY = "no reply in time; is a majority of the nodes running?"
+NO_WELCOME = "no reply; check that the node is running and that the port is correct"
+SILENT = "the node is not responding"
+NO_REPLY = "no reply in time; check that a majority of the nodes is running"
 _TRY_LATER = frozenset((ErrorCode.NOT_LEADER, ErrorCode.UNAVAILABLE))
-INTERRUPTED = "a signal handler of the program interrupted the client"
+INTERRUPTED = "a signal handler interrupted the client"
 
 
 def add_header(request: bytes, count: int, session: int, sequence: int, below: int) -> bytes:
@@ -156,10 +156,10 @@ class Sessions:
     @property
     def why_not_admitted(self) -> str:
         if self._session is None:
-            return "the session for it is not open yet"
+            return "the client's session is not open yet"
         return (
             f"{UNANSWERED_MAX} earlier writes of this client have no reply yet; send fewer at a "
-            "time, or set a longer time limit"
+            "time, or increase timeout_s"
         )
 
     def forget_failure(self) -> None:
@@ -194,7 +194,9 @@ class Sessions:
         if not isinstance(result, Failure):
             self._session, self._next, self._opening = self._next, None, None
         else:
-            opening.error = error_of(ErrorResult(result.code, f"no session: {result.message}"))
+            opening.error = error_of(
+                ErrorResult(result.code, f"cannot open a session: {result.message}")
+            )
 
     def refusal_or_none(self, call: PendingRequest, results: Sequence[Result]) -> str | None:
         """Returns the message with which the session refused the whole request. Returns None if the
@@ -226,7 +228,10 @@ def why_unknown(refusal: str) -> str:
     """Returns the reason why the outcome of a write is unknown. The first reply to the write was
     lost, and the session refused the repeated request."""
     if refusal == schema.REPLY_TOO_LARGE:
-        return "the write was applied; its answer was lost and was too large to be kept"
+        return (
+            "the write was applied, but its reply was lost and was too large to be stored for a "
+            "retry"
+        )
     return f"the reply was lost, and the cluster has no record of the write ({refusal})"
 
 
@@ -290,7 +295,9 @@ class Router:
                 call.reason = self.nodes.why_not_serving(connection, now)
                 self.parked.append(call)
             elif call.follows and self.watching.must_wait(call, now):
-                call.reason = "no node has accepted a watch that the program made before"
+                call.reason = (
+                    "a watch created before this request has not been accepted by any node"
+                )
                 self.parked.append(call)
             elif call.wants_session and not self._sessions.admit(call, now):
                 if not call.is_done:
@@ -388,7 +395,9 @@ class Router:
         self.watching.on_cluster_replaced()
         for connection in list(self.nodes.connections.values()):
             if connection is not found_at and connection.is_ready and not connection.not_serving:
-                self._drop(connection, "it has the timeline from before a restore", self._now())
+                self._drop(
+                    connection, "the node is on the timeline from before a restore", self._now()
+                )
 
     def _move_reads(self, connection: Connection) -> None:
         """Takes the reads away from a leader that has lost its majority. It would refuse a write at
@@ -420,12 +429,12 @@ class Router:
             # keep the connection.
             call = connection.waiting.pop(envelope.peek_request_id(frame), None)
             if call is not None:
-                unread = unknown_of(call, "the node's answer is too large to be read")
+                unread = unknown_of(call, "the node's reply is too large to read")
                 call.fail(too_large(len(frame)) if call.is_read else unread)
             return
         if error.code == ErrorCode.WRONG_VERSION:
             self.discovery.refusal = WrongVersion(f"{connection.address}: {error}")
-        doubt = "" if connection.is_ready else "; is the port of the node right?"
+        doubt = "" if connection.is_ready else "; check the node's port"
         self._drop(connection, f"sent an invalid reply ({error}){doubt}", now)
 
     def _finish(
@@ -438,7 +447,7 @@ class Router:
             if (revision := call.revision_in(results)) > self.discovery.known_revision:
                 self.discovery.known_revision = revision
         except schema.MalformedResults:
-            text = "the node's answer cannot be read; is it of another version?"
+            text = "cannot decode the node's reply; it may be running a different version"
             call.fail(WrongVersion(text) if call.is_read else unknown_of(call, text))
             return
         first = results[0]
@@ -593,7 +602,7 @@ class Router:
         for call in calls.values():
             call.reason = f"{connection.address}: {reason}"
             if call.is_sent and not call.may_be_sent_again():
-                text = f"{connection.address} disconnected before its reply"
+                text = f"{connection.address} disconnected before replying"
                 call.fail(unknown_of(call, text))
             else:
                 self._park(call, is_lost=True)

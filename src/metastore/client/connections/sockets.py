@@ -36,7 +36,7 @@ from metastore.transport.sockets import (
 
 ENDINGS = zmq.EVENT_DISCONNECTED | zmq.EVENT_CLOSED | HANDSHAKE_FAILURES
 UNREACHED_S = 1.0  # without a connection for this time, the next attempt uses another IP address
-NO_SOCKET = "no more ZeroMQ sockets in this process ({}); close clients, or share one"
+NO_SOCKET = "this process has run out of ZeroMQ sockets ({}); close clients, or share one"
 LOOKUP_POLL_S = 0.002  # between two checks of a host name that is being resolved
 # The first socket of a process also needs those of the context and its threads.
 PIPES_NEEDED = 16  # two descriptors each

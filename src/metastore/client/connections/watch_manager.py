@@ -156,7 +156,9 @@ class WatchManager:
         if isinstance(frame, Watched) and stream.is_outdated:
             del connection.streams[frame.request_id]
             connection.queue_notice(envelope.Cancel(frame.request_id).encode())
-            text = "the store was restored or replaced; read the present state, and watch again"
+            text = (
+                "the store was restored or replaced; read the current state and start a new watch"
+            )
             self._fail(stream, Compacted(text, frame.revision))
         elif isinstance(frame, Watched):
             self._on_watched(connection, stream, frame)
@@ -218,7 +220,7 @@ class WatchManager:
             if is_silent or not stream.is_answered:
                 del connection.streams[request_id]
                 connection.queue_notice(envelope.Cancel(request_id).encode())
-                self._detach(stream, f"{connection.address} does not answer", 0.0)
+                self._detach(stream, f"{connection.address} is not responding", 0.0)
 
     def silent(self, now: float) -> Iterator[Connection]:
         """Yields the connections on which a watch has received no frame for too long."""

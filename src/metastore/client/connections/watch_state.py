@@ -81,7 +81,7 @@ class WatchState:
         self._batches.clear()
         self.next_revision, self.number, self.error = revision, 0, None
         self.endpoint, self.is_answered, self.retry_at = "", False, 0.0
-        self.stale_reason = "the watch is being opened again"
+        self.stale_reason = "the watch is being reopened"
 
     def opening_frame(self, request_id: int, endpoint: str, now: float) -> bytes:
         """Assigns the watch to the endpoint. Returns the frame that opens the watch there at

@@ -80,13 +80,13 @@ class Dispatcher(ABC):
         is_number = isinstance(time_limit_s, int | float) and not isinstance(time_limit_s, bool)
         if time_limit_s is not None and not (is_number and time_limit_s > 0):
             raise InvalidRequest(
-                f"time_limit_s must be seconds above 0, or None, not {time_limit_s!r}"
+                f"time_limit_s must be a positive number of seconds or None, not {time_limit_s!r}"
             )
         self._program = client._make_backend()  # also keeps the client in memory
         self.renewer, self.namespace = self._program.renewer, self._program.namespace
         self.renewer.check_open()
         if not self.renewer.environment.has_threads:
-            raise ClientMisused("a simulated cluster has no threads; use a LocalCluster")
+            raise ClientMisused("a simulated cluster does not support threads; use a LocalCluster")
         self.name = name
         self.function = function
         self.time_limit_s = math.inf if time_limit_s is None else time_limit_s
@@ -186,9 +186,9 @@ class Dispatcher(ABC):
         if self.is_stopped or self.renewer.is_closing:
             return
         self.is_busy, self.idle_after = bool(self._calls), math.inf
-        text = "a %s cannot run, trying again in %g s name=%r: %s"
+        text = "%s cannot run, retrying in %g s: name=%r error=%s"
         if isinstance(error, PermissionDenied):
-            text += "; permit its keys, or use client.namespace() with a permitted prefix"
+            text += "; grant access to its keys, or use client.namespace() with a permitted prefix"
         details = not isinstance(error, MetastoreError) and error
         LOG.error(text, self.kind, self._backoff_s, self.name, error, exc_info=details)
         await self.rest(self._backoff_s)
@@ -246,7 +246,10 @@ class Dispatcher(ABC):
                 if not has_warned:
                     has_warned = True
                     LOG.warning(
-                        "a %s waits for the cluster name=%r: %s", self.kind, self.name, error
+                        "%s is waiting for the cluster: name=%r error=%s",
+                        self.kind,
+                        self.name,
+                        error,
                     )
                 await self.backend.sleep(RETRY_S)
 
@@ -278,7 +281,7 @@ class Dispatcher(ABC):
             if self.loop is not None and self.loop.is_closed():
                 self.stop()
             else:
-                self._give_way(f"it cannot start a thread: {error}")
+                self._give_way(f"cannot start a thread: {error}")
 
     def ended_calls(self) -> list[tuple[Call, BaseException | None]]:
         """Returns the calls that are over, each with its exception. A call that has exceeded its
@@ -292,13 +295,16 @@ class Dispatcher(ABC):
                 ended.append((call, None))
             elif age_s >= self.ttl_s and call.withdraw():
                 ended.append((call, None))
-                self._give_way(f"a run has not begun for {age_s:.3g} s; is its event loop blocked?")
+                self._give_way(
+                    f"a run has been waiting to start for {age_s:.3g} s; its event loop may be "
+                    "blocked"
+                )
             elif call.has_begun and now - call.started_at >= self.time_limit_s:
                 ended.append((call, self._abandon(call)))
             elif now >= late_at:
                 self._calls[call] = math.inf
-                late = TimedOut(f"it has been running for {age_s:.0f} s, and is here now")
-                text = "a run of a %s is very late %s; if it hangs, give it a time_limit_s"
+                late = TimedOut(f"still running after {age_s:.0f} s; the traceback shows where")
+                text = "%s run is taking unusually long: %s; if it is hung, set time_limit_s"
                 late = late.with_traceback(call.stack())
                 LOG.error(text, self.kind, self.describe(call), exc_info=late)
         for call, failure in ended:
@@ -313,7 +319,7 @@ class Dispatcher(ABC):
 
     def _abandon(self, call: Call) -> TimedOut:
         error = TimedOut(
-            f"the run has not ended within its time_limit_s of {self.time_limit_s:g} s"
+            f"the run did not finish within its time_limit_s of {self.time_limit_s:g} s"
         )
         error = error.with_traceback(call.stack())
         call.interrupt(cancels=True)
@@ -323,7 +329,7 @@ class Dispatcher(ABC):
     def _give_way(self, reason: str) -> None:
         if not self._is_blocked:
             LOG.error(
-                "this process leaves a %s to others name=%r: %s", self.kind, self.name, reason
+                "leaving %s to other processes: name=%r reason=%s", self.kind, self.name, reason
             )
         self._is_blocked = True
 
@@ -337,8 +343,9 @@ class Dispatcher(ABC):
         await self.rest(BACKOFF_S_MIN)  # also lets calls end that were cancelled just now
         if not self.can_begin and len(self._abandoned) >= self.abandoned_max:
             text = (
-                "this process leaves a %s to others name=%r: %d runs go on after their time_limit_s; "
-                "let the function end when `stop` is set, or restart the process"
+                "leaving %s to other processes: name=%r reason=%d runs are still running after "
+                "their time_limit_s; make the function return when `stop` is set, or restart the "
+                "process"
             )
             LOG.error(text, self.kind, self.name, len(self._abandoned))
         if self.loop is None:
@@ -358,5 +365,5 @@ def _running_loop(kind: str) -> asyncio.AbstractEventLoop:
     except RuntimeError:
         raise ClientMisused(
             f"a {kind} of the asyncio client needs a running event loop; start it in a coroutine, "
-            "for example in the lifespan of the application"
+            "for example in the application's lifespan handler"
         ) from None

@@ -15,7 +15,7 @@ class Function:
 
     def __init__(self, function: Callable[..., object], *, takes_message: bool = False) -> None:
         if not callable(function):
-            text = f"function must be a function, not {function!r:.60}"
+            text = f"function must be callable, not {function!r:.60}"
             raise InvalidRequest(f"{text}; pass it without calling it")
         self.given = self._inner = function
         while isinstance(self._inner, partial):
@@ -24,7 +24,10 @@ class Function:
         if any(
             inspect.isgeneratorfunction(one) or inspect.isasyncgenfunction(one) for one in forms
         ):
-            raise InvalidRequest(f"{function!r:.60} is a generator; a call would not run its code")
+            raise InvalidRequest(
+                f"{function!r:.60} is a generator function, so calling it would not run its code; "
+                "use a regular function"
+            )
         self.is_coroutine = any(map(inspect.iscoroutinefunction, forms))
         if takes_message:
             _check_takes_message(function)
@@ -39,7 +42,7 @@ class Function:
         `__main__`, `__mp_main__` and `app` in the processes of one program."""
         name = str(getattr(self._inner, "__qualname__", "")).rpartition("<locals>.")[2]
         if not name or "<lambda>" in name:
-            raise InvalidRequest(f'{self.given!r:.60} has no name; give the job one with name="…"')
+            raise InvalidRequest(f'{self.given!r:.60} has no name; pass name="…" to name the job')
         return name
 
     def has_origin(self, origin: str) -> bool:
@@ -78,8 +81,8 @@ def _check_takes_message(function: Callable[..., object]) -> None:
         pass
     except TypeError:
         raise InvalidRequest(
-            f"the function of a consumer takes the message, but this one takes "
-            f"{inspect.signature(function)}; give other arguments with functools.partial"
+            "a consumer function must take the message as its only argument, but its signature "
+            f"is {inspect.signature(function)}; bind other arguments with functools.partial"
         ) from None
 
 
@@ -97,6 +100,6 @@ def _takes_tick(function: Callable[..., object]) -> bool:
             continue
         return bool(arguments)
     raise InvalidRequest(
-        f"the function of a job takes no argument or the tick, but this one takes {signature}; "
-        "give the others with functools.partial"
+        "a job function must take no arguments or only the tick, but its signature is "
+        f"{signature}; bind other arguments with functools.partial"
     )

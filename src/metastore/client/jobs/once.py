@@ -71,8 +71,8 @@ class Once:
     async def _win(self) -> LeasedKey:
         leased = await self._persist(partial(self._election.win, b"", self._deadline))
         if leased is None:
-            text = f"{self._name!r} was not done within {self._timeout_s:g} s"
-            raise TimedOut(f"{text}; another call runs it")
+            text = f"{self._name!r} did not complete within {self._timeout_s:g} s"
+            raise TimedOut(f"{text}; another caller is running it")
         with self._renewer.lock:
             self._renewer.stoppable.add(leased)
         return leased
@@ -90,7 +90,7 @@ class Once:
         check_process(process_id)  # the function has forked, and returned in the child
         failure = call.take_failure()
         if not call.has_begun:
-            failure = LeaseLost(leased.lease.id, "it ended before the run began")
+            failure = LeaseLost(leased.lease.id, "it was lost before the run started")
         result = result_of(run, call, failure)
         store = partial(self._stored.update, partial(_with_result, result), ended=result)
         if failure is None and cancellation is None:
@@ -139,13 +139,15 @@ class Once:
             except (LeaseLost, Unavailable, OutcomeUnknown) as error:
                 self._renewer.check_open()
                 if self._backend.now() >= self._deadline and (not succeeded or succeeded.is_lost):
-                    text = f"{self._name!r} was not done within {self._timeout_s:g} s: {error}"
+                    text = f"{self._name!r} did not complete within {self._timeout_s:g} s: {error}"
                     if succeeded:
-                        text += "; its function has returned, but may be run again"
+                        text += "; the function has returned, but may run again"
                     raise TimedOut(text) from error
                 if not self._has_warned:
                     self._has_warned = True
-                    LOG.warning("a job waits for the cluster name=%r: %s", self._name, error)
+                    LOG.warning(
+                        "job is waiting for the cluster: name=%r error=%s", self._name, error
+                    )
                 await self._backend.sleep(RETRY_S)
                 if isinstance(error, LeaseLost):
                     raise _Replaced from None

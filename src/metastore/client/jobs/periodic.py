@@ -37,7 +37,7 @@ AHEAD_MS_MAX = 26 * 3600 * 1000
 AHEAD_MS_LOGGED = 1000
 # A run is very late if it delays the next tick or takes an hour, unless that is usual for its job.
 LATE_MS_MIN, LATE_MS_MAX, LATE_FACTOR = 10_000, 3_600_000, 3
-NO_RESULT = "its process has ended or lost its lease, without a result"
+NO_RESULT = "the process exited or lost its lease without reporting a result"
 
 
 class Scheduler(Dispatcher):
@@ -114,8 +114,8 @@ class Scheduler(Dispatcher):
         if origin and not self.function.has_origin(origin) and origin not in self._other_origins:
             self._other_origins.add(origin)
             text = (
-                "the job %r is %s here, but %s in another process, and only one of them runs; "
-                'unless the function has moved, give one of them a name of its own with name="…"'
+                "job %r is %s in this process but %s in another, and only one of them will run; "
+                'unless the function was moved, pass a unique name="…" for one of them'
             )
             LOG.warning(text, self.name, self.function.origin, origin)
 
@@ -191,9 +191,11 @@ class Scheduler(Dispatcher):
         if ahead_ms > AHEAD_MS_LOGGED and record.last_tick_ms != self._logged_tick_ms:
             self._logged_tick_ms = record.last_tick_ms
             effect = (
-                "waits, and repeats no tick" if ahead_ms <= AHEAD_MS_MAX else "ignores this tick"
+                "waiting for the clock to catch up"
+                if ahead_ms <= AHEAD_MS_MAX
+                else "ignoring that tick"
             )
-            text = "the clock is %.0f s before the last tick of a job, which therefore %s name=%r"
+            text = "clock is %.0f s behind the job's last tick, %s: name=%r"
             LOG.warning(text, ahead_ms / 1000, effect, self.name)
 
     def _repeat_at(self, run: Run) -> float:
@@ -279,9 +281,9 @@ class Scheduler(Dispatcher):
             return None if is_stored or not record.writer else record.with_result(run)
 
         if run.outcome != OK:
-            LOG.error("a job has failed name=%r", self.name, exc_info=failure)
+            LOG.error("job failed: name=%r", self.name, exc_info=failure)
         if leased.is_lost:
-            text = "a job has lost its lease during a run, so runs may have overlapped name=%r: %s"
+            text = "job lost its lease during a run, so runs may have overlapped: name=%r reason=%s"
             LOG.warning(text, self.name, leased.lost_reason or leased.lease.lost_reason)
         await self._store_end(leased, change, run)
 
@@ -297,9 +299,9 @@ class Scheduler(Dispatcher):
         if await self._store_end(leased, change, run):
             where = f"name={self.name!r} process={run.host}:{run.pid}"
             if is_final:
-                LOG.error("a job has failed %s: %s", where, text)
+                LOG.error("job failed: %s reason=%s", where, text)
             else:
-                LOG.warning("a run of a job was interrupted %s: %s", where, text)
+                LOG.warning("job run interrupted: %s reason=%s", where, text)
 
     async def _store_end(
         self, leased: LeasedKey, change: Callable[[Record], Record | None], ended: Run | None
@@ -395,5 +397,5 @@ def first_record_or_none(backend: Backend, key: bytes) -> Record | None:
 def _name_in_use(old: Scheduler) -> InvalidRequest:
     return InvalidRequest(
         f"this process already has another job named {old.name!r} ({old.function.origin}, "
-        f'{old.schedule.text}); give one of them a name of its own with name="…", or stop the first'
+        f'{old.schedule.text}); pass a unique name="…", or stop the existing job'
     )

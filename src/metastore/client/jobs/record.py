@@ -44,7 +44,7 @@ class Election(Contender):
     """This process as a candidate for a job. `key` is that of the record, within the namespace."""
 
     _kind = _role = "job"
-    _not_held = "this process does not lead the job"
+    _not_held = "this process is not the job's leader"
     _is_loss_logged = False  # the job reports the run that a loss interrupts
     call: Call | None = None  # is interrupted at a loss
 
@@ -152,8 +152,8 @@ class StoredRecord:
             self.record = _decode(found.items[0].value) if found.items else NO_RECORD
         except ValueError as error:
             raise RequestRefused(
-                f"the key {self.key!r} contains no record of a job ({error}); another program "
-                "seems to use it, so give the job another name"
+                f"the key {self.key!r} does not contain a job record ({error}); another "
+                "application may be using it, so choose a different job name"
             ) from None
         self.revision = found.items[0].mod_revision if found.items else 0
 

@@ -125,7 +125,7 @@ class RunnerWatch:
         error = self._stream.error  # read first, because the events come before it
         if (event := self._reader._take_event()) is None:
             if self._driver.is_closed:
-                raise ClientClosed("the client is closed; make a new one")
+                raise ClientClosed("the client is closed; create a new one")
             if error is not None:
                 raise error.with_traceback(None)
         return event

@@ -68,7 +68,7 @@ class Cron:
         except (CronSimError, StopIteration) as error:
             raise InvalidRequest(
                 f"{expression!r} is not a cron expression ({str(error) or 'no day matches'}); "
-                'give minute, hour, day, month and weekday as in "30 9 * * MON-FRI", one of '
+                'expected minute, hour, day, month and weekday as in "30 9 * * MON-FRI", one of '
                 f"{', '.join(NICKNAMES)}, or a number of seconds"
             ) from None
         minute, hour = self._expression.split()[-5:-3]
@@ -147,7 +147,7 @@ def _to_zone(timezone: str | tzinfo) -> tzinfo:
     except (KeyError, OSError, TypeError, ValueError):
         raise InvalidRequest(
             f'timezone must be a name such as "Europe/Berlin", not {timezone!r:.60}; if this '
-            "machine has no time zones, run pip install tzdata"
+            "machine has no time zone database, run pip install tzdata"
         ) from None
 
 

@@ -37,8 +37,8 @@ class _Deferred:
         names = [one.name for one in self.waiting]
         if self._watched_by == os.getpid() and not self.has_started[0]:
             self._watched_by = 0
-            text = "no process has started these jobs; call metastore.start_jobs() in each worker"
-            LOG.warning("%s names=%r", text, names)
+            text = "deferred jobs were never started; call metastore.start_jobs() in each worker"
+            LOG.warning("%s: names=%r", text, names)
 
 
 _deferred: _Deferred | None = None
@@ -74,7 +74,7 @@ def start_or_defer(dispatcher: Dispatcher) -> None:
     if servers.is_reloader() or (redirection.active and redirection.active.holds(dispatcher)):
         return
     if servers.lacks_threads():
-        LOG.warning("a job cannot run; give uWSGI --enable-threads name=%r", dispatcher.name)
+        LOG.warning("job cannot run; start uWSGI with --enable-threads: name=%r", dispatcher.name)
     servers.call_before_reloading(_stop_without_waiting)
     if _deferred is None and servers.call_in_workers(start_jobs):
         defer_jobs()

@@ -131,7 +131,7 @@ class Background:
             while not call.is_done and self.driver.now() < deadline + TURN_S_MAX:
                 await pause(deadline + TURN_S_MAX)
             if not call.is_done:  # Ctrl-C has struck another thread while it moved this call
-                call.fail(OutcomeUnknown("the time limit of the request has passed"))
+                call.fail(OutcomeUnknown("the request timed out"))
         self.calls_count -= len(calls)
 
     def run_ready(self) -> float:
@@ -162,7 +162,7 @@ class Background:
         except Exception:
             if not self._environment.has_threads:
                 raise
-            LOG.exception("a task of the client has failed")  # the other leases must live on
+            LOG.exception("client background task failed")  # the other leases must live on
         finally:
             del self.running
 

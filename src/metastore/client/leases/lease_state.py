@@ -164,7 +164,7 @@ class LeasedKey:
         other = self.lease.by_key.get(key)
         self.lease.by_key[key] = self
         if other is not None and other is not self:
-            other.lose(f"this client has written its key {key!r} again")
+            other.lose(f"this client has overwritten its key {key!r}")
 
     def lose(self, reason: str = "") -> None:
         self.lost_reason = self.lost_reason or reason or f"its key {self.key!r} was deleted"

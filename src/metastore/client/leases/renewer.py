@@ -106,7 +106,7 @@ class LeaseRenewer(ForkAware):
 
     def check_open(self) -> None:
         if self.is_closing:
-            raise ClientClosed("the client is closed; make a new one")
+            raise ClientClosed("the client is closed; create a new one")
 
     def start(self, work: Work) -> None:
         """Runs a coroutine in the thread of the renewer. It can await `perform` and `pause`."""
@@ -205,7 +205,9 @@ class LeaseRenewer(ForkAware):
                 # may have had it granted again.
                 if not granting or self.now() < sent_at + lease.ttl_s:
                     return results
-        raise LeaseLost(leased.lease.id, leased.lease.lost_reason or "its grant came too late")
+        raise LeaseLost(
+            leased.lease.id, leased.lease.lost_reason or "it was granted too late to be relied on"
+        )
 
     def _lose_all(self) -> None:
         """A new timeline can have a lease without its newest keys, and give these to others."""
@@ -228,7 +230,7 @@ class LeaseRenewer(ForkAware):
                 else:
                     await self._rest(lease, min(due_at, lease.ends_at))
         except Exception as error:
-            lease.lose(f"it could not be kept alive: {error}")
+            lease.lose(f"it could not be renewed: {error}")
             failure = None if isinstance(error, MetastoreError) else error
         self._leases.pop(lease, None)
         self._unpin_unwanted()
@@ -288,7 +290,7 @@ class LeaseRenewer(ForkAware):
         with self._lock:
             is_unused = lease.is_shared and not lease.leased_keys and not lease.endings
             if is_unused and self.now() - lease.used_at >= lease.ttl_s:
-                lease.lose("it was not used any more")
+                lease.lose("it was no longer in use")
                 return True
             return False
 
@@ -304,7 +306,7 @@ class LeaseRenewer(ForkAware):
             raise
         except MetastoreError as error:
             # New LeasedKeys get another lease, so that stray keys end with this one.
-            LOG.warning("cannot check the keys of a lease lease=%x: %s", lease.id, error)
+            LOG.warning("cannot list the keys of a lease: lease=%x error=%s", lease.id, error)
             with self._lock:
                 self._shared = {ttl: one for ttl, one in self._shared.items() if one is not lease}
             return

@@ -98,7 +98,9 @@ class Follower:
         try:
             await self.log.save(*point)
         except MetastoreError as error:  # the caller must get the result of its command
-            LOG.warning("state machine %r will save its state later: %s", self._name, error)
+            LOG.warning(
+                "cannot save state machine, will retry later: name=%r error=%s", self._name, error
+            )
 
     def new_id(self) -> bytes:
         """Returns an id that no other process uses, even after a fork."""
@@ -120,7 +122,9 @@ class Follower:
         if item.mod_revision <= self._revision:
             pass  # `_load` has read the change, or it is a deletion that belongs to a saved state
         elif event.kind == "delete":
-            LOG.warning("state machine %r starts again: a command was removed", self._name)
+            LOG.warning(
+                "reloading state machine because a command was removed: name=%r", self._name
+            )
             self.forget()
         elif self.log.is_command(item.key):
             self._apply(item)
@@ -162,8 +166,9 @@ class Follower:
         saved = self.log.saved_or_none(marks)
         if saved and self._digests.get(saved.revision, saved.digest) != saved.digest:
             raise self._stopped(
-                f"its state at revision {saved.revision} differs from the one that another process "
-                "has saved; only `apply` may change the state, and in the same way everywhere"
+                f"its state at revision {saved.revision} differs from the one that another "
+                "process has saved; only `apply` may change the state, and it must be "
+                "deterministic"
             )
         self._marks, self._saved_bytes = marks, saved.size_bytes if saved else 0
         self._marked_revision = max((mark.mod_revision for mark in marks.values()), default=0)
@@ -171,7 +176,7 @@ class Follower:
         self._digests.clear()
 
     def _apply(self, item: KeyValue) -> None:
-        with self._stopping(f"the command of revision {item.mod_revision}", item):
+        with self._stopping(f"the command at revision {item.mod_revision}", item):
             version, command_id, command = decode(item.value)
             if version > self.version:
                 raise self.outdated()
@@ -214,7 +219,7 @@ class Follower:
         with self._stopping("`restore`"):
             self.machine.restore(decode(data))
             if digest is not None and digest_of(self.machine.snapshot()) != digest:
-                raise ValueError("`snapshot` returns another state than the one that was restored")
+                raise ValueError("`snapshot` does not return the state that was restored")
 
     @contextmanager
     def _stopping(self, what: str, command: KeyValue | None = None) -> Iterator[None]:
@@ -227,8 +232,8 @@ class Follower:
             text = f"{what} failed with {error!r}"
             if command:
                 text += (
-                    "; to refuse a command, raise metastore.CommandRejected; if it fails in every "
-                    f"process, correct the program or call skip({revision})"
+                    "; to reject a command, raise metastore.CommandRejected; if it fails in "
+                    f"every process, fix the code or call skip({revision})"
                 )
             raise self._stopped(text, revision, error) from error
 

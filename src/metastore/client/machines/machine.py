@@ -83,7 +83,7 @@ def declarations_of(machine: object) -> tuple[int, tuple[type[Exception], ...]]:
     """Returns the version of a state machine, and the exceptions that are results. Raises
     InvalidRequest if the object is not a state machine."""
     if isinstance(machine, type):
-        raise InvalidRequest(f"machine must be an object, not a class: write {machine.__name__}()")
+        raise InvalidRequest(f"machine must be an instance, not a class; pass {machine.__name__}()")
     for name in ("apply", "snapshot", "restore"):
         method = getattr(machine, name, None)
         if not callable(method):
@@ -96,7 +96,7 @@ def declarations_of(machine: object) -> tuple[int, tuple[type[Exception], ...]]:
     if not isinstance(rejections, list | tuple) or not all(map(_can_be_result, rejections)):
         raise InvalidRequest(
             "rejections must be a list of exception classes that does not cover MemoryError or "
-            f"RecursionError, which occur only in some processes; not {rejections!r:.80}"
+            f"RecursionError, because these are not deterministic; got {rejections!r:.80}"
         )
     return version, (CommandRejected, *rejections)
 

@@ -83,7 +83,7 @@ class BaseReplicatedMachine(ProcessBound, ForkAware):
             if not has_ended and user._process_id == self._process_id:
                 raise ClientMisused(
                     f"this object is in use by the state machine {user._name!r}; share that "
-                    "machine, close it first, or give a new object"
+                    "machine, close it first, or pass a new object"
                 )
             user._is_closed = True
         use.user = weakref.ref(self)
@@ -118,8 +118,10 @@ class BaseReplicatedMachine(ProcessBound, ForkAware):
         finally:
             outcome = follower.outcomes.pop(command_id, None)
         if outcome is None:  # after any other error, the caller could repeat the command
-            reason = failure or "it was skipped, or this process was too far behind"
-            raise OutcomeUnknown(f"the command is stored, but has no result: {reason}") from failure
+            reason = failure or "it was skipped, or this process had fallen too far behind"
+            raise OutcomeUnknown(
+                f"the command was stored, but its result is unavailable: {reason}"
+            ) from failure
         await follower.maybe_save()
         if outcome.rejection is not None:
             raise outcome.rejection
@@ -200,7 +202,7 @@ class BaseReplicatedMachine(ProcessBound, ForkAware):
 
     def _check_open(self) -> None:
         if self._is_closed:
-            raise ClientMisused("this state machine was closed; make a new one")
+            raise ClientMisused("this state machine is closed; create a new one")
 
 
 class ReplicatedMachine(BaseReplicatedMachine, Generic[Machine]):
@@ -299,7 +301,8 @@ class ReplicatedMachine(BaseReplicatedMachine, Generic[Machine]):
         super()._check_caller()
         if self._lock.locked() and self._user == threading.get_ident():
             text = (
-                "the state machine, and functions for `read`, must not use their ReplicatedMachine"
+                "a ReplicatedMachine must not be used from its own state machine or from a "
+                "function passed to `read`"
             )
             raise ClientMisused(text)
 
@@ -370,7 +373,9 @@ class AsyncReplicatedMachine(BaseReplicatedMachine, AsyncOnly, Generic[Machine])
             self._loop, self._lock = loop, asyncio.Lock()
             self._is_whole, self._current_s = False, -math.inf
         elif self._loop is not loop:
-            raise ClientMisused("the machine belongs to another event loop; make one for each loop")
+            raise ClientMisused(
+                "the machine belongs to another event loop; create one for each loop"
+            )
 
     async def _locked(self, work: Callable[[], Awaitable[Value]]) -> Value:
         async with self._lock:

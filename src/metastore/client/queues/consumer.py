@@ -185,7 +185,7 @@ class MessageDispatcher(Dispatcher):
                 raise
             except Exception as error:
                 self._ended = []  # the renewer repeats them
-                LOG.error("a consumer cannot end messages queue=%r: %s", self.name, error)
+                LOG.error("consumer cannot settle messages: queue=%r error=%s", self.name, error)
         self.is_busy, self.idle_after = False, -1
 
     def _capacity(self) -> int:
@@ -281,7 +281,7 @@ class MessageDispatcher(Dispatcher):
                 continue
             leased, past = message._held, message._past
             if message._was_interrupted:
-                text = "a message was interrupted queue=%r id=%d attempt=%d: %s"
+                text = "message interrupted: queue=%r id=%d attempt=%d reason=%s"
                 LOG.warning(text, self.name, message.id, past.attempts, NO_RESULT)
             if message._was_interrupted or self.rules.is_last(past.attempts):
                 self._end_message(message, leased, message._postponement(leased))
@@ -311,7 +311,9 @@ class MessageDispatcher(Dispatcher):
             message, leased = self._running.pop(call), call.leased
             message._report = None
             if call.has_begun and leased.is_lost:
-                text = "a consumer has lost its lease, so a message may run twice queue=%r id=%d"
+                text = (
+                    "consumer lost its lease, so a message may be processed twice: queue=%r id=%d"
+                )
                 LOG.warning(text, self.name, message.id)
             if not call.has_begun:
                 self._end_message(message, leased, message._ending(leased, Ending.RELEASE))
@@ -321,7 +323,7 @@ class MessageDispatcher(Dispatcher):
                     self._set_late_after(late_after_s)
                 self._end_message(message, leased, message._ending(leased, Ending.DONE))
             elif not (call.was_interrupted and (call.stop.is_set() or leased.is_lost)):
-                text = "a message has failed queue=%r id=%d attempt=%d"
+                text = "message failed: queue=%r id=%d attempt=%d"
                 LOG.error(text, self.name, message.id, message.attempts, exc_info=failure)
                 self._end_message(message, leased, message._failure(leased, failure))
             elif leased.is_lost:  # the next claim counts the attempt

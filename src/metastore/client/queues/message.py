@@ -45,7 +45,9 @@ def read_attempt_record(note: bytes) -> AttemptRecord:
         counts = (past.attempts, past.interruptions, past.rejections)
         if all(0 <= count <= INT64_MAX for count in counts):
             return past
-    return AttemptRecord(failures=(FailedAttempt(attempt=0, reason="its history is malformed"),))
+    return AttemptRecord(
+        failures=(FailedAttempt(attempt=0, reason="the stored attempt record is malformed"),)
+    )
 
 
 def _note_of(past: AttemptRecord) -> bytes:
@@ -97,7 +99,10 @@ class BaseMessage(Holder, HasValue):
     """The part that the messages of the threaded and the asyncio client share."""
 
     _kind = "message"
-    _not_held = "this message has ended, or was taken before a fork; take the next one"
+    _not_held = (
+        "this message is already done, failed or released, or was taken before a fork; take the "
+        "next one"
+    )
 
     queue: str
     """The name of the queue."""
@@ -194,7 +199,10 @@ class BaseMessage(Holder, HasValue):
 
     def _on_settled(self, ending: Settle) -> None:
         if ending.ending == Ending.DEAD:
-            text, past = "a message is dead queue=%r id=%d attempts=%d: %.200s", self._past
+            text, past = (
+                "message moved to dead letters: queue=%r id=%d attempts=%d reason=%.200s",
+                self._past,
+            )
             LOG.error(text, self.queue, self.id, past.attempts, past.reason)
 
     async def _settle(self, leased: LeasedKey, ending: Settle) -> None:
@@ -228,7 +236,10 @@ class BaseMessage(Holder, HasValue):
                 await self._finish(leased)
             except (Unavailable, OutcomeUnknown, LeaseLost) as problem:
                 # The work is done, so an exception would only end the loop of the worker.
-                text = "a message may run again, as its end is unconfirmed queue=%r id=%d: %s"
+                text = (
+                    "cannot confirm that a message is done, so it may be processed again: "
+                    "queue=%r id=%d error=%s"
+                )
                 LOG.warning(text, self.queue, self.id, problem)
             return
         with suppress(OperationalError, ClientClosed):  # the caller gets the error of the block
@@ -239,9 +250,11 @@ class BaseMessage(Holder, HasValue):
         if leased is None or leased not in leased.lease.leased_keys or sys.is_finalizing():
             return
         leased.abandon()
-        text = f"the {self._kind} {self.id} was dropped while it was held, which releases it"
+        text = f"{self._kind} {self.id} was garbage collected while held, and was released"
         LOG.warning("%s", text)
-        warnings.warn(f"{text}; keep the object, or use `with`", ResourceWarning, stacklevel=2)
+        warnings.warn(
+            f"{text}; keep a reference to it, or use `with`", ResourceWarning, stacklevel=2
+        )
 
 
 class QueueMessage(BaseMessage):

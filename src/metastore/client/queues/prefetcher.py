@@ -151,7 +151,7 @@ class Prefetcher:
                 try:
                     self._step()
                 except OperationalError as error:
-                    LOG.warning("cannot take or end messages; trying again: %s", error)
+                    LOG.warning("cannot take or settle messages, retrying: error=%s", error)
                     with self._changed:
                         self._has_outage = True
                         self._changed.notify_all()
@@ -160,7 +160,7 @@ class Prefetcher:
         except ClientClosed:
             pass
         except Exception as error:
-            LOG.exception("the thread that takes messages has failed")
+            LOG.exception("prefetcher thread failed")
             self._on_error(error)
         finally:
             self._withdraw(set(self._presences))
@@ -194,7 +194,7 @@ class Prefetcher:
             self._taking = queues[0] if capacity else None
         done = [message for message, outcome in ended.items() if outcome == "done"]
         for lost in (message for message in done if not message.is_held):
-            text = "the lease of a message has ended, so it can run again queue=%r id=%d"
+            text = "message lease lost, so the message may be processed again: queue=%r id=%d"
             LOG.warning(text, lost.queue, lost.id)
         _return_unfinished(ended)
         self._unconfirmed += done
@@ -280,7 +280,9 @@ class Prefetcher:
                 write()
                 return
             self._check_store()
-        LOG.warning("the store refuses the keys of a worker, which continues; is the store full?")
+        LOG.warning(
+            "cannot write the worker's keys, continuing without them; the store may be full"
+        )
 
 
 def _return_unfinished(ended: Mapping[QueueMessage, Outcome]) -> None:

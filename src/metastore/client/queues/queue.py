@@ -142,7 +142,9 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
                     raise
                 if not has_warned:
                     has_warned = True
-                    LOG.warning("waiting for the cluster queue=%r: %s", self._rules.name, error)
+                    LOG.warning(
+                        "waiting for the cluster: queue=%r error=%s", self._rules.name, error
+                    )
             await backend.sleep(RETRY_S)
 
     async def _take_until(
@@ -223,7 +225,7 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
             isinstance(one, kind) and one._backend.renewer is self._backend.renewer
             for one in objects
         ):
-            raise InvalidRequest(f"{argument} must be a list of {kind.__name__}s of this client")
+            raise InvalidRequest(f"{argument} must be a list of {kind.__name__}s from this client")
 
     async def _count(self) -> int:
         counts = [

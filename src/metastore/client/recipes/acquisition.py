@@ -74,7 +74,10 @@ class BaseAcquisition(Contender):
             if await super()._wait(leased, view, self._entered_at + LONG_WAIT_S):
                 return True
             # Not an error, because a thread of a pool may hold the lock for another request.
-            LOG.warning("a caller waits for a lock that it has not released name=%r", self._name)
+            LOG.warning(
+                "possible deadlock, caller is waiting for a lock that it already holds: name=%r",
+                self._name,
+            )
         has_won = await super()._wait(leased, view, deadline)
         if has_won and self._backend.now() - self._entered_at >= LONG_WAIT_S:
             # The label has the time of the request, which is too early as the start of the hold.
@@ -97,7 +100,7 @@ class BaseAcquisition(Contender):
             )
         if not holder:
             return await super()._timed_out()
-        advice = "try again later, or end that process if it hangs"
+        advice = "try again later, or stop that process if it is hung"
         return TimedOut(f"{self._not_free_text()}: {holder}; {advice}")
 
     async def _leave_block(self, error: object) -> None:

@@ -29,7 +29,7 @@ RESERVED = PREFIX_OF_KIND["barrier"]
 class _Party(Contender):
     """One call of `wait`."""
 
-    _kind = "place at the barrier"
+    _kind = "barrier participant"
     _role = "barrier"
     _protects_work = False
     _is_loss_logged = False  # `wait` raises an error

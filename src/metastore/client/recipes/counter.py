@@ -24,7 +24,7 @@ class BaseCounter(ProcessBound):
         try:
             return int(items[0].value) if items else 0
         except ValueError:
-            text = f"the value of {self._key!r} is no whole number: {items[0].value[:60]!r}"
+            text = f"the value of {self._key!r} is not an integer: {items[0].value[:60]!r}"
             raise InvalidRequest(text) from None
 
     async def _add(self, amount: int) -> int:

@@ -23,7 +23,7 @@ class BaseElection(Contender):
     """The part that the elections of the threaded and the asyncio client share."""
 
     _kind = _role = "election"
-    _not_held = "this candidate does not lead; call campaign() first"
+    _not_held = "this candidate is not the leader; call campaign() first"
 
     def __init__(
         self,

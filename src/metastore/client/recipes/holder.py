@@ -29,7 +29,7 @@ def with_headroom(operation: Operation) -> Operation:
             return structs.replace(operation, uses_headroom=True)
         case Put(key=key, value=value, lease=lease, flags=flags):
             return ExtendedPut(key, value, lease, flags | Flag.HEADROOM, ttl_s=0)
-    raise TypeError(f"a {type(operation).__name__} is no put")
+    raise TypeError(f"a {type(operation).__name__} is not a put")
 
 
 def deletion_of(leased: LeasedKey) -> Operation:
@@ -103,8 +103,8 @@ class Holder(ProcessBound):
             with self._renewer.lock:
                 if self._own(self._leased) is not None:
                     raise ClientMisused(
-                        f"this {self._kind} is already held or requested; give each thread and "
-                        "each task an object of its own"
+                        f"this {self._kind} is already held or requested; use a separate object "
+                        "for each thread or task"
                     )
                 self._leased = leased
             if self._on_lost is not None:

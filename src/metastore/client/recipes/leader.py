@@ -62,7 +62,7 @@ class BaseLeadership(Generic[Lost]):
         """
         self._leased.check()
         if self._must_stop:
-            raise LeaseLost(self._leased.lease.id, "the leader was asked to stop")
+            raise LeaseLost(self._leased.lease.id, "the leader was told to stop")
 
 
 class Leadership(BaseLeadership[Signal]):
@@ -112,7 +112,7 @@ class BaseCampaign(BaseElection, ABC):
                     return
                 except (Exception, SystemExit):  # SystemExit would end the thread without a trace
                     self._check_running()
-                    LOG.exception("the work of a leader has failed name=%r", self._name)
+                    LOG.exception("leader function failed: name=%r", self._name)
                     await self._backend.sleep(RETRY_S)
 
     async def _win(self, deadline: float) -> None:
@@ -128,9 +128,9 @@ class BaseCampaign(BaseElection, ABC):
             except (LeaseLost, Unavailable, OutcomeUnknown) as error:
                 self._check_running()
                 if deadline - self._backend.now() <= RETRY_S:
-                    text = f"no election for {self._name!r} within {limit_s:g} s: {error}"
+                    text = f"not elected leader of {self._name!r} within {limit_s:g} s: {error}"
                     raise TimedOut(text) from error
-                text = "waiting for the election failed, trying again name=%r: %s"
+                text = "campaign failed, retrying: name=%r error=%s"
                 log(text, self._name, error)
                 log = LOG.debug  # an outage is reported once
                 await self._backend.sleep(RETRY_S)
@@ -198,7 +198,9 @@ class ThreadedCampaign(BaseCampaign):
     async def _work(self, leadership: Leadership) -> Any:
         if inspect.iscoroutine(result := self._function(leadership)):
             result.close()
-            raise InvalidRequest("work returned a coroutine, which needs the client metastore.aio")
+            raise InvalidRequest(
+                "work returned a coroutine, which requires the metastore.aio client"
+            )
         return result
 
 
@@ -232,7 +234,7 @@ class Leader(BaseLeader):
         super().__init__(campaign)
         campaign._renewer.check_open()
         if not campaign._renewer.environment.has_threads:
-            raise ClientMisused("a simulated cluster has no threads; use lead()")
+            raise ClientMisused("a simulated cluster does not support threads; use lead()")
         self._thread = threading.Thread(
             target=lambda: run(campaign.lead_until_stopped()), name="metastore-lead", daemon=True
         )
@@ -290,7 +292,7 @@ class AsyncCampaign(BaseCampaign):
 
     async def _work(self, leadership: AsyncLeadership) -> Any:
         if not inspect.isawaitable(result := self._function(leadership)):
-            raise InvalidRequest("work has run as a plain function; define it with `async def`")
+            raise InvalidRequest("work did not return an awaitable; define it with `async def`")
         working = asyncio.ensure_future(result)
         losing = asyncio.ensure_future(leadership.lost.wait())
         cancellation = None

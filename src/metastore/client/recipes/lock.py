@@ -138,7 +138,7 @@ class BaseLock(ProcessBound, Generic[Held]):
 def _wait_limit(blocking: bool, timeout_s: float | None) -> float | None:
     check_flag("blocking", blocking)
     if not blocking and timeout_s is not None:
-        raise InvalidRequest("blocking=False and timeout_s exclude each other; give one of them")
+        raise InvalidRequest("blocking=False and timeout_s are mutually exclusive")
     return timeout_s if blocking else 0
 
 

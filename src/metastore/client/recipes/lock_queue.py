@@ -33,7 +33,7 @@ class QueueView:
         for position, participant in enumerate(self.participants):
             if (participant.key, participant.create_revision) == (key, revision):
                 return self.participants[:position]
-        raise LeaseLost(lease_id, "it ended while waiting in the queue; its key is gone")
+        raise LeaseLost(lease_id, "its key was deleted while waiting in the queue")
 
 
 class LockQueue:

@@ -120,7 +120,9 @@ class _Copy(ProcessBound, ForkAware, Mapping[str, KeyValue]):
 
     def _read(self, read: Callable[[Items], T]) -> T:
         if self._is_closed:
-            raise ClientMisused("this mirror is closed; for a copy, keep dict(mirror.items())")
+            raise ClientMisused(
+                "this mirror is closed; to keep a copy, call dict(mirror.items()) before closing it"
+            )
         self._seen = self._newest
         return read(self._items)
 
@@ -296,7 +298,10 @@ class Mirror(_Copy):
         self._follow_fork()
         with self._lock:
             if self._is_updating:
-                raise ClientMisused("a signal handler interrupted this mirror; use it later")
+                raise ClientMisused(
+                    "a signal handler interrupted an update of this mirror; access it after the "
+                    "handler returns"
+                )
             try:
                 self._is_updating = True
                 await self._catch_up()
@@ -398,7 +403,7 @@ class AsyncMirror(_Copy, AsyncOnly):
 def _check_key(key: str) -> None:
     """Without this check, a key in bytes would only seem to be missing."""
     if not isinstance(key, str):
-        raise InvalidRequest(f"the key of a mirror is text without the prefix, not {key!r:.60}")
+        raise InvalidRequest(f"a mirror key must be a str without the prefix, not {key!r:.60}")
 
 
 def _differences(old: Items, new: Items, revision: int) -> Iterator[Event]:

@@ -42,7 +42,9 @@ class BaseRegistration(Holder):
     """The part that the registrations of the threaded and the asyncio client share."""
 
     _kind = "registration"
-    _not_held = "this registration was closed, or made before a fork; register the worker again"
+    _not_held = (
+        "this registration was closed, or was created before a fork; register the worker again"
+    )
     _protects_work = False
 
     def __init__(self, backend: Backend, key: bytes, value: bytes, ttl_s: int) -> None:
@@ -83,7 +85,7 @@ class BaseRegistration(Holder):
     def _on_loss(self, leased: LeasedKey) -> None:
         if not (self._is_returning or self._renewer.is_closing):
             self._is_returning = True
-            LOG.warning("a worker has lost its registration and will return key=%r", self._key)
+            LOG.warning("worker lost its registration, registering again: key=%r", self._key)
             # A weak reference, because the renewer unpins a worker that this client has replaced.
             self._renewer.start(partial(_return, weakref.ref(self), leased))
 
@@ -132,7 +134,7 @@ async def _return(reference: "weakref.ref[BaseRegistration]", leased: LeasedKey)
     former_lease = leased.lease.id if leased.lease.lost_reason else 0
     while (worker := reference()) and leased.is_wanted and not worker._renewer.is_closing:
         if await worker._try_to_return(leased, former_lease):
-            LOG.warning("a worker has announced itself again key=%r", worker._key)
+            LOG.warning("worker registered again: key=%r", worker._key)
             return
         del worker
         await pause(leased.lease.now() + RETRY_S)
@@ -207,7 +209,7 @@ class BaseRegistry(ProcessBound):
         """Returns a registration that is not open yet."""
         ttl_s = to_ttl(ttl_s)
         if not isinstance(worker, str) or "/" in worker:
-            raise InvalidRequest(f"worker must be text without a slash, not {worker!r:.60}")
+            raise InvalidRequest(f"worker must be a str without a slash, not {worker!r:.60}")
         key = self._backend.namespace.whole_key(self._prefix + to_name(worker, "worker"))
         return kind(self._backend, key, to_bytes(value, "value"), ttl_s)
 

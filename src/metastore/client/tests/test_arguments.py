@@ -32,40 +32,43 @@ from metastore.transport.protocol.operations import Put
 from metastore.transport.protocol.results import Code
 
 CALLS = [
-    (lambda client: client.lease(0.5), "ttl_s must be a whole number of seconds, at least 1"),
+    (lambda client: client.lease(0.5), "ttl_s must be an integer number of seconds, at least 1"),
     (lambda client: client.lease(-1), r"ttl_s .* not -1 \(int\)"),
     (lambda client: client.lease("10"), r"ttl_s .* not '10' \(str\)"),
-    (lambda client: client.lease(10, -7), "lease_id must be a whole number"),
+    (lambda client: client.lease(10, -7), "lease_id must be an integer"),
     (lambda client: client.watch("a", start_revision=-1), "start_revision must be"),
-    (lambda client: client.watch("a", "b", prefix=True), "prefix and range_end exclude"),
+    (lambda client: client.watch("a", "b", prefix=True), "prefix and range_end are mutually"),
     (lambda client: client.lock("a", lease=5), r"lease must be the result of client.lease\(\)"),
     (lambda client: client.election("a", lease=5), "lease must be the result of"),
     (lambda client: client.scan("a", revision=1.5), "revision must be"),
-    (lambda client: client.scan("a", "b", prefix=True), "prefix and range_end exclude"),
+    (lambda client: client.scan("a", "b", prefix=True), "prefix and range_end are mutually"),
 ]
 UNCHECKED: Any = "no"  # not a bool, but true in an `if`
 BLOCKING_CALLS = [
     *CALLS,
-    (lambda client: client.get("a\ud800"), r"key must be text that UTF-8 can encode"),
+    (lambda client: client.get("a\ud800"), r"key must be encodable as UTF-8"),
     (lambda client: client.range("a", prefix=UNCHECKED), r"prefix must be True or False, not 'no'"),
     (lambda client: client.delete("a", prefix=UNCHECKED), r"prefix must be True or False"),
     (lambda client: client.admin.move_leader("2"), r"node_id must be .* not '2' \(str\)"),
     (lambda client: client.put(1, "1"), "key must be bytes or str"),
-    (lambda client: client.put("a"), "value is missing; give one, or ignore_value=True"),
+    (lambda client: client.put("a"), "value is missing"),
     (lambda client: client.pipeline().put("a", None), "value is missing"),
     (lambda client: client.put("a", 1), r"value must be bytes or str, not 1 \(int\)"),
-    (lambda client: client.put("a", "1", lease="x"), "lease must be a Lease or its id, not a str"),
+    (lambda client: client.put("a", "1", lease="x"), "lease must be a Lease .* not a str"),
     (lambda client: client.get("a", revision=None), r"revision must be .* not None"),
     (lambda client: client.get("a", timeout_s="5"), r"timeout_s must be .* not '5' \(str\)"),
     (lambda client: client.get("a", level=3), "level must be one of linearizable"),
     (lambda client: client.range("a", limit=True), r"limit must be .* not True \(bool\)"),
     (lambda client: client.range("a", max_mod_revision=1 << 63), "max_mod_revision must be"),
     (lambda client: client.range("a", sort_order="up"), "sort_order must be one of none"),
-    (lambda client: client.delete_range("a", "b", prefix=True), "prefix and range_end exclude"),
+    (
+        lambda client: client.delete_range("a", "b", prefix=True),
+        "prefix and range_end are mutually",
+    ),
     (lambda client: client.admin.compact("3"), "revision must be"),
     (
         lambda client: client.txn(version("a") == 0, ops.put("a", "1")),
-        "success must be a list of operations, not one",
+        "success must be a list of operations, not a single",
     ),
     (lambda client: client.txn(version("a") == 0, [], ["x"]), r"failure\[0\] must be an operation"),
     (lambda client: client.txn("a"), "compares must be a comparison"),
@@ -107,7 +110,7 @@ def test_a_client_refuses_a_timeout_that_is_not_a_positive_number(
 def test_a_call_with_an_expired_time_limit_raises_an_operational_error(cluster: Any) -> None:
     with Client(cluster.leader.address) as client, pytest.raises(OperationalError) as e:
         client.get("a", timeout_s=-0.1)
-    assert "its time limit ended before it could be sent" in str(e.value)
+    assert "before the request could be sent" in str(e.value)
 
 
 def test_programming_errors_are_not_operational_errors(cluster: Any) -> None:
@@ -161,7 +164,7 @@ def test_the_error_suggests_a_wrong_port_if_an_endpoint_sends_an_invalid_reply()
         client = Client(f"127.0.0.1:{port - 1}", timeout_s=0.5)
         with (
             client,
-            pytest.raises(Unavailable, match=r"invalid reply .*; is the port of the node right"),
+            pytest.raises(Unavailable, match=r"invalid reply .*; check .* port"),
         ):
             client.get("a")
         node.join()
@@ -178,7 +181,7 @@ def test_the_error_suggests_a_wrong_port_if_another_program_closes_the_connectio
         program = threading.Thread(target=hang_up_once)
         program.start()
         client = Client(f"127.0.0.1:{listener.getsockname()[1] - 1}", timeout_s=0.5)
-        with client, pytest.raises(Unavailable, match="is this the right port"):
+        with client, pytest.raises(Unavailable, match="check the port"):
             client.get("a")
         program.join()
 
@@ -191,7 +194,7 @@ def test_the_error_suggests_a_wrong_port_if_the_endpoint_never_answers(
     with zmq.Context() as context, context.socket(zmq.ROUTER) as peer:
         port = peer.bind_to_random_port("tcp://127.0.0.1")
         client = Client(f"127.0.0.1:{port - 1}", timeout_s=0.5)
-        with client, pytest.raises(Unavailable, match="is the port of the node right"):
+        with client, pytest.raises(Unavailable, match="check .* port"):
             client.get("a")
 
 

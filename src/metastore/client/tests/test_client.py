@@ -91,7 +91,7 @@ def test_without_a_session_a_write_without_an_answer_is_unknown_and_never_repeat
 ) -> None:
     cluster.leader.script.append(act)
     with client_of(cluster.leader, timeout_s=ARRIVES_S, use_sessions=False) as client:
-        with pytest.raises(OutcomeUnknown, match="read the keys before repeating"):
+        with pytest.raises(OutcomeUnknown, match="read the keys"):
             client.put("a", "1")
         client.get("a", timeout_s=5)  # a repeated write would arrive before this read
     writes = [ops for _, ops in cluster.leader.requests if type(ops[0]) is Put]
@@ -128,7 +128,7 @@ def test_a_write_that_was_never_sent_ends_as_unavailable_and_names_the_endpoint(
 def test_the_timeout_error_reports_a_missing_leader(make_cluster: Any) -> None:
     cluster = make_cluster(1, leader_id=0)
     client = client_of(cluster[1], timeout_s=0.2)
-    with client, pytest.raises(Unavailable, match="know no leader"):
+    with client, pytest.raises(Unavailable, match="has no leader"):
         client.put("a", "1")
     assert cluster[1].requests == []
 
@@ -186,7 +186,7 @@ def test_an_invalid_request_raises_an_error_and_is_not_repeated(cluster: Any) ->
     [
         ([], "at least one"),
         ([schema.put(b"a", b"")] * schema.OPERATIONS_MAX, "too many"),
-        ([schema.put(b"a", bytes(schema.REQUEST_BYTES_MAX))], "store a large value in several"),
+        ([schema.put(b"a", bytes(schema.REQUEST_BYTES_MAX))], "split large values"),
     ],
 )
 def test_a_request_beyond_the_limits_is_refused_before_it_is_sent(

@@ -173,32 +173,32 @@ GOOD = (1, "voter", "member", "a", "b", "c", "d", 5, 0, "", "", "")
 )
 def test_a_malformed_member_list_is_refused(cluster: Any, answer: Any) -> None:
     cluster.answers[ListMembers] = answer
-    with client_of(cluster.leader) as client, pytest.raises(WrongVersion, match="cannot be read"):
+    with client_of(cluster.leader) as client, pytest.raises(WrongVersion, match="cannot decode"):
         client.admin.members()
 
 
 def test_a_malformed_reply_to_move_leader_leaves_the_outcome_unknown(cluster: Any) -> None:
     cluster.answers[MoveLeader] = [0, "2"]
-    with client_of(cluster.leader) as client, pytest.raises(OutcomeUnknown, match="cannot be read"):
+    with client_of(cluster.leader) as client, pytest.raises(OutcomeUnknown, match="cannot decode"):
         client.admin.move_leader()
 
 
 @pytest.mark.parametrize(
     ("make", "words"),
     [
-        (lambda: m.remove(0), r"node_id must be a whole number, at least 1, not 0"),
-        (lambda: m.promote(1 << 64), "node_id must be a whole number, at most"),
+        (lambda: m.remove(0), r"node_id must be an integer, at least 1, not 0"),
+        (lambda: m.promote(1 << 64), "node_id must be an integer, at most"),
         (lambda: m.add(4, "h4:1", role="king"), "one of voter, learner, not 'king'"),
         (lambda: m.add(4, "h4:1", priority=1001), "at most 1000, not 1001"),
         (lambda: m.add(4, "http://h4:1"), "must look like HOST or HOST:PORT"),
         (lambda: m.add(4, "*:1"), "not a wildcard"),
         (lambda: m.update(4), "nothing to update"),
         (lambda: m.update(4, address=""), "not a host name"),
-        (lambda: m.change_of([], force=False), "0 changes at once"),
-        (lambda: m.change_of([m.remove(1)] * (CHANGES_MAX + 1), force=False), "17 changes at once"),
-        (lambda: m.move_of(-1), "node_id must be a whole number, at least 0"),
-        (lambda: m.move_of("2"), "node_id must be a whole number, at least"),
-        (lambda: m.remove("2"), "node_id must be a whole number, at least"),
+        (lambda: m.change_of([], force=False), "got 0"),
+        (lambda: m.change_of([m.remove(1)] * (CHANGES_MAX + 1), force=False), "got 17"),
+        (lambda: m.move_of(-1), "node_id must be an integer, at least 0"),
+        (lambda: m.move_of("2"), "node_id must be an integer, at least"),
+        (lambda: m.remove("2"), "node_id must be an integer, at least"),
     ],
 )
 def test_invalid_member_changes_are_refused_before_sending(make: Any, words: str) -> None:

@@ -72,7 +72,7 @@ def test_a_python_comparison_is_encoded_as_a_transaction_condition(
 
 
 def test_a_comparison_cannot_be_used_as_a_boolean() -> None:
-    with pytest.raises(TypeError, match="decided by the cluster"):
+    with pytest.raises(TypeError, match="no truth value"):
         bool(value("k") == b"x")
 
 

@@ -83,7 +83,7 @@ def test_copying_or_pickling_a_client_in_use_raises_a_clear_error(cluster: Any) 
         client.put("a", "1")
         for bound in (client, client.lock("a"), client.pipeline().get("a")):
             for way in WAYS:
-                with pytest.raises(TypeError, match="make a new Client where you need it"):
+                with pytest.raises(TypeError, match="create a new Client"):
                     way(bound)
 
 

@@ -226,7 +226,7 @@ def test_a_pipeline_refuses_requests_after_its_block(cluster: Any) -> None:
     with Client(cluster.leader.address) as client:
         with client.pipeline() as pipeline:
             pipeline.put("a", "1")
-        with pytest.raises(ClientMisused, match="make a new pipeline"):
+        with pytest.raises(ClientMisused, match="new pipeline"):
             pipeline.put("b", "1")
 
 

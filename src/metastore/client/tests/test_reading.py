@@ -23,11 +23,11 @@ def test_known_nodes_and_their_statuses_are_available_without_a_leader(
         cluster[2].stop()
         silent = client.admin.status(timeout_s=0.3)[2]
         assert (silent.node_id, silent.state, silent.details) == (2, "unreachable", None)
-        assert "no answer within 0." in silent.error
+        assert "no reply within 0." in silent.error
 
 
 def test_known_nodes_raises_unavailable_if_no_node_answers(unused_address: str) -> None:
-    with Client(unused_address) as client, pytest.raises(Unavailable, match="no node answered"):
+    with Client(unused_address) as client, pytest.raises(Unavailable, match="no node replied"):
         client.admin.known_nodes(timeout_s=0.2)
 
 
@@ -37,7 +37,7 @@ def test_a_scan_raises_compacted_if_its_revision_is_compacted_meanwhile(cluster:
         scan = client.scan(b"\0", b"\0")
         next(scan)
         client.put("0039", "new")  # the fake cluster compacts old revisions at once
-        with pytest.raises(Compacted, match=r"revision 41 was compacted .* begin again"):
+        with pytest.raises(Compacted, match=r"revision 41 was compacted .* restart"):
             list(scan)
 
 
@@ -60,7 +60,7 @@ def test_a_range_with_a_too_large_reply_fails_but_a_scan_reads_smaller_pages(
         client.batch([schema.put(b"a%04d" % number, b"small") for number in range(60)])
         for number, value in enumerate(values):
             client.put(b"b%04d" % number, value)
-        with pytest.raises(ResponseTooLarge, match="read with a limit"):
+        with pytest.raises(ResponseTooLarge, match="a limit"):
             client.range(b"\0", b"\0")
         found = list(client.scan(b"\0", b"\0"))
     assert [kv.value for kv in found[60:]] == values

@@ -39,14 +39,14 @@ def test_every_way_to_store_a_value_takes_json(simulated: SimulatedCluster, valu
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        ({"json": [object()]}, "json cannot be stored: the type object"),
-        ({"json": b"{}"}, "JSON has no bytes"),
-        ({"json": Box(b"")}, "JSON has no bytes"),
-        ({"json": Box(float("inf"))}, "json cannot be stored"),
-        ({"json": float("nan")}, "json cannot be stored"),
-        ({"json": "\udcff"}, "json cannot be stored"),
-        ({"json": None, "value": ""}, "exclude each other"),
-        ({"value": {"a": 1}}, r"json=\.\.\. stores other objects"),
+        ({"json": [object()]}, "cannot serialize .* the type object"),
+        ({"json": b"{}"}, "not JSON serializable"),
+        ({"json": Box(b"")}, "not JSON serializable"),
+        ({"json": Box(float("inf"))}, "cannot serialize"),
+        ({"json": float("nan")}, "cannot serialize"),
+        ({"json": "\udcff"}, "cannot serialize"),
+        ({"json": None, "value": ""}, "mutually exclusive"),
+        ({"value": {"a": 1}}, r"use json="),
     ],
 )
 def test_a_value_that_cannot_be_stored_is_refused(arguments: Any, message: str) -> None:
@@ -76,7 +76,7 @@ def test_json_checks_the_expected_type(simulated: SimulatedCluster) -> None:
     client.batch([ops.put("number", json=3), ops.put("flag", json=True)])
     assert repr((client.get("number").json(int), client.get("number").json(float))) == "(3, 3.0)"
     for key, kind in (("number", dict), ("number", list[int]), ("flag", int)):
-        with pytest.raises(ValueError, match=f"the value is not a {kind.__name__}"):
+        with pytest.raises(ValueError, match=f"not of type {kind.__name__}"):
             client.get(key).json(kind)
 
 

@@ -163,7 +163,7 @@ def test_a_watch_that_is_not_accepted_in_time_raises_unavailable_and_is_cancelle
     node = cluster.leader
     node.answers_watches = False
     with client_of(node) as client:
-        with pytest.raises(Unavailable, match="no node serves the watch"):
+        with pytest.raises(Unavailable, match="no node is serving the watch"):
             client.watch("a", timeout_s=0.1)
         client.get("a")
         canceled = envelope.Cancel(watches(node)[0].request_id)
@@ -268,7 +268,7 @@ def test_a_waiting_reader_gets_unavailable_once_when_the_client_is_closed(cluste
         (("",), {}, "key must not be empty"),
         (("a",), {"start_revision": -1}, "at least 0, not -1"),
         (("a",), {"filters": ["lease"]}, "of put, delete, not 'lease'"),
-        (("a", "b"), {"prefix": True}, "exclude each other"),
+        (("a", "b"), {"prefix": True}, "mutually exclusive"),
     ],
 )
 def test_a_watch_with_invalid_arguments_is_refused_before_sending(

@@ -10,7 +10,7 @@ from metastore.health.rules import RULES
 from metastore.health.verdict import Health, judge, judge_node, why_not_alive
 
 NOW = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
-NO_ANSWER = {"error": {"code": "no_reply", "message": "no answer within 0.5 s"}}
+NO_ANSWER = {"error": {"code": "no_reply", "message": "no reply within 0.5 s"}}
 
 
 def cluster(**changes: Any) -> dict[int, dict[str, Any]]:

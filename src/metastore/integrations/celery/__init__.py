@@ -18,7 +18,9 @@ docs/decisions/0038-celery.md has the reasons.
 try:
     import metastore.integrations.celery_plugin  # noqa: F401  (registers the scheme)
 except ModuleNotFoundError as error:
-    raise ImportError("this module needs Celery: pip install 'metastore-raft[celery]'") from error
+    raise ImportError(
+        "this module requires Celery: pip install 'metastore-raft[celery]'"
+    ) from error
 
 from metastore.integrations.celery.beat import LeaderScheduler
 

@@ -64,7 +64,7 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]
 
     @property
     def info(self) -> str:
-        return "    . sends only while it leads"
+        return "    . sends tasks only while it is the leader"
 
     def _lead(self, runs: LastRuns) -> None:
         self.app.set_current()
@@ -74,7 +74,7 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]
                 entry.last_run_at = runs.times[name].astimezone(self.app.timezone)
         # The wait for the first run of a new entry must not begin again at each hand-over.
         runs.record({name: one.last_run_at for name, one in self.schedule.items()}, self.schedule)
-        self.logger.info("beat: This process leads now.")
+        self.logger.info("beat: This process is now the leader.")
         while not runs.lost.wait(max(super().tick() or 0, 0)):
             pass
 
@@ -88,4 +88,6 @@ def replace_default_scheduler(sender: Service) -> None:
         entries = dict(sender.scheduler.schedule)  # with their last runs under another broker
         sender.scheduler.close()
         sender.scheduler = LeaderScheduler(sender.app, entries, sender.max_interval, lazy=True)
-        sender.scheduler.logger.info("beat: Using LeaderScheduler in place of the default.")
+        sender.scheduler.logger.info(
+            "beat: Using LeaderScheduler instead of the default scheduler."
+        )

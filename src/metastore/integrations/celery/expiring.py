@@ -160,11 +160,11 @@ class ExpiringQueues:
                     sweep_at = time.monotonic() + SWEEP_S
                     self._sweep(store)
             except OperationalError as error:
-                LOG.warning("cannot renew or delete expiring queues; trying again: %s", error)
+                LOG.warning("cannot renew or delete expiring queues, retrying: error=%s", error)
             except ClientClosed:
                 return
             except Exception:  # without this thread, a queue would expire despite its consumer
-                LOG.exception("the renewal of expiring queues has failed, and continues")
+                LOG.exception("renewal of expiring queues failed, retrying")
             stop.wait(TICK_S)
 
     def _sweep(self, store: Client) -> None:

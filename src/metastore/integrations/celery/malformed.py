@@ -76,7 +76,9 @@ def _check_call(headers: dict[str, Any], body: Sequence[object]) -> None:
         raise ValueError("the task has no id")
     kinds = (list | tuple, dict, dict | None)
     if len(body) != len(kinds) or not all(map(isinstance, body, kinds)):
-        raise ValueError("the body must contain the arguments, the keywords and a dict or null")
+        raise ValueError(
+            "the body must contain the arguments, the keyword arguments and a dict or null"
+        )
 
 
 def _check_fields(fields: dict[str, Any]) -> None:

@@ -36,7 +36,7 @@ def through_outage(what: str, call: Callable[[], T]) -> T:
         except (Unavailable, OutcomeUnknown) as error:
             if not running_request():
                 state.maybe_shutdown()  # the event loop of a worker must still obey signals
-            LOG.warning("cannot %s; trying again: %s", what, error)
+            LOG.warning("cannot %s, retrying: error=%s", what, error)
             time.sleep(RETRY_S)
 
 

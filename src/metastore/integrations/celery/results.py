@@ -128,7 +128,7 @@ class ResultBackend(KeyValueStoreBackend):  # type: ignore[misc]
             if request is None:
                 raise
             # In a worker, the error would drop a task before its run, or end the main process.
-            LOG.error("the state %s of the task %s is not stored: %s", state, task_id, error)
+            LOG.error("cannot store task state: state=%s id=%s error=%s", state, task_id, error)
         return result
 
     def _is_success(self, stored: bytes) -> bool:
@@ -258,7 +258,7 @@ class ResultBackend(KeyValueStoreBackend):  # type: ignore[misc]
             )
             is_complete = size.items and parts.count == int(size.items[0].value) + added.count
         except (RequestRefused, ValueError) as error:
-            LOG.error("the body of the chord %s will not run: %s", request.group, error)
+            LOG.error("chord body will not run: group=%s error=%s", request.group, error)
             return
         if is_complete:
             self._finish_chord(request, chord)
@@ -274,10 +274,10 @@ class ResultBackend(KeyValueStoreBackend):  # type: ignore[misc]
             if values is not None:
                 body.delay(values)
         except ChordError as error:
-            LOG.exception("the chord %s has failed: %r", request.group, error)
+            LOG.exception("chord failed: group=%s error=%r", request.group, error)
             self.chord_error_from_stack(body, error)
         except Exception as error:
-            LOG.exception("the chord %s has failed: %r", request.group, error)
+            LOG.exception("chord failed: group=%s error=%r", request.group, error)
             self.chord_error_from_stack(body, _chord_error(f"Join error: {error!r}", error))
 
     def _header_values(self, group_id: str, chord: bytes) -> list[Any] | None:

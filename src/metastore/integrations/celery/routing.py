@@ -78,7 +78,7 @@ def _binding_or_none(item: KeyValue) -> Binding | None:
 
 @functools.lru_cache(maxsize=1000)  # once, and not for each message
 def _warn_of_binding(key: bytes) -> None:
-    LOG.warning("ignoring a malformed binding; delete it key=%r", key)
+    LOG.warning("ignoring a malformed binding, which should be deleted: key=%r", key)
 
 
 class Exchange:
@@ -174,15 +174,15 @@ class Listener:
             try:
                 self._listen(on_message)
             except Compacted as error:
-                LOG.warning("a listener has missed messages key=%r", self._exchange.name)
+                LOG.warning("listener missed messages: key=%r", self._exchange.name)
                 self._revision = error.revision
             except OperationalError as error:
-                LOG.warning("cannot listen key=%r: %s", self._exchange.name, error)
+                LOG.warning("cannot listen, retrying: key=%r error=%s", self._exchange.name, error)
                 time.sleep(RETRY_S)
             except ClientClosed:
                 return
             except Exception:  # without this thread, a worker would obey no command
-                LOG.exception("a listener has failed, and continues key=%r", self._exchange.name)
+                LOG.exception("listener failed, retrying: key=%r", self._exchange.name)
                 time.sleep(RETRY_S)
 
     def _listen(self, on_message: Callable[[bytes], object]) -> None:

@@ -101,7 +101,12 @@ def _index(store: SharedStore, task_id: str, keys: Sequence[bytes], delay_s: flo
         try:
             store.leases.write(KEYS, days * DAY_S, write)
         except OperationalError as error:  # the task has been sent, so its sender must not fail
-            LOG.warning("only workers will remember a revoke of the task %s: %s", task_id, error)
+            LOG.warning(
+                "cannot index a countdown, so a revoke of the task will be kept only in the "
+                "workers' memory: id=%s error=%s",
+                task_id,
+                error,
+            )
 
 
 def _index_of(task_id: object) -> bytes:

@@ -78,7 +78,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         # A binding can still turn any other queue into a listener, which stores nothing.
         if not (options["auto_delete"] or options.get("exclusive")):
             for name in arguments.keys() - SUPPORTED_ARGUMENTS:
-                sending.warn_of_ignored(f"the argument {name} of a queue")
+                sending.warn_of_ignored(f"the queue argument {name}")
             transport.declare_expiry(queue)
 
     def _is_for_one_listener(self, queue: str, exchange: str) -> bool:
@@ -149,7 +149,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
                 self._publish(message, exchange, routing_key, timeout or TIMEOUT_S)
             except (Unavailable, OutcomeUnknown) as error:
                 # Celery would repeat a heartbeat in its event loop, and obey no signal meanwhile.
-                LOG.warning("cannot send events: %s", error)
+                LOG.warning("cannot send events: error=%s", error)
                 self._drops_events_until = time.monotonic() + EVENTS_PAUSE_S
 
     def _publish(
@@ -307,7 +307,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             message = self.Message(json.loads(value), channel=self)
             malformed.check_message(message)
         except Exception as error:  # a broadcast has no queue, and so no dead letters
-            LOG.error("ignoring a malformed broadcast value=%.200r: %r", value, error)
+            LOG.error("ignoring a malformed broadcast: value=%.200r error=%r", value, error)
         else:
             self._call(subscription, message)
 
@@ -321,7 +321,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         except Exception as error:
             if not malformed.is_caused_by_message(error):
                 raise
-            LOG.exception("the worker cannot handle a message queue=%r", subscription.queue)
+            LOG.exception("worker cannot handle a message: queue=%r", subscription.queue)
             reason = malformed.as_malformed(error, "Celery cannot handle the message")
             self._end(str(message.delivery_tag), reason)
         finally:

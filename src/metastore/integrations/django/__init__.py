@@ -19,7 +19,7 @@ try:
     from django.db import connections
     from django.utils.module_loading import import_string
 except ModuleNotFoundError as error:
-    raise ImportError("this module needs Django: pip install django") from error
+    raise ImportError("this module requires Django: pip install django") from error
 
 
 class Metastore(AppConfig):  # type: ignore[misc]

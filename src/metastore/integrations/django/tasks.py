@@ -58,7 +58,7 @@ try:
     )
     _json = import_module("django.utils.json" if django.VERSION >= (6,) else "django_tasks.utils")
 except ModuleNotFoundError as error:
-    raise ImportError("this module needs Django 6, or: pip install django-tasks") from error
+    raise ImportError("this module requires Django 6, or: pip install django-tasks") from error
 
 LOG = logging.getLogger("metastore.jobs")
 KEYS = "_tasks/"
@@ -118,7 +118,7 @@ def start_workers(
     """
     found = _tasks.task_backends[backend] if backend in _tasks.task_backends.settings else None
     if not isinstance(found, MetastoreBackend):
-        raise ImproperlyConfigured(f"TASKS[{backend!r}] must have {__name__}.MetastoreBackend")
+        raise ImproperlyConfigured(f"TASKS[{backend!r}] must use {__name__}.MetastoreBackend")
     if unknown := sorted(set(queues or ()) - found.queues):
         raise ImproperlyConfigured(f"add {unknown[0]!r} to the QUEUES of TASKS[{backend!r}]")
     return [
@@ -152,7 +152,8 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
         self._options, where = DEFAULTS | self.options, f"TASKS[{alias!r}]"
         if unknown := sorted(self.options.keys() - DEFAULTS.keys()):
             raise ImproperlyConfigured(
-                f"{where} has the option {unknown[0]!r}; the options are {', '.join(DEFAULTS)}"
+                f"{where} has an unknown option {unknown[0]!r}; the valid options are "
+                f"{', '.join(DEFAULTS)}"
             )
         ttl_s = self._options["result_ttl_s"]
         if type(ttl_s) not in (int, float) or not 1 <= ttl_s <= 3650 * DAY_S:
@@ -160,7 +161,7 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
         if type(self._options["enqueue_on_commit"]) is not bool:
             raise ImproperlyConfigured(f"enqueue_on_commit of {where} must be True or False")
         if not self.queues:
-            raise ImproperlyConfigured(f"the QUEUES of {where} must name all queues")
+            raise ImproperlyConfigured(f"the QUEUES of {where} must not be empty; list all queues")
 
     def enqueue(self, task: Any, args: Sequence[object], kwargs: dict[str, object]) -> Any:
         """Adds the task to its queue, and returns its TaskResult.
@@ -212,7 +213,11 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
         try:
             self._store.leases.write(KEYS, 2 ** min(days.bit_length(), 12) * DAY_S, write)
         except OperationalError as error:  # the task has been sent, so its sender must not fail
-            LOG.warning("a task has no result until it has finished id=%s: %s", result_id, error)
+            LOG.warning(
+                "cannot index a task, so get_result() will fail until it finishes: id=%s error=%s",
+                result_id,
+                error,
+            )
 
     def get_result(self, result_id: str) -> Any:
         """Returns the TaskResult. Raises TaskResultDoesNotExist, also if the result has expired."""
@@ -243,7 +248,7 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
     def _task(self, record: Record) -> Any:
         task = import_string(record["task"])
         if not isinstance(task, _base.Task):  # write access to a queue must not run any function
-            raise TypeError(f"{record['task']} is no task")
+            raise TypeError(f"{record['task']} is not a task")
         run_after = _time(record["run_after"])
         queue = record["queue"] if record["queue"] in self.queues else None  # since a deployment
         return task.using(
@@ -291,7 +296,7 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
 
         try:
             if len(starts) > STARTS_MAX:
-                raise WorkerLost(f"the worker of this task has ended or hung {STARTS_MAX} times")
+                raise WorkerLost(f"the worker running this task exited or hung {STARTS_MAX} times")
             result = self._result(result_id, record, task)
             _signals.task_started.send_robust(type(self), task_result=result)
             context = [_base.TaskContext(task_result=result)] if task.takes_context else []
@@ -338,13 +343,13 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
             try:
                 self._write(message, ttl_s, write)
             except InvalidRequest as error:
-                LOG.error("the result of a task is too large id=%s: %s", result_id, error)
+                LOG.error("task result is too large: id=%s error=%s", result_id, error)
                 record.update(
                     args=[], kwargs={}, value=None, error=record.get("error") or _described(error)
                 )
                 self._write(message, ttl_s, write)
         except RequestRefused as error:
-            LOG.error("the result of a task is not stored id=%s: %s", result_id, error)
+            LOG.error("cannot store task result: id=%s error=%s", result_id, error)
 
     def _write(self, message: ConsumedMessage, ttl_s: float, write: Callable[[int], T]) -> T:
         """Waits through an outage for as long as this worker holds the message."""
@@ -362,7 +367,7 @@ def _record_of(value: bytes) -> Record:
         for name in ("run_after", "enqueued_at"):
             _time(record[name])
     except (msgspec.ValidationError, ValueError, RecursionError) as error:
-        raise MalformedMessage(f"the message is not a task of Django: {error}") from error
+        raise MalformedMessage(f"the message is not a Django task: {error}") from error
     return record
 
 

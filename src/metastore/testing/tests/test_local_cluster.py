@@ -298,7 +298,7 @@ def test_a_cluster_with_a_secret_serves_only_its_own_clients() -> None:
     with LocalCluster(1, secret=True) as cluster:
         cluster.client().put("key", "value")
         stranger = Client(cluster.endpoints)
-        with stranger, pytest.raises(Unavailable, match="needs a URL with a token"):
+        with stranger, pytest.raises(Unavailable, match="URL with a token"):
             stranger.get("key", timeout_s=1)
         cluster.reset()
         assert cluster.client().get("key") is None

@@ -71,9 +71,9 @@ def test_an_impossible_action_says_why_and_changes_nothing(simulated: SimulatedC
     assert client.job("other").info() is None
     for job, error, text in (
         (client.job("other"), RequestRefused, "there is no job 'other'"),
-        (client.job("digest"), InvalidRequest, "give its kind"),
+        (client.job("digest"), InvalidRequest, "specify the kind"),
         (client.job("digest", kind="once"), RequestRefused, "remove it"),
-        (client.job("digest", kind="every"), RequestRefused, "not the record of a job"),
+        (client.job("digest", kind="every"), RequestRefused, "not contain a job record"),
     ):
         with pytest.raises(error, match=text):
             job.run_now()

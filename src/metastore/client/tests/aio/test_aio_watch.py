@@ -233,7 +233,7 @@ def test_a_watch_that_no_node_accepts_raises_unavailable_and_is_cancelled(cluste
     node.answers_watches = False
 
     async def body(client: aio.Client) -> None:
-        with pytest.raises(Unavailable, match="no node serves the watch"):
+        with pytest.raises(Unavailable, match="no node is serving the watch"):
             await anext(client.watch("a", timeout_s=0.1))
         await eventually(lambda: isinstance(node.watch_frames[-1], envelope.Cancel))
 

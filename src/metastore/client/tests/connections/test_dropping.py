@@ -70,7 +70,7 @@ def test_a_garbage_collected_client_releases_its_file_descriptors_and_threads(
         # Repeated, because the thread of a lease may still be busy with a keep-alive.
         wait_for(lambda: gc.collect() >= 0 and descriptors_count() <= before)
 
-    with pytest.warns(ResourceWarning, match="tcp://.* was dropped without close"):
+    with pytest.warns(ResourceWarning, match="tcp://.* was garbage collected without close"):
         drop_clients()
     wait_for(lambda: not threads("metastore-leases"))
 
@@ -96,7 +96,7 @@ def test_the_garbage_collector_leaves_the_sockets_of_a_dropped_client_to_the_cli
         del sockets, cycle
         gc.collect()
     assert [str(warning.message) for warning in caught] == [
-        f"a client of {cluster.leader.client_address} was dropped without close()"
+        f"a client of {cluster.leader.client_address} was garbage collected without close()"
     ]
     wait_for(lambda: not cluster.sessions)
 
@@ -202,7 +202,7 @@ def test_a_garbage_collected_asyncio_client_with_a_lease_ends_its_thread(
             await asyncio.sleep(0.001)
 
     # Around the whole run, because an automatic garbage collection can come at any time.
-    with pytest.warns(ResourceWarning, match="asyncio client was dropped without close"):
+    with pytest.warns(ResourceWarning, match="asyncio client was garbage collected without close"):
         asyncio.run(asyncio.wait_for(main(), WAIT_S))
 
 

@@ -84,7 +84,7 @@ def test_too_many_sockets_in_the_process_make_a_client_wait_and_do_not_end_it(cl
     others = [context.socket(zmq.DEALER) for _ in range(4)]
     try:
         with Client(cluster.leader.address, environment=SocketEnvironment(context)) as client:
-            with pytest.raises(Unavailable, match="no more ZeroMQ sockets"):
+            with pytest.raises(Unavailable, match="out of ZeroMQ sockets"):
                 client.get("a", timeout_s=0.2)
             for socket in others:
                 socket.close(0)

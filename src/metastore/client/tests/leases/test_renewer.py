@@ -112,7 +112,7 @@ def test_a_dropped_registration_that_its_client_has_replaced_does_not_return(
 
 
 def test_a_dropped_message_returns(simulated: SimulatedCluster, client: Client) -> None:
-    with pytest.warns(ResourceWarning, match="was dropped while it was held"):
+    with pytest.warns(ResourceWarning, match="garbage collected while held"):
         hold(client, RECIPES["message"])
     simulated.run_for(0.2)
     assert held(client) == []

@@ -174,7 +174,7 @@ class Forgetful(Ledger):
 
 
 @pytest.mark.parametrize(
-    ("kind", "reason"), [(WithDefaultdict, "defaultdict"), (Forgetful, "another state")]
+    ("kind", "reason"), [(WithDefaultdict, "defaultdict"), (Forgetful, "does not return the state")]
 )
 def test_a_state_that_would_not_come_back_is_refused_at_the_first_command(
     cluster: SimulatedCluster, kind: type[Ledger], reason: str

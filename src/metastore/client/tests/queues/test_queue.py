@@ -70,7 +70,7 @@ def test_a_message_that_kills_its_workers_dies_too(simulated: SimulatedCluster) 
         worker._driver.close()  # without a release
     assert queue.take(timeout_s=30) is None
     (dead,) = queue.dead_letters()
-    assert (dead.attempts, "without a result" in dead.reason) == (2, True)
+    assert (dead.attempts, "lost its lease" in dead.reason) == (2, True)
     assert not simulated.client().queue("other").discard(dead)
     assert queue.discard(dead)
     assert keys_of(simulated.client()) == []
@@ -278,7 +278,7 @@ def test_a_dead_letter_can_be_named_by_the_id_that_put_has_returned(
     take(queue).fail()
     assert [dead.id for dead in queue.dead_letters()] == [message_id]
     for wrong in (b"_queues/mails/#bodies/%020d" % message_id, -1, True, ""):
-        with pytest.raises(InvalidRequest, match="not a message id"):
+        with pytest.raises(InvalidRequest, match="not a message ID"):
             queue.discard(wrong)
     assert queue.discard(message_id)
 

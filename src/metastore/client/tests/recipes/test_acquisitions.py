@@ -67,7 +67,7 @@ def test_a_caller_that_waits_for_itself_is_warned(
     operator = simulated.client().pipeline()
     simulated.at(2, lambda: operator.delete(holder.key) and None)
     with client.lock("jobs"):
-        assert caplog.text.count("waits for a lock that it has not released") == is_own
+        assert caplog.text.count("possible deadlock") == is_own
 
 
 def enter(client: Client, lease: int, age_s: float, role: str = "lock", limit: int = 1) -> bytes:
@@ -96,7 +96,7 @@ def test_a_timeout_names_the_holder_even_if_its_clock_is_ahead(
     client.batch([ops.lease_grant(600, 9), *entries])
     assert timeout_of(client.lock("jobs", timeout_s=5)) == (
         f"the lock 'jobs' was not free within 5 s: web-1:7 has held it for {shown}; "
-        "try again later, or end that process if it hangs"
+        "try again later, or stop that process if it is hung"
     )
 
 

@@ -268,7 +268,7 @@ def test_a_lock_that_does_not_block_returns_at_once_and_never_runs_its_block(
     holder.release()
     with make(blocking=False) as lock:
         assert lock.is_held
-    with pytest.raises(InvalidRequest, match="exclude each other"):
+    with pytest.raises(InvalidRequest, match="mutually exclusive"):
         make(blocking=False, timeout_s=1)
 
 

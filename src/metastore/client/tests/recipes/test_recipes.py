@@ -20,7 +20,7 @@ def test_two_clients_never_get_the_same_number_from_a_counter(simulated: Simulat
     assert [first.add(), second.add(), second.add(10), first.add(-2)] == [1, 2, 12, 10]
     assert (first.value(), second.value()) == (10, 10)
     simulated.client().put("orders", "many")
-    with pytest.raises(InvalidRequest, match="no whole number"):
+    with pytest.raises(InvalidRequest, match="not an integer"):
         second.add()
 
 
@@ -105,7 +105,7 @@ def test_a_worker_that_lost_its_key_returns_with_its_newest_value(
         simulated.run_for(4 * TTL_S)
         assert registry.workers()["host-a"].text == "new"
     assert registry.workers() == {}
-    assert "announced itself again" in caplog.text
+    assert "registered again" in caplog.text
 
 
 @pytest.mark.parametrize("is_same_client", [False, True])

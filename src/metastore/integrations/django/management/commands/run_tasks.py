@@ -15,11 +15,13 @@ from metastore.integrations.django.tasks import CONCURRENCY, start_workers
 
 
 class Command(BaseCommand):  # type: ignore[misc]
-    help = "Runs the tasks of a MetaStore backend until SIGTERM or Ctrl-C."
+    help = "Runs the tasks of a MetaStore backend until it receives SIGTERM or Ctrl-C."
 
     def add_arguments(self, parser: ArgumentParser) -> None:
         parser.add_argument(
-            "--backend", default="default", help="The name in TASKS. Default: default."
+            "--backend",
+            default="default",
+            help="The backend's alias in the TASKS setting. Default: default.",
         )
         parser.add_argument(
             "--queue",
@@ -32,7 +34,7 @@ class Command(BaseCommand):  # type: ignore[misc]
             "--concurrency",
             type=int,
             default=CONCURRENCY,
-            help=f"The tasks of each queue that run at the same time. Default: {CONCURRENCY}.",
+            help=f"The number of tasks to run concurrently for each queue. Default: {CONCURRENCY}.",
         )
 
     def handle(self, *, backend: str, queues: list[str] | None, concurrency: int, **_: Any) -> None:
@@ -54,7 +56,9 @@ class Command(BaseCommand):  # type: ignore[misc]
                     signal.signal(number, signal.SIG_DFL)
                 for consumer in consumers:
                     consumer.stop(timeout_s=0)
-                self.stdout.write("Waiting for the running tasks. A second signal ends them.")
+                self.stdout.write(
+                    "Waiting for the running tasks. Send a second signal to abort them."
+                )
                 self.stdout.flush()
                 for consumer in consumers:
                     consumer.stop()
