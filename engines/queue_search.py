@@ -1,9 +1,9 @@
 """Finds the index keys of a queue that no worker has claimed.
 
-A claimed index key stays where it is, so that it is free again as soon as the lease of its claim
-ends. A search must therefore skip the claimed index keys, and a cursor remembers how far it has
-come. The work of one request is limited, and the next request continues at the cursor. Because that
-limit affects the result of a claim, the cursors are part of the replicated state.
+A claimed index key is not moved, so that it is free again as soon as the claim's lease expires. A
+search must therefore skip claimed keys, and a cursor remembers how far it got. The work of one
+request is limited, and the next request continues at the cursor. Because that limit affects the
+result of a claim, the cursors are part of the replicated state.
 """
 
 from collections.abc import Iterator

@@ -1,9 +1,9 @@
-"""The operations with which workers take and end the messages of a queue: Claim and Settle.
+"""Claim and Settle, the operations with which workers take and settle a queue's messages.
 
-transport/protocol/queue_keys.py describes the keys. Enqueue can be part of a transaction, so it is
-in transactions.py. The time is the one that the leader has written into the entry of the log.
+transport/protocol/queue_keys.py describes the keys. Enqueue is in transactions.py, because it can
+be part of a transaction. The current time is the one that the leader wrote into the log entry.
 
-Any client can overwrite these keys. Neither operation fails because of what they contain: a claim
+Any client can overwrite these keys, so neither operation fails because of their contents. A claim
 that reaches a limit of its request returns what it has, and tells the worker to claim again.
 """
 
@@ -141,7 +141,7 @@ class QueueOperations:
         if claim is None or claim[LEASE] != operation.lease or claim[CREATE] > operation.token:
             return SettleOk(keys.revision, False)
         index_key, revision = get(queue + operation.index_key), keys.revision + 1
-        if index_key is not None:  # otherwise another program has deleted the message
+        if index_key is not None:  # otherwise another application has deleted the message
             yield from self._leave(operation, index_key, parsed, revision)
         # The claim goes last, so that waiting workers do not take its end for a chance.
         yield from keys.delete_at([claim], revision)

@@ -106,7 +106,7 @@ def test_failures_and_dead_letters_are_logged_and_stored(
     assert ["int(message.text)" in one.traceback for one in dead.failures] == [True, True]
     errors = [one for one in caplog.records if one.levelno == logging.ERROR]
     assert [one.exc_info and one.exc_info[0] for one in errors] == [ValueError, ValueError, None]
-    assert "is dead" in errors[-1].message
+    assert "dead letters" in errors[-1].message
 
 
 def test_a_call_that_exceeds_its_time_limit_fails_and_is_repeated_with_a_higher_token(

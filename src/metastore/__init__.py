@@ -1,22 +1,22 @@
-"""MetaStore: jobs, locks, leaders and configuration for the processes of a Python program.
+"""MetaStore: jobs, locks, leader election and configuration for Python applications.
 
-    embedded/      `open`: a node for a folder, which the processes of a program share
+    embedded/      `open`: a node for a folder, shared by the processes of an application
     client/        the client library; aio.py, members.py and ops.py export parts of it
     integrations/  web servers, Django, APScheduler, Celery and pydantic-settings
     testing/       the test kit
     cli/           the `metastore` command
-    gateway/       the process that serves the next two for a node
+    gateway/       the process that serves the etcd API and the dashboard for a node
     etcd/          the etcd v3 API
-    dashboard/     the page for browsers
+    dashboard/     the web dashboard
     node/          one node: Raft, and the loop that drives it
     engines/       the state machine, its two stores and their logs
-    activity/      the jobs and queues of programs, as they are stored
+    activity/      the stored form of jobs, queues and locks
     health/        the rules that judge a cluster; metrics/ has the metrics for Prometheus
     transport/     the sockets and the protocol
-    base/          files, clocks and calls of the operating system
+    base/          files, clocks and system calls
 
-A public name is loaded on its first use, because every `import metastore.node` also runs this
-module, and a node does not need the client.
+Public names are imported lazily, because `import metastore.node` also runs this module, and a node
+does not need the client.
 """
 
 from importlib import import_module

@@ -1,6 +1,9 @@
-"""The client for asyncio: `async with aio.Client(endpoints) as client: await client.put("k", "v")`.
+"""The asyncio client.
 
-The names, the results and the errors are those of the threaded client.
+    async with aio.Client(endpoints) as client:
+        await client.put("k", "v")
+
+It has the same methods, results and errors as the threaded client.
 """
 
 from metastore.client.activity.job_control import AsyncJob as Job

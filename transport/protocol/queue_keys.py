@@ -1,21 +1,22 @@
-"""The keys of a queue that the operations Enqueue, Claim and Settle read and write.
+"""The keys of a queue, as read and written by the Enqueue, Claim and Settle operations.
 
-Each key is the prefix of its queue, followed by one of these:
+A message consists of a body and an index key, which orders it in the queue. Each key is the queue's
+prefix followed by one of these:
 
     bodies/<id>             the content of a message, which never moves
-    ready/<rank>-<id>-<ms>  the index key of a message without a delay, which was added at <ms>
+    ready/<rank>-<id>-<ms>  the index key of a message without a delay, added at <ms>
     timed/<ms>-<id>-<rank>  the index key of a message that is delayed until <ms>
-    due/<rank>-<ms>-<id>    the index key of a delayed message after a claim has found that it is due
-    taken/<index key>           the claim of a worker, under its lease; the value is its time
-    dead/<id>-<rank>        the note of a message that has no index key any more
+    due/<rank>-<ms>-<id>    the index key of a delayed message that a claim has found to be due
+    taken/<index key>       a worker's claim, attached to its lease; the value is the claim's time
+    dead/<id>-<rank>        the note of a dead letter, which has no index key
 
-Ids grow with the revision. Times are milliseconds since 1970, by the clock of the leader. The rank
-is PRIORITY_MAX minus the priority. All have a fixed width, so the index keys in ready/ and in due/
-are in the order in which workers get them. Workers never claim an index key in timed/.
+IDs increase with the revision. Times are milliseconds since the Unix epoch, by the leader's clock.
+The rank is PRIORITY_MAX minus the priority. All fields have a fixed width, so the keys in ready/
+and due/ sort in delivery order. Workers never claim a key in timed/.
 
-The value of an index key is the number of its claims without a result, followed by the note that
-the last result has left. An index key without a body is deleted at its next claim or result. Only
-clients read notes; see activity/queues.py.
+The value of an index key is the number of claims that had no result, followed by the note that the
+last result left. An index key without a body is deleted at its next claim or result. Only clients
+interpret notes; see activity/queues.py.
 """
 
 import re
@@ -68,7 +69,7 @@ def is_message_id(text: bytes) -> bool:
 
 
 def parse_index_key(index_key: bytes) -> IndexKey | None:
-    """Returns None if another program has written the key."""
+    """Returns None if another application has written the key."""
     for pattern in _INDEX_KEYS:
         if found := pattern.fullmatch(index_key):
             return IndexKey(found["id"], int(found["ms"]), PRIORITY_MAX - int(found["rank"]))
@@ -76,8 +77,8 @@ def parse_index_key(index_key: bytes) -> IndexKey | None:
 
 
 def parse_dead_key(key: bytes) -> tuple[bytes, int]:
-    """Returns the id and the priority of a dead letter. If another program has written the key,
-    its whole name counts as the id, so that the key can still be discarded."""
+    """Returns the ID and the priority of a dead letter. If another application has written the key,
+    its whole name counts as the ID, so that the key can still be discarded."""
     if found := _DEAD.fullmatch(key):
         return found["id"], PRIORITY_MAX - int(found["rank"])
     return key.removeprefix(DEAD), 0

@@ -1,13 +1,13 @@
-"""The stored jobs, queues and locks of programs. Clients write them, and nodes can read them, too.
+"""The stored form of jobs, queues and locks. Clients write it, and both clients and nodes read it.
 
 jobs           the keys and the record of a job
-queues         the keys of a queue, and the history of a message
-participant keys        the keys with which processes line up for a lock or a job
-reader         the one call through which the following modules read the store
+queues         the keys of a queue, and the attempt record of a message
+participants   the keys with which processes queue for a lock, an election or a job
+reader         the interface through which the following modules read the store
 locks          the keys of locks, semaphores, elections and barriers, and who holds them
 search         finds the namespaces that have jobs, queues or locks
 job_listing    reads the jobs of a namespace
 queue_listing  reads the queues of a namespace
-findings       the rules that decide which jobs, queues and locks need a person
-survey         reads all jobs, queues and locks at a limited cost, and judges them
+findings       the rules that decide which jobs, queues and locks need attention
+survey         reads and checks all jobs, queues and locks at a bounded cost
 """

@@ -1,7 +1,7 @@
-"""The rules that decide which jobs, queues and locks need a person.
+"""The rules that decide which jobs, queues and locks need attention.
 
-The commands, the dashboard and the metrics all show this one list. It never affects the health of a
-node: a restart of the node would repair no job.
+The CLI, the dashboard and the metrics all show these findings. They never affect the health of a
+node, because restarting a node would not fix a job.
 """
 
 from collections.abc import Iterator
@@ -19,7 +19,7 @@ OVERDUE_S = 60  # allows for a failover, and for clocks that differ
 LATE_S = 3600  # for a run without a limit of its own, as those of `once`
 BACKLOG_S = 15 * 60
 LOCK_WAIT_S = 60
-ATTEMPTS_USUAL = 11  # a message with the default limit is dead by then
+ATTEMPTS_USUAL = 11  # a message with the default limit is a dead letter by then
 ERROR_CHARACTERS_MAX = 200
 NAME_BYTES_MAX = 500  # in the text of a finding
 
@@ -39,7 +39,7 @@ Rule: TypeAlias = Literal[
 
 @dataclass(frozen=True, slots=True)
 class ActivityFinding:
-    """One problem of a job, a queue or a lock, and what to do about it.
+    """A problem with a job, a queue or a lock, and what to do about it.
 
     Attributes:
         subject: "job", "queue", or "lock", which includes semaphores. `namespace` and `name`

@@ -1,4 +1,4 @@
-"""Reads the jobs of a namespace, and the history of one job."""
+"""Reads the jobs of a namespace, and the recent runs of a job."""
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
@@ -33,7 +33,7 @@ JobKind: TypeAlias = Literal["every", "once"]
 JobState: TypeAlias = Literal["running", "idle", "paused", "stopped", "done"]
 
 FOLDER_OF: dict[JobKind, bytes] = {"every": EVERY, "once": ONCE}
-ONCE_KEYS_MAX = 1000  # a program can leave any number of finished records
+ONCE_KEYS_MAX = 1000  # an application can leave any number of finished records
 PARTICIPANTS_MAX = 1000  # of one job
 HOST_CHARACTERS_MAX = 255
 RECENT_KEYS_MAX = 100
@@ -41,15 +41,17 @@ RECENT_KEYS_MAX = 100
 
 @dataclass(frozen=True, slots=True)
 class RunInfo:
-    """One call of the function of a job.
+    """One run of a job.
 
     Attributes:
-        number: Counts all runs of the job from 1.
-        attempt: Counts the runs of one tick from 1.
-        late_after_s: A run that takes longer probably hangs.
+        number: The sequence number of the run, starting at 1.
+        tick: The time for which the run was scheduled.
+        attempt: The attempt at this tick, starting at 1.
+        late_after_s: The duration in seconds after which the run is probably hung, or None.
+        duration_s: The duration in seconds, or None if the run has not reported a result.
         outcome: "running", "ok", "failed" or "interrupted".
-        error: Why the run has failed or was interrupted.
-        traceback: Only the runs in `JobInfo.failures` have one.
+        error: Why the run failed or was interrupted, or "".
+        traceback: The traceback. It is set only for the runs in `JobInfo.failures`.
     """
 
     number: int
@@ -67,19 +69,19 @@ class RunInfo:
 
 @dataclass(frozen=True, slots=True)
 class JobInfo:
-    """A job of `every` or `once`, as it is stored.
+    """The stored state of a job that was declared with `every` or `once`.
 
     Attributes:
         schedule: The schedule as text, or "once".
-        function: The module and the qualified name of the function.
-        state: "running", "idle" between two runs, "paused", "stopped" if no process has the job, or
-            "done" if a job of `once` has succeeded.
-        is_requested: A run was requested with `run_now`, and has not begun.
-        leader: The process that runs the job.
-        waiters: The processes that would take the job over, in this order.
-        consecutive_failures: The runs that have failed since the last success.
-        runs: The last 20 runs of `every`, the newest first. Only `Job.info` reads them.
-        failures: The last 5 failed runs with their tracebacks. Only `Job.info` reads them.
+        function: The module and qualified name of the function.
+        state: "running", "idle" (between runs), "paused", "stopped" (no process declares the job)
+            or "done" (a `once` job has succeeded).
+        is_requested: Whether a run requested with `run_now` is waiting to start.
+        leader: The process that runs the job, or None.
+        waiters: The processes that would take over the job, in order.
+        consecutive_failures: The number of failed runs since the last success.
+        runs: The last 20 runs of an `every` job, newest first. Set only by `Job.info`.
+        failures: The last 5 failed runs, with tracebacks. Set only by `Job.info`.
     """
 
     namespace: bytes
@@ -172,7 +174,7 @@ async def with_recent_runs(
 
 
 async def _failed_once(reader: Reader, namespace: bytes) -> set[bytes]:
-    """Returns the names of the jobs of `once` that have a history, which only a failure creates."""
+    """Returns the names of the `once` jobs that have recent runs, which only a failure stores."""
     folder = namespace + RECENT + b"once/"
     items, _ = await read_prefix(reader, folder, ONCE_KEYS_MAX, keys_only=True)
     return {item.key.removeprefix(folder).rpartition(b"/#")[0] for item in items}
@@ -181,7 +183,7 @@ async def _failed_once(reader: Reader, namespace: bytes) -> set[bytes]:
 def _runs_of(items: Iterable[Item]) -> tuple[RunInfo, ...]:
     runs = []
     for item in items:
-        with suppress(ValueError, OverflowError):  # another program has written the key
+        with suppress(ValueError, OverflowError):  # another application has written the key
             runs.append(_run_info(Run.decode(item.value)))
     return tuple(sorted(runs, key=lambda run: -run.number))
 
@@ -189,7 +191,7 @@ def _runs_of(items: Iterable[Item]) -> tuple[RunInfo, ...]:
 def _info_or_none(
     namespace: bytes, kind: JobKind, item: Item, participants: Sequence[Item]
 ) -> JobInfo | None:
-    """Returns None if another program has written the key."""
+    """Returns None if another application has written the key."""
     name = item.key.removeprefix(namespace + FOLDER_OF[kind])
     try:
         return _info(namespace, name, kind, Record.decode(item.value), participants)

@@ -1,12 +1,12 @@
-"""The keys and the record of a job. client/jobs/ runs the jobs.
+"""The keys and the record of a job. The code that runs jobs is in client/jobs/.
 
-    _jobs/every/<name>, _jobs/once/<name>       the Record
-    the same key, then /<participant>                 one for each process (client/recipes/lock_queue.py)
-    _jobs/recent/every/<name>/#runs/<n>        the last Runs, without their tracebacks
-    _jobs/recent/<kind>/<name>/#failures/<n>   the last Runs that have failed, with them
+    _jobs/every/<name>, _jobs/once/<name>      the Record
+    the same key, then /<participant>          one for each process (see participants.py)
+    _jobs/recent/every/<name>/#runs/<n>        the recent Runs, without tracebacks
+    _jobs/recent/<kind>/<name>/#failures/<n>   the recent failed Runs, with tracebacks
 
-The history has keys of its own, because the record is written twice for each run. The values are
-JSON. Times are whole milliseconds since 1970, by the clock of the process that has written them.
+The recent runs have their own keys because the record is written twice for each run. Values are
+JSON. Times are integer milliseconds since the Unix epoch, by the clock of the writing process.
 """
 
 import json
@@ -31,7 +31,7 @@ class Stored(msgspec.Struct, frozen=True, kw_only=True):
 
     @classmethod
     def decode(cls, value: bytes) -> Self:
-        """Raises ValueError if another program has written the value."""
+        """Raises ValueError if another application has written the value."""
         return cls.from_fields(parse_json(value))
 
     @classmethod
@@ -88,7 +88,7 @@ class Record(Stored, frozen=True, kw_only=True):
     settled_tick_ms: int = 0  # a run of this tick has succeeded or failed
     usual_ms: int = 0  # the duration of the last run that has succeeded
     is_paused: bool = False
-    is_requested: bool = False  # somebody has asked for a run now, which has not begun
+    is_requested: bool = False  # a run requested with `run_now` has not started yet
 
     @property
     def is_done(self) -> bool:

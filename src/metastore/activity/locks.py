@@ -1,11 +1,11 @@
-"""The keys of locks, semaphores, elections and barriers. client/recipes/ writes them.
+"""The keys of locks, semaphores, elections and barriers, as written by client/recipes/.
 
-    <namespace>_locks/<name>/<participant>        one key for each holder and each waiter (participants.py)
-    _semaphores/, _elections/, _barriers/   the same, so each kind has its own names
-    _barriers/<name>/state                  whether the barrier is open
+    <namespace>_locks/<name>/<participant>   one key for each holder or waiter (participants.py)
+    _semaphores/, _elections/, _barriers/    the same layout, so each kind has its own names
+    _barriers/<name>/state                   whether the barrier is open
 
 A lock or an election that is shared with etcd clients has no reserved prefix. Its keys are
-`<namespace><name>/<participant>`, which is where etcd's clients look for them.
+`<namespace><name>/<participant>`, which is where etcd clients look for them.
 """
 
 import re

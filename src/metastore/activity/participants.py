@@ -1,8 +1,8 @@
-"""The keys with which processes line up for a lock, an election or a job.
+"""Participant keys, with which processes queue for a lock, an election or a job.
 
-The key of a participant key is `<name>/<lease id in hex>` for a client of etcd. Our clients append
-`-<number in hex>`, because their locks share a lease, and a Label. client/recipes/lock_queue.py
-writes the participant keys, and waits for them.
+An etcd client's key is `<name>/<lease ID in hex>`. Our clients append `-<number in hex>`, because
+their locks share a lease, followed by a Label. client/recipes/lock_queue.py reads and orders these
+keys.
 """
 
 import re
@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from metastore.activity.reader import Item
 
-# The part of a participant key's key after the name. A lease id has at most 16 digits.
+# The part of a participant key after the name. A lease ID has at most 16 digits.
 SUFFIX = re.compile(rb"([0-9a-f]{0,16})(?:-[0-9a-f]{0,16}(?:@[^/]*)?)?")
 _LABEL = re.compile(rb"@([a-z]+)([0-9]{0,19}),([^/,]*),([0-9]{1,10}),([0-9]{1,14})\Z")
 _LABEL_BYTES_MAX = 512  # a host name has at most 255
@@ -22,11 +22,11 @@ _NOT_IN_HOST = re.compile(r"[^\w.-]", re.ASCII)
 
 
 class Label(NamedTuple):
-    """The end of a participant key's key, which shows people who has made the participant key. It
-    is part of the key, because the value of an election belongs to the program."""
+    """The suffix of a participant key, which tells operators who created it. It is part of the key
+    because the value of an election belongs to the application."""
 
     role: str  # "lock", "election" and so on
-    capacity: int  # how many of the first participant keys hold a place
+    capacity: int  # how many participants can be holders at a time
     host: str
     pid: int
     since_ms: int  # since 1970, by the clock of the host
@@ -38,8 +38,7 @@ class Label(NamedTuple):
 
 
 def label_or_none(key: bytes) -> Label | None:
-    """Returns the label of a participant key's key. The participant keys of etcd's clients have
-    none."""
+    """Returns the label of a participant key. The keys of etcd clients have none."""
     if (found := _LABEL.search(key, max(0, len(key) - _LABEL_BYTES_MAX))) is None:
         return None
     role, capacity, host, pid, since_ms = (part.decode(errors="replace") for part in found.groups())
@@ -55,8 +54,16 @@ def name_or_none(key: bytes, lease_id: int) -> bytes | None:
 
 @dataclass(frozen=True, slots=True)
 class Participant:
-    """A process that holds a lock, leads a job, or waits. A client of etcd has only the last two
-    fields. For the leader of an election, `since` is the time at which it became a candidate."""
+    """A process that holds or waits for a lock, an election or a job.
+
+    Attributes:
+        host: The host name, or None for an etcd client.
+        pid: The process ID, or None for an etcd client.
+        since: When the process started waiting or holding, or None for an etcd client. For the
+            leader of an election, this is when it became a candidate.
+        lease: The ID of the lease that the participant's key is attached to.
+        fencing_token: The revision at which the participant's key was created.
+    """
 
     host: str | None
     pid: int | None
@@ -66,7 +73,7 @@ class Participant:
 
     @property
     def process(self) -> str:
-        """The host and the process id, or the lease of an etcd client, for messages."""
+        """The host and the process ID, or the lease of an etcd client, for messages."""
         if self.host is None:
             return f"the etcd client with the lease {self.lease:x}"
         return f"{self.host}:{self.pid}"
@@ -87,8 +94,7 @@ def participant_of(participant: Item, since_ms: int = 0) -> Participant:
 
 
 def participants_by_name(items: Iterable[Item]) -> dict[bytes, list[Item]]:
-    """Returns the participant keys among these keys. The first participant key of each name is the
-    oldest."""
+    """Returns the participant keys among `items`, grouped by name and oldest first."""
     found = defaultdict(list)
     for item in sorted(items, key=lambda item: item.create_revision):
         if name := name_or_none(item.key, item.lease):

@@ -1,4 +1,4 @@
-"""Reads the queues of a namespace, and the taken and the failed messages of one queue."""
+"""Reads the queues of a namespace, and the taken and failed messages of a queue."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -52,7 +52,7 @@ class ConsumerInfo:
     """A process that has called `consume`, or a Celery worker. `take` leaves no such trace.
 
     Attributes:
-        late_after_s: A call that takes longer probably hangs.
+        late_after_s: The duration in seconds after which a call is probably hung.
     """
 
     host: str
@@ -77,8 +77,8 @@ class ClaimInfo:
 
 @dataclass(frozen=True, slots=True)
 class AttemptInfo:
-    """One failure of a message. If its worker has ended without a result, `host` is empty. Only the
-    last three failures with an exception have a traceback."""
+    """One failed attempt. If the worker exited without reporting a result, `host` is empty. Only
+    the last three failures with an exception have a traceback."""
 
     attempt: int
     reason: str
@@ -99,7 +99,7 @@ class MessageInfo:
         failures: The last failures, the oldest first.
         claim: None unless the message is taken.
         task_name: The name of the Celery task in the message. Empty for other messages.
-        task_id: The id of this task, which Celery's `revoke` accepts.
+        task_id: The ID of this task, which Celery's `revoke` accepts.
     """
 
     id: int
@@ -114,17 +114,20 @@ class MessageInfo:
 
 @dataclass(frozen=True, slots=True)
 class QueueInfo:
-    """A queue that has a message or a consumer. Each message is in one of the four counts.
+    """A queue that has messages or consumers. Each message is in exactly one of the four counts.
 
     Attributes:
-        ready_count: The messages that are due, and wait for a worker.
-        delayed_count: The messages that are not due yet, or wait for a retry.
-        waiting_since: The time since which the oldest ready message has waited.
-        oldest_claim: That of the message which a consumer has had for the longest time.
-        most_attempts: The most attempts that one of the first messages has had.
-        dead_letters: The first dead letters. Only a listing of a single queue reads them.
-        retried_messages: Some messages that will be tried again. They are read likewise.
-        taken_messages: The messages that have been taken for the longest time. Likewise.
+        ready_count: The number of messages that are due and waiting for a worker.
+        delayed_count: The number of messages that are not due yet, including pending retries.
+        taken_count: The number of messages that workers are processing.
+        dead_letter_count: The number of dead letters.
+        waiting_since: When the oldest ready message started waiting, or None.
+        oldest_claim: The claim that a consumer has held the longest, or None.
+        most_attempts: The highest number of attempts among the messages at the front.
+        dead_letters: The first dead letters. This field and the next two are set only when a single
+            queue is listed.
+        retried_messages: Some of the messages that are waiting for a retry.
+        taken_messages: The messages that have been taken the longest.
     """
 
     namespace: bytes
@@ -237,8 +240,8 @@ async def _waiting_since_ms(
 
 
 async def with_messages(reader: Reader, queue: QueueInfo, messages_max: int) -> QueueInfo:
-    """Returns the queue with its first dead letters, its oldest taken ones, and those among its
-    first free messages that have failed before."""
+    """Returns the queue with its first dead letters, its oldest taken ones, and any of its first
+    free messages that have failed before."""
     prefix = queue_prefix(queue.namespace, queue.name)
     kinds = (DEAD, TIMED, DUE, READY)
     taken, dead, timed, due, ready = await reader.read(
@@ -265,7 +268,7 @@ async def with_messages(reader: Reader, queue: QueueInfo, messages_max: int) -> 
 def _oldest_claims(
     prefix: bytes, items: Sequence[Item], consumers: Sequence[ConsumerInfo], count: int
 ) -> dict[bytes, ClaimInfo]:
-    """Returns at most `count` claims by the keys of their index keys, the oldest first."""
+    """Returns at most `count` claims by their whole index keys, the oldest first."""
     processes = {one.lease: (one.host, one.pid) for one in consumers}
     timed = (item for item in items if len(item.value) <= 14 and item.value.isdigit())
     claims = {}
@@ -345,7 +348,7 @@ def _consumer_or_none(item: Item) -> ConsumerInfo | None:
         return None
     try:
         record = ConsumerRecord.decode(item.value)
-    except ValueError:  # another program has written the key
+    except ValueError:  # another application has written the key
         return None
     since, function = utc_time(label.since_ms), record.function[:BODY_BYTES_MAX]
     return ConsumerInfo(

@@ -1,21 +1,19 @@
-"""The keys of a queue, and the attempt record of a message. client/queues/ works with the queues.
+"""The keys of a queue, and the attempt record of a message. Queues are used by client/queues/.
 
-All keys of a queue begin with `_queues/<name>/#`. No name contains "/#", so a reader finds the
+All keys of a queue start with `_queues/<name>/#`. No name contains "/#", so a reader can list the
 queues by skipping from one such prefix to the next. transport/protocol/queue_keys.py describes the
-keys of the messages. The note of an index key, and the value of a dead letter, is an attempt
-record.
+keys of the messages. The note in an index key, and the value of a dead letter, is an AttemptRecord.
 
-Each consumer has a key `consumers/<participant>` under its lease, with a ConsumerRecord as the
-value. The participant key ends with a Label (client/recipes/lock_queue.py) whose `index_keys` is
-the concurrency.
+Each consumer has a leased key under `consumers/`, whose value is a ConsumerRecord. The key ends
+with a Label (see participants.py) whose `capacity` is the consumer's concurrency.
 
-A reader needs no body, and no list of all index keys:
+A reader never needs the bodies or a full list of the index keys:
 
-    the counts      count the keys of each range of `counted_ranges`, and pass them to `Counts.of`
-    the backlog     read the keys of TAKEN, and one key more than these from each kind of index key and
-                    each priority; pass them to `waiting_since_ms`
-    the failures    read the first keys of DEAD, and of each kind of index key for the messages that
-                    will be tried again; pass each to `attempt_record_of`
+* For the counts, it counts the keys in each of the `counted_ranges` and calls `Counts.of`.
+* For the backlog, it reads the claims, and one more index key than there are claims for each kind
+  and priority. It passes these keys to `waiting_since_ms`.
+* For the failures, it reads the first dead letters and the first index keys of each kind, and
+  passes each to `attempt_record_of`.
 """
 
 import re
@@ -53,15 +51,15 @@ _TASK = re.compile(rb'\{"task": ?%s, ?"task_id": ?%s' % (_JSON_TEXT, _JSON_TEXT)
 
 
 class FailedAttempt(Stored, frozen=True, kw_only=True, repr_omit_defaults=True):
-    """One failure of a message.
+    """One failed attempt to process a message.
 
     Attributes:
-        attempt: Counts the attempts of the message from 1.
-        reason: The exception, or the text that was given to `fail`.
-        traceback: Empty unless this is one of the last three failures with an exception.
-        at_ms: The milliseconds since 1970 at which a worker has recorded the failure.
-        host: The machine of the worker. Empty if the worker has ended without a result.
-        pid: The process of the worker, or 0.
+        attempt: The number of the attempt, starting at 1.
+        reason: The exception, or the text that was passed to `fail`.
+        traceback: The traceback. It is kept only for the last three exceptions.
+        at_ms: When the failure was recorded, in milliseconds since the Unix epoch.
+        host: The worker's host name, or "" if the worker exited without reporting a result.
+        pid: The worker's process ID, or 0.
     """
 
     attempt: int
@@ -87,7 +85,7 @@ class AttemptRecord(Stored, frozen=True, kw_only=True):
 
     @classmethod
     def from_note(cls, note: bytes) -> Self:
-        """If another program has written the note, its text becomes the reason."""
+        """If another application has written the note, its text becomes the reason."""
         if not note:
             return cls()
         try:
@@ -173,7 +171,7 @@ def counted_ranges(prefix: bytes, now_ms: int) -> list[tuple[bytes, bytes]]:
 
 def waiting_since_ms(prefix: bytes, keys: Iterable[bytes], now_ms: int) -> int | None:
     """Returns since when the oldest due message has waited for a worker, or None if none waits.
-    `keys` are those of the claims and of the first index keys."""
+    `keys` contains the claims and the first index keys."""
     rests = {key.removeprefix(prefix) for key in keys}
     free = (rest for rest in rests if TAKEN + rest not in rests)
     times = (
@@ -193,7 +191,7 @@ def attempt_record_of(prefix: bytes, key: bytes, value: bytes) -> AttemptRecord:
 
 
 def task_of(beginning: bytes) -> tuple[str, str]:
-    """Returns the name and the id of a Celery task, or empty texts for any other message. The
+    """Returns the name and the ID of a Celery task, or empty texts for any other message. The
     transport puts both at the beginning of a message, so that no reader must parse a whole body."""
     if found := _TASK.match(beginning):
         with suppress(msgspec.DecodeError, ValueError):

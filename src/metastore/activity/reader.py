@@ -1,4 +1,4 @@
-"""The interface for reading the store. A client, the dashboard and a node each have a Reader."""
+"""The interface for reading the store, implemented by the client, the dashboard and the node."""
 
 from collections.abc import Sequence
 from typing import NamedTuple, Protocol

@@ -1,9 +1,8 @@
-"""Finds the namespaces that have jobs, queues or locks, with a limited number of reads.
+"""Finds the namespaces that have jobs, queues or locks, using a bounded number of reads.
 
-A namespace is any prefix, and its clients may write nothing outside of it. So the store has no list
-of namespaces, and the keys must be searched. The search treats the keys as a tree of folders. It
-reads the outer folders first, and gives each folder a share of the reads, so a large one hides no
-other.
+A namespace can be any prefix, and its clients may not write outside it, so the store has no list of
+namespaces. The search treats the keys as a tree of folders. It reads the outer folders first and
+gives each folder a share of the reads, so that a large folder cannot hide the others.
 """
 
 import heapq

@@ -1,4 +1,4 @@
-"""Reads all jobs, queues and locks, and judges them, at a limited cost whatever the store holds."""
+"""Reads and checks all jobs, queues and locks, at a cost that is bounded for any store."""
 
 from collections.abc import Collection
 from dataclasses import dataclass
@@ -22,11 +22,15 @@ ONCE_KEYS_MIN = 20  # of each further namespace
 
 @dataclass(frozen=True, slots=True)
 class Activity:
-    """The jobs and the queues by name, and what is wrong with them.
+    """The jobs and queues of a namespace, and their problems.
 
     Attributes:
-        findings: The problems that need a person, also those of locks. It is empty if all is well.
-        omissions: Sentences about what was not read, because of its size or of a permission.
+        jobs: The jobs, sorted by namespace and name.
+        queues: The queues, sorted by namespace and name.
+        findings: The problems with jobs, queues and locks that need attention. Empty if all is
+            well.
+        omissions: Descriptions of anything that was skipped because of its size or a missing
+            permission.
     """
 
     jobs: tuple[JobInfo, ...]
@@ -43,7 +47,7 @@ async def survey(
     *,
     is_exact: bool = True,
 ) -> Activity:
-    """Reads the namespaces that search.py has found. The result is no snapshot of one revision.
+    """Reads the namespaces that search.py has found. The result is not a snapshot at one revision.
     Without `is_exact`, the messages of the queues are not counted to their end."""
     omissions = []
     if namespaces.is_partial:

@@ -1,7 +1,7 @@
-"""The Python client of MetaStore: `Client`, its results and its errors.
+"""The Python client: `Client`, its results and its errors.
 
     client, aio/        the class Client with all its calls, for threads and for asyncio
-    admin, pipeline     the calls of `client.admin`, and many requests in flight
+    admin, pipeline     `client.admin`, and pipelined requests
     jobs/               `every` and `once`: jobs that run in one process
     activity/           lists jobs, queues and locks, and acts on them
     queues/             queues of messages, and their consumers
@@ -13,12 +13,13 @@
     system_environment  the real sockets, threads and clock, which the simulator replaces
     target              selects the cluster from arguments or variables
     namespace, paging   adds a prefix to all keys; reads many keys at one revision
-    ops, comparisons    operations and conditions; members and tokens have those of `admin`
+    ops, comparisons    operations and conditions; members and tokens are for `admin`
     log                 the loggers
     results, errors     what calls return and raise
     arguments           checks keys, ranges and other arguments
     coroutine_runner    lets the threaded client run the coroutines that both clients share
     process_bound       objects that belong to one process, and what a fork does to them
 
-Programs import the public names from `metastore` and `metastore.aio`.
+Applications import the public names from `metastore` and `metastore.aio`. See
+docs/internals/client-threads.md for threads, locks, signals and shutdown.
 """

@@ -1,7 +1,7 @@
-"""The administration of a cluster: its status, members, tokens, history, leases and alarms.
+"""Cluster administration: status, members, tokens, compaction, leases and alarms.
 
-If no reply arrives, the client sends a request again until its time limit, even if the Raft leader
-changes. Only `move_leader` without a node id is not sent again.
+A request that gets no reply is retried until its timeout, even if the Raft leader changes. The only
+exception is `move_leader` without a node ID.
 """
 
 from collections.abc import Sequence
@@ -48,7 +48,8 @@ class AdminBackend(Backend, Protocol):
     discovery: Discovery
 
     async def probe_nodes(self, is_done: Predicate, limit_s: float) -> bool:
-        """Greets all nodes until `is_done`. Returns False after `limit_s` seconds."""
+        """Sends HELLO frames to all nodes until `is_done`. Returns False after `limit_s`
+        seconds."""
         ...
 
     async def ask_statuses(
@@ -57,7 +58,7 @@ class AdminBackend(Backend, Protocol):
 
 
 class BaseAdmin(ProcessBound):
-    """The part that the administration of the threaded and the asyncio client share."""
+    """The common base of Admin and AsyncAdmin."""
 
     def __init__(self, backend: AdminBackend) -> None:
         self._backend = backend
@@ -67,7 +68,7 @@ class BaseAdmin(ProcessBound):
 
     @property
     def cluster_id(self) -> int:
-        """The id of the cluster, or 0 if the client has not reached a node yet."""
+        """The ID of the cluster, or 0 if the client has not reached a node yet."""
         return self._backend.discovery.cluster_id
 
     async def _known_nodes(self, timeout_s: float | None) -> tuple[MemberAddresses, ...]:
@@ -116,48 +117,48 @@ class BaseAdmin(ProcessBound):
 
 
 class Admin(BaseAdmin):
-    """The calls of `client.admin`. They concern the whole cluster, also in a namespace.
+    """The methods of `client.admin`. They apply to the whole cluster, even in a namespace.
 
-    `timeout_s` is a time limit in seconds, and None means that of the client. Client describes
-    `level`, and the errors of all calls.
+    `timeout_s` is in seconds, and defaults to the client's timeout. See Client for `level` and for
+    the errors that any call can raise.
 
-    Each change of the members returns the new members, sorted by node id. If the cluster refuses
-    it, the call raises InvalidRequest or RequestRefused. The `code` of RequestRefused is 5 if the
-    member does not exist, and 9 if the change is not possible now. After OutcomeUnknown, the
-    program can repeat the same change.
+    Each membership change returns the new members, sorted by node ID. If the cluster refuses a
+    change, the call raises InvalidRequest or RequestRefused, whose `code` is 5 if the member does
+    not exist and 9 if the change is not currently possible. After OutcomeUnknown, it is safe to
+    repeat the same change.
 
-    In a cluster with a secret, most calls raise PermissionDenied unless the client has this secret,
-    or a token of a user with the role root.
+    In a cluster with a secret, most calls raise PermissionDenied unless the client has the secret
+    or a token of a user with the root role.
     """
 
     def known_nodes(self, *, timeout_s: float | None = None) -> tuple[MemberAddresses, ...]:
-        """Returns the nodes of the cluster, sorted by node id, as last reported by a node.
+        """Returns the nodes of the cluster, sorted by node ID, as last reported by a node.
 
-        This call needs no Raft leader, and the list can be outdated. `client` is "" for a restored
-        member that has not started yet.
+        This call works without a Raft leader, so the list may be stale. `client` is "" for a
+        restored member that has not started yet.
 
         Raises:
-            Unavailable: No node has replied in time.
-            PermissionDenied: The token of this client was revoked.
+            Unavailable: No node replied in time.
+            PermissionDenied: This client's token has been revoked.
         """
         return run(self._known_nodes(timeout_s))
 
     def status(self, *, timeout_s: float | None = None) -> dict[int, NodeStatus]:
-        """Returns the status of every member by node id. This call needs no Raft leader.
+        """Returns the status of every member by node ID. Works without a Raft leader.
 
-        The status of a node that does not reply in time has an `error`.
+        If a node does not reply in time, its status has `error` set.
 
         Raises:
-            Unavailable: The client has no member list, and no node has replied.
+            Unavailable: The client has no member list yet, and no node replied.
         """
         return run(self._status(timeout_s))
 
     def members(
         self, *, level: Level = "linearizable", timeout_s: float | None = None
     ) -> tuple[Member, ...]:
-        """Returns the members, sorted by node id, including those that have not joined yet.
+        """Returns the members, sorted by node ID, including those that have not joined yet.
 
-        `known_nodes` works without a Raft leader.
+        If the cluster has no Raft leader, use `known_nodes` instead.
         """
         return run(self._call(ListMembers(), MemberList, timeout_s, level)).members
 
@@ -170,14 +171,14 @@ class Admin(BaseAdmin):
         priority: int = 0,
         timeout_s: float | None = None,
     ) -> tuple[Member, ...]:
-        """Adds a new node, which must then be started.
+        """Adds a new member. Start its node afterwards.
 
         Args:
-            node_id: An id that the cluster has never used.
+            node_id: An ID that the cluster has never used.
             address: The address of the node, HOST or HOST:PORT.
             role: "voter" or "learner". A new voter receives all data before it votes.
             priority: The Raft leadership moves to the voter with the highest priority.
-            timeout_s: The time limit in seconds. Default: that of the client, but at least 15.
+            timeout_s: The timeout in seconds. Defaults to the client's timeout, but at least 15.
         """
         change = members.add(node_id, address, role=role, priority=priority)
         return self.member_change([change], timeout_s=timeout_s)
@@ -185,12 +186,13 @@ class Admin(BaseAdmin):
     def member_promote(
         self, node_id: int, *, force: bool = False, timeout_s: float | None = None
     ) -> tuple[Member, ...]:
-        """Makes a learner a voter.
+        """Promotes a learner to a voter.
 
         Args:
             node_id: The learner. The cluster refuses the change until it has caught up.
-            force: Makes the change even if the voters that reply now have no majority afterwards.
-            timeout_s: The time limit in seconds. Default: that of the client, but at least 15.
+            force: If True, applies the change even if the voters that are currently responding
+                would not form a quorum afterwards.
+            timeout_s: The timeout in seconds. Defaults to the client's timeout, but at least 15.
         """
         changes = [members.promote(node_id)]
         return self.member_change(changes, force=force, timeout_s=timeout_s)
@@ -198,12 +200,13 @@ class Admin(BaseAdmin):
     def member_remove(
         self, *node_ids: int, force: bool = False, timeout_s: float | None = None
     ) -> tuple[Member, ...]:
-        """Removes members permanently, all of them or none.
+        """Permanently removes one or more members in one atomic change.
 
         Args:
-            *node_ids: The members. Their ids can never be used again.
-            force: Makes the change even if the voters that reply now have no majority afterwards.
-            timeout_s: The time limit in seconds. Default: that of the client, but at least 15.
+            *node_ids: The members. Their IDs can never be reused.
+            force: If True, applies the change even if the voters that are currently responding
+                would not form a quorum afterwards.
+            timeout_s: The timeout in seconds. Defaults to the client's timeout, but at least 15.
         """
         changes = [members.remove(node_id) for node_id in node_ids]
         return self.member_change(changes, force=force, timeout_s=timeout_s)
@@ -220,9 +223,10 @@ class Admin(BaseAdmin):
 
         Args:
             node_id: The member.
-            address: The new address, or None. A node also reports its own address at every start.
-            priority: The new priority, or None.
-            timeout_s: The time limit in seconds. Default: that of the client, but at least 15.
+            address: The new address, or None to keep it. A node also reports its own address at
+                every start.
+            priority: The new priority, or None to keep it.
+            timeout_s: The timeout in seconds. Defaults to the client's timeout, but at least 15.
         """
         change = members.update(node_id, address=address, priority=priority)
         return self.member_change([change], timeout_s=timeout_s)
@@ -230,23 +234,24 @@ class Admin(BaseAdmin):
     def member_change(
         self, changes: Sequence[Change], *, force: bool = False, timeout_s: float | None = None
     ) -> tuple[Member, ...]:
-        """Applies several changes of the members, all of them or none.
+        """Applies several membership changes atomically.
 
         Args:
             changes: 1 to 16 changes from `metastore.members`.
-            force: Makes the change even if the voters that reply now have no majority afterwards.
-            timeout_s: The time limit in seconds. Default: that of the client, but at least 15.
+            force: If True, applies the change even if the voters that are currently responding
+                would not form a quorum afterwards.
+            timeout_s: The timeout in seconds. Defaults to the client's timeout, but at least 15.
         """
         change = members.change_of(changes, force=force)
         limit_s = self._limit(timeout_s, CHANGE_S_MIN)
         return run(self._call(change, MemberList, limit_s)).members
 
     def move_leader(self, node_id: int = 0, *, timeout_s: float | None = None) -> int:
-        """Makes another member the Raft leader, and returns the id of this member.
+        """Transfers the Raft leadership, and returns the ID of the new leader.
 
         Args:
-            node_id: The new leader. 0 means that the cluster chooses the most suitable member.
-            timeout_s: The time limit in seconds. Default: that of the client, but at least 15.
+            node_id: The new leader, or 0 to let the cluster choose the most suitable member.
+            timeout_s: The timeout in seconds. Defaults to the client's timeout, but at least 15.
         """
         change, limit_s = members.move_of(node_id), self._limit(timeout_s, CHANGE_S_MIN)
         return run(self._call(change, LeaderMoved, limit_s)).leader_id
@@ -254,10 +259,10 @@ class Admin(BaseAdmin):
     def check_replicas(self, *, timeout_s: float | None = None) -> ReplicaCheck:
         """Compares the data of all replicas at one log entry.
 
-        Each node reads all its data for this, while it continues to serve requests.
+        Each node reads all of its data, and keeps serving requests in the meantime.
 
         Args:
-            timeout_s: The time limit in seconds. Default: that of the client, but at least 60.
+            timeout_s: The timeout in seconds. Defaults to the client's timeout, but at least 60.
         """
         limit_s = self._limit(timeout_s, CHECK_S_MIN)
         return run(self._call(CheckReplicas(), ReplicaCheck, limit_s))
@@ -272,30 +277,30 @@ class Admin(BaseAdmin):
         fingerprints: Sequence[str] = (),
         timeout_s: float | None = None,
     ) -> TokenInfo:
-        """Adds a token for a user. The token works at once, on every node.
+        """Adds a token for a user. The token is immediately valid on every node.
 
-        The prefixes become the permissions of the user, also for its earlier tokens. The user and
-        its role of the same name are created if necessary. Without prefixes, the user must exist,
-        and keeps its permissions.
+        The prefixes replace the user's permissions, which also affects the user's existing tokens.
+        The user and a role of the same name are created if necessary. If no prefixes are given, the
+        user must already exist and keeps its permissions.
 
         Args:
             user: The name of the user.
-            public_key: The public half of the token, in Z85.
-            read: One or several prefixes of the keys that the user may read. "" means all keys.
-            write: The same for the keys that the user may read and write.
-            fingerprints: Of the secrets in the URL, so that `metastore token list` can show whether
-                the URL still works after a rotation.
-            timeout_s: The time limit in seconds. Default: that of the client.
+            public_key: The token's public key, encoded as Z85.
+            read: One or more key prefixes that the user may read. "" means all keys.
+            write: One or more key prefixes that the user may read and write.
+            fingerprints: The fingerprints of the secrets in the token's URL, which let `metastore
+                token list` show whether the URL still works after a rotation.
+            timeout_s: The timeout in seconds. Defaults to the client's timeout.
 
         Raises:
-            RequestRefused: There are prefixes, and the user has other roles or shares its role with
-                other users.
+            RequestRefused: Prefixes were given, but the user has other roles or shares its role
+                with other users.
         """
         operation = tokens.add(user, public_key, read, write, fingerprints)
         return run(self._call(operation, TokenList, timeout_s)).tokens[0]
 
     def tokens(self, *, timeout_s: float | None = None) -> tuple[TokenInfo, ...]:
-        """Returns all tokens, sorted by user and id."""
+        """Returns all tokens, sorted by user and ID."""
         return run(self._call(tokens.list_all(), TokenList, timeout_s)).tokens
 
     def token_revoke(
@@ -303,7 +308,8 @@ class Admin(BaseAdmin):
     ) -> tuple[TokenInfo, ...]:
         """Revokes one token of a user, or all of them if `token_id` is None.
 
-        Their open connections and watches lose their access. The user and its role stay.
+        Open connections and watches that use these tokens lose access. The user and its role are
+        kept.
 
         Returns:
             The revoked tokens.
@@ -316,13 +322,13 @@ class Admin(BaseAdmin):
     def compact(
         self, revision: int, *, physical: bool = False, timeout_s: float | None = None
     ) -> int:
-        """Removes the history before a revision, and returns the current revision of the store.
+        """Discards the history before a revision, and returns the store's current revision.
 
         Args:
-            revision: The oldest revision to keep. Reads and watches of earlier ones then raise
+            revision: The oldest revision to keep. Reads and watches of earlier revisions then raise
                 Compacted.
-            physical: Also waits until the old versions of up to 1,000 changes are deleted.
-            timeout_s: The time limit in seconds. Default: that of the client.
+            physical: If True, also waits until the old versions of up to 1,000 changes are deleted.
+            timeout_s: The timeout in seconds. Defaults to the client's timeout.
         """
         operation = ops.compact(revision, physical=physical)
         return run(self._call(operation, RevisionResult, timeout_s)).revision
@@ -333,20 +339,20 @@ class Admin(BaseAdmin):
         """Returns a hash of all data that is visible at a revision.
 
         Args:
-            revision: The revision. 0 means the newest one.
+            revision: The revision to hash, or 0 for the latest.
             level: With "local", the hash covers the data of the node that replies.
-            timeout_s: The time limit in seconds. Default: that of the client.
+            timeout_s: The timeout in seconds. Defaults to the client's timeout.
         """
         return run(self._call(ops.hash(revision), HashResult, timeout_s, level))
 
     def leases(
         self, *, level: Level = "linearizable", timeout_s: float | None = None
     ) -> tuple[int, ...]:
-        """Returns the ids of all leases."""
+        """Returns the IDs of all leases."""
         return run(self._call(ops.leases(), LeaseList, timeout_s, level)).leases
 
     def revoke(self, lease: ops.LeaseLike, *, timeout_s: float | None = None) -> int:
-        """Ends a lease at once, for example one from `leases`, and deletes its keys.
+        """Revokes a lease, such as one returned by `leases`, and deletes its keys.
 
         Returns:
             The revision of the store.
@@ -360,42 +366,42 @@ class Admin(BaseAdmin):
         """Returns the active alarms and the quarantined replicas.
 
         The result is false if there are none. A quarantined replica serves no clients, because its
-        data differ from those of the others.
+        data differs from the other replicas.
         """
         return run(self._call(ops.alarms(), AlarmList, timeout_s, level))
 
     def disarm(self, *, timeout_s: float | None = None) -> AlarmList:
         """Clears all alarms and quarantines, and returns those that were active.
 
-        If the cause still exists, the alarm or quarantine returns. NOSPACE returns at once, and the
-        quarantine of a replica that differs returns at the next comparison of all replicas.
+        If the cause persists, NOSPACE is raised again immediately, and a replica that differs is
+        quarantined again at the next comparison.
         """
         return run(self._disarm(timeout_s))
 
 
 class AsyncAdmin(BaseAdmin):
-    """The calls of `client.admin` in the asyncio client: those of Admin, as coroutines."""
+    """The asyncio version of Admin, whose methods are coroutines."""
 
     async def known_nodes(self, *, timeout_s: float | None = None) -> tuple[MemberAddresses, ...]:
-        """Returns the nodes of the cluster, sorted by node id, as last reported by a node.
+        """Returns the nodes of the cluster, sorted by node ID, as last reported by a node.
 
-        `metastore.Admin.known_nodes` has the details.
+        See `metastore.Admin.known_nodes` for details.
         """
         return await self._known_nodes(timeout_s)
 
     async def status(self, *, timeout_s: float | None = None) -> dict[int, NodeStatus]:
-        """Returns the status of every member by node id. This call needs no Raft leader.
+        """Returns the status of every member by node ID. Works without a Raft leader.
 
-        `metastore.Admin.status` has the details.
+        See `metastore.Admin.status` for details.
         """
         return await self._status(timeout_s)
 
     async def members(
         self, *, level: Level = "linearizable", timeout_s: float | None = None
     ) -> tuple[Member, ...]:
-        """Returns the members, sorted by node id, including those that have not joined yet.
+        """Returns the members, sorted by node ID, including those that have not joined yet.
 
-        `metastore.Admin.members` has the details.
+        See `metastore.Admin.members` for details.
         """
         return (await self._call(ListMembers(), MemberList, timeout_s, level)).members
 
@@ -408,9 +414,9 @@ class AsyncAdmin(BaseAdmin):
         priority: int = 0,
         timeout_s: float | None = None,
     ) -> tuple[Member, ...]:
-        """Adds a new node, which must then be started.
+        """Adds a new member. Start its node afterwards.
 
-        `metastore.Admin.member_add` has the details.
+        See `metastore.Admin.member_add` for details.
         """
         change = members.add(node_id, address, role=role, priority=priority)
         return await self.member_change([change], timeout_s=timeout_s)
@@ -418,9 +424,9 @@ class AsyncAdmin(BaseAdmin):
     async def member_promote(
         self, node_id: int, *, force: bool = False, timeout_s: float | None = None
     ) -> tuple[Member, ...]:
-        """Makes a learner a voter.
+        """Promotes a learner to a voter.
 
-        `metastore.Admin.member_promote` has the details.
+        See `metastore.Admin.member_promote` for details.
         """
         changes = [members.promote(node_id)]
         return await self.member_change(changes, force=force, timeout_s=timeout_s)
@@ -428,9 +434,9 @@ class AsyncAdmin(BaseAdmin):
     async def member_remove(
         self, *node_ids: int, force: bool = False, timeout_s: float | None = None
     ) -> tuple[Member, ...]:
-        """Removes members permanently, all of them or none.
+        """Permanently removes one or more members in one atomic change.
 
-        `metastore.Admin.member_remove` has the details.
+        See `metastore.Admin.member_remove` for details.
         """
         changes = [members.remove(node_id) for node_id in node_ids]
         return await self.member_change(changes, force=force, timeout_s=timeout_s)
@@ -445,7 +451,7 @@ class AsyncAdmin(BaseAdmin):
     ) -> tuple[Member, ...]:
         """Changes the address or the priority of a member.
 
-        `metastore.Admin.member_update` has the details.
+        See `metastore.Admin.member_update` for details.
         """
         change = members.update(node_id, address=address, priority=priority)
         return await self.member_change([change], timeout_s=timeout_s)
@@ -453,18 +459,18 @@ class AsyncAdmin(BaseAdmin):
     async def member_change(
         self, changes: Sequence[Change], *, force: bool = False, timeout_s: float | None = None
     ) -> tuple[Member, ...]:
-        """Applies several changes of the members, all of them or none.
+        """Applies several membership changes atomically.
 
-        `metastore.Admin.member_change` has the details.
+        See `metastore.Admin.member_change` for details.
         """
         change = members.change_of(changes, force=force)
         limit_s = self._limit(timeout_s, CHANGE_S_MIN)
         return (await self._call(change, MemberList, limit_s)).members
 
     async def move_leader(self, node_id: int = 0, *, timeout_s: float | None = None) -> int:
-        """Makes another member the Raft leader, and returns the id of this member.
+        """Transfers the Raft leadership, and returns the ID of the new leader.
 
-        `metastore.Admin.move_leader` has the details.
+        See `metastore.Admin.move_leader` for details.
         """
         change, limit_s = members.move_of(node_id), self._limit(timeout_s, CHANGE_S_MIN)
         return (await self._call(change, LeaderMoved, limit_s)).leader_id
@@ -472,7 +478,7 @@ class AsyncAdmin(BaseAdmin):
     async def check_replicas(self, *, timeout_s: float | None = None) -> ReplicaCheck:
         """Compares the data of all replicas at one log entry.
 
-        `metastore.Admin.check_replicas` has the details.
+        See `metastore.Admin.check_replicas` for details.
         """
         limit_s = self._limit(timeout_s, CHECK_S_MIN)
         return await self._call(CheckReplicas(), ReplicaCheck, limit_s)
@@ -487,15 +493,15 @@ class AsyncAdmin(BaseAdmin):
         fingerprints: Sequence[str] = (),
         timeout_s: float | None = None,
     ) -> TokenInfo:
-        """Adds a token for a user. The token works at once, on every node.
+        """Adds a token for a user. The token is immediately valid on every node.
 
-        `metastore.Admin.token_add` has the details.
+        See `metastore.Admin.token_add` for details.
         """
         operation = tokens.add(user, public_key, read, write, fingerprints)
         return (await self._call(operation, TokenList, timeout_s)).tokens[0]
 
     async def tokens(self, *, timeout_s: float | None = None) -> tuple[TokenInfo, ...]:
-        """Returns all tokens, sorted by user and id."""
+        """Returns all tokens, sorted by user and ID."""
         return (await self._call(tokens.list_all(), TokenList, timeout_s)).tokens
 
     async def token_revoke(
@@ -503,16 +509,16 @@ class AsyncAdmin(BaseAdmin):
     ) -> tuple[TokenInfo, ...]:
         """Revokes one token of a user, or all of them if `token_id` is None.
 
-        `metastore.Admin.token_revoke` has the details.
+        See `metastore.Admin.token_revoke` for details.
         """
         return (await self._call(tokens.revoke(user, token_id), TokenList, timeout_s)).tokens
 
     async def compact(
         self, revision: int, *, physical: bool = False, timeout_s: float | None = None
     ) -> int:
-        """Removes the history before a revision, and returns the current revision of the store.
+        """Discards the history before a revision, and returns the store's current revision.
 
-        `metastore.Admin.compact` has the details.
+        See `metastore.Admin.compact` for details.
         """
         operation = ops.compact(revision, physical=physical)
         return (await self._call(operation, RevisionResult, timeout_s)).revision
@@ -522,20 +528,20 @@ class AsyncAdmin(BaseAdmin):
     ) -> HashResult:
         """Returns a hash of all data that is visible at a revision.
 
-        `metastore.Admin.hash` has the details.
+        See `metastore.Admin.hash` for details.
         """
         return await self._call(ops.hash(revision), HashResult, timeout_s, level)
 
     async def leases(
         self, *, level: Level = "linearizable", timeout_s: float | None = None
     ) -> tuple[int, ...]:
-        """Returns the ids of all leases."""
+        """Returns the IDs of all leases."""
         return (await self._call(ops.leases(), LeaseList, timeout_s, level)).leases
 
     async def revoke(self, lease: ops.LeaseLike, *, timeout_s: float | None = None) -> int:
-        """Ends a lease at once, for example one from `leases`, and deletes its keys.
+        """Revokes a lease, such as one returned by `leases`, and deletes its keys.
 
-        `metastore.Admin.revoke` has the details.
+        See `metastore.Admin.revoke` for details.
         """
         return (await self._call(ops.lease_revoke(lease), RevisionResult, timeout_s)).revision
 
@@ -544,13 +550,13 @@ class AsyncAdmin(BaseAdmin):
     ) -> AlarmList:
         """Returns the active alarms and the quarantined replicas.
 
-        `metastore.Admin.alarms` has the details.
+        See `metastore.Admin.alarms` for details.
         """
         return await self._call(ops.alarms(), AlarmList, timeout_s, level)
 
     async def disarm(self, *, timeout_s: float | None = None) -> AlarmList:
         """Clears all alarms and quarantines, and returns those that were active.
 
-        `metastore.Admin.disarm` has the details.
+        See `metastore.Admin.disarm` for details.
         """
         return await self._disarm(timeout_s)

@@ -1,7 +1,7 @@
-"""Checks the arguments of the client's public functions.
+"""Validates the arguments of the client's public functions.
 
-Every function raises InvalidRequest if the argument is not valid. The message contains the name of
-the argument, the allowed values and the given value.
+Each function raises InvalidRequest for an invalid argument. The message names the argument, the
+allowed values and the given value.
 """
 
 import enum
@@ -60,7 +60,7 @@ def to_value(value: str | bytes | None, as_json: object) -> bytes:
     if value is not None:
         raise InvalidRequest("value and json are mutually exclusive")
     try:
-        # NaN is not JSON, so programs in other languages could not read it.
+        # NaN is not JSON, so applications in other languages could not read it.
         return json.dumps(as_json, ensure_ascii=False, allow_nan=False, default=_to_plain).encode()
     except (TypeError, ValueError, RuntimeError) as error:
         raise InvalidRequest(f"cannot serialize the json argument: {error}") from None
@@ -95,7 +95,7 @@ def to_queue_prefix(name: str | bytes) -> bytes:
 
 
 def to_delay_s(name: str, delay_s: float | timedelta) -> float:
-    """Returns a delay in seconds, from 0 on."""
+    """Returns a delay in seconds, of at least 0."""
     seconds = delay_s.total_seconds() if isinstance(delay_s, timedelta) else delay_s
     if not _is_number(seconds) or not 0 <= seconds <= TTL_MAX_S:
         text = f"{name} must be a number of seconds from 0 to {TTL_MAX_S}, not {_as_text(delay_s)}"
@@ -104,7 +104,7 @@ def to_delay_s(name: str, delay_s: float | timedelta) -> float:
 
 
 def check_numbers(**numbers: int) -> None:
-    """Checks whole numbers from 0 on, for example revisions and limits."""
+    """Checks integers of at least 0, for example revisions and limits."""
     for name, number in numbers.items():
         check_number(name, number)
 
@@ -112,7 +112,7 @@ def check_numbers(**numbers: int) -> None:
 def check_number(
     name: str, number: int, *, minimum: int = 0, maximum: int = INT64_MAX, of: str = ""
 ) -> None:
-    """Checks a whole number from `minimum` to `maximum`. `of` is its unit, for the message."""
+    """Checks an integer from `minimum` to `maximum`. `of` is its unit, for the message."""
     if type(number) is not int or not minimum <= number <= maximum:
         unit = f" number of {of}" if of else ""
         is_too_large = type(number) is int and number > maximum
@@ -206,13 +206,13 @@ ALL_KEYS = (b"\0", b"\0")
 
 
 def prefix_range(prefix: str | bytes) -> tuple[bytes, bytes]:
-    """Returns (key, range_end) of all keys that start with `prefix`.
+    """Returns the (key, range_end) pair that selects all keys starting with `prefix`.
 
     Args:
-        prefix: Text or bytes. The empty prefix means all keys.
+        prefix: A str or bytes. The empty prefix selects all keys.
 
     Raises:
-        InvalidRequest: The prefix has another type.
+        InvalidRequest: The prefix is neither str nor bytes.
     """
     prefix = to_bytes(prefix, "prefix")
     if not prefix:

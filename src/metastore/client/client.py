@@ -1,7 +1,7 @@
-"""The client of a cluster: one object for all calls and for any number of threads.
+"""The threaded client, and the base class that it shares with the asyncio client.
 
-Users start here. errors.py explains the errors, and connections/routing.py decides which requests
-are sent again. The calls of `client.admin` are in admin.py.
+See errors.py for the errors, admin.py for `client.admin`, and connections/routing.py for the retry
+rules.
 """
 
 import os
@@ -88,7 +88,7 @@ from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel
 
 TIMEOUT_S = 5.0
-# Each request has room for a session header, which counts as one operation.
+# Each request leaves space for a session header, which counts as one operation.
 OPERATIONS_MAX = schema.OPERATIONS_MAX - 1
 REQUEST_BYTES_MAX = schema.REQUEST_BYTES_MAX - HEADER_BYTES_MAX
 
@@ -98,17 +98,17 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Scope:
-    """Takes the place of the endpoints for a client that uses the connections of another one."""
+    """Passed instead of endpoints to create a client that shares another client's connections."""
 
     origin: "BaseClient"
     namespace: Namespace
 
 
 class BaseClient(ProcessBound):
-    """The state that the threaded and the asyncio client both have. It sends nothing."""
+    """The state shared by the threaded and asyncio clients. This class sends no requests."""
 
     _namespace: Namespace
-    _origin: Self | None  # in a namespace, the client that the program has created
+    _origin: Self | None  # in a namespace, the client that the application has created
     _environment: BackgroundEnvironment
     _security: ClientSecurity | None
     _discovery: Discovery
@@ -161,17 +161,18 @@ class BaseClient(ProcessBound):
 
     @property
     def is_closed(self) -> bool:
-        """Whether `close` was called, or the program is ending."""
+        """Whether `close` has been called or the process is exiting."""
         return self._renewer.is_closing
 
     def namespace(self, prefix: str | bytes) -> Self:
-        """Returns a client that sees only the keys that start with `prefix`, and sees them without
-        it.
+        """Returns a client that adds `prefix` to every key and strips it from results.
 
-        `client.namespace("shop/").put("a", "1")` writes the key `shop/a`. This holds for all calls,
-        watches and recipes, except those of `admin`. Namespaces can be nested. A namespace shares
-        the connections and the leases of this client, and ends with it. Its own `close` does
-        nothing. Only a token can prevent access to the other keys.
+        For example, `client.namespace("shop/").put("a", "1")` writes the key `shop/a`. The prefix
+        applies to all calls, watches and recipes except `admin`, and namespaces can be nested.
+
+        A namespace shares this client's connections and leases and is closed with it. Calling
+        `close` on the namespace does nothing. A namespace is not a security boundary: use a token
+        to deny access to other keys.
         """
         scope = Scope(self._origin or self, self._namespace.nested(prefix))
         return type(self)(scope, timeout_s=self._timeout_s, use_sessions=self._use_sessions)
@@ -192,41 +193,38 @@ class BaseClient(ProcessBound):
 
 
 class Client(BaseClient):
-    """A client of one cluster, for any number of threads.
+    """A thread-safe client for one cluster.
 
-    One address is enough, because the nodes report the addresses of the other nodes. The client
-    sends nothing before the first call. Keys, values and names are bytes, or text that the client
-    encodes as UTF-8.
+    One address is enough, because the client discovers the other nodes. It does not connect until
+    the first call. Keys, values and names can be bytes or str, and str is encoded as UTF-8.
 
-    Reads have a `level` of consistency:
+    Reads accept a consistency `level`:
 
-    * "linearizable" returns the newest data.
-    * "local" returns the data of the node that replies, which can be outdated.
+    * "linearizable" (the default) sees every write that was acknowledged before the read started.
+    * "local" returns the data of whichever node replies, which may be stale.
 
-    Every call can raise these errors:
+    Any call can raise these errors:
 
-    * InvalidRequest if an argument is wrong.
-    * Unavailable if no node served the request in time. Nothing was changed.
-    * OutcomeUnknown if no reply to a write arrived in time. The write may have been applied.
-    * RequestRefused if the current state of the cluster does not allow the request.
-    * ClientClosed if the client was closed before the call.
+    * InvalidRequest: an argument is invalid.
+    * Unavailable: no node served the request in time. Nothing was changed.
+    * OutcomeUnknown: a write got no reply in time. It may or may not have been applied.
+    * RequestRefused: the current state of the cluster does not allow the request.
+    * ClientClosed: the client has been closed.
 
     Args:
-        endpoints: Addresses of nodes (HOST or HOST:PORT, as in `members`) in order of preference,
-            as a sequence or as one string with commas. If None, the client uses METASTORE_ENDPOINTS
-            or, if this variable is not set, 127.0.0.1:7001.
-        timeout_s: The time limit of a call in seconds, unless the call has its own. Default: 5.
-        is_pinned: Connects only to the given endpoints.
-        use_sessions: Numbers the writes. The client can then send a write without a reply again
-            until its time limit, and the cluster applies the write once. If False, a write without
-            a reply raises OutcomeUnknown.
-        secret_file: The file with the secret of the cluster, which makes this client the
-            administrator (docs/operations/security.md). Ignored if the URL has a token. The file
-            is read again for each connection. If the endpoints come from METASTORE_ENDPOINTS or are
-            the default, the default is METASTORE_SECRET_FILE.
-        context: A ZeroMQ context to share. If None, the client uses the global context of the
-            process.
-        environment: Replaces sockets, clock and threads in a simulation.
+        endpoints: Node addresses (HOST or HOST:PORT) in order of preference, as a sequence or a
+            comma-separated string, or the URL of a cluster. Defaults to METASTORE_URL, then
+            METASTORE_ENDPOINTS, then 127.0.0.1:7001.
+        timeout_s: The default timeout for calls, in seconds. Defaults to 5.
+        is_pinned: If True, the client connects only to the given endpoints.
+        use_sessions: If True, the cluster deduplicates writes, so the client can safely retry a
+            write until its timeout. If False, a write whose reply is lost raises OutcomeUnknown.
+        secret_file: The file that contains the cluster's secret, which grants administrator access
+            (see docs/operations/security.md). It is read again for each new connection, and ignored
+            if the URL contains a token. Defaults to METASTORE_SECRET_FILE if neither `endpoints`
+            nor METASTORE_URL is set.
+        context: The ZeroMQ context to use. Defaults to the process's global context.
+        environment: A replacement for sockets, clock and threads, used in simulations.
 
     Raises:
         InvalidRequest: An endpoint, the URL or the secret file is invalid.
@@ -235,7 +233,7 @@ class Client(BaseClient):
 
     @property
     def admin(self) -> Admin:
-        """The administration of the cluster: status, members, tokens, compaction and alarms."""
+        """Cluster administration: status, members, tokens, compaction and alarms."""
         return Admin(BlockingBackend(self))
 
     def put(
@@ -257,21 +255,22 @@ class Client(BaseClient):
         Args:
             key: The key.
             value: The value.
-            json: An object to store as JSON in place of `value`. It can contain dataclasses,
-                pydantic models, datetimes and UUIDs. `get_json` reads it.
-            lease: A Lease or its id. The cluster deletes the key when this lease ends.
-            ttl_s: The cluster deletes the key after this number of whole seconds, also if the
-                program has ended. The minimum is 1, which the cluster raises to 2. A later put of
-                the key replaces this time.
-            if_absent: Stores nothing if the key exists. The result is then false.
-            prev_kv: The result contains the previous value.
-            ignore_value: The key, which must exist, keeps its current value.
-            ignore_lease: The key, which must exist, keeps its current lease.
-            timeout_s: The time limit in seconds. Default: that of the client.
+            json: An object to store as JSON instead of `value`. It may contain dataclasses,
+                pydantic models, datetimes and UUIDs. Read it back with `get_json`.
+            lease: A Lease or a lease ID. The key is deleted when the lease expires or is revoked.
+            ttl_s: Deletes the key after this many seconds, even if this process has exited. Must be
+                an integer of at least 1 or a timedelta; the cluster raises 1 to 2. A later put of
+                the key replaces the TTL. Cannot be combined with `lease`.
+            if_absent: If True and the key exists, nothing is stored and the result is false.
+            prev_kv: If True, the result includes the previous value.
+            ignore_value: If True, the key keeps its current value. The key must exist.
+            ignore_lease: If True, the key keeps its current lease. The key must exist.
+            timeout_s: The timeout in seconds. Defaults to the client's timeout.
 
         Raises:
-            InvalidRequest: The value is missing without `ignore_value`.
-            RequestRefused: The lease does not exist, or a key that must exist does not.
+            InvalidRequest: Neither a value nor `ignore_value` was given, or the request is too
+                large.
+            RequestRefused: The lease or a required key does not exist, or the store is full.
         """
         operation = ops.put(
             key,
@@ -298,12 +297,12 @@ class Client(BaseClient):
 
         Args:
             key: The key.
-            revision: The revision to read. 0 means the newest one.
-            level: The consistency of the read; see Client.
-            timeout_s: The time limit in seconds. Default: that of the client.
+            revision: The revision to read at, or 0 for the latest.
+            level: The consistency level, "linearizable" or "local".
+            timeout_s: The timeout in seconds. Defaults to the client's timeout.
 
         Raises:
-            Compacted: The revision was compacted.
+            Compacted: The revision has been compacted.
         """
         operation = ops.get(key, revision=revision)
         return decode_get(self._do([operation], timeout_s, to_level(level)))
@@ -328,9 +327,9 @@ class Client(BaseClient):
 
         Args:
             key: The key.
-            default: The result if the key does not exist.
-            level: The consistency of the read; see Client.
-            timeout_s: The time limit in seconds. Default: that of the client.
+            default: The value to return if the key does not exist.
+            level: The consistency level, "linearizable" or "local".
+            timeout_s: The timeout in seconds. Defaults to the client's timeout.
 
         Raises:
             UnicodeDecodeError: The value is not UTF-8.
@@ -378,13 +377,14 @@ class Client(BaseClient):
 
         Args:
             key: The key.
-            default: The result if the key does not exist. A stored `null` is returned as None.
-            kind: The expected type of a stored value, as for `KeyValue.json`.
-            level: The consistency of the read; see Client.
-            timeout_s: The time limit in seconds. Default: that of the client.
+            default: The value to return if the key does not exist. A stored `null` is returned as
+                None.
+            kind: The expected type of the value; see `KeyValue.json`.
+            level: The consistency level, "linearizable" or "local".
+            timeout_s: The timeout in seconds. Defaults to the client's timeout.
 
         Raises:
-            ValueError: The value is not valid JSON, or has another type than `kind`.
+            ValueError: The value is not valid JSON, or is not of type `kind`.
         """
         item = self.get(key, level=level, timeout_s=timeout_s)
         return default if item is None else item.json(kind)
@@ -413,25 +413,25 @@ class Client(BaseClient):
 
         Args:
             key: The key, or the start of the range.
-            range_end: The end of the range, which is not part of it. If empty, only `key` is meant.
-            prefix: Selects all keys that start with `key`.
-            limit: The maximum number of keys. 0 means no limit.
-            revision: The revision to read. 0 means the newest one.
-            keys_only: Returns the keys without their values.
-            count_only: Returns only the number of keys.
-            no_count: Does not count the keys beyond the limit.
+            range_end: The exclusive end of the range. If empty, only `key` is selected.
+            prefix: If True, selects all keys that start with `key`.
+            limit: The maximum number of keys to return, or 0 for no limit.
+            revision: The revision to read at, or 0 for the latest.
+            keys_only: If True, omits the values.
+            count_only: If True, returns only the number of keys.
+            no_count: If True, skips counting the keys beyond `limit`.
             sort_order: "none", "ascend" or "descend".
             sort_target: "key", "version", "create", "mod" or "value".
-            min_mod_revision: Leaves out keys whose last change is older.
-            max_mod_revision: Leaves out keys whose last change is newer. 0 means no bound.
-            min_create_revision: Leaves out keys that were created earlier.
-            max_create_revision: Leaves out keys that were created later. 0 means no bound.
-            level: The consistency of the read; see Client.
-            timeout_s: The time limit in seconds. Default: that of the client.
+            min_mod_revision: Omits keys last modified before this revision.
+            max_mod_revision: Omits keys last modified after this revision. 0 means no bound.
+            min_create_revision: Omits keys created before this revision.
+            max_create_revision: Omits keys created after this revision. 0 means no bound.
+            level: The consistency level, "linearizable" or "local".
+            timeout_s: The timeout in seconds. Defaults to the client's timeout.
 
         Raises:
-            Compacted: The revision was compacted.
-            ResponseTooLarge: The result does not fit into one message.
+            Compacted: The revision has been compacted.
+            ResponseTooLarge: The result is too large for one reply.
         """
         operation = ops.range(
             key,
@@ -464,17 +464,17 @@ class Client(BaseClient):
     ) -> Iterator[KeyValue]:
         """Yields the keys of a range in order.
 
-        The client reads the keys in pages, which all show the same revision. If several threads
-        read the iterator, each key goes to one of them.
+        The keys are read in pages, all at the same revision. If several threads share the iterator,
+        each key goes to only one of them.
 
         Args:
             key: The key, or the start of the range.
-            range_end: The end of the range, which is not part of it. If empty, only `key` is meant.
-            prefix: Selects all keys that start with `key`.
-            revision: The revision to read. 0 means the newest one at the first page.
-            keys_only: Yields the keys without their values.
-            level: The consistency of the read; see Client.
-            timeout_s: The time limit of each page in seconds. Default: that of the client.
+            range_end: The exclusive end of the range. If empty, only `key` is selected.
+            prefix: If True, selects all keys that start with `key`.
+            revision: The revision to read at, or 0 for the latest revision when the scan starts.
+            keys_only: If True, omits the values.
+            level: The consistency level, "linearizable" or "local".
+            timeout_s: The timeout for each page in seconds. Defaults to the client's timeout.
 
         Raises:
             Compacted: The revision was compacted before the last page was read.
@@ -502,9 +502,9 @@ class Client(BaseClient):
 
         Args:
             key: The key.
-            prefix: Deletes all keys that start with `key`.
-            prev_kv: The result contains the deleted keys and their values.
-            timeout_s: The time limit in seconds. Default: that of the client.
+            prefix: If True, deletes all keys that start with `key`.
+            prev_kv: If True, the result includes the deleted keys and their values.
+            timeout_s: The timeout in seconds. Defaults to the client's timeout.
         """
         return self.delete_range(key, prefix=prefix, prev_kv=prev_kv, timeout_s=timeout_s)
 
@@ -521,10 +521,10 @@ class Client(BaseClient):
 
         Args:
             key: The key, or the start of the range.
-            range_end: The end of the range, which is not part of it. If empty, only `key` is meant.
-            prefix: Selects all keys that start with `key`.
-            prev_kv: The result contains the deleted keys and their values.
-            timeout_s: The time limit in seconds. Default: that of the client.
+            range_end: The exclusive end of the range. If empty, only `key` is selected.
+            prefix: If True, selects all keys that start with `key`.
+            prev_kv: If True, the result includes the deleted keys and their values.
+            timeout_s: The timeout in seconds. Defaults to the client's timeout.
         """
         operation = ops.delete(key, range_end, prefix=prefix, prev_kv=prev_kv)
         return decode_only(self._do([operation], timeout_s), DeleteResult)
@@ -537,18 +537,21 @@ class Client(BaseClient):
         *,
         timeout_s: float | None = None,
     ) -> TxnResult:
-        """Applies `success` if all comparisons hold, and otherwise `failure`.
+        """Atomically applies `success` if all comparisons hold, and `failure` otherwise.
 
-        All operations are applied at one revision, without other writes in between:
+        All changes get the same revision, and no other write can come between them:
 
             client.txn(version("k") == 0, [ops.put("k", "v")], [ops.get("k")])
 
         Args:
-            compares: One or several comparisons of `value`, `version`, `create_revision`,
+            compares: One or more comparisons built with `value`, `version`, `create_revision`,
                 `mod_revision` or `lease_of`.
-            success: Operations from `metastore.ops`.
-            failure: Operations from `metastore.ops`.
-            timeout_s: The time limit in seconds. Default: that of the client.
+            success: The operations, from `metastore.ops`, to apply if all comparisons hold.
+            failure: The operations to apply otherwise.
+            timeout_s: The timeout in seconds. Defaults to the client's timeout.
+
+        Returns:
+            A TxnResult, which is true if all comparisons held.
         """
         operation = ops.txn(compares, success, failure)
         return decode_only(self._do([operation], timeout_s), TxnResult)
@@ -561,14 +564,16 @@ class Client(BaseClient):
         level: Level = "linearizable",
         timeout_s: float | None = None,
     ) -> list[BatchResult]:
-        """Applies operations in order, each at its own revision. A batch is not a transaction.
+        """Applies several operations in order, using one request.
+
+        A batch is not a transaction: each write gets its own revision, and can fail on its own.
 
         Args:
             operations: Operations from `metastore.ops`.
-            return_errors: Returns an ErrorResult for each refused operation in place of raising
+            return_errors: If True, a refused operation yields an ErrorResult instead of raising
                 BatchError.
-            level: The consistency of the reads; see Client.
-            timeout_s: The time limit in seconds. Default: that of the client.
+            level: The consistency level of the reads, "linearizable" or "local".
+            timeout_s: The timeout in seconds. Defaults to the client's timeout.
 
         Returns:
             One result for each operation.
@@ -583,12 +588,12 @@ class Client(BaseClient):
     def pipeline(self, *, window: int = WINDOW_COUNT, timeout_s: float | None = None) -> Pipeline:
         """Returns a pipeline, which sends requests without waiting for each reply.
 
-        The end of its `with` block waits for all replies.
+        Leaving the pipeline's `with` block waits for all replies.
 
         Args:
-            window: The maximum number of requests in flight, at least 1. Default: 512.
-            timeout_s: The time limit of each request in seconds, which starts when fewer than
-                `window` requests are in flight. Default: that of the client.
+            window: The maximum number of requests in flight, at least 1. Defaults to 512.
+            timeout_s: The timeout for each request in seconds, not counting the time that it waits
+                for capacity in the window. Defaults to the client's timeout.
         """
 
         def make_call(operations: Sequence[Operation], level: ReadLevel) -> PendingRequest:
@@ -607,17 +612,19 @@ class Client(BaseClient):
         on_lost: Callable[[], object] | None = None,
         timeout_s: float | None = None,
     ) -> Lease:
-        """Creates a lease, and renews it until `revoke` or `close`.
+        """Creates a lease and keeps it alive until it is revoked or the client is closed.
 
         Args:
-            ttl_s: The time to live in whole seconds, at least 1. The cluster can grant more.
-            lease_id: The id of the new lease. 0 means that the cluster chooses the id.
-            keep_alive: If False, the client does not renew the lease, which then expires.
-            on_lost: Called once, by another thread, if the lease ends without `revoke`.
-            timeout_s: The time limit in seconds. Default: that of the client.
+            ttl_s: The time to live in seconds, as an integer of at least 1 or a timedelta. The
+                cluster may grant more.
+            lease_id: The ID of the new lease, or 0 to let the cluster choose one.
+            keep_alive: If False, the client does not renew the lease, so it expires.
+            on_lost: A function without arguments. It is called once, in another thread, if the
+                lease is lost for any reason other than `Lease.revoke`.
+            timeout_s: The timeout in seconds. Defaults to the client's timeout.
 
         Raises:
-            RequestRefused: A lease with this id already exists.
+            RequestRefused: A lease with this ID already exists.
         """
         check_callback("on_lost", on_lost)
         return run(
@@ -627,12 +634,15 @@ class Client(BaseClient):
     def time_to_live(
         self, lease: ops.LeaseLike, *, keys: bool = False, timeout_s: float | None = None
     ) -> TimeToLive:
-        """Returns the remaining and the granted seconds of a lease, as stored in the cluster.
+        """Returns the remaining and the granted TTL of a lease, as seen by the cluster.
 
         Args:
-            lease: A Lease or its id.
-            keys: Also returns the keys that are attached to the lease.
-            timeout_s: The time limit in seconds. Default: that of the client.
+            lease: A Lease or a lease ID.
+            keys: If True, the result includes the keys attached to the lease.
+            timeout_s: The timeout in seconds. Defaults to the client's timeout.
+
+        Returns:
+            A TimeToLive, which is false if the lease does not exist.
         """
         operation = ops.lease_time_to_live(lease, keys=keys)
         return decode_only(self._do([operation], timeout_s), TimeToLive)
@@ -649,22 +659,22 @@ class Client(BaseClient):
         progress: bool = False,
         timeout_s: float | None = None,
     ) -> Watch:
-        """Returns a watch of a key or a range, as soon as a node has accepted it.
+        """Starts watching a key or a range, and returns once a node has accepted the watch.
 
         Args:
             key: The key, or the start of the range.
-            range_end: The end of the range, which is not part of it. If empty, only `key` is meant.
-            prefix: Selects all keys that start with `key`.
-            start_revision: The first revision that the watch delivers. With 0, the watch starts
-                after the current revision of its node. If this client has already received a newer
-                revision, the watch starts after that one.
-            prev_kv: Events contain the previous key and value.
-            filters: The kinds of events to leave out, "put" or "delete".
-            progress: `revisions` of the watch also yields progress notifications.
-            timeout_s: The seconds to wait for a node. Default: the time limit of the client.
+            range_end: The exclusive end of the range. If empty, only `key` is selected.
+            prefix: If True, selects all keys that start with `key`.
+            start_revision: The first revision to deliver. With 0, the watch starts after the node's
+                current revision, or after the latest revision that this client has seen if that is
+                newer.
+            prev_kv: If True, events include the previous value.
+            filters: The kinds of events to omit: "put", "delete" or both.
+            progress: If True, `Watch.revisions` also yields progress notifications.
+            timeout_s: How many seconds to wait for a node. Defaults to the client's timeout.
 
         Raises:
-            Unavailable: No node has accepted the watch in time.
+            Unavailable: No node accepted the watch in time.
         """
         stream = make_stream(
             key,
@@ -693,23 +703,24 @@ class Client(BaseClient):
         on_lost: Callable[[], object] | None = None,
         etcd_compatible: bool = False,
     ) -> Lock:
-        """Returns a lock, which is not acquired yet.
+        """Returns a lock without acquiring it. Use it in a `with` statement, or call `acquire`.
 
-        Lock describes what it cannot guarantee.
+        See Lock for what a lock does and does not guarantee.
 
         Args:
-            name: The name of the lock. Its keys begin with `_locks/<name>/`.
-            blocking: If False, nothing waits for another holder. If the lock is taken, `acquire`
-                returns None, and `with` raises TimedOut without running its block.
-            ttl_s: The seconds after which another client gets the lock if this process fails.
-                Default: 10.
-            lease: A lease of the program to use in place of `ttl_s`. By default, all locks, queue
-                messages and registrations of this client with the same `ttl_s` share one lease.
-            timeout_s: The seconds that `acquire` and a `with` block wait for the lock. None means
-                no limit. After this time, a `with` block raises TimedOut, which names the holder.
-            on_lost: Called by another thread, once for each acquisition that is lost.
-            etcd_compatible: If True, the keys begin with `<name>/`, so that the lock excludes etcd
-                clients such as `etcdctl lock`. All users of the lock must give the same value.
+            name: The name of the lock. Its keys start with `_locks/<name>/`.
+            blocking: If False and the lock is held, `acquire` returns None and `with` raises
+                TimedOut instead of waiting.
+            ttl_s: How many seconds the lock stays held if this process crashes or loses contact
+                with the cluster. Defaults to 10.
+            lease: A lease to use instead of `ttl_s`. By default, all of this client's locks, queue
+                messages and registrations with the same `ttl_s` share one lease.
+            timeout_s: How many seconds to wait for the lock, or None to wait indefinitely. After
+                that, `acquire` returns None, and `with` raises a TimedOut that names the holder.
+            on_lost: A function without arguments. It is called in another thread, once for each
+                acquisition that is lost.
+            etcd_compatible: If True, the keys start with `<name>/`, so that the lock also excludes
+                etcd clients such as `etcdctl lock`. All users of a lock must pass the same value.
         """
         check_callback("on_lost", on_lost)
         return Lock(
@@ -734,10 +745,10 @@ class Client(BaseClient):
         on_lost: Callable[[], object] | None = None,
         etcd_compatible: bool = False,
     ) -> Election:
-        """Returns an election, in which the program can be a candidate or only read who leads.
+        """Returns a leader election, which you can campaign in or just observe.
 
-        Every client can read the `value` of the leader. The keys begin with `_elections/<name>/`.
-        The other arguments are those of `lock`.
+        While this candidate is the leader, every client can read its `value`. The keys start with
+        `_elections/<name>/`. See `lock` for the other arguments.
         """
         check_callback("on_lost", on_lost)
         return Election(
@@ -762,9 +773,9 @@ class Client(BaseClient):
         timeout_s: float | None = None,
         on_lost: Callable[[], object] | None = None,
     ) -> Semaphore:
-        """Returns a lock that up to `limit` clients hold at the same time.
+        """Returns a semaphore, a lock that can have up to `limit` holders at a time.
 
-        The keys begin with `_semaphores/<name>/`. The other arguments are those of `lock`.
+        The keys start with `_semaphores/<name>/`. See `lock` for the other arguments.
         """
         check_callback("on_lost", on_lost)
         return Semaphore(
@@ -787,23 +798,24 @@ class Client(BaseClient):
         ttl_s: int | timedelta = TTL_S,
         timeout_s: float | None = None,
     ) -> T:
-        """Waits until this process leads, calls `work`, and returns its result.
+        """Waits until this process is elected leader, then calls `work` and returns its result.
 
-        Of all processes that call `lead` with this name, only one runs its function at a time. The
-        leadership ends when `work` returns or raises an exception.
+        Among all processes that call `lead` with the same name, only one runs its function at a
+        time. The process resigns when `work` returns or raises an exception.
 
         Args:
-            name: The name of the election. Its keys begin with `_elections/<name>/`.
-            work: Gets a Leadership, and must return soon after `leadership.lost` is set. `lead`
-                then waits until this process leads again, and calls `work` again.
-            value: What other clients can read while this process leads.
-            ttl_s: The seconds after which another process takes over if this one fails. Default:
-                10.
-            timeout_s: The seconds to wait for the leadership. None means no limit.
+            name: The name of the election. Its keys start with `_elections/<name>/`.
+            work: A function that takes a Leadership. It must return soon after `leadership.lost` is
+                set. `lead` then campaigns again, and calls `work` again once it is re-elected.
+            value: A value that other clients can read while this process is the leader.
+            ttl_s: How many seconds it takes for another process to take over if this one fails.
+                Defaults to 10.
+            timeout_s: How many seconds to wait to be elected, or None to wait indefinitely.
 
         Raises:
-            TimedOut: Another process has led for `timeout_s` seconds.
-            ClientClosed: `close` has set `lost`, and `work` has returned.
+            TimedOut: This process was not elected within `timeout_s`.
+            ClientClosed: The client was closed. If `work` was running, `lost` was set and `work`
+                has returned.
         """
         campaign = ThreadedCampaign(self, name, work, value=value, ttl_s=ttl_s, timeout_s=timeout_s)
         result: T = run(campaign.lead())
@@ -817,9 +829,9 @@ class Client(BaseClient):
         value: str | bytes = b"",
         ttl_s: int | timedelta = TTL_S,
     ) -> Leader:
-        """Runs `lead` in the background, and returns at once an object with the method `stop`.
+        """Runs `lead` in the background, and immediately returns a Leader that can stop it.
 
-        If `work` raises an exception, the client logs it, and takes part in the election again.
+        If `work` raises an exception, the client logs it and campaigns again.
         """
         return Leader(ThreadedCampaign(self, name, work, value=value, ttl_s=ttl_s))
 
@@ -859,30 +871,35 @@ class Client(BaseClient):
         at_most_once: bool = False,
         ttl_s: int | timedelta = TTL_S,
     ) -> object:
-        """Runs `function` at each tick of a schedule, in one of all processes that make this call.
+        """Runs `function` on a schedule, in one of the processes that declare this job.
 
         Args:
-            schedule: A period in seconds or as a timedelta, whose multiples since 1970 are the
-                ticks. Or a cron expression such as "30 9 * * MON-FRI". Ticks that were missed in an
-                outage or during a long run cause one run.
-            function: A plain function or a coroutine function, without a parameter or with one for
-                the Tick. It runs in a thread. An exception is logged and stored, and ends the tick.
-                Without this argument, `every` is a decorator that leaves the function as it is.
-            name: Identifies the job in the cluster. Default: the name of the function.
-            timezone: The zone of a cron expression and of `tick.time`, such as "Europe/Berlin".
-            time_limit_s: A run fails after this number of seconds: `tick.stop` is set, a coroutine
-                is cancelled, and the next tick runs. None means no limit.
-            at_most_once: A run that was interrupted, for example by a crash, is not repeated.
-                Otherwise a tick has three attempts.
-            ttl_s: The seconds after which another process takes over if this one fails. Default:
-                10.
+            schedule: A period, in seconds or as a timedelta, or a cron expression such as "30 9 * *
+                MON-FRI". A period ticks at its multiples since the Unix epoch. Ticks that are
+                missed during an outage or a long run are coalesced into one run.
+            function: A regular function or a coroutine function that takes either no arguments or a
+                Tick. It runs in a thread. If it raises an exception, the exception is logged and
+                stored, and the tick is not retried. If omitted, `every` returns a decorator, which
+                leaves the function unchanged.
+            name: The job's name in the cluster. Defaults to the function's qualified name, without
+                its module.
+            timezone: The time zone of the cron expression and of `tick.time`, such as
+                "Europe/Berlin".
+            time_limit_s: The maximum duration of a run in seconds, or None for no limit. A run that
+                exceeds it counts as failed: `tick.stop` is set, a coroutine is cancelled, and the
+                schedule continues. A thread cannot be killed, so it may overlap the next run.
+            at_most_once: If True, a run that was interrupted, for example by a crash, is not
+                repeated. By default, an interrupted tick gets up to three attempts.
+            ttl_s: How many seconds it takes for another process to take over if this one fails.
+                Defaults to 10.
 
         Returns:
-            The job, with the method `stop`. The call returns at once, also without a cluster.
+            A PeriodicJob, which can stop the job. The call returns immediately, even if the cluster
+            is unavailable.
 
         Raises:
-            InvalidRequest: An argument is wrong, or this process has another job with this name.
-                All other errors go to the logger `metastore.jobs`.
+            InvalidRequest: An argument is invalid, or this process already has a different job with
+                this name. All later errors are logged to `metastore.jobs`.
         """
         return periodic.every(
             PeriodicJob,
@@ -904,29 +921,31 @@ class Client(BaseClient):
         timeout_s: float | None = None,
         ttl_s: int | timedelta = TTL_S,
     ) -> bool:
-        """Returns when `function` has succeeded in any process, now or at any earlier time.
+        """Runs `function` unless it has already succeeded in any process.
 
-        One process calls its function, and the others wait. If the function raises an exception, so
-        does this call, and the next process tries.
+        One process calls its function while the others wait, so the work is done when this call
+        returns. If the function raises an exception, the exception propagates to the caller, and
+        the next waiting process tries.
 
         Args:
-            name: Identifies the job in the cluster.
-            function: A function as for `every`. It has no time limit.
-            timeout_s: The seconds to wait for other processes and for the cluster. None means no
-                limit.
-            ttl_s: The seconds after which another process takes over if this one fails. Default:
-                10.
+            name: The job's name in the cluster.
+            function: A function that takes either no arguments or a Tick, as for `every`. It runs
+                in the calling thread and has no time limit.
+            timeout_s: How many seconds to wait for other processes and for the cluster, or None to
+                wait indefinitely.
+            ttl_s: How many seconds it takes for another process to take over if this one fails.
+                Defaults to 10.
 
         Returns:
-            True in the process whose function has succeeded, and False in all others.
+            True if this call ran the function successfully, and False if another call did.
 
         Raises:
-            TimedOut: `timeout_s` has passed.
+            TimedOut: The job did not complete within `timeout_s`.
         """
         return run(Once(self, name, function, ttl_s, timeout_s).ensure())
 
     def counter(self, key: str | bytes) -> Counter:
-        """Returns a counter, which several clients can change at the same time."""
+        """Returns an atomic counter that is stored under `key`."""
         return Counter(self, key)
 
     def queue(
@@ -937,54 +956,56 @@ class Client(BaseClient):
         max_attempts: int | None = ATTEMPTS_MAX,
         retry_delay_s: float = RETRY_DELAY_S,
     ) -> Queue:
-        """Returns a queue of messages. The options apply to the messages that this object takes.
+        """Returns a message queue. The options apply to messages taken through this object.
 
         Args:
-            name: The name of the queue. Its keys begin with `_queues/<name>/#`.
-            ttl_s: The seconds after which the message of a failed process returns to the queue.
-                Default: 10.
-            max_attempts: A message that has failed so often becomes a dead letter. None means no
-                limit. Default: 10.
-            retry_delay_s: The seconds between the first failure and the next attempt. The delay
-                doubles with each failure, up to an hour. Default: 2.
+            name: The name of the queue, which must not contain "/#". Its keys start with
+                `_queues/<name>/#`.
+            ttl_s: How many seconds it takes for a message to return to the queue if the process
+                that took it fails. Defaults to 10.
+            max_attempts: The number of failed attempts after which a message becomes a dead letter,
+                or None for no limit. Defaults to 10.
+            retry_delay_s: The delay in seconds before the first retry. It doubles with each
+                failure, up to an hour. Defaults to 2.
         """
         return Queue(
             self, name, ttl_s=ttl_s, max_attempts=max_attempts, retry_delay_s=retry_delay_s
         )
 
     def job(self, name: str | bytes, *, kind: JobKind | None = None) -> Job:
-        """Returns a job of the cluster, to show, start, pause, resume or remove it.
+        """Returns a handle with which to inspect, run, pause, resume or remove a job.
 
-        This process does not need to have the job, and the call sends nothing.
+        The job can be declared by any process. This call sends no request.
 
         Args:
-            name: The name of the job in this namespace.
-            kind: "every" or "once". It is needed only if both have a job with this name.
+            name: The job's name in this namespace.
+            kind: "every" or "once". Required only if jobs of both kinds have this name.
         """
         backend = self._make_backend()
         clock, first = self._environment.wall_time, partial(periodic.first_record_or_none, backend)
         return Job(JobControl(backend, backend.namespace.prefix, name, kind, clock, first))
 
     def activity(self) -> Activity:
-        """Returns the jobs and the queues of this namespace and of those within it.
+        """Returns the jobs and queues of this namespace, including nested namespaces.
 
-        Its `findings` are the problems that `metastore jobs`, `queues` and `locks` report.
+        The result's `findings` are the problems that `metastore jobs`, `metastore queues` and
+        `metastore locks` report.
         """
         return run(activity_of(self._make_backend()))
 
     def registry(self, name: str | bytes) -> Registry:
-        """Returns a registry, in which workers announce themselves."""
+        """Returns a registry of workers, for service discovery."""
         return Registry(self, name)
 
     def barrier(
         self, name: str | bytes, parties: int, *, ttl_s: int | timedelta = TTL_S
     ) -> Barrier:
-        """Returns a barrier, at which clients wait until all of them have arrived.
+        """Returns a barrier, which blocks clients until `parties` of them have arrived.
 
         Args:
-            name: The name of the barrier. Its keys begin with `_barriers/<name>/`.
+            name: The name of the barrier. Its keys start with `_barriers/<name>/`.
             parties: The number of clients to wait for.
-            ttl_s: The seconds after which a failed client is not counted any more. Default: 10.
+            ttl_s: How many seconds a failed client still counts as having arrived. Defaults to 10.
         """
         return Barrier(self, name, parties, ttl_s)
 
@@ -995,36 +1016,38 @@ class Client(BaseClient):
 
         Args:
             name: The name of the state machine, which is the prefix of its keys.
-            machine: Its copy in this process. StateMachine describes the methods.
+            machine: This process's copy of the state. It must implement StateMachine.
 
         Raises:
-            ClientMisused: Another open state machine uses the same object.
+            ClientMisused: Another open state machine is using the same object.
         """
         return ReplicatedMachine(self, name, machine)
 
     def mirror(self, prefix: str | bytes) -> Mirror:
-        """Returns a dict of the keys below `prefix`, without it, which follows the cluster."""
+        """Returns a live, read-only mapping of the keys under `prefix`, with the prefix removed."""
         return Mirror(self, prefix)
 
     def close(self, timeout_s: float | None = None) -> None:
-        """Releases all that this client holds, and closes its connections.
+        """Releases everything that this client holds, and closes its connections.
 
-        This covers locks, leaderships, queue messages, registrations and renewed leases. A normal
-        end of the program does the same. In a namespace, `close` does nothing, because other code
-        may use the same connections.
+        This includes locks, leaderships, queue messages, registrations and leases that are being
+        renewed. The same happens when the process exits normally. On a namespace, `close` does
+        nothing, because other code may be using the same connections.
 
-        First stops the jobs and consumers, and waits for their runs. Then sets `lost` for the work
-        of `lead`, and waits until it has returned. What is still in use is not released, and ends
-        by its time to live. In use is whatever a `with` block or another thread holds.
+        The client first stops its jobs and consumers and waits for their current runs. It then sets
+        `lost` for the functions that `lead` is running and waits for them to return. Anything that
+        a `with` block or another thread still holds is not released, and expires with its TTL.
 
-        Running calls end with Unavailable or, if a write was already sent, with OutcomeUnknown.
-        Emits a ResourceWarning if requests of a pipeline are among them. Any thread and any signal
-        handler can call this method. If it has interrupted this client, a run or the work of
-        `lead`, it returns at once, and the client is closed in the background.
+        Calls in progress raise Unavailable, or OutcomeUnknown if a write has already been sent. If
+        a pipeline has unfinished requests, a ResourceWarning is emitted.
+
+        Any thread or signal handler can call this method. If it is called from a job, a consumer or
+        a `lead` function, or from a signal handler that interrupted this client, it returns
+        immediately and the client closes in the background.
 
         Args:
-            timeout_s: The seconds for each of the two waits. Default: 20 for the runs, and the time
-                limit of the client for `lead`.
+            timeout_s: The limit in seconds for each of the two waits. Defaults to 20 for jobs and
+                consumers, and to the client's timeout for `lead`.
         """
         if self._origin is not None:
             return
@@ -1156,9 +1179,9 @@ class BlockingWatch:
 
 
 def _call_in_thread(function: Callable[[], object], has_threads: bool) -> None:
-    """A function of the program can take long, and must not delay the renewal of leases."""
+    """A function of the application can take long, and must not delay the renewal of leases."""
     if has_threads:
-        with suppress(RuntimeError):  # at the end of the program, no thread can start
+        with suppress(RuntimeError):  # at interpreter exit, no thread can start
             threading.Thread(target=function, name="metastore-lost", daemon=True).start()
             return
     function()

@@ -1,7 +1,7 @@
-"""The conditions of a transaction, written as comparisons: `value("k") == b"x"`.
+"""Transaction conditions, written as comparisons such as `value("k") == b"x"`.
 
-Pass a comparison to `Client.txn` or `ops.txn`. The cluster evaluates the comparison, not the
-client. Therefore using a comparison as a bool raises TypeError.
+Pass a comparison to `Client.txn` or `ops.txn`. It is evaluated by the cluster, so using it as a
+bool raises TypeError.
 """
 
 from dataclasses import dataclass
@@ -81,7 +81,7 @@ class Subject:
                 raise InvalidRequest("a value must be compared with bytes or str")
             wire_operand = to_bytes(operand, "operand")
         else:
-            number = getattr(operand, "id", operand)  # for a Lease, the operand is its id
+            number = getattr(operand, "id", operand)  # for a Lease, the operand is its ID
             if type(number) is not int or abs(number) > INT64_MAX:
                 raise InvalidRequest(f"a {self._target.name.lower()} must be compared with an int")
             wire_operand = number
@@ -112,5 +112,5 @@ def mod_revision(key: str | bytes, range_end: str | bytes = b"") -> Subject:
 
 def lease_of(key: str | bytes, range_end: str | bytes = b"") -> Subject:
     """Compares the lease that the key is attached to, which is 0 if there is none. The operand is a
-    Lease or its id."""
+    Lease or its ID."""
     return Subject(CompareTarget.LEASE, key, range_end)

@@ -29,8 +29,7 @@ def run(coroutine: Coroutine[Any, Any, T]) -> T:
 
 
 class SharedIterator(ForkAware, Iterator[T]):
-    """A generator that several threads can read. They take turns, and each item goes to one of
-    them."""
+    """A generator that several threads can read. Each item goes to only one of them."""
 
     def __init__(self, generator: Generator[T, None, None]) -> None:
         super().__init__()

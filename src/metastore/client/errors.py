@@ -1,33 +1,33 @@
-"""The errors of the client, sorted by what the caller must do.
+"""The client's exceptions, grouped by what the caller should do about them.
 
     MetastoreError
-    ├── OperationalError       the program is correct, but the cluster cannot serve the request now
-    │   ├── Unavailable        not applied: try again later, or check the cluster
-    │   │   ├── NotRaftLeader  not applied: use `leader_address` (only for pinned clients)
-    │   │   └── ReplicaCorrupt not applied: the data of the node are unreliable; replace the node
-    │   ├── OutcomeUnknown     the write may have been applied: read the keys before you repeat it
-    │   ├── TimedOut           a lock was not free, or an election not won, in time: try again later
-    │   ├── LeaseLost          the lease ended, with its locks and keys: stop the work they protect
+    ├── OperationalError       the call is valid, but the cluster cannot serve it right now
+    │   ├── Unavailable        not applied: retry later, or check the cluster
+    │   │   ├── NotRaftLeader  not applied: use `leader_address` (pinned clients only)
+    │   │   └── ReplicaCorrupt not applied: the node's data is unreliable, so replace the node
+    │   ├── OutcomeUnknown     the write may have been applied: read the keys before retrying
+    │   ├── TimedOut           a lock or an election was not won in time: retry later
+    │   ├── LeaseLost          the lease and its locks are gone: stop the work they protected
     │   └── RequestRefused     not applied: the state of the cluster does not allow the request
-    │       ├── PermissionDenied   give this client's key the permission, or use another key
-    │       ├── WrongCluster   the endpoint belongs to another cluster: change the endpoints
-    │       ├── WrongVersion   the node has another protocol version: upgrade the node or the client
-    │       ├── ClusterCorrupt the replicas differ: repair them before the next write
-    │       └── Compacted      the revision was compacted: read the current state and continue there
-    ├── ProgrammingError       the program is wrong: correct the program, a retry cannot help
-    │   ├── InvalidRequest     an argument is wrong, and the message names it
-    │   │   └── ResponseTooLarge   the result exceeds one message: set a limit, or use scan
-    │   ├── SettingsInvalid    a setting of `open` is wrong, and the message names it
-    │   └── ClientMisused      a client used in a signal handler, or an unheld lock
-    │       └── ClientClosed   a client used after close(): create a new one
-    ├── CommandRejected        a state machine refused a command: this is the result of the command
-    ├── MachineStopped         the copy of a state machine cannot go on: the message has the remedy
-    ├── NodeStopped            the node of `open` cannot run: remove the cause
-    │   └── BindFailed         an address is in use, or not of this machine: choose another one
-    └── BatchError             a group: some of several requests failed, each with an error above
+    │       ├── PermissionDenied   grant the permission, or use another token
+    │       ├── WrongCluster   an endpoint belongs to another cluster: fix the endpoints
+    │       ├── WrongVersion   the protocol versions differ: upgrade the node or the client
+    │       ├── ClusterCorrupt the replicas differ: repair them before writing again
+    │       └── Compacted      the revision was compacted: continue from the current state
+    ├── ProgrammingError       a bug in the application: retrying will not help
+    │   ├── InvalidRequest     an argument is invalid; the message names it
+    │   │   └── ResponseTooLarge   the result is too large for one reply: set a limit, or scan
+    │   ├── SettingsInvalid    a setting of `open` is invalid; the message names it
+    │   └── ClientMisused      for example, a call from a signal handler, or a double release
+    │       └── ClientClosed   the client was used after close(): create a new one
+    ├── CommandRejected        a state machine rejected a command; this is the command's result
+    ├── MachineStopped         the local copy of a state machine has stopped: see the message
+    ├── NodeStopped            the node behind `open` cannot run: fix the cause
+    │   └── BindFailed         an address is in use or is not local: choose another one
+    └── BatchError             an exception group: some requests failed with the errors above
 
-In a retry loop, catch OperationalError or one of its subclasses, but never MetastoreError.
-Otherwise the loop would hide mistakes in the program. All errors can be pickled.
+In a retry loop, catch OperationalError or one of its subclasses. Catching MetastoreError would hide
+bugs in the application. All of these exceptions can be pickled.
 """
 
 from collections.abc import Sequence
@@ -38,7 +38,7 @@ from metastore.transport.protocol.operations import Operation
 
 
 class MetastoreError(Exception):
-    """Base class of all errors that this client raises on purpose."""
+    """The base class of all MetaStore exceptions."""
 
     def __reduce__(self) -> tuple[Any, ...]:
         # By default, pickle calls the constructor with `args`, but some constructors take other
@@ -54,22 +54,26 @@ def _restored(error_class: type[MetastoreError], *args: Any) -> MetastoreError:
 
 
 class OperationalError(MetastoreError):
-    """The request is correct, but the cluster could not serve it or refused it."""
+    """The request is valid, but the cluster could not serve it or refused it."""
 
 
 class ProgrammingError(MetastoreError):
-    """The program uses the client in a way that can never work."""
+    """The application used the client incorrectly, so retrying will not help."""
 
 
 class Unavailable(OperationalError):
-    """No node could serve the request in time. A write was certainly not added to the log."""
+    """No node could serve the request in time. If it was a write, it was not applied."""
 
 
 class NotRaftLeader(Unavailable):
-    """The client is pinned to a node that is not the Raft leader.
+    """The client is pinned to a node that is not the Raft leader and cannot serve the request.
 
-    Followers usually forward or serve a request. A new member refuses reads until it has data.
-    `leader_id` and `leader_address` name the leader if the node has reported it.
+    This is rare, because followers normally forward or serve requests. However, a new member
+    refuses reads until it has data.
+
+    Attributes:
+        leader_id: The ID of the leader, or 0 if the node does not know one.
+        leader_address: The address of the leader, or "" if the node did not report it.
     """
 
     def __init__(self, message: str, leader_id: int = 0, leader_address: str = "") -> None:
@@ -79,10 +83,10 @@ class NotRaftLeader(Unavailable):
 
 
 class ReplicaCorrupt(Unavailable):
-    """The data of a node differ from those of the other replicas, so the node serves no requests.
+    """A node is quarantined because its data differs from the other replicas.
 
-    The client is pinned to this node, or no other node could serve the request in time. The message
-    explains how to replace the node.
+    Raised if the client is pinned to that node, or if no other node served the request in time. The
+    message explains how to replace the node.
     """
 
 
@@ -101,7 +105,7 @@ class FailedItem:
     Attributes:
         number: The position of the request or operation, starting at 0.
         operations: The failed operations, which can be passed to `batch` again.
-        error: The reason of the failure.
+        error: The exception that describes the failure.
     """
 
     number: int
@@ -119,7 +123,8 @@ class FailedItem:
 class BatchError(ExceptionGroup[MetastoreError], MetastoreError):
     """Some requests of a pipeline, or some operations of a batch, failed. The others succeeded.
 
-    `failures` contains the failed ones in their order. `except*` works as for every ExceptionGroup.
+    `failures` holds a FailedItem for each failure, in order. `except*` works as with any
+    ExceptionGroup.
     """
 
     failures: tuple[FailedItem, ...]
@@ -155,14 +160,17 @@ def _leaves(error: Exception) -> list[Exception]:
 
 
 class TimedOut(OperationalError, TimeoutError):
-    """Another client held the lock, or was the elected leader, until the waiting time was over."""
+    """Timed out waiting for a lock, an election or a job."""
 
 
 class LeaseLost(OperationalError):
-    """The lease has ended, or the client can no longer be sure that the lease is valid.
+    """The lease has expired or been revoked, or the client can no longer be sure that it is valid.
 
-    Another client may already hold the locks and keys of this lease. `reason` describes how the
-    lease was lost.
+    Another client may already hold the locks that depended on it.
+
+    Attributes:
+        lease_id: The ID of the lease.
+        reason: How the lease was lost.
     """
 
     def __init__(self, lease_id: int, reason: str) -> None:
@@ -172,19 +180,22 @@ class LeaseLost(OperationalError):
 
 
 class CommandRejected(MetastoreError):
-    """Raise this error, or a subclass, in `apply` of a state machine to refuse a command.
+    """Raise this exception, or a subclass, in a state machine's `apply` to reject a command.
 
-    The caller of ReplicatedMachine.apply gets the error, and all copies go on with the next
-    command.
+    The caller of `ReplicatedMachine.apply` receives the exception, and all copies continue with the
+    next command.
     """
 
 
 class MachineStopped(MetastoreError):
-    """The copy of a state machine in this process has stopped, because it could differ from others.
+    """This process's copy of a state machine has stopped, because it could diverge from others.
 
-    The state machine has raised an exception that is not a result, its state cannot be saved or
-    differs from the saved one, or another process has a newer version. The next call starts again
-    from the saved state. `revision` names the failed command for `skip`, or is 0.
+    This happens if the state machine raises an undeclared exception, if its state cannot be saved
+    or differs from the saved state, or if another process has a newer version. The next call
+    reloads the saved state.
+
+    Attributes:
+        revision: The revision of the failed command, to pass to `skip`, or 0.
     """
 
     def __init__(self, message: str, revision: int = 0) -> None:
@@ -195,9 +206,12 @@ class MachineStopped(MetastoreError):
 class RequestRefused(OperationalError):
     """The cluster refused the request because of its current state or settings.
 
-    For example, the store is full, a lease or member does not exist, or a change is not possible
-    now. `code` is the status code of gRPC for this: 5 if something does not exist, 8 if a limit is
-    reached, or 9 if the state does not allow the request.
+    For example, the store is full, a lease or member does not exist, or a change is not currently
+    possible.
+
+    Attributes:
+        code: The gRPC status code: 5 if something does not exist, 8 if a limit has been reached, or
+            9 if the state does not allow the request.
     """
 
     def __init__(self, message: str, code: int = 9) -> None:  # FAILED_PRECONDITION
@@ -206,7 +220,7 @@ class RequestRefused(OperationalError):
 
 
 class PermissionDenied(RequestRefused):
-    """The cluster recognized the client's key, but the key has no permission for the request."""
+    """The client's token does not permit the request, or has been revoked."""
 
     def __init__(self, message: str) -> None:
         super().__init__(message, code=7)  # gRPC's PERMISSION_DENIED
@@ -221,10 +235,10 @@ class WrongVersion(RequestRefused):
 
 
 class ClusterCorrupt(RequestRefused):
-    """The replicas of the cluster differ, and there is no majority of equal replicas.
+    """The replicas differ, and no majority of them has the same data.
 
     Reads still work, but each replica returns its own data. Writes are refused until an operator
-    has checked the cluster (`metastore check`).
+    has checked the cluster with `metastore check`.
     """
 
     def __init__(self, message: str) -> None:
@@ -232,8 +246,11 @@ class ClusterCorrupt(RequestRefused):
 
 
 class Compacted(RequestRefused):
-    """The requested revision was removed by a compaction. `revision` is the oldest revision that is
-    still available, or 0 if the node did not report it."""
+    """The requested revision has been compacted.
+
+    Attributes:
+        revision: The oldest revision that is still available, or 0 if the node did not report it.
+    """
 
     def __init__(self, message: str, revision: int = 0) -> None:
         super().__init__(message, code=11)  # transport.schema.Code.OUT_OF_RANGE
@@ -241,8 +258,12 @@ class Compacted(RequestRefused):
 
 
 class InvalidRequest(ProgrammingError):
-    """The request can never succeed without a change. `code` is a status code of gRPC: 3 if an
-    argument is wrong, or 12 if the node does not support the request."""
+    """The request is invalid and can never succeed as it is.
+
+    Attributes:
+        code: The gRPC status code: 3 for an invalid argument, or 12 if the node does not support
+            the request.
+    """
 
     def __init__(self, message: str, code: int = 3) -> None:
         super().__init__(message)
@@ -250,17 +271,20 @@ class InvalidRequest(ProgrammingError):
 
 
 class ResponseTooLarge(InvalidRequest):
-    """The result of a read is too large for one message."""
+    """The result of a read is too large for one reply. Set a limit, or use `scan`."""
 
 
 class SettingsInvalid(ProgrammingError):
-    """The folder or a setting of `open`, or a file that a setting names, cannot be used."""
+    """The folder or a setting passed to `open`, or a file named by a setting, cannot be used."""
 
 
 class ClientMisused(ProgrammingError):
-    """The program used the client in a signal handler that interrupted the client, or a pipeline or
-    a lease of the parent in a forked process. Or the program released a lock that it does not hold,
-    used one lock object in two threads at a time, or used a closed pipeline or mirror."""
+    """The client, or an object that it returned, was used in a way that is not allowed.
+
+    Examples are calling the client from a signal handler that interrupted it, using the parent's
+    pipeline or lease after a fork, releasing an acquisition twice, campaigning with one Election
+    from two threads, and using a closed pipeline or mirror.
+    """
 
 
 class ClientClosed(ClientMisused):
@@ -268,8 +292,8 @@ class ClientClosed(ClientMisused):
 
 
 class NodeStopped(MetastoreError):
-    """The node of a folder cannot run. The message has the reason."""
+    """The node that serves a folder cannot run. The message gives the reason."""
 
 
 class BindFailed(NodeStopped):
-    """The node of a folder cannot start, because it cannot listen on one of its addresses."""
+    """The node that serves a folder cannot listen on one of its addresses."""

@@ -1,7 +1,7 @@
-"""The loggers of the client, which never raise an exception.
+"""The client's loggers, which never raise an exception.
 
-The filters and handlers belong to the program. Some fail outside of a web request, and that must
-not end the thread that renews the leases or runs the jobs.
+Filters and handlers belong to the application. Some of them fail outside of a web request, and that
+must not kill the thread that renews leases or runs jobs.
 """
 
 import logging
@@ -19,7 +19,8 @@ class SafeLogger(logging.LoggerAdapter[logging.Logger]):
         except Exception as error:
             with suppress(Exception):
                 text = f"{msg} (the application's logging failed: %r)"
-                # Outside of the program's logging, and with the exception of the original record.
+                # Outside of the application's logging, and with the exception of the original
+                # record.
                 stderr = logging.Logger(self.logger.name)
                 stderr.log(level, text, *args, error, **options)
 

@@ -1,10 +1,10 @@
-"""Membership changes as values, for example to apply several of them at once:
+"""Membership changes as values, so that several can be applied at once:
 
     from metastore import members
     client.admin.member_change([members.remove(2), members.remove(3)])
 
-All functions are pure. A function raises InvalidRequest if an argument is invalid. The leader
-checks everything that depends on the cluster.
+These functions send nothing, and raise InvalidRequest if an argument is invalid. The leader checks
+everything that depends on the state of the cluster.
 """
 
 from collections.abc import Sequence
@@ -49,13 +49,13 @@ def promote(node_id: int) -> Change:
 
 
 def remove(node_id: int) -> Change:
-    """Returns a change that removes a member. The id can never be used again."""
+    """Returns a change that removes a member. The ID can never be used again."""
     return Remove(_id(node_id))
 
 
 def update(node_id: int, *, address: str | None = None, priority: int | None = None) -> Change:
-    """Returns a change of the address or the priority of a member. Arguments that are None change
-    nothing."""
+    """Returns a change that updates a member's address or priority. None keeps the current
+    value."""
     if priority is None and address is None:
         raise InvalidRequest("nothing to update; specify an address or a priority")
     addresses = NodeAddress("", "", "", "") if address is None else _address(address)

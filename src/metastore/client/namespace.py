@@ -1,7 +1,7 @@
-"""Namespaces: adds a prefix to the keys that a program sends, and removes it from the results.
+"""Namespaces: adds a prefix to the keys that an application sends, and strips it from results.
 
-The calls of a client translate their operations and results. A recipe instead translates its name
-once and then works with whole keys, because all namespaces of a client share its leases.
+Client methods translate each operation and result. A recipe instead translates its name once and
+then works with whole keys, because all namespaces of a client share its leases.
 """
 
 from collections.abc import Sequence
@@ -48,14 +48,14 @@ _Ranged = TypeVar("_Ranged", bound=Range | DeleteRange | Compare)
 @dataclass(frozen=True, slots=True)
 class Namespace:
     """The keys that start with `prefix`. A whole key has the prefix, as in the store. A short key
-    does not, as in the program."""
+    does not, as in the application."""
 
     prefix: bytes = b""
 
     def nested(self, prefix: str | bytes) -> "Namespace":
         return Namespace(self.prefix + to_bytes(prefix, "prefix"))
 
-    # From the program to the store
+    # From the application to the store
 
     def whole_key(self, key: str | bytes, argument: str = "key") -> bytes:
         """Returns the whole key, or the whole name of a recipe. Raises InvalidRequest if it is
@@ -102,7 +102,7 @@ class Namespace:
         key, range_end = self.whole_range(ranged.key, ranged.range_end)
         return structs.replace(ranged, key=key, range_end=range_end)
 
-    # From the store to the program
+    # From the store to the application
 
     def short_key(self, key: bytes) -> bytes:
         return key.removeprefix(self.prefix)

@@ -1,8 +1,7 @@
-"""Creates the operations for `Client.txn` and `Client.batch`.
+"""Creates operations for `Client.txn` and `Client.batch`. The client's methods also use them.
 
-The client's own methods use these functions too. The functions send nothing; their docstrings
-describe what the created operation does. Every function raises InvalidRequest if an argument is not
-valid.
+These functions send nothing: each docstring describes what the returned operation does. All of them
+raise InvalidRequest if an argument is invalid.
 """
 
 import math
@@ -70,7 +69,7 @@ Choice = TypeVar("Choice", bound=IntEnum)
 
 
 def lease_id_of(lease: LeaseLike) -> int:
-    """Returns the id of a lease, or 0 for None. Raises InvalidRequest for any other type."""
+    """Returns the ID of a lease, or 0 for None. Raises InvalidRequest for any other type."""
     if lease is None:
         return 0
     lease_id = getattr(lease, "id", lease)
@@ -91,23 +90,7 @@ def put(
     ignore_value: bool = False,
     ignore_lease: bool = False,
 ) -> Operation:
-    """Sets the value of a key.
-
-    Args:
-        key: The key.
-        value: The value.
-        json: An object to store as JSON in place of `value`.
-        lease: The key is deleted when this lease ends. None attaches the key to no lease.
-        ttl_s: The key is deleted after this number of whole seconds. The minimum is 1, which the
-            cluster raises to 2. The key gets a lease of its own.
-        if_absent: Stores nothing if the key exists. The result is then false.
-        prev_kv: The result contains the version of the key that was there before.
-        ignore_value: The key, which must exist, keeps its current value.
-        ignore_lease: The key, which must exist, keeps its current lease.
-
-    Raises:
-        InvalidRequest: The value is missing without `ignore_value`.
-    """
+    """Sets the value of a key. See `Client.put` for the arguments."""
     has_value = value is not None or json is not NOT_GIVEN
     if not has_value and not ignore_value:
         raise InvalidRequest(
@@ -136,9 +119,12 @@ def put_next(
     lease: LeaseLike = None,
     ttl_s: int | timedelta | None = None,
 ) -> Operation:
-    """Creates a key that consists of `prefix` and a number with 20 digits, like a sequential node
-    of ZooKeeper. The result contains the key. The numbers have gaps. Each one is greater than all
-    earlier ones, even if their keys were deleted. `put` describes the other arguments."""
+    """Creates a key that consists of `prefix` and a 20-digit sequence number.
+
+    This works like a sequential node in ZooKeeper, and the result contains the new key. The numbers
+    have gaps, but each is greater than all earlier ones, even if those keys were deleted. See
+    `Client.put` for the other arguments.
+    """
     plain = schema.put(to_bytes(prefix, "key"), to_value(value, json), lease=lease_id_of(lease))
     return _extended(plain, Flag.SEQUENTIAL, ttl_s)
 
@@ -152,8 +138,11 @@ def _extended(plain: Put, flags: int, ttl_s: int | timedelta | None) -> Operatio
 
 
 def add(key: str | bytes, amount: int = 1) -> Operation:
-    """Adds to the whole number that the key contains as text. A missing key counts as 0, and an
-    existing one keeps its lease. The result contains the new number, which has at most 64 bits."""
+    """Atomically adds `amount` to the integer that a key stores as decimal text.
+
+    A missing key counts as 0, and an existing key keeps its lease. The AddResult contains the new
+    value, which must fit in 64 bits.
+    """
     check_number("amount", amount, minimum=-INT64_MAX)
     return Add(to_bytes(key, "key"), amount, 0)
 
@@ -167,8 +156,11 @@ def enqueue(
     at: datetime | None = None,
     priority: int = 0,
 ) -> Operation:
-    """Adds a message to the queue with this name. The `key` of the result ends with the id of the
-    message, in 20 digits. `Queue.put` describes the other arguments."""
+    """Adds a message to the named queue.
+
+    The result's `key` ends with the 20-digit ID of the message. See `Queue.put` for the other
+    arguments.
+    """
     check_number("priority", priority, minimum=PRIORITY_MIN, maximum=PRIORITY_MAX)
     if delay_s is not None and at is not None:
         raise InvalidRequest("delay_s and at are mutually exclusive")
@@ -198,20 +190,22 @@ def hit(
     limit: int | None = None,
     counters_max: int = COUNTERS_MAX,
 ) -> Operation:
-    """Counts a hit of a rate limit. The result is a HitResult. A transaction cannot contain it.
+    """Counts a hit against a rate limit. The result is a HitResult.
 
-    A window begins with its first hit, and follows the clock of the Raft leader. The counter is the
-    key `prefix + name`, which a delete resets. Later hits of the prefix delete expired counters.
+    A window starts with its first hit and follows the Raft leader's clock. The counter is stored in
+    the key `prefix + name`, so deleting that key resets it. Later hits under the same prefix delete
+    expired counters. This operation cannot be part of a transaction.
 
     Args:
-        prefix: The start of the keys of all counters. The store keeps an index below `prefix + ~`.
-        name: Identifies the counter. It has at most 256 bytes, and does not begin with `~`.
-        amount: The weight of the hit. 0 only reads the counter, and works in a full store.
+        prefix: The common prefix of the counters. The store keeps an index under `prefix + ~`.
+        name: The name of the counter. It must be at most 256 bytes and must not start with `~`.
+        amount: The weight of the hit. 0 only reads the counter, which also works in a full store.
         window_s: The length of a window in seconds.
-        limit: None counts every hit in a fixed window. With a limit, the window slides: the
-            previous window counts in part, and a hit that would exceed the limit is not counted.
-        counters_max: If the prefix has about so many counters, a hit that needs a new one raises
-            RequestRefused. So a flood of names cannot fill the store.
+        limit: If None, every hit is counted in a fixed window. Otherwise the window slides: the
+            previous window counts proportionally, and a hit that would exceed the limit is not
+            counted.
+        counters_max: The approximate maximum number of counters under the prefix. A hit that needs
+            another counter raises RequestRefused, so that a flood of names cannot fill the store.
     """
     start, rest = to_name(prefix, "prefix"), to_name(name)
     check_number("the length of the prefix", len(start), maximum=HIT_PREFIX_BYTES_MAX)
@@ -224,7 +218,7 @@ def hit(
 
 
 def get(key: str | bytes, *, revision: int = 0) -> Operation:
-    """Reads one key at `revision`; 0 means the newest revision."""
+    """Reads one key at `revision`, or at the latest revision if `revision` is 0."""
     check_number("revision", revision)
     return schema.range_(to_bytes(key, "key"), revision=revision)
 
@@ -248,7 +242,7 @@ def range(
 ) -> Operation:
     """Reads the keys of [key, range_end), or with `prefix` all keys that start with `key`.
 
-    `Client.range` describes the arguments.
+    See `Client.range` for the arguments.
     """
     bounds = {
         "min_mod_revision": min_mod_revision,
@@ -282,7 +276,7 @@ def delete(
     prefix: bool = False,
     prev_kv: bool = False,
 ) -> Operation:
-    """Deletes the key, the keys of [key, range_end), or with `prefix` all that start with `key`."""
+    """Deletes a key, the range [key, range_end), or with `prefix` all keys starting with `key`."""
     return schema.delete_range(*key_range(key, range_end, prefix=prefix), prev_kv=bool(prev_kv))
 
 
@@ -291,8 +285,7 @@ def txn(
     success: Sequence[Operation] = (),
     failure: Sequence[Operation] = (),
 ) -> Operation:
-    """Applies all operations of `success` if every comparison holds, else those of `failure`. All
-    changes have the same revision."""
+    """Atomically applies `success` if all comparisons hold, and `failure` otherwise."""
     comparisons = [compares] if isinstance(compares, Comparison) else compares
     is_list = isinstance(comparisons, list | tuple)
     if not is_list or not all(isinstance(comparison, Comparison) for comparison in comparisons):
@@ -310,14 +303,14 @@ def compact(revision: int, *, physical: bool = False) -> Operation:
 
 
 def lease_grant(ttl_s: int | timedelta, lease_id: int = 0) -> Operation:
-    """Creates a lease of `ttl_s` seconds. If `lease_id` is 0, the cluster chooses the id."""
+    """Creates a lease of `ttl_s` seconds. If `lease_id` is 0, the cluster chooses the ID."""
     ttl_s = to_ttl(ttl_s)
     check_number("lease_id", lease_id)
     return LeaseGrant(lease_id, ttl_s)
 
 
 def lease_revoke(lease: LeaseLike) -> Operation:
-    """Ends a lease and deletes the keys attached to the lease."""
+    """Revokes a lease and deletes the keys attached to it."""
     return LeaseRevoke(lease_id_of(lease))
 
 
@@ -332,12 +325,12 @@ def lease_time_to_live(lease: LeaseLike, *, keys: bool = False) -> Operation:
 
 
 def leases() -> Operation:
-    """Reads the ids of all leases."""
+    """Reads the IDs of all leases."""
     return ListLeases()
 
 
 def hash(revision: int = 0) -> Operation:
-    """Computes a hash of all data visible at `revision`; 0 means the newest revision."""
+    """Computes a hash of all data visible at `revision`, or at the latest revision if it is 0."""
     check_number("revision", revision)
     return Hash(revision)
 
@@ -349,7 +342,7 @@ def alarms() -> Operation:
 
 def clearing(alarms: Sequence[int], quarantined: Sequence[tuple[int, int]]) -> list[Operation]:
     """Returns the operations that clear these alarms and the quarantines of these replicas, which
-    are given as (node id, directory id)."""
+    are given as (node ID, directory ID)."""
     cleared = [AlarmChange(Alarm(alarm), False) for alarm in alarms]
     nodes = sorted({node_id for node_id, _ in quarantined})
     return [*cleared, *(Unquarantine(node_id) for node_id in nodes)]

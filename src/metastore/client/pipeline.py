@@ -1,6 +1,6 @@
-"""Many requests in flight: futures, and pipelines with a limited number of open requests.
+"""Pipelines, which keep many requests in flight, and the futures for their results.
 
-`Client.pipeline()` creates a Pipeline. This module uses the sockets only through the driver.
+`Client.pipeline()` creates a Pipeline. All I/O goes through the driver.
 """
 
 import os
@@ -50,8 +50,11 @@ MakeCall = Callable[[Sequence[ops.Operation], ReadLevel], PendingRequest]
 
 
 class Future(ProcessBound, Generic[Value]):
-    """The result of a request in flight. Any thread can use it. In a forked process, a future
-    raises ClientMisused unless it had ended before the fork."""
+    """The pending result of a pipelined request.
+
+    A future is thread-safe. In a forked process, it raises ClientMisused unless it had completed
+    before the fork.
+    """
 
     __slots__ = ("_call", "_decode", "_driver", "_is_failure_received", "_process_id", "_request")
 
@@ -62,7 +65,8 @@ class Future(ProcessBound, Generic[Value]):
         decode: "Decoder[Value]",
         request: tuple[int, Sequence[ops.Operation]],
     ) -> None:
-        self._request = request  # its position in the pipeline, and the operations of the program
+        # Its position in the pipeline, and the operations of the application.
+        self._request = request
         self._is_failure_received = False  # whether `result` has raised the error
         self._driver = driver
         self._call = call
@@ -75,19 +79,19 @@ class Future(ProcessBound, Generic[Value]):
         return f"<Future {state}>"
 
     def is_done(self) -> bool:
-        """Returns whether the request has ended. This method does not receive replies."""
+        """Returns whether the request has completed. Does not wait for or receive replies."""
         if not self._call.is_done:
             check_process(self._process_id)
         return self._call.is_done
 
     def result(self, timeout_s: float | None = None) -> Value:
-        """Waits for the end of the request, and returns its result or raises its error.
+        """Waits for the request to complete, then returns its result or raises its error.
 
         Args:
-            timeout_s: The seconds to wait. If None, only the time limit of the request applies.
+            timeout_s: How many seconds to wait. If None, only the request's own timeout applies.
 
         Raises:
-            TimeoutError: The request has not ended in time. It stays in flight.
+            TimeoutError: The request did not complete in time. It is still in flight.
         """
         call, is_done = self._call, self.is_done()
         if not (is_done or call.is_sent):
@@ -107,7 +111,7 @@ class Future(ProcessBound, Generic[Value]):
             raise
 
     def exception(self) -> MetastoreError | None:
-        """Waits for the end of the request. Returns its error, or None if the request succeeded."""
+        """Waits for the request to complete, then returns its error, or None if it succeeded."""
         self.is_done()  # raises in a forked process; this is no error of the request
         try:
             self.result()
@@ -117,23 +121,22 @@ class Future(ProcessBound, Generic[Value]):
 
 
 class Pipeline(ProcessBound):
-    """Sends requests without waiting for the replies to earlier ones. At most `window` requests are
-    in flight at a time, and at most 8 MiB if they are large. A request leaves a
-    few milliseconds after it was added, or earlier together with others.
+    """Sends requests without waiting for the replies to earlier ones.
 
-    The end of the `with` block waits for all requests and raises BatchError if any of them
-    failed. A failure that the program has already received from its future, by `result` or
-    `exception`, counts as handled. Such a failure is not raised again. If the block itself raises
-    an exception, the program gets this exception, and requests that were not sent yet are not sent.
-    After the block, the pipeline accepts no more requests and raises ClientMisused. Without a
-    `with` block, the program must call `finish`.
+    At most `window` requests, or 8 MiB, are in flight at a time. Adding more blocks the caller.
+    Requests are sent in batches, within a few milliseconds of being added.
 
-    The cluster applies the writes of one pipeline in order as long as the Raft leader stays the
-    same and is not overloaded. After a redirect or a temporary refusal, the client sends a request
-    again, behind later ones. A read can miss a write before it until the result of this write has
-    arrived.
+    Leaving the `with` block waits for all requests and raises BatchError if any of them failed. A
+    failure that you have already received through `Future.result` or `Future.exception` is not
+    raised again. If the block itself raises an exception, that exception propagates and unsent
+    requests are dropped. After the block, adding a request raises ClientMisused. If you do not use
+    a `with` block, you must call `finish`.
 
-    Any number of threads can share a pipeline. In a forked process, it raises ClientMisused.
+    The writes of a pipeline are applied in order as long as the Raft leader stays the same and is
+    not overloaded. After a redirect or a temporary refusal, a retried request can be applied after
+    later ones. A read may miss an earlier write whose result has not arrived yet.
+
+    A pipeline is thread-safe. In a forked process, it raises ClientMisused.
     """
 
     def __init__(
@@ -173,7 +176,7 @@ class Pipeline(ProcessBound):
         ignore_value: bool = False,
         ignore_lease: bool = False,
     ) -> "Future[PutResult]":
-        """Adds a request that stores a value, see Client.put."""
+        """Adds a request that stores a value. See Client.put."""
         operation = ops.put(
             key,
             value,
@@ -188,11 +191,11 @@ class Pipeline(ProcessBound):
         return self._add([operation], partial(decode_only, expected=PutResult))
 
     def get(self, key: str | bytes, *, level: Level = "linearizable") -> "Future[KeyValue | None]":
-        """Adds a request that reads a key, see Client.get."""
+        """Adds a request that reads a key. See Client.get."""
         return self._add([ops.get(key)], decode_get, to_level(level))
 
     def delete(self, key: str | bytes) -> "Future[DeleteResult]":
-        """Adds a request that deletes a key, see Client.delete."""
+        """Adds a request that deletes a key. See Client.delete."""
         return self._add([ops.delete(key)], partial(decode_only, expected=DeleteResult))
 
     def txn(
@@ -201,7 +204,7 @@ class Pipeline(ProcessBound):
         success: Sequence[ops.Operation] = (),
         failure: Sequence[ops.Operation] = (),
     ) -> "Future[TxnResult]":
-        """Adds a transaction, see Client.txn."""
+        """Adds a transaction. See Client.txn."""
         return self._add(
             [ops.txn(compares, success, failure)], partial(decode_only, expected=TxnResult)
         )
@@ -213,7 +216,7 @@ class Pipeline(ProcessBound):
         return_errors: bool = False,
         level: Level = "linearizable",
     ) -> "Future[list[BatchResult]]":
-        """Adds a batch of operations in one request, see Client.batch."""
+        """Adds a batch of operations in one request. See Client.batch."""
         check_operations("operations", operations)
 
         def decode(results: list[BatchResult]) -> list[BatchResult]:
@@ -222,10 +225,11 @@ class Pipeline(ProcessBound):
         return self._add(operations, decode, to_level(level))
 
     def finish(self) -> None:
-        """Waits until every request has ended.
+        """Waits until every request has completed.
 
         Raises:
-            BatchError: Requests have failed, and the program has not received their errors yet.
+            BatchError: Some requests failed, and their errors have not been received through their
+                futures.
         """
         with suppress(ClientClosed):  # `close` has ended the requests
             self.send()
@@ -307,7 +311,7 @@ class Pipeline(ProcessBound):
         """Waits until the call can be sent. Its time limit starts after the wait.
 
         If the cluster serves nothing, each full window ends only by its time limit. So that the
-        program does not wait for one window after the other, the pipeline then refuses requests
+        application does not wait for one window after the other, the pipeline then refuses requests
         for a moment.
         """
         self.send()

@@ -1,6 +1,6 @@
-"""Objects that belong to one process: they cannot be pickled, and a fork does not share them.
+"""Objects that belong to one process: they cannot be pickled, and are not shared across a fork.
 
-ProcessBound is the base of clients, leases, locks, elections, watches and futures.
+ProcessBound is the base class of clients, leases, locks, elections, watches and futures.
 """
 
 import os
@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, NoReturn, SupportsIndex
 
 from metastore.client.errors import ClientMisused
 
-# By process id, because a thread of the parent may have held its lock during the fork.
+# By process ID, because a thread of the parent may have held its lock during the fork.
 _restart_locks: dict[int, "threading.RLock"] = {}
 _inherited: list[object] = []
 
 
 def check_process(process_id: int) -> None:
-    """Raises ClientMisused in a process that was forked from the one with this id."""
+    """Raises ClientMisused in a process that was forked from the one with this ID."""
     if os.getpid() != process_id:
         raise ClientMisused(
             "this object was created before a fork and belongs to the parent process; get a new "
@@ -32,7 +32,7 @@ def abandon(*objects: object) -> None:
 class ForkAware(ABC):
     """An object that starts again at its first use in a forked process.
 
-    The object compares process ids, because some servers fork without calling the hooks of
+    The object compares process IDs, because some servers fork without calling the hooks of
     `os.register_at_fork`. A child that never uses the object then has no costs either.
     """
 
@@ -71,7 +71,7 @@ class AsyncOnly:
 
 
 class ProcessBound:
-    """An object with connections, threads, or an entry in a queue of the cluster."""
+    """An object with connections, threads, or a leased key in the cluster."""
 
     __slots__ = ()
 

@@ -1,7 +1,4 @@
-"""The results that the client's calls return, and their decoding.
-
-They are made from the results that nodes send (transport/protocol/results.py).
-"""
+"""The result types of the client's calls, decoded from transport/protocol/results.py."""
 
 import json
 from collections.abc import Iterator, Sequence
@@ -84,11 +81,11 @@ class HasValue:
         """Parses the value as JSON.
 
         Args:
-            kind: The expected type, such as `dict`, which a type checker then takes as the type of
-                the result. Of `list[int]`, only `list` is checked.
+            kind: The expected type, such as `dict`. Type checkers use it as the return type. For a
+                generic type such as `list[int]`, only the outer type is checked.
 
         Raises:
-            ValueError: The value is not valid JSON, or has another type than `kind`.
+            ValueError: The value is not valid JSON, or is not of type `kind`.
         """
         found = json.loads(self.value)
         kind = get_origin(kind) or kind
@@ -101,8 +98,16 @@ class HasValue:
 
 @dataclass(frozen=True, slots=True)
 class KeyValue(HasValue):
-    """One key with its value. The revisions and `version` have the same meaning as in etcd. `lease`
-    is the id of a lease, or 0 if the key has none."""
+    """A key with its value and metadata, as in etcd.
+
+    Attributes:
+        key: The key.
+        value: The value. Use `text` or `json()` to decode it.
+        create_revision: The revision at which the key was created.
+        mod_revision: The revision at which the key was last modified.
+        version: The number of puts since the key was created.
+        lease: The ID of the lease that the key is attached to, or 0.
+    """
 
     key: bytes
     value: bytes
@@ -114,11 +119,14 @@ class KeyValue(HasValue):
 
 @dataclass(frozen=True, slots=True)
 class PutResult:
-    """The result of a put. `previous` is the replaced version of the key, or None if the key did
-    not exist. `previous` is also None if `prev_kv` was not set.
+    """The result of a put. It is false if `if_absent` was set and the key already existed.
 
-    `key` is the stored key, with its number after `ops.put_next`. If `if_absent` has found the key,
-    `key` is None and the result is false."""
+    Attributes:
+        revision: The revision of the store after the put.
+        previous: The previous version of the key, if `prev_kv` was set and the key existed.
+        key: The stored key, including its sequence number after `ops.put_next`. None if nothing was
+            stored.
+    """
 
     revision: int
     previous: KeyValue | None
@@ -160,7 +168,7 @@ class HitResult:
 
 @dataclass(frozen=True, slots=True)
 class ClaimResult:
-    """The messages that a queue has claimed; the fields are those of ClaimOk."""
+    """The messages that a queue has claimed; see ClaimOk for the fields."""
 
     revision: int
     now_ms: int
@@ -182,8 +190,13 @@ class SettleResult:
 
 @dataclass(frozen=True, slots=True)
 class DeleteResult:
-    """The result of a delete. `deleted` is the number of deleted keys. `previous` contains the
-    deleted keys, but only if they were requested. The result is false if nothing was deleted."""
+    """The result of a delete. It is false if nothing was deleted.
+
+    Attributes:
+        revision: The revision of the store after the delete.
+        deleted: The number of deleted keys.
+        previous: The deleted keys and their values, if `prev_kv` was set.
+    """
 
     revision: int
     deleted: int
@@ -195,12 +208,17 @@ class DeleteResult:
 
 @dataclass(frozen=True, slots=True)
 class RangeResult:
-    """The keys of a range, in the requested order. Like a tuple of its `items`, the result can be
-    iterated, indexed and counted with `len`, and it is false if it is empty. With `count_only`
-    there are no items, so `len` and the truth value are those of `count`.
+    """The keys of a range, in the requested order.
 
-    `more` is True if the range contains more keys than the limit allowed. `count` is the number of
-    keys in the whole range. If the request had `no_count`, `count` is the number of `items`.
+    The result behaves like the tuple `items`: it supports iteration, indexing and `len`, and is
+    false if it is empty. With `count_only`, there are no items, and `len` returns `count`.
+
+    Attributes:
+        revision: The revision of the store when the range was read.
+        items: The keys and their values.
+        more: Whether the range has more keys than the limit allowed.
+        count: The number of keys in the whole range, or the number of `items` if `no_count` was
+            set.
     """
 
     revision: int
@@ -225,8 +243,13 @@ class RangeResult:
 
 @dataclass(frozen=True, slots=True)
 class TxnResult:
-    """The result of a transaction. `succeeded`, and the result itself, are true if all comparisons
-    held. `results` contains the results of the applied operations, in their order."""
+    """The result of a transaction. It is true if all comparisons held.
+
+    Attributes:
+        revision: The revision of the store after the transaction.
+        succeeded: Whether all comparisons held.
+        results: The results of the applied operations, in order.
+    """
 
     revision: int
     succeeded: bool
@@ -239,7 +262,7 @@ class TxnResult:
         """Returns `results[position]` with its exact type, for example `result(0, RangeResult)`.
 
         Raises:
-            TypeError: The operation at this position has another kind of result.
+            TypeError: The operation at this position has a different type of result.
         """
         found = self.results[position]
         if not isinstance(found, kind):
@@ -253,8 +276,7 @@ TxnStepResult: TypeAlias = PutResult | AddResult | DeleteResult | RangeResult | 
 
 @dataclass(frozen=True, slots=True)
 class RevisionResult:
-    """The result of operations that return only the revision of the store, for example of a
-    compaction or the end of a lease."""
+    """The result of an operation that returns only the store's revision, such as a compaction."""
 
     revision: int
 
@@ -280,10 +302,13 @@ class KeepAlive:
 
 @dataclass(frozen=True, slots=True)
 class TimeToLive:
-    """The remaining time of a lease (`ttl_s`) and its granted time to live, both in seconds.
+    """The TTL of a lease. It is false if the lease does not exist.
 
-    If the lease does not exist, `ttl_s` is -1 and the result is false. `keys` contains the keys
-    attached to the lease, but only if they were requested.
+    Attributes:
+        revision: The revision of the store.
+        ttl_s: The remaining time in seconds, or -1 if the lease does not exist.
+        granted_ttl_s: The TTL in seconds that the cluster granted.
+        keys: The keys attached to the lease, if they were requested.
     """
 
     revision: int
@@ -314,11 +339,14 @@ class HashResult:
 
 @dataclass(frozen=True, slots=True)
 class AlarmList:
-    """The active alarms of the whole cluster. The `name` of an alarm is "NOSPACE" if the store is
-    full, and "CORRUPT" if the replicas differ.
+    """The cluster's active alarms and quarantined replicas. It is false if there are none.
 
-    `quarantined` contains (node id, directory id) of each replica that serves no clients because
-    its data differ from those of the other replicas. The result is false if both are empty.
+    Attributes:
+        revision: The revision of the store.
+        alarms: The active alarms. An alarm's `name` is "NOSPACE" if the store is full, and
+            "CORRUPT" if the replicas differ.
+        quarantined: The (node ID, directory ID) of each replica that serves no clients because its
+            data differs from the other replicas.
     """
 
     revision: int
@@ -340,21 +368,21 @@ class ErrorResult:
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """One node of the cluster. `address` names it in endpoints and settings.
+    """A member of the cluster. Use its `address` in endpoints and settings.
 
     Attributes:
         role: "voter" or "learner" (receives all data, does not vote).
         state: "member", "joining" (a learner that will vote when it has caught up), "awaited" (has
             not joined yet) or "leaving" (votes until the current change is complete).
-        peer: Its socket for other nodes, in the format of ZeroMQ ("tcp://host:port").
-        client: Its socket for clients.
-        status: Its socket for status requests.
-        snapshot: Its socket for snapshots.
+        peer: The endpoint for other nodes, in ZeroMQ's format ("tcp://host:port").
+        client: The endpoint for clients.
+        status: The endpoint for status requests.
+        snapshot: The endpoint for snapshots.
         directory_id: The number of the data directory, or 0 if the node has not registered yet.
         priority: The Raft leadership moves to the voter with the highest priority.
-        name: A name for people, or "" if the node has none.
+        name: A human-readable name, or "" if the node has none.
         client_urls: The URLs of the etcd gateway of this node. Empty if the node has no gateway.
-        peer_urls: Its peer URLs as etcd's flags or clients gave them. Empty for other members.
+        peer_urls: The peer URLs that were set through etcd's flags or API, if any.
         is_leader: Whether the node is the Raft leader.
     """
 
@@ -380,7 +408,7 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class MemberList:
-    """The members of the cluster. `leader_id` is 0 if the node that answered has no leader."""
+    """The members of the cluster. `leader_id` is 0 if the node that replied has no leader."""
 
     leader_id: int
     cluster_id: int
@@ -398,7 +426,7 @@ class ReplicaState:
 
     Attributes:
         verdict: "agrees", "differs", "silent" (has not replied), "undecided" (no majority has equal
-            data) or "other format" (the node has another release).
+            data) or "other format" (the node runs a different release).
         digest: A hash of the data. Empty if the replica has not replied, and all zeros if the node
             cannot read its own data.
     """
@@ -419,7 +447,7 @@ class ReplicaCheck:
 
     @property
     def is_alike(self) -> bool:
-        """True if all replicas that have answered have the same data."""
+        """True if all replicas that replied have the same data."""
         return len({replica.digest for replica in self.replicas if replica.digest}) <= 1
 
 

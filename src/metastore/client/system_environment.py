@@ -105,7 +105,7 @@ class SocketEnvironment:
 
     def repeat(self, act: Callable[[], bool], pause_s: float) -> None:
         """Calls `act` in a new thread. The thread has only a weak reference to the object, so a
-        program can drop its client meanwhile."""
+        application can drop its client meanwhile."""
         method = weakref.WeakMethod(act)
 
         def run() -> None:

@@ -1,7 +1,4 @@
-"""Selects the cluster of a client, from the arguments or from the environment.
-
-Opens no socket.
-"""
+"""Determines which cluster a client connects to, from its arguments or environment variables."""
 
 import os
 from collections.abc import Sequence
@@ -60,14 +57,14 @@ def _parsed(url: str, source: str) -> Url:
 
 
 def _target_of(url: Url, secret_file: FilePath | None) -> Target:
-    # A secret that is also given must not turn a restricted program into the administrator.
+    # A secret that is also given must not turn a restricted application into the administrator.
     security = ClientSecurity(url.token) if url.token else read_security(secret_file)
     return Target(parse_endpoints(url.addresses), security)
 
 
 def parse_endpoints(endpoints: str | Sequence[str]) -> list[str]:
     """Returns the client sockets of the nodes at these addresses. Raises InvalidRequest if an
-    endpoint is no address, and if there is none."""
+    endpoint is not an address, and if there is none."""
     is_several = hasattr(endpoints, "__iter__") and not isinstance(endpoints, str | bytes)
     texts: list[Any] = list(endpoints) if is_several else [endpoints]
     if any(is_url(text if isinstance(text, str) else ascii(text)) for text in texts):

@@ -40,12 +40,13 @@ class TokenInfo:
     """The stored record of a token. The token itself cannot be computed from this record.
 
     Attributes:
-        id: Distinguishes the tokens of a user. A later token has a higher id.
-        public_key: The public half of the token, in Z85.
+        id: Identifies the token among the user's tokens. Newer tokens have higher IDs.
+        public_key: The token's public key, encoded as Z85.
         roles: The roles of the user.
         read: The keys that these roles may read.
         write: The keys that these roles may write.
-        fingerprints: The secrets with which the URL of the token works, as in the status of a node.
+        fingerprints: The fingerprints of the secrets that the token's URL works with, as shown in a
+            node's status.
     """
 
     user: str

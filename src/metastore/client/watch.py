@@ -1,9 +1,10 @@
-"""Watches: deliver every change of a key or a range once and in order, from any node.
+"""Watches, which deliver every change to a key or a range exactly once and in order.
 
-If the node of a watch fails or loses its leader, the watch continues on another node. The reader
-only notices a pause, during which `is_current` is False.
-A watch has no thread of its own. The client receives events while any thread waits on the client.
-The node pauses while too many events are unread.
+If a watch's node fails or loses its leader, the watch resumes on another node. The reader only
+notices a delay, during which `is_current` is False.
+
+A watch has no thread of its own: the client receives events whenever any thread waits on it. If too
+many events are unread, backpressure stops the node from sending more.
 """
 
 import math
@@ -32,9 +33,15 @@ FILTERS = {"put": WatchFlag.NO_PUT, "delete": WatchFlag.NO_DELETE}
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """A key was put or deleted. After a deletion, `item` contains only the key and the revision,
-    and its version is 0. `previous` is the key before the change. `previous` is None if it was not
-    requested, did not exist or was compacted."""
+    """A change to one key.
+
+    Attributes:
+        kind: "put" or "delete".
+        item: The key after the change. For a delete, only `key` and `mod_revision` are set, and
+            `version` is 0.
+        previous: The key before the change. None if `prev_kv` was not set, or if the previous
+            version did not exist or has been compacted.
+    """
 
     kind: EventKind
     item: KeyValue
@@ -51,8 +58,7 @@ class Revision:
 
 
 class BaseWatch(ProcessBound, ForkAware):
-    """The part that the watches of the threaded and the asyncio client share: converts batches into
-    events and revisions."""
+    """The common base of the threaded and asyncio watches. Converts batches into events."""
 
     def __init__(
         self, stream: WatchState, now: Callable[[], float], namespace: Namespace = WHOLE_STORE
@@ -61,7 +67,7 @@ class BaseWatch(ProcessBound, ForkAware):
         super().__init__()
         self._now = now
         self._namespace = namespace
-        # The program has read all changes up to this revision.
+        # The application has read all changes up to this revision.
         self.revision = max(0, stream.first_revision - 1)
         self._stream = stream
         self._unread: deque[Event] = deque()
@@ -76,14 +82,16 @@ class BaseWatch(ProcessBound, ForkAware):
 
     @property
     def stale_reason(self) -> str:
-        """The reason why no node serves the watch at the moment, or "" if a node serves it."""
+        """Why no node is currently serving the watch, or "" if one is."""
         return "" if self._stream.is_answered else self._stream.stale_reason
 
     @property
     def is_current(self) -> bool:
-        """True while a node that follows the cluster serves the watch. Becomes False a few election
-        timeouts after the node has lost the Raft leader, until another node has sent the missed
-        changes. Also False after the end of the watch."""
+        """Whether the watch is served by a node that is in contact with the Raft leader.
+
+        Becomes False a few election timeouts after the node loses its leader, and stays False until
+        another node has sent the missed changes. Also False once the watch is closed.
+        """
         self._follow_fork()
         return self._stream.is_current
 
@@ -136,7 +144,7 @@ class BaseWatch(ProcessBound, ForkAware):
 
     def _take_revision(self) -> Revision | None:
         """Returns the next revision with all its events. Later revisions stay in `_unread`, because
-        the program may stop reading after this one."""
+        the application may stop reading after this one."""
         self._follow_fork()
         with self._lock:
             unread = self._unread
@@ -184,15 +192,15 @@ class Feed:
 
 
 class Watch(BaseWatch):
-    """An iterator over events. Closing the watch ends the iteration, and the end of a `with` block
-    closes the watch.
+    """An iterator over events. Iteration stops when the watch is closed.
 
-    Reading raises Compacted if changes were compacted before the watch delivered them. Reading
-    raises InvalidRequest or PermissionDenied if the node refuses the watch. If the client is
-    closed, a waiting reader gets Unavailable, and later calls raise ClientClosed.
+    Leaving a `with` block closes the watch. Reading raises Compacted if changes were compacted
+    before they were delivered, and InvalidRequest or PermissionDenied if the node refuses the
+    watch. If the client is closed, a blocked reader gets Unavailable, and later calls raise
+    ClientClosed.
 
-    Any thread can close a watch. If several threads read it, each event goes to one of them. In a
-    forked process, the watch continues with the first unread event, independently of the parent.
+    Any thread can close a watch. If several threads read it, each event goes to only one of them.
+    In a forked process, the watch resumes at the first unread event, independently of the parent.
     """
 
     def __init__(self, driver: Driver, stream: WatchState, namespace: Namespace) -> None:
@@ -201,27 +209,27 @@ class Watch(BaseWatch):
 
     @property
     def is_current(self) -> bool:
-        """True while a node that follows the cluster serves the watch.
+        """Whether the watch is served by a node that is in contact with the Raft leader.
 
-        Becomes False a few election timeouts after the node has lost the Raft leader, until another
-        node has sent the missed changes. Also False after the end of the watch.
+        Becomes False a few election timeouts after the node loses its leader, and stays False until
+        another node has sent the missed changes. Also False once the watch is closed.
         """
         with suppress(ClientClosed):
-            self._driver.pump()  # no thread may have received the news of the node yet
+            self._driver.pump()  # no thread may have received the node's latest frames yet
         return super().is_current
 
     def get(self, timeout_s: float | None = None) -> Event | None:
-        """Returns the next event, or None if there is none in time or the watch is closed.
+        """Returns the next event, or None if the wait times out or the watch is closed.
 
         Args:
-            timeout_s: The seconds to wait. None means no limit.
+            timeout_s: How many seconds to wait, or None to wait indefinitely.
         """
         return run(self._next_event_or_none(timeout_s))
 
     def revisions(self) -> Iterator[Revision]:
-        """Yields the changes of each revision together.
+        """Yields the changes grouped by revision, so that a transaction is seen as a whole.
 
-        If the watch was created with progress=True, also yields progress notifications.
+        If the watch was created with `progress=True`, this also yields progress notifications.
         """
         return run_each(self._next_revisions())
 
@@ -234,7 +242,7 @@ class Watch(BaseWatch):
         self._ask_progress()
 
     def close(self) -> None:
-        """Ends the watch. Unread events are lost. Closing a watch again has no effect."""
+        """Closes the watch and discards unread events. Closing it again has no effect."""
         self._close()
 
     def __del__(self) -> None:
@@ -294,7 +302,7 @@ class Watch(BaseWatch):
         if driver.is_closed and not has_unread():
             driver.check_open()
         if self._now() >= deadline and not has_unread():
-            driver.pump()  # otherwise a program that only polls would never receive anything
+            driver.pump()  # otherwise an application that only polls would never receive anything
         has_updates = driver.wait(lambda: stream.has_updates() or has_unread(), deadline)
         # Read this before the batches. Another thread may receive events and the error now, and the
         # events come first.
@@ -354,7 +362,7 @@ def make_stream(
 
 
 def short_event(event: Event, namespace: Namespace) -> Event:
-    """Returns the event with its keys as a program in this namespace sees them."""
+    """Returns the event with its keys as an application in this namespace sees them."""
     return Event(event.kind, namespace.short_item(event.item), namespace.short_item(event.previous))
 
 

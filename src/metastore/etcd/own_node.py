@@ -56,9 +56,9 @@ class OwnNode(Discovery):
         now: float,
         *,
         is_refusal: bool = False,
-        pauses: bool = True,
+        backs_off: bool = True,
     ) -> None:
-        super().on_lost(endpoint, reason, now, is_refusal=is_refusal, pauses=pauses)
+        super().on_lost(endpoint, reason, now, is_refusal=is_refusal, backs_off=backs_off)
         if endpoint == self.own_address:
             self.is_reached = False
 

@@ -1,4 +1,4 @@
-"""MetaStore in other libraries. The package is imported as `metastore.integrations`.
+"""Integrations with other libraries and frameworks.
 
 apscheduler        a job store whose jobs run in only one of many processes
 celery/            a broker, a result backend, and a scheduler for `celery beat` on every machine

@@ -1,7 +1,8 @@
 """A job store for APScheduler 3 whose jobs run in only one of many processes.
 
-The job store hides its jobs from the scheduler while another process leads. Unlike a pause of the
-scheduler, this lets it record each run before the run starts, and leaves `pause` to the program.
+The job store hides its jobs from the scheduler while another process is the leader. Unlike pausing
+the scheduler, this lets it record each run before the run starts, and leaves `pause` to the
+application.
 """
 
 import re
@@ -20,18 +21,22 @@ try:
 except ModuleNotFoundError as error:
     raise ImportError("this module requires APScheduler 3: pip install 'apscheduler<4'") from error
 
-_RANDOM_ID = re.compile("[0-9a-f]{32}")  # of a job that was added without an id
+_RANDOM_ID = re.compile("[0-9a-f]{32}")  # of a job that was added without an ID
 
 
 class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
-    """Keeps the jobs in memory, and runs them only while this process leads.
+    """Keeps jobs in memory, and runs them only while this process is the leader.
 
-    The next leader continues after the last run of each job. Every process must add the same jobs.
+    A new leader continues after each job's last run. Every process must add the same jobs.
 
     Args:
-        store: A threaded client, also for an AsyncIOScheduler.
-        name: The prefix of the keys. The job stores with the same name elect one leader.
-        ttl_s: The seconds after which a leader that hangs or is cut off is replaced. Default: 10.
+        store: A threaded client, even with an AsyncIOScheduler.
+        name: The key prefix. Job stores with the same name elect one leader.
+        ttl_s: How many seconds it takes to replace a leader that is hung or unreachable. Defaults
+            to 10.
+
+    Raises:
+        InvalidRequest: `store` is not a threaded client.
     """
 
     def __init__(self, store: Client, name: str = "apscheduler", *, ttl_s: int = TTL_S) -> None:
@@ -40,7 +45,7 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
         super().__init__()
         self._store, self._name, self._ttl_s = store, name, ttl_s
         self._leader: Leader | None = None
-        # The current leadership, and the ids of the jobs that already continue its times.
+        # The current leadership, and the IDs of the jobs that already continue its times.
         self._leading: tuple[LastRuns, set[str]] | None = None
 
     @property
@@ -101,7 +106,7 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
         if (usual := job.trigger.get_next_fire_time(now, now)) is None:  # a fixed date
             return {}
         planned = runs.times.get(_first_run_of(job))
-        # If the run is later than usual, the program has given it a start date.
+        # If the run is later than usual, the application has given it a start date.
         if planned is None or not planned <= job.next_run_time <= usual:
             return {_first_run_of(job): job.next_run_time}
         job.next_run_time = planned

@@ -1,13 +1,13 @@
-"""Leases that many results share, because a store has at most 500,000 leases.
+"""Leases that are shared by many results, because a store can have at most 500,000 leases.
 
 Time is divided into periods. The first process that needs a lease in a period grants it, and
 attaches this key to it, through which the other processes find the lease:
 
     <prefix>leases/<time to live>/<period>/<number of the user>
 
-The id must not be computable: any token could grant it first, and would then control the lifetime
-of keys that it may not write. Each process renews the lease at its first use. So a key lives at
-least for its time, whatever the clocks show, and at most two periods longer.
+The lease ID must be unpredictable. Otherwise any token could grant it first, and would then control
+the lifetime of keys that it may not write. Each process renews the lease at its first use. A key
+therefore lives for at least its TTL, whatever the clocks show, and at most two periods longer.
 """
 
 import math
@@ -39,7 +39,7 @@ class SharedLeases:
         self._known: dict[tuple[str, float], tuple[int, int]] = {}  # the period and its lease
 
     def write(self, prefix: str, expires_s: float | None, write: Callable[[int], T]) -> T:
-        """Calls `write` with the id of a lease that lasts for `expires_s`, or 0 for no limit.
+        """Calls `write` with the ID of a lease that lasts for `expires_s`, or 0 for no limit.
         All keys that `write` attaches to the lease must begin with `prefix`."""
         if not expires_s:
             return write(0)

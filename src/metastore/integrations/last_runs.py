@@ -1,7 +1,8 @@
-"""The times of the last runs of a scheduler, which only the leader of its processes can change.
+"""The last run times of a scheduler's jobs, which only the scheduler's leader can change.
 
-A scheduler records a run before it starts the run. So a former leader starts nothing, and the next
-leader repeats nothing. All times are in one key, so the runs that are due together cost one write.
+A scheduler records each run before starting it, so a former leader cannot start a run and a new
+leader does not repeat one. All times are stored in one key, so runs that are due together cost one
+write.
 """
 
 import heapq
@@ -14,7 +15,8 @@ from metastore.client.comparisons import create_revision
 from metastore.client.errors import OutcomeUnknown, Unavailable
 from metastore.client.recipes.leader import RETRY_S, Leader, Leadership
 
-# Times of jobs that the leader does not have. Another version of the program may still have them.
+# Times of jobs that the leader does not have. Another version of the application may still have
+# them.
 UNKNOWN_MAX = 1000
 
 

@@ -1,7 +1,8 @@
-"""Storages for the package `limits`, and so for Flask-Limiter and slowapi.
+"""Storage backends for the `limits` package, which Flask-Limiter and slowapi use.
 
-The import registers the schemes `metastore://` and `async+metastore://`. The store counts, keeps
-the time and deletes old counters (`ops.hit`), so a storage has no state and no thread.
+Importing this module registers the `metastore://` and `async+metastore://` schemes. The store does
+the counting, keeps the time and deletes old counters (see `ops.hit`), so a backend has no state and
+no thread.
 """
 
 import hashlib
@@ -52,24 +53,25 @@ class _Requests:
 
 
 class MetastoreStorage(storage.Storage, storage.SlidingWindowCounterSupport):
-    """Keeps the counters of the fixed window and the sliding window counter in MetaStore.
+    """Stores the counters for the fixed window and sliding window counter strategies.
 
     Args:
-        uri: `metastore:///path` opens this folder, as `metastore.open` does. `metastore://` uses
-            the cluster of `secret_url`, or that of the METASTORE_* variables.
-        wrap_exceptions: Raises `limits.errors.StorageError` in place of a MetastoreError.
+        uri: `metastore:///path` opens that folder, like `metastore.open`. `metastore://` uses the
+            cluster given by `secret_url` or by the METASTORE_* environment variables.
+        wrap_exceptions: If True, raises `limits.errors.StorageError` instead of MetastoreError.
         secret_url: The URL or the addresses of a cluster.
-        namespace: The prefix of all keys, for a token that may use only these.
-        timeout_s: The time limit of a hit in seconds. Default: 0.8.
-        counters_max: With so many counters, a hit that needs a new one raises RequestRefused.
-            Default: 250,000.
-        **redis_options: `key_prefix` acts as `namespace`. Other options are ignored with a warning.
+        namespace: A prefix for all keys, for example to match a token's permissions.
+        timeout_s: The timeout for a hit in seconds. Defaults to 0.8.
+        counters_max: The maximum number of counters. A hit that needs another one raises
+            RequestRefused. Defaults to 250,000.
+        **redis_options: `key_prefix` is treated as `namespace`. Other options are ignored with a
+            warning.
 
     Raises:
         SettingsInvalid: The URL is invalid, or an option is misspelled.
 
     Attributes:
-        client: The client, which is closed at the end of the program.
+        client: The client, which is closed when the process exits.
     """
 
     STORAGE_SCHEME = ["metastore"]  # noqa: RUF012
@@ -136,7 +138,7 @@ class MetastoreStorage(storage.Storage, storage.SlidingWindowCounterSupport):
 
     def reset(self) -> int:
         """Deletes all counters, and returns their number."""
-        self._delete(INDEX, INDEX + "~")  # first, so that no new counter is left without its entry
+        self._delete(INDEX, INDEX + "~")  # first, so that no new counter is left unindexed
         return self._delete(PREFIX, INDEX)
 
     def _delete(self, start: str | bytes, end: str) -> int:

@@ -1,4 +1,4 @@
-"""Checks options that may have been written for Redis, and that a user often cannot remove."""
+"""Checks options that may have been written for Redis, and that users often cannot remove."""
 
 import difflib
 import functools

@@ -1,4 +1,4 @@
-"""Settings of pydantic-settings from the keys below a prefix: read once, or kept up to date."""
+"""Loads pydantic-settings from the keys under a prefix, either once or continuously."""
 
 import logging
 import threading
@@ -49,10 +49,11 @@ class StoreSource(_KeySource):
     """A source for `settings_customise_sources`, which reads the keys below `prefix` once.
 
     With the prefix "config/", the key "config/mail/port" sets the field `port` of the model `mail`.
-    The source waits for a quorum, and takes `timeout_s`, as LiveSettings does.
+    Like LiveSettings, the source waits for a quorum, for up to `timeout_s` seconds if that is
+    given.
 
     Raises:
-        TimedOut: `timeout_s` has passed.
+        TimedOut: The store had no quorum within `timeout_s`.
         MetastoreError: Another error of `Client.scan`, such as PermissionDenied.
     """
 
@@ -70,18 +71,18 @@ class StoreSource(_KeySource):
 
 
 class LiveSettings(ProcessBound, ForkAware, Generic[Settings]):
-    """Settings that follow the keys below `prefix`.
+    """Settings that are kept up to date with the keys under `prefix`.
 
-    The keys take precedence over the sources of the class. Threads and forked processes can share
-    this object.
+    The keys take precedence over the class's own sources. This object is thread-safe, and also
+    works after a fork.
 
-    The constructor waits until the store has a quorum. With `timeout_s`, it starts no further
-    attempt after this number of seconds.
+    The constructor waits until the store has a quorum. If `timeout_s` is given, it stops retrying
+    after that many seconds.
 
     Raises:
-        pydantic.ValidationError: The settings are invalid at the start.
-        pydantic_settings.SettingsError: A value cannot be parsed at the start.
-        TimedOut: `timeout_s` has passed.
+        pydantic.ValidationError: The initial settings are invalid.
+        pydantic_settings.SettingsError: An initial value cannot be parsed.
+        TimedOut: The store had no quorum within `timeout_s`.
         MetastoreError: Another error of `Client.mirror`, such as PermissionDenied.
     """
 
@@ -111,8 +112,8 @@ class LiveSettings(ProcessBound, ForkAware, Generic[Settings]):
     def current(self) -> Settings:
         """The newest valid settings.
 
-        An invalid change is logged once, by the logger `metastore.settings`. During an outage, the
-        last settings stay.
+        An invalid change is ignored, and logged once to `metastore.settings`. During an outage, the
+        last settings are kept.
 
         Raises:
             ClientMisused: This object is closed.
@@ -122,7 +123,7 @@ class LiveSettings(ProcessBound, ForkAware, Generic[Settings]):
             if (items := list(self._mirror.values())) != self._items:
                 try:
                     self._current = self._parse(items)
-                except Exception as error:  # a validator of the program can raise any error
+                except Exception as error:  # a validator of the application can raise any error
                     text = "invalid settings, keeping the last valid ones: prefix=%r error=%s"
                     LOG.error(text, self._prefix, _describe(error))
                 self._items = items

@@ -1,10 +1,10 @@
-"""Recognizes the servers whose first process must run no job: gunicorn, uWSGI, and reloaders.
+"""Detects servers whose first process must not run jobs: gunicorn, uWSGI and reloaders.
 
-client/jobs/servers.py asks this module, which imports only libraries that the program has loaded.
-A hook of `os.register_at_fork` could not do this work: it also runs in the children of a process
-pool, and before a gevent worker has patched the standard library.
+client/jobs/servers.py calls this module, which imports only libraries that the application has
+already loaded. An `os.register_at_fork` hook would not work, because it also runs in the children
+of a process pool, and before a gevent worker has patched the standard library.
 
-The reloader of a development server imports the program once, and would keep running this code
+A development server's reloader imports the application once, and would keep running that old code
 after each edit.
 """
 
@@ -35,7 +35,7 @@ def call_in_workers(start: Hook) -> bool:
 
 def _gunicorn_application_or_none() -> object:
     """gunicorn has no call that distinguishes its master. Its application is on the stack of the
-    master and of the workers, but only a worker has a Worker with its own process id there."""
+    master and of the workers, but only a worker has a Worker with its own process ID there."""
     if "gunicorn.arbiter" not in sys.modules:
         return None
     worker = import_module("gunicorn.workers.base").Worker
@@ -53,7 +53,7 @@ def _gunicorn_application_or_none() -> object:
 
 def _call_in_gunicorn_workers(application: Any, start: Hook) -> None:
     # Each worker calls this method when it is set up. The hook `post_worker_init` would not do:
-    # it is a setting, and SIGHUP reads the settings again, but not the program.
+    # it is a setting, and SIGHUP reads the settings again, but not the application.
     load, master_id = application.wsgi, os.getpid()
 
     def load_and_start() -> object:
@@ -67,7 +67,7 @@ def _call_in_gunicorn_workers(application: Any, start: Hook) -> None:
 
 def _call_in_uwsgi_workers(uwsgi: Any, start: Hook) -> None:
     # uWSGI has one slot for a hook. uwsgidecorators shares it, but its import overwrites this slot
-    # and others. So import it before the program can, and keep what the program has set.
+    # and others. So import it before the application can, and keep what the application has set.
     slots = {name: vars(uwsgi).get(name) for name in ("post_fork_hook", "spooler", "mule_msg_hook")}
     try:
         decorators = import_module("uwsgidecorators")
@@ -86,12 +86,13 @@ def _call_in_uwsgi_workers(uwsgi: Any, start: Hook) -> None:
 
 
 def lacks_threads() -> bool:
-    """Returns True under a uWSGI that lets no thread of the program run."""
+    """Returns True under a uWSGI that lets no thread of the application run."""
     return not getattr(sys.modules.get("uwsgi"), "has_threads", True)
 
 
 def is_reloader() -> bool:
-    """Returns whether the reloader of `runserver` or of `flask run` is loading the program now."""
+    """Returns whether the reloader of `runserver` or of `flask run` is loading the application
+    now."""
     if "django.core.management" in sys.modules and sys.argv[1:2] == ["runserver"]:
         variable = import_module("django.utils.autoreload").DJANGO_AUTORELOAD_ENV
         return "--noreload" not in sys.argv and os.environ.get(variable) != "true"

@@ -1,6 +1,7 @@
-"""Finds the store of a library that is configured with a URL such as `metastore:///var/lib/shop`.
+"""Finds the store for a library that is configured with a URL such as `metastore:///var/lib/shop`.
 
-Such a URL names only a folder. Libraries print their URLs, and that of a cluster contains a token.
+Such a URL can name only a folder, because libraries print their URLs and a cluster's URL contains a
+token.
 """
 
 import functools
@@ -70,7 +71,7 @@ def _open_in_thread(open_shared: Callable[[], SharedStore], timeout_s: float) ->
 
     try:
         threading.Thread(target=run, name="metastore-open", daemon=True).start()
-    except RuntimeError:  # at the end of the program, no thread can start
+    except RuntimeError:  # at interpreter exit, no thread can start
         run()
     if not futures.wait([opened], timeout_s).done:
         raise Unavailable(

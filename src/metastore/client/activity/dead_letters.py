@@ -1,4 +1,4 @@
-"""Requeues or discards dead letters by their ids, for a caller that has only listed them."""
+"""Requeues or discards dead letters by ID."""
 
 import re
 import time
@@ -21,11 +21,11 @@ from metastore.transport.protocol.queue_keys import (
 )
 
 BATCH_MESSAGES = 100
-MESSAGE_ID_END = 10**20  # an id has up to 20 digits, and can exceed 64 bits in a restored store
+MESSAGE_ID_END = 10**20  # an ID has up to 20 digits, and can exceed 64 bits in a restored store
 
 
 def to_message_id(given: object) -> int:
-    """Returns the id of a message, given as a number or as its digits. Raises InvalidRequest."""
+    """Returns the ID of a message, given as a number or as its digits. Raises InvalidRequest."""
     if isinstance(given, str) and re.fullmatch("[0-9]{1,20}", given):
         return int(given)
     if type(given) is not int or not 0 <= given < MESSAGE_ID_END:
@@ -47,7 +47,7 @@ async def end_dead_letters(
     """Requeues or discards these dead letters, or all for None. Returns how many there were."""
     prefix = queue_prefix(namespace, name)
     if ids is not None:
-        starts = (prefix + DEAD + b"%020d" % one for one in ids)  # the priority follows the id
+        starts = (prefix + DEAD + b"%020d" % one for one in ids)  # the priority follows the ID
         reads = [first_keys(start, prefix_end(start), 1, keys_only=True) for start in starts]
         pages = await RequestReader(requests).read(reads)
         keys = [item.key for page in pages for item in page.items]

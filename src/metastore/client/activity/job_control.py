@@ -1,6 +1,6 @@
-"""Shows and changes a job from any process, also from one that does not have the job.
+"""Inspects and controls a job from any process, including one that does not declare it.
 
-An action only changes the record of the job. The leader of the job watches the record, and acts.
+An action only changes the job's record. The job's leader watches the record and reacts.
 """
 
 import time
@@ -136,7 +136,7 @@ class JobControl:
 
 
 class BaseJob:
-    """The part that the jobs of the threaded and the asyncio client share."""
+    """The common base of the threaded and asyncio jobs."""
 
     def __init__(self, control: JobControl) -> None:
         self._control = control
@@ -146,68 +146,68 @@ class BaseJob:
 
 
 class Job(BaseJob):
-    """A job of the cluster, which any process can run.
+    """A handle for controlling a job, whichever process runs it.
 
-    An action returns when it is stored, and does not wait for the process that has the job. All
-    actions raise RequestRefused if the job does not exist. `run_now`, `pause` and `resume` also
-    find a job of this process that has not started yet. For a job of `once`, only `remove` is
-    possible.
+    Each action returns once it is stored, without waiting for the process that runs the job, and
+    raises RequestRefused if the job does not exist. `run_now`, `pause` and `resume` also work for a
+    job that this process has declared but not yet started. A `once` job supports only `info` and
+    `remove`.
     """
 
     def info(self) -> JobInfo | None:
-        """Returns the job with its last runs and tracebacks, or None if it does not exist."""
+        """Returns the job's state, recent runs and tracebacks, or None if it does not exist."""
         return run(self._control.info())
 
     def run_now(self) -> None:
-        """Requests one run outside of the schedule, also of a paused job.
+        """Requests an extra run, even if the job is paused.
 
-        The run begins after the current one, or as soon as a process has the job. Several requests
-        before its beginning cause one run.
+        The run starts after the current one, or as soon as a process declares the job. Several
+        requests before it starts are coalesced into one run.
         """
         run(self._control.run_now())
 
     def pause(self) -> None:
-        """Skips all ticks until `resume`, also after a restart. A current run continues."""
+        """Skips all ticks until `resume`, even across restarts. A run in progress continues."""
         run(self._control.pause())
 
     def resume(self) -> None:
-        """Ends a pause. The job continues with its next tick, and repeats none that it skipped."""
+        """Resumes a paused job at its next tick. Skipped ticks are not made up."""
         run(self._control.resume())
 
     def remove(self) -> None:
-        """Deletes the record and the history. A job of `once` then runs again at its next call.
+        """Deletes the job's record and recent runs. A `once` job will then run again.
 
         Raises:
-            RequestRefused: A process has the job.
+            RequestRefused: A process still declares the job.
         """
         run(self._control.remove())
 
 
 class AsyncJob(BaseJob):
-    """The job of the asyncio client, which has the methods of Job as coroutines."""
+    """The asyncio version of Job, whose methods are coroutines."""
 
     async def info(self) -> JobInfo | None:
-        """Returns the job with its last runs and tracebacks, or None if it does not exist."""
+        """Returns the job's state, recent runs and tracebacks, or None if it does not exist."""
         return await self._control.info()
 
     async def run_now(self) -> None:
-        """Requests one run outside of the schedule, also of a paused job.
+        """Requests an extra run, even if the job is paused.
 
-        `metastore.Job.run_now` has the details.
+        See `metastore.Job.run_now` for details.
         """
         await self._control.run_now()
 
     async def pause(self) -> None:
-        """Skips all ticks until `resume`, also after a restart. A current run continues."""
+        """Skips all ticks until `resume`, even across restarts. A run in progress continues."""
         await self._control.pause()
 
     async def resume(self) -> None:
-        """Ends a pause. The job continues with its next tick, and repeats none that it skipped."""
+        """Resumes a paused job at its next tick. Skipped ticks are not made up."""
         await self._control.resume()
 
     async def remove(self) -> None:
-        """Deletes the record and the history. A job of `once` then runs again at its next call.
+        """Deletes the job's record and recent runs. A `once` job will then run again.
 
-        `metastore.Job.remove` has the details.
+        See `metastore.Job.remove` for details.
         """
         await self._control.remove()

@@ -1,8 +1,8 @@
-"""Reads the locks and the leases of a cluster, for `metastore locks` and the dashboard.
+"""Reads a cluster's locks and leases, for `metastore locks` and the dashboard.
 
-Each holder and each waiter has a key under a lease, so the keys of all leases lead to them without
-a scan of the store. The results consist of several reads, and are no snapshot of one revision.
-Times are those of the clock of the process that has written them.
+Every holder and waiter has a leased key, so listing the keys of all leases finds them without
+scanning the store. A listing takes several reads and is not a snapshot at one revision. Times come
+from the clock of the process that wrote them.
 """
 
 import math
@@ -102,7 +102,7 @@ class LockListing:
 
     async def _search(self) -> dict[int, list[bytes]]:
         """Returns the keys that belong to the prefix, by their lease. Raises PermissionDenied only
-        if the caller may read none of the places where they can be."""
+        if the caller may read none of the ranges that can contain them."""
         leases: dict[bytes, int] = {}  # by key
         prefixes, refusals = _key_prefixes(self._prefix), []
         for prefix in prefixes:

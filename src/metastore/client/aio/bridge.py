@@ -1,7 +1,7 @@
-"""Connects the event loop with the thread that drives the sockets. This module runs in the loop.
+"""Connects the event loop to the thread that drives the sockets. This code runs in the loop.
 
 The loop never waits for the thread, not even for a lock. The thread wakes the loop once for all
-results of a turn. If a coroutine is cancelled, the loop and the thread drop its call.
+results of a turn. When a coroutine is cancelled, both the loop and the thread drop its call.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ from metastore.client.connections.watch_state import EventBatch, WatchState
 from metastore.client.errors import ClientClosed, ClientMisused, MetastoreError, Unavailable
 from metastore.client.process_bound import ForkAware, abandon
 
-BLOCKED_S = 0.1  # by which a timer is late if the program has blocked the event loop
+BLOCKED_S = 0.1  # by which a timer is late if the application has blocked the event loop
 
 Value = TypeVar("Value")
 Waiting: TypeAlias = "asyncio.Future[None]"
@@ -34,8 +34,8 @@ Follower: TypeAlias = Callable[[Sequence[EventBatch], MetastoreError | None], No
 class WriteWindow:
     """Limits the writes in flight of one event loop, and admits them in the order of the calls.
 
-    A session can have UNANSWERED_MAX writes without a reply, so later writes wait for their turn. A
-    program can therefore pass any number of writes to `asyncio.gather`.
+    A session can have UNANSWERED_MAX writes without a reply, so later writes wait for a slot. A
+    application can therefore pass any number of writes to `asyncio.gather`.
     """
 
     def __init__(self) -> None:
@@ -46,8 +46,9 @@ class WriteWindow:
     async def acquire(self, call: PendingRequest) -> None:
         """Waits until the call can be sent.
 
-        If the cluster serves other writes during the wait, the time limit of the call begins with
-        its turn. Raises Unavailable if the cluster serves no write for the length of the limit.
+        If the cluster serves other writes during the wait, the timeout of the call starts when it
+        gets its slot. Raises Unavailable if the cluster serves no write for the length of the
+        limit.
         """
         if self._free_count:
             self._free_count -= 1
@@ -57,11 +58,11 @@ class WriteWindow:
         self._waiting.append(slot)
         served_before = self._served_count
         try:
-            # The writes before this one are sent when the program waits for the first time.
+            # The writes before this one are sent when the application waits for the first time.
             await asyncio.sleep(0)
             await self._wait(slot, limit_s)
         except BaseException:
-            if not slot.cancel():  # the turn came at the same moment
+            if not slot.cancel():  # the slot was granted at the same moment
                 self._pass_on()
             raise
         if self._served_count != served_before:
@@ -71,11 +72,11 @@ class WriteWindow:
         served_count, may_wait_again = self._served_count, True
         while not slot.done():
             began_s = clock.now()
-            # This wait does not cancel the turn, so the call keeps its place.
+            # This wait does not cancel the slot, so the call keeps its position.
             await asyncio.wait((slot,), timeout=limit_s)
             if may_wait_again and clock.now() - began_s > limit_s + BLOCKED_S:
-                # The program has blocked the loop, which has not seen the replies yet. On a busy
-                # machine every timer is late, so this happens only once between two replies.
+                # The application has blocked the loop, which has not seen the replies yet. On a
+                # busy machine every timer is late, so this happens only once between two replies.
                 may_wait_again = False
                 continue
             if not slot.done() and self._served_count == served_count:
@@ -86,7 +87,7 @@ class WriteWindow:
             served_count, may_wait_again = self._served_count, True
 
     def release(self, call: PendingRequest) -> None:
-        """Ends the turn of the call, so that the next write can be sent."""
+        """Frees the slot of the call, so that the next write can be sent."""
         if call.is_done and call.error is None:
             self._served_count += 1
         self._pass_on()
@@ -184,7 +185,8 @@ class Bridge(ForkAware):
             async with asyncio.timeout(timeout_s):
                 await waiting
         except TimeoutError:
-            # If the program has blocked the loop, the condition may have been true for a long time.
+            # If the application has blocked the loop, the condition may have been true for a long
+            # time.
             return is_done()
         finally:
             if waiting.cancelled() and not self._is_over:
@@ -192,8 +194,8 @@ class Bridge(ForkAware):
         return True
 
     def listen(self, stream: WatchState, arrived: deque[EventBatch]) -> Waiting:
-        """Returns a future that is done when the stream has news. If a batch has arrived by then,
-        it is in `arrived`, even if no coroutine waits for the future."""
+        """Returns a future that is done when the stream has a batch, has failed or is closed. If a
+        batch has arrived by then, it is in `arrived`, even if no coroutine waits for the future."""
 
         def finish() -> Callback:
             batch = self._driver.take_batch(stream)
@@ -201,7 +203,7 @@ class Bridge(ForkAware):
 
         def take(batch: EventBatch | None) -> None:
             # Add the batch and complete the future in one step. Otherwise a reader could find the
-            # batch first, and then take the same future for news of the next batch.
+            # batch first, and then mistake the same future for the arrival of the next batch.
             if batch is not None:
                 arrived.append(batch)
             _complete(waiting)
@@ -268,7 +270,7 @@ class Bridge(ForkAware):
         await self._ended
 
     def __del__(self) -> None:
-        """Ends the thread of a client that the program dropped without close()."""
+        """Ends the thread of a client that the application dropped without close()."""
         if os.getpid() != self._process_id:
             return
         if self._driving is None or self._is_over or sys.is_finalizing():
@@ -331,7 +333,7 @@ class Bridge(ForkAware):
 
     def _submit(self) -> None:
         calls, self._unsent = self._unsent, []
-        # The program may have blocked the loop. Time limits begin when the calls can be sent.
+        # The application may have blocked the loop. Time limits begin when the calls can be sent.
         now = self._driver.now()
         for call, _, called_at in calls:
             call.deadline += now - called_at

@@ -1,8 +1,8 @@
-"""The asyncio client: one object for any number of coroutines of one event loop.
+"""The asyncio client.
 
-Programs start with this module. All coroutines share the connections and the session. If a
-coroutine is cancelled, its request is not sent any more. If the request was sent before, the client
-ignores the reply, and the cluster may have applied the request.
+All coroutines share the client's connections and session. If a coroutine is cancelled before its
+request is sent, the request is dropped. If the request has already been sent, the client ignores
+the reply, and the cluster may still apply it.
 """
 
 import asyncio
@@ -80,11 +80,11 @@ T = TypeVar("T")
 
 
 class Client(BaseClient, AsyncOnly):
-    """A client of one cluster, for any number of coroutines of one event loop.
+    """An asyncio client for one cluster, which any number of coroutines can share.
 
-    The arguments and the errors are those of `metastore.Client`. The client belongs to the first
-    event loop that uses it, and calls in another loop raise ClientMisused. Another loop can use the
-    client after the first one was closed. The client sends nothing before the first call.
+    The arguments and errors are the same as for `metastore.Client`. The client does not connect
+    until the first call, and is then bound to that call's event loop. Calls from another loop raise
+    ClientMisused until the first loop has been closed.
     """
 
     _bridge: Bridge
@@ -94,7 +94,7 @@ class Client(BaseClient, AsyncOnly):
 
     @property
     def admin(self) -> AsyncAdmin:
-        """The administration of the cluster: status, members, tokens, compaction and alarms."""
+        """Cluster administration: status, members, tokens, compaction and alarms."""
         return AsyncAdmin(AsyncBackend(self))
 
     async def put(
@@ -113,7 +113,7 @@ class Client(BaseClient, AsyncOnly):
     ) -> PutResult:
         """Stores a value under a key.
 
-        `metastore.Client.put` has the details.
+        See `metastore.Client.put` for details.
         """
         operation = ops.put(
             key,
@@ -138,7 +138,7 @@ class Client(BaseClient, AsyncOnly):
     ) -> KeyValue | None:
         """Returns the key with its value, or None if the key does not exist.
 
-        `metastore.Client.get` has the details.
+        See `metastore.Client.get` for details.
         """
         operation = ops.get(key, revision=revision)
         return decode_get(await self._do([operation], timeout_s, to_level(level)))
@@ -161,7 +161,7 @@ class Client(BaseClient, AsyncOnly):
     ) -> object:
         """Returns the value of a key as text, or `default` if the key does not exist.
 
-        `metastore.Client.get_text` has the details.
+        See `metastore.Client.get_text` for details.
         """
         item = await self.get(key, level=level, timeout_s=timeout_s)
         return default if item is None else item.text
@@ -204,7 +204,7 @@ class Client(BaseClient, AsyncOnly):
     ) -> object:
         """Returns the value of a key parsed as JSON, or `default` if the key does not exist.
 
-        `metastore.Client.get_json` has the details.
+        See `metastore.Client.get_json` for details.
         """
         item = await self.get(key, level=level, timeout_s=timeout_s)
         return default if item is None else item.json(kind)
@@ -231,7 +231,7 @@ class Client(BaseClient, AsyncOnly):
     ) -> RangeResult:
         """Returns the keys of a range. Use `scan` for large ranges.
 
-        `metastore.Client.range` has the details.
+        See `metastore.Client.range` for details.
         """
         operation = ops.range(
             key,
@@ -264,7 +264,7 @@ class Client(BaseClient, AsyncOnly):
     ) -> AsyncGenerator[KeyValue, None]:
         """Yields the keys of a range in order.
 
-        `metastore.Client.scan` has the details.
+        See `metastore.Client.scan` for details.
         """
         start, end = key_range(key, range_end, prefix=prefix)
         check_number("revision", revision)
@@ -284,7 +284,7 @@ class Client(BaseClient, AsyncOnly):
     ) -> DeleteResult:
         """Deletes a key, or all keys with a prefix.
 
-        `metastore.Client.delete` has the details.
+        See `metastore.Client.delete` for details.
         """
         return await self.delete_range(key, prefix=prefix, prev_kv=prev_kv, timeout_s=timeout_s)
 
@@ -299,7 +299,7 @@ class Client(BaseClient, AsyncOnly):
     ) -> DeleteResult:
         """Deletes the keys of a range.
 
-        `metastore.Client.delete_range` has the details.
+        See `metastore.Client.delete_range` for details.
         """
         operation = ops.delete(key, range_end, prefix=prefix, prev_kv=prev_kv)
         return decode_only(await self._do([operation], timeout_s), DeleteResult)
@@ -312,9 +312,9 @@ class Client(BaseClient, AsyncOnly):
         *,
         timeout_s: float | None = None,
     ) -> TxnResult:
-        """Applies `success` if all comparisons hold, and otherwise `failure`.
+        """Atomically applies `success` if all comparisons hold, and `failure` otherwise.
 
-        `metastore.Client.txn` has the details.
+        See `metastore.Client.txn` for details.
         """
         operation = ops.txn(compares, success, failure)
         return decode_only(await self._do([operation], timeout_s), TxnResult)
@@ -327,9 +327,9 @@ class Client(BaseClient, AsyncOnly):
         level: Level = "linearizable",
         timeout_s: float | None = None,
     ) -> list[BatchResult]:
-        """Applies operations in order, each at its own revision. A batch is not a transaction.
+        """Applies several operations in order, using one request.
 
-        `metastore.Client.batch` has the details.
+        See `metastore.Client.batch` for details.
         """
         check_operations("operations", operations)
         results = await self._do(operations, timeout_s, to_level(level))
@@ -344,10 +344,10 @@ class Client(BaseClient, AsyncOnly):
         on_lost: Callable[[], object] | None = None,
         timeout_s: float | None = None,
     ) -> Opening[AsyncLease]:
-        """Creates a lease: `await` the result, or use it with `async with`.
+        """Creates a lease. Await the result, or use it with `async with`.
 
-        The event loop calls `on_lost`, which can be a coroutine function. `metastore.Client.lease`
-        has the details.
+        `on_lost` is called in the event loop, and may be a coroutine function. See
+        `metastore.Client.lease` for details.
         """
         ops.lease_grant(ttl_s, lease_id)  # raises here instead of at the `await`
         backend = self._make_backend()
@@ -358,9 +358,9 @@ class Client(BaseClient, AsyncOnly):
     async def time_to_live(
         self, lease: ops.LeaseLike, *, keys: bool = False, timeout_s: float | None = None
     ) -> TimeToLive:
-        """Returns the remaining and the granted seconds of a lease, as stored in the cluster.
+        """Returns the remaining and the granted TTL of a lease, as seen by the cluster.
 
-        `metastore.Client.time_to_live` has the details.
+        See `metastore.Client.time_to_live` for details.
         """
         operation = ops.lease_time_to_live(lease, keys=keys)
         return decode_only(await self._do([operation], timeout_s), TimeToLive)
@@ -377,11 +377,11 @@ class Client(BaseClient, AsyncOnly):
         progress: bool = False,
         timeout_s: float | None = None,
     ) -> Watch:
-        """Returns a watch of a key or a range.
+        """Starts watching a key or a range.
 
-        The watch delivers the changes of all calls that the program makes after this one. These
-        calls are sent when a node has accepted the watch. If no event loop is running, the watch
-        begins at its first use. `metastore.Client.watch` describes the arguments.
+        The watch sees the changes made by all later calls on this client, because those calls are
+        held back until a node has accepted the watch. If no event loop is running, the watch starts
+        when it is first used. See `metastore.Client.watch` for the arguments.
         """
         stream = make_stream(
             key,
@@ -410,10 +410,10 @@ class Client(BaseClient, AsyncOnly):
         on_lost: Callable[[], object] | None = None,
         etcd_compatible: bool = False,
     ) -> AsyncLock:
-        """Returns a lock, which is not acquired yet.
+        """Returns a lock without acquiring it. Use it in a `with` statement, or call `acquire`.
 
-        The event loop calls `on_lost`, which can be a coroutine function. `metastore.Client.lock`
-        has the details.
+        `on_lost` is called in the event loop, and may be a coroutine function.
+        `metastore.Client.lock` has the details.
         """
         return AsyncLock(
             self,
@@ -437,9 +437,9 @@ class Client(BaseClient, AsyncOnly):
         on_lost: Callable[[], object] | None = None,
         etcd_compatible: bool = False,
     ) -> AsyncElection:
-        """Returns an election, in which the program can be a candidate or only read who leads.
+        """Returns a leader election, which you can campaign in or just observe.
 
-        `metastore.Client.election` has the details.
+        See `metastore.Client.election` for details.
         """
         return AsyncElection(
             self,
@@ -463,9 +463,9 @@ class Client(BaseClient, AsyncOnly):
         timeout_s: float | None = None,
         on_lost: Callable[[], object] | None = None,
     ) -> AsyncSemaphore:
-        """Returns a lock that up to `limit` clients hold at the same time.
+        """Returns a semaphore, a lock that can have up to `limit` holders at a time.
 
-        `metastore.Client.semaphore` has the details.
+        See `metastore.Client.semaphore` for details.
         """
         return AsyncSemaphore(
             self,
@@ -487,10 +487,10 @@ class Client(BaseClient, AsyncOnly):
         ttl_s: int | timedelta = TTL_S,
         timeout_s: float | None = None,
     ) -> T:
-        """Waits until this process leads, awaits `work(leadership)`, and returns its result.
+        """Waits until this process is elected leader, then awaits `work` and returns its result.
 
-        If the leadership is lost, the coroutine is cancelled, and started again when this process
-        leads again. `metastore.Client.lead` has the details.
+        If the leadership is lost, the coroutine is cancelled, and it starts again once this process
+        is re-elected. See `metastore.Client.lead` for details.
         """
         campaign = AsyncCampaign(self, name, work, value=value, ttl_s=ttl_s, timeout_s=timeout_s)
         result: T = await campaign.lead()
@@ -504,9 +504,9 @@ class Client(BaseClient, AsyncOnly):
         value: str | bytes = b"",
         ttl_s: int | timedelta = TTL_S,
     ) -> AsyncLeader:
-        """Runs `lead` in the background, and returns at once an object with the method `stop`.
+        """Runs `lead` in the background, and immediately returns a Leader that can stop it.
 
-        `metastore.Client.lead_in_background` has the details.
+        See `metastore.Client.lead_in_background` for details.
         """
         return AsyncLeader(AsyncCampaign(self, name, work, value=value, ttl_s=ttl_s))
 
@@ -546,10 +546,10 @@ class Client(BaseClient, AsyncOnly):
         at_most_once: bool = False,
         ttl_s: int | timedelta = TTL_S,
     ) -> object:
-        """Runs `function` at each tick of a schedule, in one of all processes that make this call.
+        """Runs `function` on a schedule, in one of the processes that declare this job.
 
-        A coroutine runs in the running event loop, and is cancelled if its lease is lost. A plain
-        function runs in a thread. `metastore.Client.every` has the details.
+        A coroutine runs in the current event loop, and is cancelled if the lease is lost. A plain
+        function runs in a thread. See `metastore.Client.every` for details.
         """
         return periodic.every(
             AsyncPeriodicJob,
@@ -571,14 +571,14 @@ class Client(BaseClient, AsyncOnly):
         timeout_s: float | None = None,
         ttl_s: int | timedelta = TTL_S,
     ) -> bool:
-        """Returns when `function` has succeeded in any process, now or at any earlier time.
+        """Runs `function` unless it has already succeeded in any process.
 
-        A plain function runs in a thread. `metastore.Client.once` has the details.
+        A regular function runs in a thread. See `metastore.Client.once` for details.
         """
         return await AsyncOnce(self, name, function, ttl_s, timeout_s).ensure()
 
     def counter(self, key: str | bytes) -> AsyncCounter:
-        """Returns a counter, which several clients can change at the same time."""
+        """Returns an atomic counter that is stored under `key`."""
         return AsyncCounter(self, key)
 
     def queue(
@@ -589,40 +589,40 @@ class Client(BaseClient, AsyncOnly):
         max_attempts: int | None = ATTEMPTS_MAX,
         retry_delay_s: float = RETRY_DELAY_S,
     ) -> AsyncQueue:
-        """Returns a queue of messages. The options apply to the messages that this object takes.
+        """Returns a message queue. The options apply to messages taken through this object.
 
-        `metastore.Client.queue` has the details.
+        See `metastore.Client.queue` for details.
         """
         return AsyncQueue(
             self, name, ttl_s=ttl_s, max_attempts=max_attempts, retry_delay_s=retry_delay_s
         )
 
     def job(self, name: str | bytes, *, kind: JobKind | None = None) -> AsyncJob:
-        """Returns a job of the cluster, to show, start, pause, resume or remove it.
+        """Returns a handle with which to inspect, run, pause, resume or remove a job.
 
-        `metastore.Client.job` has the details.
+        See `metastore.Client.job` for details.
         """
         backend = self._make_backend()
         clock, first = self._environment.wall_time, partial(periodic.first_record_or_none, backend)
         return AsyncJob(JobControl(backend, backend.namespace.prefix, name, kind, clock, first))
 
     async def activity(self) -> Activity:
-        """Returns the jobs and the queues of this namespace and of those within it.
+        """Returns the jobs and queues of this namespace, including nested namespaces.
 
-        `metastore.Client.activity` has the details.
+        See `metastore.Client.activity` for details.
         """
         return await activity_of(self._make_backend())
 
     def registry(self, name: str | bytes) -> AsyncRegistry:
-        """Returns a registry, in which workers announce themselves."""
+        """Returns a registry of workers, for service discovery."""
         return AsyncRegistry(self, name)
 
     def barrier(
         self, name: str | bytes, parties: int, *, ttl_s: int | timedelta = TTL_S
     ) -> AsyncBarrier:
-        """Returns a barrier, at which clients wait until all of them have arrived.
+        """Returns a barrier, which blocks clients until `parties` of them have arrived.
 
-        `metastore.Client.barrier` has the details.
+        See `metastore.Client.barrier` for details.
         """
         return AsyncBarrier(self, name, parties, ttl_s)
 
@@ -631,22 +631,22 @@ class Client(BaseClient, AsyncOnly):
     ) -> AsyncReplicatedMachine[GivenMachine]:
         """Returns a replicated state machine.
 
-        `metastore.Client.state_machine` has the details.
+        See `metastore.Client.state_machine` for details.
         """
         return AsyncReplicatedMachine(self, name, machine)
 
     def mirror(self, prefix: str | bytes) -> AsyncMirror:
-        """Returns a dict of the keys below `prefix`, without it, which follows the cluster.
+        """Returns a live, read-only mapping of the keys under `prefix`, with the prefix removed.
 
-        Use it in an `async with` block.
+        Open it with `async with`.
         """
         return AsyncMirror(self, prefix)
 
     async def close(self, timeout_s: float | None = None) -> None:
-        """Releases all that this client holds, and closes its connections.
+        """Releases everything that this client holds, and closes its connections.
 
-        What an `async with` block or another task holds is not released. `metastore.Client.close`
-        has the details.
+        Anything that an `async with` block or another task still holds is not released.
+        `metastore.Client.close` has the details.
         """
         if self._origin is not None:
             return
@@ -665,7 +665,7 @@ class Client(BaseClient, AsyncOnly):
             await self._bridge.close()
 
     def __await__(self) -> Generator[None, None, "Client"]:
-        """Lets a program write `await aio.open(folder)`, although the client is ready without."""
+        """Allows `await aio.open(folder)`, although the client is ready without being awaited."""
         yield from ()
         return self
 

@@ -1,13 +1,12 @@
-"""The thread of an asyncio client. This thread drives the sockets, so that the event loop does not
-wait for them.
+"""The thread that drives an asyncio client's sockets, so that the event loop never blocks on them.
 
-The loop adds commands to a queue. The thread executes them between two turns of the driver, and
-returns functions that the loop must call (bridge.py). The thread sleeps while there is nothing to
-do. If the thread fails, it reports the reason.
+The loop queues commands. The thread runs them between two turns of the driver, and posts callbacks
+back to the loop (see bridge.py). It sleeps while there is nothing to do, and reports the reason if
+it fails.
 
-The loop does not watch the sockets itself. Some messages cause no signal on the file descriptor of
-a ZeroMQ socket, so a loop that waits only for the descriptor hangs occasionally (pyzmq #1203,
-#2173). The driver waits with transport/poller.py, which prevents this.
+The loop does not watch the sockets itself, because some messages do not signal a ZeroMQ socket's
+file descriptor, so a loop that waits only on the descriptor occasionally hangs (pyzmq #1203,
+#2173). The driver waits with transport/poller.py, which avoids this.
 """
 
 import math
@@ -74,7 +73,7 @@ class DriverThread:
         self._calls_count = 0  # calls that the driver has not finished yet
         self._streams: set[WatchState] = set()
         self._waits: dict[Wait, None] = {}
-        self._updated_streams: dict[WatchState, None] = {}  # followed streams that have news
+        self._updated_streams: dict[WatchState, None] = {}  # followed streams with updates
         self._thread = threading.Thread(target=self._run, name=THREAD_NAME, daemon=True)
         self._thread.start()
 
@@ -98,8 +97,8 @@ class DriverThread:
         self._enqueue(partial(self._close, *streams))
 
     def follow(self, stream: WatchState) -> None:
-        """Opens the stream and delivers all its news to the loop. The loop does not need a separate
-        wait for each stream, so silent streams cost nothing."""
+        """Opens the stream and delivers all its updates to the loop. The loop does not need a
+        separate wait for each stream, so silent streams cost nothing."""
         self._enqueue(partial(self._follow, stream))
 
     def acknowledge(self, counts: Sequence[tuple[WatchState, int]]) -> None:
@@ -156,7 +155,7 @@ class DriverThread:
 
     def _must_return(self) -> bool:
         """Returns whether the thread must return from the driver, because there is a command, a
-        result or news. The driver calls this method while its lock is held."""
+        result or a watch update. The driver calls this method while its lock is held."""
         has_work = bool(self._commands or self._finished or self._updated_streams)
         return has_work or any(wait.is_done() for wait in self._waits)
 

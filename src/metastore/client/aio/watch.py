@@ -1,7 +1,7 @@
 """Watches for asyncio: `async for event in client.watch("jobs/", prefix=True): ...`.
 
-A watch begins when it is made. Its first use or `async with` waits until a node has accepted the
-watch.
+A watch starts as soon as it is created. Its first use, or `async with`, waits until a node has
+accepted it.
 """
 
 import asyncio
@@ -21,12 +21,11 @@ HANDOVER_S = 1.0  # limit for the thread of the driver to pass on a batch that i
 
 
 class Watch(BaseWatch, AsyncOnly):
-    """An asynchronous iterator over events, which ends when the watch is closed. The end of an
-    `async with` block also closes the watch.
+    """An asynchronous iterator over events. Iteration stops when the watch is closed.
 
-    The errors, the attributes and the behaviour after a fork are those of the threaded watch. If
-    several coroutines read a watch, each event goes to one of them. If a reader is cancelled, no
-    event is lost.
+    Leaving an `async with` block closes the watch. Errors, attributes and behaviour after a fork
+    are the same as for `metastore.Watch`. If several coroutines read a watch, each event goes to
+    only one of them. Cancelling a reader does not lose an event.
     """
 
     def __init__(
@@ -47,33 +46,33 @@ class Watch(BaseWatch, AsyncOnly):
         self._begin()
 
     async def get(self, timeout_s: float | None = None) -> Event | None:
-        """Returns the next event, or None if there is none in time or the watch is closed.
+        """Returns the next event, or None if the wait times out or the watch is closed.
 
-        `metastore.Watch.get` has the details.
+        See `metastore.Watch.get` for details.
         """
         await self._open()
         return await self._next_event_or_none(timeout_s)
 
     async def revisions(self) -> AsyncGenerator[Revision, None]:
-        """Yields the changes of each revision together.
+        """Yields the changes grouped by revision, so that a transaction is seen as a whole.
 
-        `metastore.Watch.revisions` has the details.
+        See `metastore.Watch.revisions` for details.
         """
         await self._open()
         async for revision in self._next_revisions():
             yield revision
-            await self._open()  # the program may have forked
+            await self._open()  # the application may have forked
 
     async def ask_progress(self) -> None:
         """Requests a progress notification.
 
-        `metastore.Watch.ask_progress` has the details.
+        See `metastore.Watch.ask_progress` for details.
         """
         await self._open()
         self._ask_progress()
 
     async def close(self) -> None:
-        """Ends the watch. Unread events are lost. Closing a watch again has no effect."""
+        """Closes the watch and discards unread events. Closing it again has no effect."""
         self._close()
 
     def __aiter__(self) -> "Watch":

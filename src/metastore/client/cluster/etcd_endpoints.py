@@ -1,9 +1,8 @@
-"""Derives the addresses of a member from its peer URL, the only address that etcd uses for members.
+"""Derives a member's addresses from its peer URL, the only member address that etcd uses.
 
-Pure functions only. A node has four sockets, but the flags and calls of etcd contain the address of
-only one. The ports of the other three sockets have fixed distances to this port. So all nodes and
-clients can calculate them. If a node was started with other addresses, it sends them when it
-registers.
+A node has four sockets, but etcd's flags and API carry the address of only one. The other three
+ports are at fixed offsets from it, so every node and client can compute them. A node that was
+started with other addresses reports them when it registers.
 """
 
 from collections.abc import Sequence

@@ -1,8 +1,8 @@
-"""Finds the status socket of a node by one of the URLs that users of etcd know.
+"""Finds a node's status socket from one of the URLs that etcd users know.
 
-The status socket has a fixed distance to the peer URL. It has none to the client URL, so the
-gateway names it. A gateway that demands a certificate does not reply to this module. For this case,
-the module also tries etcd's convention that the peer port follows the client port.
+The status port is at a fixed offset from the peer URL, but not from the client URL, so the gateway
+reports it in a header. A gateway that requires a client certificate does not respond to this
+module, which therefore also tries etcd's convention that the peer port follows the client port.
 """
 
 import http.client
@@ -38,7 +38,7 @@ def find_by_urls(
 ) -> list[MemberAddresses]:
     """Returns the nodes that have these client or peer URLs.
 
-    A text can lack its scheme. Texts that are no URLs are left out. Raises Unavailable if
+    A text can lack its scheme. Texts that are not URLs are ignored. Raises Unavailable if
     gateways have replied, but none of their nodes."""
     urls = list(_urls_in(texts))
     ask = partial(
@@ -79,7 +79,7 @@ def _urls_in(texts: Iterable[str]) -> Iterator[HttpUrl]:
 
 
 def _own_member(status: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Returns the node's entry in its member list, or {}."""
+    """Returns the node's record in its member list, or {}."""
     members = status.get("members", ())
     return next((one for one in members if one["node_id"] == status["node_id"]), {})
 

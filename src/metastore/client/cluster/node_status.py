@@ -1,6 +1,6 @@
-"""The status of a node as a typed record, and the types of the whole reply of its status socket.
+"""A node's status as a typed record, and the types of the full reply from its status socket.
 
-node/monitoring/status_board.py makes the reply. Sizes are in bytes.
+node/monitoring/status_board.py builds the reply. Sizes are in bytes.
 """
 
 from collections.abc import Mapping
@@ -83,7 +83,7 @@ class NodeStatus(RaftStatus):
     """The RaftStatus of a node, and the facts that operators need most often.
 
     Attributes:
-        error: Why the node has not replied, or "" if it has. With an error, `state` is
+        error: Why the node did not reply, or "" if it did. With an error, `state` is
             "unreachable", and all other fields except `node_id` are empty or 0.
         version: The release of MetaStore that the node runs.
         revision: The revision of the data of this node.

@@ -1,7 +1,7 @@
 """Requests the status of several nodes at once, with one REQ socket for each node.
 
 A status socket replies even if its node cannot serve other requests, so this module does not use
-the driver. Its protocol has no greeting and no request ids, so RequestClient does not fit either.
+the driver. Its protocol has no HELLO and no request IDs, so RequestClient does not fit either.
 Any REQ socket can request a status. The sockets of this module also have a time limit, and report
 why a node refused the connection.
 """

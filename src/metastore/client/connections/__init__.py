@@ -1,4 +1,4 @@
-"""The connections of a client to the nodes. The threaded and the asyncio client share them.
+"""A client's connections to the nodes. The threaded and asyncio clients share this code.
 
 driver         sends requests and receives replies, in the threads of the callers
 routing        numbers the writes, and is the only module that decides about retries

@@ -1,6 +1,6 @@
-"""The keys of a client: those of its token, or those of the cluster secret.
+"""A client's encryption keys, derived from its token or from the cluster's secret.
 
-Only libzmq receives the private key. This module opens no sockets.
+The private key is passed only to libzmq. This module opens no sockets.
 """
 
 import zmq
@@ -18,7 +18,8 @@ OTHER_KEY = (
     "needs the new secret file, and every client needs that file or a new URL"
 )
 TOO_SLOW = "the handshake took too long; the node may be paused, or the network very slow"
-# libzmq does not always report whether the node uses keys or the port belongs to another program.
+# libzmq does not always report whether the node uses keys or the port belongs to another
+# application.
 NO_HANDSHAKE = (
     "the handshake failed; check the port, and if the cluster has a secret, use a URL with a "
     "token or the secret file"

@@ -1,8 +1,8 @@
-"""One connection to one node, the requests that wait on it, and the errors with which they end.
+"""One connection to one node, the requests pending on it, and the errors that they fail with.
 
-A connection is never repaired. If its channel breaks, the client drops the connection and creates a
-new one. Therefore all requests that were in flight on the old connection are certainly cut off. Not
-thread-safe: connections and requests change only while the driver's lock is held.
+A connection is never repaired. If its channel breaks, the client drops it and creates a new one, so
+no reply to an old request can arrive later. Not thread-safe: connections and requests change only
+while the driver's lock is held.
 """
 
 import math
@@ -30,7 +30,7 @@ from metastore.transport.protocol.member_ops import CheckReplicas, MoveLeader, N
 from metastore.transport.protocol.operations import ListAlarms, Operation, SessionOpen, is_read_only
 from metastore.transport.protocol.results import Failure, Result, StoreOk
 
-CONNECT_S_MAX = 2.0  # seconds for the node to answer the first HELLO
+CONNECT_S_MAX = 2.0  # seconds for the node to reply to the first HELLO
 # Seconds without a message while replies are due. Then the client sends a HELLO.
 SILENCE_S_MAX = 1.0
 SLOW_S = 0.5  # seconds without a message of the leader; then the client asks the other nodes
@@ -41,7 +41,7 @@ FRAMES_BYTES_MAX = 1 << 20
 RECEIVE_MESSAGES_MAX = 256  # the maximum number of messages received in one turn
 # Milliseconds for sending the last message after the connection was closed.
 SESSION_CLOSE_MS_MAX = 200
-NOTICE_ID = 0  # replaces the request id of a frame that gets no reply
+NOTICE_ID = 0  # replaces the request ID of a frame that gets no reply
 _REFUSALS: dict[str, type[InvalidRequest | RequestRefused]] = {
     ErrorCode.INVALID: InvalidRequest,
     ErrorCode.TOO_LARGE: ResponseTooLarge,
@@ -53,7 +53,7 @@ _REFUSALS: dict[str, type[InvalidRequest | RequestRefused]] = {
 
 def _repeats_itself(operations: Sequence[Operation]) -> bool:
     """Returns whether the leader gives the same reply if the request is repeated. Among the
-    requests about members, only a transfer of the leadership without a node id is different. A
+    requests about members, only a transfer of the leadership without a node ID is different. A
     second transfer could undo the first."""
     first = operations[0]
     if isinstance(first, MoveLeader):
@@ -239,14 +239,14 @@ class Connection:
         self.waiting: dict[int, PendingRequest] = {}
         # Calls that were sent again because the node was silent. Its reply can still arrive.
         self.late: dict[int, PendingRequest] = {}
-        self.streams: dict[int, WatchState] = {}  # by the request id of the WATCH
-        self.hello_ids: set[int] = set()  # request ids of HELLO frames without a reply
-        self.hello_cluster_id = 0  # the cluster id in the last HELLO
-        # The HELLO that waits for a new leader: its request id (0: none), `other_than` and time.
+        self.streams: dict[int, WatchState] = {}  # by the request ID of the WATCH
+        self.hello_ids: set[int] = set()  # request IDs of HELLO frames without a reply
+        self.hello_cluster_id = 0  # the cluster ID in the last HELLO
+        # The HELLO that waits for a new leader: its request ID (0: none), `other_than` and time.
         self.question_id, self.other_than, self.asked_at = 0, 0, -math.inf
         self.node_id = 0  # like `voters`, from the last WELCOME
         self.voters: Sequence[int] = ()
-        self.confirming: dict[int, Round] = {}  # by the request id of a CONFIRM without a reply
+        self.confirming: dict[int, Round] = {}  # by the request ID of a CONFIRM without a reply
         # After a missing, late or wrong confirmation: when it was requested, and the backoff.
         self.missed_at = self.avoided_until = -math.inf
         self.backoff_s = 0.0
@@ -258,7 +258,7 @@ class Connection:
         self._now = now
 
     def send_hello(self, request_id: int, cluster_id: int) -> None:
-        """Queues a HELLO, which asks the node for its id, the leader and the members."""
+        """Queues a HELLO, which asks the node for its ID, the leader and the members."""
         self.hello_ids.add(request_id)
         self.hello_cluster_id = cluster_id
         if not self._is_hello_pending():

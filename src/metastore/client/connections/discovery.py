@@ -69,7 +69,7 @@ class Discovery:
         self._redirects_count = 0
         self._answered: set[str] = set()  # endpoints where a node of the cluster has answered
         self._logged_leader_id = 0
-        self._failed_leader = (0, 0.0)  # its id, and until when a new leader is expected
+        self._failed_leader = (0, 0.0)  # its ID, and until when a new leader is expected
         self._lost_at: dict[str, float] = {}  # endpoint -> when a working connection broke
         # True while the client cannot reach the leader, and another node forwards requests to it.
         self.is_forwarding = False
@@ -126,7 +126,7 @@ class Discovery:
             self._members_source_id = node_id
         if leader_id == node_id:
             self._forget_unlisted(endpoint)
-        # Only the new or the old leader can replace the current leader id, because the report of a
+        # Only the new or the old leader can replace the current leader ID, because the report of a
         # follower can be outdated. An exception is a leader that the client cannot reach.
         if node_id in (leader_id, self.leader_id) or not self.leader_id or self.is_forwarding:
             self.leader_id = leader_id
@@ -143,8 +143,8 @@ class Discovery:
                 LOG.info("leader found: node=%d endpoint=%s", self.leader_id, address)
 
     def is_given_member(self, endpoint: str) -> bool:
-        """Returns whether the program gave this endpoint and a node of the cluster has used it. If
-        another cluster answers there now, it has replaced the old one. An endpoint that was only
+        """Returns whether the application gave this endpoint and a node of the cluster has used it.
+        If another cluster answers there now, it has replaced the old one. An endpoint that was only
         reported by nodes proves nothing, because its address may now belong to another machine."""
         known = self._answered | {member.client for member in self.members.values()}
         return endpoint in self.given and endpoint in known
@@ -296,13 +296,13 @@ class Discovery:
 
     def holds_data(self, endpoint: str, now: float) -> bool:
         """Returns whether the node at this endpoint can serve reads and watches. A quarantined
-        replica cannot. For a pinned client the result is True, so that the program receives the
+        replica cannot. For a pinned client the result is True, so that the application receives the
         error of the node."""
         return self.is_pinned or now >= self._quarantined.get(endpoint, now)
 
     def _forget_unlisted(self, endpoint: str) -> None:
         """Removes all endpoints that are neither in the new member list of the leader nor given by
-        the program. Keeps `endpoint`, at which the leader has answered, even if the leader
+        the application. Keeps `endpoint`, at which the leader has answered, even if the leader
         advertises another address."""
         known = {member.client for member in self.members.values()} | {*self.given, endpoint}
         for by_endpoint in (self._node_of, self._backoffs, self._lost_at):

@@ -1,15 +1,13 @@
-"""The driver: sends requests and receives replies in the threads that call the client.
+"""The driver, which sends requests and receives replies in the threads that call the client.
 
-The driver has no thread of its own, which could fail unnoticed. One of the waiting threads drives
-the connections for all of them. In each turn, this thread sends queued messages, waits for new ones
-and processes them. When its own call has ended, another waiting thread continues.
+The driver has no thread of its own that could fail unnoticed. Instead, one of the waiting threads
+drives the connections for all of them. In each turn, it sends queued messages, polls for new ones
+and processes them. When its own call completes, another waiting thread takes over. Threads that
+only add calls wake the driving thread.
 
-Threads that only add calls wake the driving thread. One lock protects all state. The driving thread
-releases the lock while it waits for the connections.
-
-A pipeline adds calls for which no thread waits yet. `background_pump` drives them in the background
-while the program does something else. It also completes the move of a watch that no thread waits
-for.
+One lock protects all state, and the driving thread releases it while it polls. `background_pump`
+drives pipelined calls and moving watches when no thread is waiting for them. See
+docs/internals/client-threads.md.
 """
 
 import os
@@ -31,7 +29,7 @@ from metastore.client.errors import ClientClosed, ClientMisused, MetastoreError,
 from metastore.client.process_bound import ForkAware, abandon
 
 SWEEP_S = 0.05  # seconds between two searches for overdue calls and connections
-PARKED_POLL_S = 0.01  # seconds per turn while calls wait for a leader or the end of a pause
+PARKED_POLL_S = 0.01  # seconds per turn while calls wait for a leader or for a backoff
 FOREVER_S = 1e6  # a condition variable cannot wait for an infinite time
 TURN_S_MAX = 1.0  # seconds for the driving thread to end a call after its deadline
 PUMP_INTERVAL_S = 0.003  # seconds without a turn until `background_pump` does one
@@ -52,28 +50,40 @@ class Driver(ForkAware):
     ) -> None:
         super().__init__()
         self.now = environment.now  # the clock of all deadlines, in seconds
-        self.is_closed = False  # the driver accepts no new calls
+        # Set without the lock, so that a signal handler can set it, and never cleared. Once it is
+        # set, the driver accepts no new calls.
+        self.is_closed = False
         self._environment = environment
         self._security = security
+        # Watches to close at the next turn. Finalizers append to it without the lock.
         self._dropped: deque[WatchState] = deque()
         self._start(Router(environment, discovery, security))
 
     def _start(self, router: Router) -> None:
         self._router = router
-        # An RLock knows its owner. So a thread that Ctrl-C has left without the lock notices this,
-        # and never releases it for another thread.
+        # Guards the router and all fields below. An RLock knows its owner, so a thread that Ctrl-C
+        # has left without the lock notices this, and never releases it for another thread.
         self._lock = threading.RLock()
-        self._is_whole = True  # False while a turn changes the connections
+        # False while a turn is changing the connections. If a turn finds it False at its start,
+        # the previous turn was interrupted, and all connections are replaced.
+        self._is_whole = True
+        # One condition for each thread that waits while another drives. Whenever the driver becomes
+        # idle, one of them is notified, so waiting threads are never left without a driving one.
         self._waiting: dict[Condition, Predicate] = {}
+        # True while a thread is in `_drive_once`, even while it polls without the lock. Until then,
+        # no other thread may start a turn or close the connections.
         self._is_driven = False
-        # Threads that have released the lock during a call.
+        # The threads that are inside a call but have released the lock. A thread that is in this
+        # set or owns the lock can only enter the driver from a signal handler or a finalizer.
         self._waiting_threads: set[object] = set()
-        self._pipelined_count = 0  # calls of pipelines that have not ended
-        self._is_pumped = False  # whether `background_pump` is called in the background
+        self._pipelined_count = 0  # pipelined calls that are neither done nor withdrawn
+        self._is_pumped = False  # True while a thread calls `background_pump`; there is at most one
         self._poll = self._environment.make_poll()
+        # `_poll` and `_by_channel` match the connections while this equals their `changes_count`.
         self._polled_changes_count = -1
         self._by_channel: dict[Channel, Connection] = {}
         self._swept_at = self._turned_at = self.now()
+        # True once all calls have completed and the sockets are closed. Implies `is_closed`.
         self._is_ended = False
 
     def _restart(self) -> None:
@@ -142,8 +152,8 @@ class Driver(ForkAware):
             self._send_now()
 
     def withdraw(self, calls: Collection[PendingRequest], error: MetastoreError) -> None:
-        """Ends those of the calls of a pipeline that have not been sent yet. The program does not
-        need the replies to the others. Raises ClientClosed or ClientMisused."""
+        """Ends those of the calls of a pipeline that have not been sent yet. The application does
+        not need the replies to the others. Raises ClientClosed or ClientMisused."""
         self._check_caller()
         with self._lock:
             self._check_open()
@@ -226,7 +236,7 @@ class Driver(ForkAware):
 
     @property
     def endpoints(self) -> Sequence[str]:
-        """The endpoints that the program has given."""
+        """The endpoints that the application has given."""
         return self._router.discovery.given
 
     # Timelines
@@ -331,7 +341,7 @@ class Driver(ForkAware):
             self._drive_once(0.0)
 
     def __del__(self) -> None:
-        """Closes the connections of a client that the program dropped without `close`. No other
+        """Closes the connections of a client that the application dropped without `close`. No other
         thread can use the driver at this point."""
         if self._is_ended or sys.is_finalizing() or os.getpid() != self._process_id:
             return

@@ -20,7 +20,7 @@ class Channel(Protocol):
     """One connection to one endpoint. Messages arrive complete and in order. A broken channel stays
     broken."""
 
-    is_reached: bool  # a connection was established, perhaps with a program that is no node
+    is_reached: bool  # a connection was established, perhaps with a process that is not a node
     refusal: str  # why the node refused this client, if this broke the channel
 
     @property
@@ -62,7 +62,7 @@ class Poll(Protocol):
         ...
 
     def wait(self, timeout_s: float) -> Sequence[Channel]:
-        """Returns the channels that have news. Returns no channels after `timeout_s` seconds or
+        """Returns the channels that are ready. Returns no channels after `timeout_s` seconds or
         after `wake`."""
         ...
 
@@ -98,7 +98,7 @@ class ClientEnvironment(Protocol):
         ...
 
     def thread_id(self) -> object:
-        """Identifies the current thread. The driver uses this id to detect a call that interrupts
+        """Identifies the current thread. The driver uses this ID to detect a call that interrupts
         another waiting call of the same thread."""
         ...
 

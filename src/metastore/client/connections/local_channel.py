@@ -1,6 +1,7 @@
-"""The connection of a client to the node of a folder, through the Unix socket in that folder.
+"""A client's connection to the node of a folder, over the Unix socket in that folder.
 
-Implements Channel of environment.py. transport/local_socket.py has the format and the node's side.
+Implements Channel from environment.py. See transport/local_socket.py for the framing and the node's
+side.
 """
 
 import _socket  # gevent and eventlet replace the class in `socket` by one that is tied to a thread

@@ -65,7 +65,7 @@ class ConnectionPool:
                 self.ask_for_leader(connection, other_than, now)
 
     def ask_for_leader(self, connection: Connection, other_than: int, now: float) -> None:
-        """Asks the node to reply when it knows a leader with another id than `other_than`."""
+        """Asks the node to reply when it knows a leader with another ID than `other_than`."""
         pause_s = QUESTION_S_MAX if connection.question_id else QUESTION_S_MIN
         if other_than != connection.other_than or now - connection.asked_at >= pause_s:
             connection.ask_for_leader(self.next_id(), self.discovery.cluster_id, other_than)
@@ -165,7 +165,7 @@ class ConnectionPool:
 
     def any_or_none(self, now: float, avoided: Sequence[str] = ()) -> Connection | None:
         """Returns the connection to the first endpoint that answers and has data, in the order
-        given by the program. Tries the `avoided` endpoints last, in their order. A node that
+        given by the application. Tries the `avoided` endpoints last, in their order. A node that
         serves no keys yet is the last choice."""
         waiting: Connection | None = None
         endpoints = list(self.discovery.endpoints())
@@ -188,8 +188,9 @@ class ConnectionPool:
         return waiting
 
     def why_not_serving(self, connection: Connection, now: float) -> str:
-        """Returns the reason of a node that serves no keys yet, and asks for news. The client sends
-        it no such request, because the reply could come from a timeline that it does not know."""
+        """Returns the reason of a node that serves no keys yet, and asks it to report a change. The
+        client sends it no requests for keys, because the reply could come from a timeline that it
+        does not know."""
         self.ask_for_leader(connection, 0, now)
         for endpoint in self.discovery.endpoints():
             self.connection_or_none(endpoint, now)
@@ -300,7 +301,7 @@ class ConnectionPool:
         a backup has replaced the old one, the client continues with the restored cluster."""
         now = self._environment.now()
         if connection.hello_cluster_id != self.discovery.cluster_id:
-            self.send_hello(connection, now)  # the HELLO had the id of the replaced cluster
+            self.send_hello(connection, now)  # the HELLO had the ID of the replaced cluster
             return
         is_old_cluster_alive = any(
             other.is_ready and not other.check_broken() and not other.is_silent(now)

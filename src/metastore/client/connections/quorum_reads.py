@@ -25,7 +25,7 @@ WAIT_S_MAX: Final = 0.02
 LAG_S_MIN: Final = 0.005
 BACKOFF_S_MIN: Final = 0.1
 BACKOFF_S_MAX: Final = 30.0
-# A program that reads for a shorter time does not open connections to followers.
+# An application that reads for a shorter time does not open connections to followers.
 DIAL_AFTER_S: Final = 0.1
 # Seconds without rounds after the leader has used its barrier, as it does when it has many readers.
 DECLINED_S: Final = 0.25

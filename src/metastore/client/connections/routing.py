@@ -1,20 +1,19 @@
-"""Routes each call to a node, and processes the replies. Only this module decides about retries.
+"""Routes each call to a node and processes the replies. All retry decisions are made here.
 
-A call is sent again if and only if this is safe:
+A call is retried if and only if one of these conditions makes it safe:
 
-  * The call only reads, or does no harm if it is applied twice. Examples are the keep-alive of a
-    lease and a membership change.
-  * The call was never sent, because there was no connection or the call was still queued.
-  * The node replied that it did not propose the call ("not_leader", "unavailable", "corrupt").
-  * The call has a number in a session. The cluster applies it once, however often it arrives.
+* The call is idempotent, such as a read, a lease keep-alive or a membership change.
+* The call was never sent, because there was no connection or it was still queued.
+* The node replied that it did not propose the call ("not_leader", "unavailable", "corrupt").
+* The call has a sequence number in a session, so the cluster deduplicates it.
 
-The client repeats such a call until its deadline, at whichever node leads. A write ends as
-OutcomeUnknown if it was sent, got none of these replies and may not be sent again. A write with a
-number also ends as OutcomeUnknown at its deadline, or if the cluster has deleted the session in the
-meantime. Not thread-safe. No method blocks.
+Such a call is retried until its deadline, at whichever node is the leader. A write fails with
+OutcomeUnknown if it was sent, got none of these replies and cannot be retried. A write with a
+sequence number also fails with OutcomeUnknown at its deadline, or if the cluster has deleted the
+session in the meantime.
 
-The client opens a session (§6.3 of the dissertation) at the first write, and a new one if the
-cluster has deleted the old one.
+The client opens a session (§6.3 of the dissertation) at its first write, and a new one if the
+cluster has deleted the old one. Not thread-safe. No method blocks.
 """
 
 import struct
@@ -134,7 +133,7 @@ class Sessions:
     """The session of one client. There is at most one at a time."""
 
     def __init__(self, randbelow: Callable[[int], int]) -> None:
-        """`randbelow` draws the session ids. Two clients of a cluster must never draw the same
+        """`randbelow` draws the session IDs. Two clients of a cluster must never draw the same
         id."""
         self._randbelow = randbelow
         self._session: Session | None = None  # the open session
@@ -172,7 +171,7 @@ class Sessions:
         """Returns the call that opens a session. Returns None if a session is already open or being
         opened.
 
-        Each attempt uses a new session id. A delayed request with an old id could open that session
+        Each attempt uses a new session ID. A delayed request with an old ID could open that session
         again after the cluster has deleted it. The session would then have no record of earlier
         writes, so the cluster could apply them twice.
         """
@@ -471,7 +470,8 @@ class Router:
             return
         call.reason = text
         if failure.code in (ErrorCode.UNAVAILABLE, ErrorCode.OUTCOME_UNKNOWN):
-            self.nodes.ask_for_leader(connection, failure.leader_id, now)  # its news end the pause
+            # Its reply cancels the backoff.
+            self.nodes.ask_for_leader(connection, failure.leader_id, now)
         if call.is_forwarded and failure.code in _TRY_LATER:
             self.nodes.on_forwarding_failed(connection)
             self.discovery.on_unavailable(now)
@@ -518,7 +518,7 @@ class Router:
         call.is_lost |= is_lost and call.is_sent
         call.is_sent = False
         if call.opens_session and call.is_lost:
-            call.fail(Unavailable(call.reason))  # the next attempt uses another session id
+            call.fail(Unavailable(call.reason))  # the next attempt uses another session ID
         else:
             self.parked.append(call)
 

@@ -47,10 +47,10 @@ NO_DESCRIPTORS = (
 
 
 class CooperativePoller(Poller):
-    """A Poller during whose wait other greenlets can run, if the program has any.
+    """A Poller during whose wait other greenlets can run, if the application has any.
 
     gevent and eventlet replace the blocking functions of the standard library, such as
-    `select.select`. A wait in any other function would stop the whole program.
+    `select.select`. A wait in any other function would stop the whole application.
     """
 
     def _readable(self, timeout_s: float) -> Iterable[int]:
@@ -114,7 +114,7 @@ class SocketChannel:
         return self.dialing.failure
 
     def send(self, frames: Sequence[bytes]) -> bool:
-        if self.socket.closed:  # the program has destroyed the context
+        if self.socket.closed:  # the application has destroyed the context
             return False
         try:
             self.messages.send(frames)
@@ -126,7 +126,7 @@ class SocketChannel:
 
     def receive_or_none(self) -> Sequence[bytes] | None:
         # Not the faster `receive`: its zmq.Frame runs signal handlers in its destructor, where
-        # Python discards their exceptions. The program would lose a Ctrl-C.
+        # Python discards their exceptions. The application would lose a Ctrl-C.
         return self.socket.recv_multipart(NOBLOCK) if self.messages.has_message() else None
 
     def check_broken(self) -> bool:

@@ -70,7 +70,7 @@ class WatchManager:
         self.add(stream)
 
     def must_wait(self, call: PendingRequest, now: float) -> bool:
-        """Returns whether the call must wait for a watch that the program made before it.
+        """Returns whether the call must wait for a watch that the application made before it.
 
         The watch would miss the change of a call that overtakes it. If no node accepts the watch
         within DELAY_S_MAX, the watch fails and the call is sent.
@@ -187,7 +187,7 @@ class WatchManager:
             LOG.warning("watches and mirrors are current again: endpoint=%s", connection.address)
 
     def _on_refused(self, stream: WatchState, stale_reason: str, now: float) -> None:
-        """Tries the next node. There is no pause until all nodes have refused, because each new
+        """Tries the next node. There is no backoff until all nodes have refused, because each new
         watch may begin at a node that is cut off."""
         untried = set(self._nodes.discovery.endpoints()) - {stream.endpoint, *stream.avoided}
         self._detach(stream, stale_reason, 0.0 if untried else now + RETRY_S)

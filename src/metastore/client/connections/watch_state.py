@@ -43,7 +43,7 @@ class WatchState:
         self.is_closed = False
         self.error: MetastoreError | None = None  # raised after the batches that have arrived
         self.endpoint = ""
-        self.request_id = 0  # the request id on the connection to `endpoint`
+        self.request_id = 0  # the request ID on the connection to `endpoint`
         # The endpoints that failed to serve the watch, the latest one last. Several nodes can be
         # cut off together, so the watch must get to every node in turn.
         self.avoided: list[str] = []
@@ -120,7 +120,7 @@ class WatchState:
     def on_events(self, frame: envelope.Events, events: Sequence[WatchEvent]) -> int:
         """Processes a frame with its decoded events. Returns the credit that must be sent back
         immediately."""
-        if not frame.events:  # an empty list of events is no progress: it ends a large revision
+        if not frame.events:  # an empty list of events is not progress: it ends a large revision
             self._on_progress(frame.revision)
             return 0
         if events and events[0][0][MOD] < self.next_revision:

@@ -1,15 +1,15 @@
-"""Functions that run in the background, or in one process: `every`, `once`, and their runner.
+"""Jobs that run in one of many processes: `every`, `once`, and the thread that schedules them.
 
 periodic    `every`: the leader of a job runs its ticks, and repeats those that were interrupted
 once        `once`: one process runs a function, and the others wait
 record      the election of a job's processes, and the writes of its record
-dispatcher  the part that `every` shares with consumers: begins calls, and limits their time
+dispatcher  the part that `every` shares with consumers: starts calls and limits their time
 runner      the one thread in which all dispatchers of a client run
-handles     starts and stops dispatchers, also at the end of the program
+handles     starts and stops dispatchers, also at interpreter exit
 calls       one call of a function, in a thread or in an event loop
 function    the name of a function; tick has its argument
 schedule    intervals and cron expressions
 servers     defers the start of jobs in the master of a server: `defer_jobs` and `start_jobs`
 
-docs/decisions/0026-jobs.md has the reasons.
+See docs/decisions/0026-jobs.md for the design.
 """

@@ -1,7 +1,7 @@
-"""One call of a function of the program, in a thread or in an event loop.
+"""One call of an application's function, in a thread or in an event loop.
 
-A coroutine is cancelled when its lease is lost or its time is over, but not when its job is
-stopped: a run that can finish does not have to be repeated.
+A coroutine is cancelled when its lease is lost or its time limit expires. It is not cancelled when
+its job is stopped, because a run that finishes does not have to be repeated.
 """
 
 import asyncio
@@ -39,7 +39,7 @@ LINGER_S = 2.0  # an idle thread waits this long for the next call
 
 
 class RunContext(Protocol):
-    """Surrounds each call: a plain function in its thread, and a coroutine in its task."""
+    """Surrounds each call: a regular function in its thread, and a coroutine in its task."""
 
     def around_function(self) -> AbstractContextManager[object]: ...
     def around_coroutine(self) -> AbstractAsyncContextManager[object]: ...
@@ -61,7 +61,7 @@ class Call:
     Args:
         function: What to call.
         make_argument: Returns the argument of the function. Gets this call and the signal `stop`,
-            which is a threading.Event for a plain function, and an AsyncSignal for a coroutine.
+            which is a threading.Event for a regular function, and an AsyncSignal for a coroutine.
         leased: The right of this process to make the call.
     """
 
@@ -145,7 +145,7 @@ class Call:
             _CALLING.set(outer)
 
     def stack(self) -> TracebackType | None:
-        """Returns the place at which the function is now, as the traceback of an exception."""
+        """Returns the function's current stack, as the traceback of an exception."""
         found = None
         for frame in self._frames():
             if _is_ours(frame):
@@ -218,8 +218,8 @@ class Call:
         start_task(run()).add_done_callback(end)
 
     async def _await(self, made: Awaitable[object] | None) -> BaseException | None:
-        """Awaits the coroutine function, or the awaitable that a plain function has `made`. Returns
-        its exception."""
+        """Awaits the coroutine function, or the awaitable that a regular function has `made`.
+        Returns its exception."""
         loop, stop = asyncio.get_running_loop(), AsyncSignal()
         tasks = [*filter(None, [asyncio.current_task()])]
 
@@ -250,8 +250,9 @@ class Call:
 
 
 class Threads:
-    """The threads for plain functions. They exist only while there is work. Unlike those of a
-    ThreadPoolExecutor, they are daemons, so a function that hangs does not keep the program alive.
+    """The threads for regular functions. They exist only while there is work. Unlike a
+    ThreadPoolExecutor's threads, they are daemons, so a function that hangs does not keep the
+    application alive.
     """
 
     busy: ClassVar[set[object]] = set()  # has one element for each thread of any object that works
@@ -309,7 +310,7 @@ def traceback_of(failure: BaseException | None) -> str:
 
 
 def _greenlet_or_none() -> Any:
-    """Returns the current greenlet if gevent or eventlet has put greenlets in place of threads.
+    """Returns the current greenlet if gevent or eventlet has put greenlets instead of threads.
 
     Never touches the main greenlet of a real thread: a reference that outlives the thread crashes
     the garbage collector (greenlet 3.5)."""
@@ -328,7 +329,7 @@ def _storable(lines: list[str]) -> str:
 
 
 def _is_caused_by_exit(failure: BaseException | None) -> bool:
-    """At the end of a program, Python refuses new threads, and new work for executors."""
+    """At interpreter exit, Python refuses new threads, and new work for executors."""
     for _ in range(20):  # a chain of causes can be a circle
         if failure is None:
             break

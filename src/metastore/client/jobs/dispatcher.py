@@ -1,7 +1,8 @@
-"""The base of periodic jobs and consumers, which both call a function again and again.
+"""The base class of periodic jobs and consumers, which both call a function repeatedly.
 
-A subclass of Dispatcher decides when to call it, and stores the results. The base begins the calls,
-ends those that take too long, reports errors, and stops with its client or its program.
+A subclass of Dispatcher decides when to call the function, and stores the results. The base class
+starts the calls, abandons calls that exceed their time limit, logs errors, and stops when its
+client is closed or the process exits.
 """
 
 import asyncio
@@ -32,7 +33,8 @@ from metastore.client.leases.background import pause
 from metastore.client.log import SafeLogger
 from metastore.client.recipes.backend import Backend, HasBackend
 
-# This logger has no handler, so Python prints its warnings if the program has not set up logging.
+# This logger has no handler, so Python prints its warnings if the application has not set up
+# logging.
 LOG = SafeLogger("metastore.jobs")
 RETRY_S = 0.2  # after a request without a result
 BACKOFF_S_MIN, BACKOFF_S_MAX = 1.0, 60.0  # after the cluster has refused a request
@@ -54,7 +56,7 @@ class Dispatcher(ABC):
     the methods for calls. Any thread can use the rest.
 
     Args:
-        client: The client of the program.
+        client: The client of the application.
         name: For messages.
         function: What to call.
         time_limit_s: The time limit of a call, or None.
@@ -97,7 +99,7 @@ class Dispatcher(ABC):
         self.process_id = os.getpid()
         self.is_stopped = False
         self.is_busy = False  # from before a claim until the result is stored; `close` waits for it
-        self.awaited_until = math.inf  # when the program stops waiting for the calls
+        self.awaited_until = math.inf  # when the application stops waiting for the calls
         self._on_end: Callable[[], object] = bool
         self.refreshes = 0  # counts the calls of `refresh`
         self.idle_after: float = -1  # `refreshes` before the last look that has found no work
@@ -143,7 +145,7 @@ class Dispatcher(ABC):
             self._runner.background.wake(self._run)
 
     def rewind(self) -> None:
-        """Lets a dispatcher that has ended be started again. For tests of programs."""
+        """Lets a dispatcher that has ended be started again. For tests of applications."""
         self.is_stopped, self._runner, self._is_woken = False, None, False
         self.awaited_until, self.idle_after = math.inf, -1
         self._calls.clear()
@@ -203,7 +205,7 @@ class Dispatcher(ABC):
             self._runner.background.wake(self._run)
 
     def refresh(self) -> None:
-        """Makes the dispatcher look at the store and the clock again. For tests of programs."""
+        """Makes the dispatcher look at the store and the clock again. For tests of applications."""
         self.refreshes += 1
         self.wake()
 
@@ -270,7 +272,7 @@ class Dispatcher(ABC):
         self._calls[call] = (
             call.started_at + late_after_s if self.time_limit_s == math.inf else math.inf
         )
-        # Looked at after the LeasedKey, because `stop` does it in the other order.
+        # Checked after the call is registered, because `stop` does it in the other order.
         if self.is_stopped:
             call.interrupt()
         try:
@@ -285,7 +287,7 @@ class Dispatcher(ABC):
 
     def ended_calls(self) -> list[tuple[Call, BaseException | None]]:
         """Returns the calls that are over, each with its exception. A call that has exceeded its
-        time limit has TimedOut, and is not `is_done`. One without `has_begun` is no attempt."""
+        time limit has TimedOut, and is not `is_done`. One without `has_begun` is not an attempt."""
         now, ended = self.renewer.now(), list[tuple[Call, BaseException | None]]()
         for call, late_at in self._calls.items():
             age_s = now - call.started_at

@@ -11,7 +11,7 @@ from metastore.client.errors import InvalidRequest
 
 
 class Function:
-    """A function of the program. Raises InvalidRequest if a job cannot call it."""
+    """A function of the application. Raises InvalidRequest if a job cannot call it."""
 
     def __init__(self, function: Callable[..., object], *, takes_message: bool = False) -> None:
         if not callable(function):
@@ -39,7 +39,7 @@ class Function:
 
     def default_name(self) -> str:
         """Returns `function` or `Class.method`. The module is left out, because one file can be
-        `__main__`, `__mp_main__` and `app` in the processes of one program."""
+        `__main__`, `__mp_main__` and `app` in the processes of one application."""
         name = str(getattr(self._inner, "__qualname__", "")).rpartition("<locals>.")[2]
         if not name or "<lambda>" in name:
             raise InvalidRequest(f'{self.given!r:.60} has no name; pass name="…" to name the job')

@@ -1,4 +1,4 @@
-"""Starts jobs and consumers, and stops them with their handle, their client or their program."""
+"""Starts jobs and consumers, and stops them on request, at `close` or when the process exits."""
 
 import asyncio
 import atexit
@@ -20,7 +20,7 @@ from metastore.client.leases.renewer import LeaseRenewer
 from metastore.client.process_bound import AsyncOnly, ProcessBound
 from metastore.client.recipes.leader import start_task
 
-# The time for a run to end when its client or its program ends. gunicorn and Kubernetes kill a
+# The time for a run to end when its client or its application ends. gunicorn and Kubernetes kill a
 # process after 30 s, and it has other things to do before.
 FINISH_S = 20.0
 QUIET_S = 0.5  # a longer wait for such a run is logged
@@ -30,7 +30,7 @@ Started = TypeVar("Started", bound=Dispatcher)
 
 
 class BaseHandle(ProcessBound, Generic[Started]):
-    """The part that the handles of the threaded and the asyncio client share."""
+    """The common base of the threaded and asyncio handles."""
 
     def __init__(self, dispatcher: Started) -> None:
         self._dispatcher = dispatcher
@@ -64,18 +64,18 @@ class Handle(BaseHandle[Started]):
         start_or_defer(dispatcher)
 
     def stop(self, timeout_s: float | None = None) -> bool:
-        """Stops the work in this process, so that other processes continue it.
+        """Stops the job or consumer in this process. Other processes keep running it.
 
-        If the function is running, sets `stop` of its argument, and waits until it has returned.
-        The function itself can call this method, too, which then returns False at once. A signal
-        handler that has interrupted the client does not wait either.
+        If the function is running, this sets the `stop` event of its argument and waits for it to
+        return. It does not wait if it is called from the function itself, or from a signal handler
+        that interrupted the client.
 
         Args:
-            timeout_s: The seconds to wait. None means no limit.
+            timeout_s: How many seconds to wait, or None to wait indefinitely.
 
         Returns:
-            False if the function still runs. This process then keeps its tick or its messages until
-            the function returns.
+            False if the function is still running. This process then keeps its tick or its messages
+            until the function returns.
         """
         for pause_s in self._stop(timeout_s):
             time.sleep(pause_s)
@@ -112,9 +112,9 @@ class AsyncHandle(BaseHandle[Started], AsyncOnly):
         dispatcher.start()
 
     async def stop(self, timeout_s: float | None = None) -> bool:
-        """Stops the work in this process, so that other processes continue it.
+        """Stops the job or consumer in this process. Other processes keep running it.
 
-        `metastore.PeriodicJob.stop` has the details.
+        See `metastore.Handle.stop` for details.
         """
         for pause_s in self._stop(timeout_s):
             await asyncio.sleep(pause_s)
@@ -149,7 +149,7 @@ def finish(stopped: Iterable[Dispatcher], timeout_s: float | None) -> Iterator[f
     for one in stopped:
         one.stop()
         if not one.is_calling_here:
-            # A `with` block, `close` and the end of the program share one limit.
+            # A `with` block, `close` and interpreter exit share one limit.
             one.awaited_until = min(one.awaited_until, started_at + limit_s)
             awaited.append(one)
     has_warned = False
@@ -183,7 +183,7 @@ def _finish_before_executors() -> None:
     def finish_first() -> None:
         ending = {threading.main_thread(), threading.current_thread(), *list(pool_threads)}
         if any(not one.daemon and one not in ending for one in threading.enumerate()):
-            return  # the program goes on in another thread
+            return  # the application goes on in another thread
         _finish_at_exit()
         if Threads.busy:
             # Python would wait for the executor of a hung run, whose threads are daemons, too.

@@ -119,7 +119,7 @@ class Once:
             own = {"writer": leased.revision, "function": self._function.origin}
             return replace(record, current=run, runs_count=run.number, **own)
 
-        # A program can make any number of these records, so they must not fill the headroom.
+        # An application can make any number of these records, so they must not fill the headroom.
         await self._persist(partial(self._stored.update, claim, leader=leased, uses_headroom=False))
         return run if run.is_same(self._stored.record.current) else None
 
@@ -154,7 +154,7 @@ class Once:
 
 
 class AsyncOnce(Once):
-    """One call of `once` of the asyncio client. A plain function runs in a thread."""
+    """One call of `once` of the asyncio client. A regular function runs in a thread."""
 
     async def _make(self, call: Call) -> BaseException | None:
         loop, finished, cancellation = asyncio.get_running_loop(), AsyncSignal(), None
@@ -175,7 +175,7 @@ class AsyncOnce(Once):
 
 
 class _Replaced(Exception):
-    """This process has lost its place, and must take part in the election again."""
+    """This process has lost its position, and must take part in the election again."""
 
 
 def _has_succeeded(record: Record) -> bool:

@@ -1,7 +1,7 @@
-"""`every`: the processes of a job elect a leader, which runs all ticks until it resigns or fails.
+"""`every`: a job's processes elect a leader, which runs all ticks until it resigns or fails.
 
-The record contains the last and the next tick, so the next leader continues where the last one has
-stopped. Ticks follow the system clock of the leader.
+The job's record contains the last and the next tick, so a new leader continues where the previous
+one stopped. Ticks follow the leader's system clock.
 """
 
 import math
@@ -219,7 +219,7 @@ class Scheduler(Dispatcher):
 
     async def _update(self, leased: LeasedKey, change: Callable[[Record], Record | None]) -> bool:
         update = partial(self._stored.update, change, leader=leased)
-        # After a stop, a claim must still get its answer, or its tick counts as interrupted.
+        # After a stop, a claim must still get its reply, or its tick counts as interrupted.
         check = leased.check if self.is_busy else partial(self._check_running, leased)
         return await self.persist(update, check)
 
@@ -318,11 +318,11 @@ def _newest_revision(watch: RunnerWatch) -> int:
 
 
 class BasePeriodicJob(BaseHandle[Scheduler]):
-    """The part that the jobs of the threaded and the asyncio client share."""
+    """The common base of the threaded and asyncio jobs."""
 
     @property
     def is_leader(self) -> bool:
-        """Whether this process runs the ticks now."""
+        """Whether this process is currently the one that runs the job."""
         return self._dispatcher.is_leader
 
     def __repr__(self) -> str:
@@ -332,12 +332,16 @@ class BasePeriodicJob(BaseHandle[Scheduler]):
 
 
 class PeriodicJob(BasePeriodicJob, Handle[Scheduler]):
-    """The result of `every`. The job runs even if the program drops this object. The end of a
-    `with` block stops the job in this process, and so does the end of the client or the program."""
+    """A job declared with `every`.
+
+    The job keeps running even if you do not keep a reference to this object. It stops in this
+    process when you call `stop`, leave a `with` block or close the client, or when the process
+    exits.
+    """
 
 
 class AsyncPeriodicJob(BasePeriodicJob, AsyncHandle[Scheduler]):
-    """The result of `every`, which also stops with its event loop; see the threaded PeriodicJob."""
+    """The asyncio version of PeriodicJob. It also stops when its event loop does."""
 
 
 _JOBS: dict[bytes, list[BasePeriodicJob]] = {}  # of all clients, by their key

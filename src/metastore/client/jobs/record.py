@@ -1,11 +1,11 @@
-"""The election of a job's processes, and the writes of its record (activity/jobs.py).
+"""The election among a job's processes, and the writes to its record (see activity/jobs.py).
 
-A run has two writes. The claim stores that it begins, and succeeds only while this process is the
-first of the job's queue. The revision of the claim is the fencing token. The second write stores
-the result, and needs no lease, because a run that has finished should not be repeated.
+A run takes two writes. The first, the claim, records the start and succeeds only while this process
+is first in the job's queue. Its revision is the fencing token. The second stores the result and
+does not need the lease, because a finished run should not be repeated.
 
-Operators and former leaders change the record, too. So each write is a function of the stored
-record, and is made again if the record has changed.
+Operators and former leaders also change the record. Each write is therefore a function of the
+stored record, and is recomputed if the record has changed.
 """
 
 import math
@@ -41,7 +41,7 @@ NO_RECORD = Record(writer=0)
 
 
 class Election(Contender):
-    """This process as a candidate for a job. `key` is that of the record, within the namespace."""
+    """This process as a candidate for a job. `key` is the record's key, within the namespace."""
 
     _kind = _role = "job"
     _not_held = "this process is not the job's leader"
@@ -50,9 +50,9 @@ class Election(Contender):
 
     def __init__(self, client: HasBackend, key: bytes, ttl_s: int | timedelta) -> None:
         super().__init__(client, key, b"", ttl_s=ttl_s)
-        self._needed_prefix = self._backend.namespace.whole_key(JOBS)  # for its record and history
+        self._needed_prefix = self._backend.namespace.whole_key(JOBS)  # covers all of its keys
         self.on_loss: Callable[[], object] = bool  # called by the renewer, and must not block
-        # Gets the key of the leader's LeasedKey before this process waits.
+        # Gets the leader's participant key before this process waits.
         self.before_waiting: Callable[[bytes], Awaitable[None]] | None = None
 
     @property
@@ -121,7 +121,7 @@ class StoredRecord:
         Args:
             change: It can get a record that contains its own change, if a reply was lost.
             leader: Raises LeaseLost unless this LeasedKey is still in the queue.
-            ended: The run to add to the history.
+            ended: The run to add to the recent runs.
             uses_headroom: Whether a full store accepts the write.
         """
         while (record := change(self.record)) is not None:

@@ -1,8 +1,8 @@
-"""The runner of a client: one thread for all its jobs and consumers, however many they are.
+"""The runner: one thread for all of a client's jobs and consumers.
 
-Each of them is a coroutine in this thread (dispatcher.py). The functions of the program run
-elsewhere, so they can hang or block their event loop, and the runner still notices it. The leases
-have another thread, because the runner writes to the log, whose handlers can be slow.
+Each job or consumer is a coroutine in this thread (see dispatcher.py). The application's functions
+run elsewhere, so the runner can notice when they hang or block their event loop. Leases are renewed
+in a separate thread, because the runner calls logging handlers, which can be slow.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""When the ticks of a job are due. Times are whole milliseconds since 1970, in UTC."""
+"""Computes when a job's ticks are due. Times are integer milliseconds since the Unix epoch."""
 
 from bisect import bisect_left
 from collections.abc import Iterator

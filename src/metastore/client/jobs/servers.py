@@ -1,7 +1,7 @@
-"""Decides in which process, and when, the jobs and consumers of the threaded client start.
+"""Decides when, and in which process, the threaded client's jobs and consumers start.
 
-The master process of a server must run no job. It outlives each reload, and a fork would copy the
-locks that the threads of a job hold. integrations/servers.py recognizes the well-known servers.
+A server's master process must not run jobs, because it outlives each reload, and a fork would copy
+any locks that a job's threads hold. integrations/servers.py detects the well-known servers.
 """
 
 import atexit
@@ -45,21 +45,21 @@ _deferred: _Deferred | None = None
 
 
 def defer_jobs() -> None:
-    """Lets later jobs and consumers of the threaded client wait for `start_jobs`.
+    """Defers the threaded client's new jobs and consumers until `start_jobs` is called.
 
-    Call it before `every` and `consume` in a master process that forks its workers. gunicorn and
-    uWSGI do not need it. If no process has started the jobs after a minute, or at the end of the
-    program, a warning is logged.
+    Call this before `every` and `consume` in a master process that forks its workers. It is not
+    needed with gunicorn or uWSGI. A warning is logged if no process has started the jobs after a
+    minute, or when the process exits.
     """
     global _deferred
     _deferred = _deferred or _Deferred()
 
 
 def start_jobs() -> None:
-    """Starts the jobs and consumers that `defer_jobs` has held back, in this process.
+    """Starts the jobs and consumers that `defer_jobs` deferred, in this process.
 
-    Call it in each worker, after the fork. Later jobs of this process start at once. Further calls
-    do nothing.
+    Call this in each worker after the fork. Jobs that the process declares later start immediately.
+    Calling it again has no effect.
     """
     global _deferred
     deferred, _deferred = _deferred, None

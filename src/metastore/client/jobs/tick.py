@@ -1,4 +1,4 @@
-"""The argument of the function of a job."""
+"""The argument that a job's function receives."""
 
 from collections.abc import Awaitable, Callable
 from datetime import datetime
@@ -11,29 +11,30 @@ Stop = TypeVar("Stop")
 
 
 class BaseTick(Generic[Stop]):
-    """The part that the arguments of plain functions and of coroutine functions share."""
+    """The common base of the arguments for regular and coroutine functions."""
 
     def __init__(
         self, time: datetime, fencing_token: int, attempt: int, call: Call, stop: Stop
     ) -> None:
         self._check = call.check
         self.time = time
-        """When the tick was due, in the time zone of the job. A repeated run has the same time."""
+        """The scheduled time, in the job's time zone. A repeated run has the same time."""
         self.fencing_token = fencing_token
         """A number greater than the token of every earlier run of this job."""
         self.attempt = attempt
-        """1, or more if earlier runs of this tick were interrupted. For `once`, failed runs count,
-        too."""
+        """The attempt number, starting at 1. It increases when a run of this tick is interrupted
+        and, for `once`, also when a run fails."""
         self.stop = stop
-        """Set when the job is stopped, its lease is lost, or its `time_limit_s` has passed. The
-        function should then end soon. `stop.wait(seconds)` returns whether it is set."""
+        """An event that is set when the job is stopped, loses its lease or exceeds its
+        `time_limit_s`. The function should then return soon. `stop.wait(seconds)` returns whether
+        it is set."""
 
     def check(self) -> None:
-        """Checks that the run may continue.
+        """Raises an exception if the run should stop.
 
         Raises:
-            LeaseLost: `stop` is set, or the lease has ended. If the function ends with this error
-                within its `time_limit_s`, the run counts as interrupted, and is repeated.
+            LeaseLost: `stop` is set, or the lease has been lost. If the function lets this error
+                propagate within its `time_limit_s`, the run counts as interrupted and is repeated.
         """
         self._check()
 
@@ -42,8 +43,10 @@ class BaseTick(Generic[Stop]):
 
 
 class Tick(BaseTick[Signal]):
-    """The argument of a plain function of `every` or `once`. A coroutine function gets an
-    `aio.Tick`, which differs in one point: it must await `stop.wait`."""
+    """The argument passed to the function of an `every` or `once` job.
+
+    A coroutine function receives an `aio.Tick` instead, whose `stop.wait` must be awaited.
+    """
 
 
 class AsyncTick(BaseTick[AwaitableSignal]):

@@ -1,8 +1,8 @@
-"""Keeps the leases of a client alive, and keeps their keys in step with the program's objects.
+"""Keeps a client's leases alive, and keeps their keys consistent with the application's objects.
 
-lease_state   what the client knows about one lease and its LeasedKeys
-renewer        renews all leases, deletes stray keys, and releases everything at the end
-background    the one thread in which the renewer runs
+    lease_state   what the client knows about one lease and its keys
+    renewer       renews all leases, deletes stray keys, and releases everything at close
+    background    the thread in which the lease renewer runs
 
-The objects that a program uses, such as Lease and Lock, are in recipes/.
+The objects that applications use, such as Lease and Lock, are in recipes/.
 """

@@ -1,8 +1,8 @@
-"""Runs the coroutines of one client that no caller waits for, such as the renewal of its leases.
+"""Runs a client's background coroutines, such as the ones that renew its leases.
 
-All of them share one thread, which the environment provides. A simulation uses events in its place.
-The event loop of asyncio cannot do this job: it does not work with simulated time or with gevent,
-and a program can block or close it.
+The coroutines of a Background share one thread, which the environment provides. A simulation uses
+events instead. An asyncio event loop cannot do this job, because it does not work with simulated
+time or gevent, and the application can block or close it.
 """
 
 import asyncio
@@ -47,7 +47,7 @@ class BackgroundEnvironment(ClientEnvironment, Protocol):
         ...
 
     def process(self) -> tuple[str, int]:
-        """Returns the host name and the id of this process."""
+        """Returns the host name and the ID of this process."""
         ...
 
     def end_with_process(self, lease: LeaseState) -> None:
@@ -168,7 +168,7 @@ class Background:
 
 
 class AsyncSignal(asyncio.Event):
-    """An event whose `wait` has a time limit, like that of threading.Event."""
+    """An event whose `wait` has a time limit, as in threading.Event."""
 
     async def wait(self, timeout: float | None = None) -> bool:  # type: ignore[override]
         with suppress(TimeoutError):

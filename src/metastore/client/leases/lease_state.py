@@ -1,11 +1,11 @@
 """The client's record of one lease, and of the locks, messages and registrations that use it.
 
-The client treats a lease as ended before the cluster does. The client counts the time to live from
-the moment when it *sent* the last confirmed keep-alive, by a clock that cannot be set. The cluster
-starts to count later, so the lease does not expire there while the client still relies on it. A
-process that was stopped detects the loss at its next check, not before.
+The client considers a lease expired before the cluster does. It measures the TTL from the moment
+when it *sent* the last confirmed keep-alive, using a monotonic clock. The cluster starts measuring
+later, so the lease cannot expire there while the client still relies on it. A process that was
+suspended detects the loss at its next check, and not before.
 
-Any thread can use these objects. renewer.py sends the requests.
+These objects are thread-safe. renewer.py sends the requests.
 """
 
 import itertools
@@ -29,8 +29,11 @@ CLOSED = "the client was closed"
 
 
 class LeaseState:
-    """One lease. All keys of a lease with `is_shared` are LeasedKeys, and the program cannot see
-    such a lease. A lost lease stays lost."""
+    """One lease. A lost lease stays lost.
+
+    A lease with `is_shared` is hidden from the application, so each of its keys either belongs to a
+    LeasedKey or is a stray that the renewer may delete.
+    """
 
     def __init__(
         self, lease_id: int, ttl_s: int, now: Callable[[], float], *, is_shared: bool = False
@@ -39,23 +42,31 @@ class LeaseState:
         self.ttl_s = ttl_s
         self.now = now
         self.is_shared = self.is_renewed = is_shared
-        self.ends_at = math.inf  # until the cluster has confirmed the lease
-        self.used_at = now()  # when the lease last had a LeasedKey
-        self.revision = 0  # of the store, at the last confirmation
+        # Infinite until the first confirmation, and then never decreases. Unless the lease is
+        # revoked or the store is restored, the cluster keeps the lease at least until this time.
+        self.ends_at = math.inf
+        self.used_at = now()  # when the lease was last handed out or lost a LeasedKey
+        self.revision = 0  # of the store at the last confirmation; never decreases
+        # A LeasedKey is added before its key is written, so the renewer never mistakes that key for
+        # a stray. Other threads change this dict, so iterate over a copy.
         self.leased_keys: dict[LeasedKey, None] = {}
-        self.by_key: dict[bytes, LeasedKey] = {}
-        self.numbers = itertools.count(1)  # for the keys of locks
-        self.queues: set[bytes] = set()  # the prefixes of those in which it can have claims
-        self.has_keys = False  # whether a LeasedKey has ever tried to write a key
-        self.endings: deque[Operation] = deque()  # releases that the cluster has not confirmed
-        self.kept_object: object = None  # a Lease that must live without the program's reference
-        self.is_kept = False  # whether the renewer has begun to look after the lease
-        self.is_due = False  # whether the renewer must look at the lease now
+        self.by_key: dict[bytes, LeasedKey] = {}  # the last confirmed writer of each key
+        self.numbers = itertools.count(1)  # makes each participant key of this lease unique
+        self.queues: set[bytes] = set()  # the prefixes of the queues in which it may have claims
+        self.has_keys = False  # whether a write of a key has ever been attempted
+        # Releases that the cluster has not confirmed. Only the renewer's thread removes them, and
+        # it deletes no strays while there are any.
+        self.endings: deque[Operation] = deque()
+        # A Lease that must live without the application's reference.
+        self.kept_object: object = None
+        self.is_kept = False  # whether the renewer has started a coroutine for the lease
+        self.is_due = False  # whether the renewer must check the lease now
         self.wake: Callable[[], None] = lambda: None  # wakes the renewer; never blocks
         self._process_id = os.getpid()
-        # Reentrant, because a signal handler can interrupt a method that holds the lock.
+        # Orders confirmations against the expiry check, so that a late reply cannot revive a lease
+        # that was seen as lost. Reentrant, because a signal handler can interrupt its holder.
         self._lock = threading.RLock()
-        self._lost_reason = ""
+        self._lost_reason = ""  # never cleared once it is set
         self._overdue_at = -math.inf
 
     @property
@@ -76,7 +87,7 @@ class LeaseState:
 
     @property
     def lost_reason(self) -> str:
-        """Why the program can no longer rely on the lease, or "" while it can."""
+        """Why the application can no longer rely on the lease, or "" while it can."""
         if os.getpid() != self._process_id:
             return "it belongs to the parent process"
         with self._lock:
@@ -105,7 +116,7 @@ class LeaseState:
 
 
 class Owner(Protocol):
-    """An object of the program that can have a LeasedKey; see recipes/holder.py."""
+    """An object of the application that can have a LeasedKey; see recipes/holder.py."""
 
     _leased: "LeasedKey | None"
 
@@ -113,31 +124,41 @@ class Owner(Protocol):
 
 
 class LeasedKey:
-    """One acquisition: the key of a lock, of a taken message or of a registration. The LeasedKey of
-    a Lease object has no key. `caller` identifies the thread or the asyncio task that has made
-    it."""
+    """The client's record of one key under a lease: a lock, a taken message or a registration.
+
+    A Lease object also has a LeasedKey, whose `key` is empty. `caller` identifies the thread or
+    asyncio task that created the record.
+    """
 
     def __init__(self, owner: Owner, lease: LeaseState, caller: object) -> None:
-        self.owner = weakref.ref(owner)
-        self.lease = lease
+        self.owner = weakref.ref(owner)  # weak, so that the renewer notices a dropped owner
+        self.lease = lease  # replaced only by `LeaseRenewer.write`, if a shared lease was lost
         self.caller = caller
         self.thread = threading.current_thread()
-        self.process_id = os.getpid()
-        self.key = b""
-        self.revision = 0  # at which the key was written, or 0 if this is not confirmed
-        self.writes_after = math.inf  # a revision, while the write of the key is in flight
-        self.ending: Operation | None = None  # releases the LeasedKey, and does no harm if repeated
-        self.is_held = False  # the program has got the lock, the message and so on
-        self.is_in_block = False  # of a `with` statement
-        self.protects_work = True  # after an early release, two processes could do the same work
-        self.unwanted_since = math.inf
-        self.lost_reason = ""  # of the key; the lease has its own
-        self.shown_as = ""  # names the LeasedKey in the log; if it is empty, a loss is not logged
+        self.process_id = os.getpid()  # a forked process never releases this key
+        self.key = b""  # empty until it is known; for a claim, that is when the reply arrives
+        # The revision of the confirmed write, or 0. The key counts as lost only if it is missing
+        # from a listing at this revision or a later one.
+        self.revision = 0
+        # While a write is in flight, a revision that precedes it, and otherwise infinite. The
+        # renewer deletes no key of this lease that is newer.
+        self.writes_after = math.inf
+        self.ending: Operation | None = None  # releases the key; must be idempotent
+        # Whether the application has been given the lock or message. The owner sets this before it
+        # checks for a loss, and the renewer does the reverse, so one of them always sees the loss.
+        self.is_held = False
+        # Whether a `with` block holds it, so that `close` must not release it.
+        self.is_in_block = False
+        # Whether an early release could let two processes do the same work.
+        self.protects_work = True
+        self.unwanted_since = math.inf  # when the renewer first saw that `is_wanted` was False
+        self.lost_reason = ""  # why the key was lost; the lease has its own reason
+        self.shown_as = ""  # its name in the log; cleared once a loss is logged
 
     @property
     def is_wanted(self) -> bool:
-        """Whether the owner still exists and uses this LeasedKey. So the owner can end a LeasedKey
-        with one assignment, which no KeyboardInterrupt can cut in two."""
+        """Whether the owner still exists and refers to this record. An owner can therefore give up
+        its key with one assignment, which KeyboardInterrupt cannot interrupt halfway."""
         owner = self.owner()
         return owner is not None and owner._leased is self
 
@@ -151,7 +172,7 @@ class LeasedKey:
         return [lease_of(self.key) == self.lease.id, create_revision(self.key) <= self.revision]
 
     def check(self) -> None:
-        """Raises LeaseLost if the program can no longer rely on the LeasedKey."""
+        """Raises LeaseLost if the application can no longer rely on the LeasedKey."""
         if reason := self.lease.lost_reason or self.lost_reason:
             self._log_loss()
             raise LeaseLost(self.lease.id, reason)
@@ -171,11 +192,11 @@ class LeasedKey:
         self.lease.wake()
 
     def forget(self) -> None:
-        """Ends a LeasedKey that has no key in the store."""
+        """Drops this record. Its key must not exist in the store."""
         self.lease.remove(self)
 
     def abandon(self) -> None:
-        """Ends a LeasedKey whose key may exist. The renewer deletes the key. Never blocks."""
+        """Drops this record, and lets the renewer delete its key if it exists. Never blocks."""
         if self in self.lease.leased_keys and self.process_id == os.getpid():
             if self.ending is not None:
                 self.lease.endings.append(self.ending)
@@ -190,7 +211,7 @@ class LeasedKey:
             self._log_loss()
 
     def _log_loss(self) -> None:
-        """Logs once, whether the program or the renewer finds the loss first."""
+        """Logs once, whether the application or the renewer finds the loss first."""
         reason = self.lease.lost_reason or self.lost_reason
         if self.is_held and reason not in ("", CLOSED) and self.process_id == os.getpid():
             shown_as, self.shown_as = self.shown_as, ""

@@ -1,9 +1,11 @@
-"""Looks after all leases of one client: renews them, removes stray keys, and ends them at `close`.
+"""The lease renewer, which renews a client's leases, deletes stray keys and cleans up at close.
 
-Locks, messages and registrations with the same time to live share one lease. It lives on after
-a release, so a key that the client has failed to delete would stay. After each keep-alive, the
-renewer therefore compares the keys of the lease with its LeasedKeys. A key without a LeasedKey is
-deleted, whatever has left it behind. A LeasedKey without its key is reported as lost.
+Locks, messages and registrations with the same TTL share one lease. That lease outlives each
+release, so a key that the client failed to delete would remain. After each keep-alive, the renewer
+therefore compares the lease's keys in the store with its LeasedKey objects. It deletes any key that
+has no LeasedKey, and reports any LeasedKey whose key is missing as lost.
+
+See docs/internals/client-threads.md for the threads and locks involved.
 """
 
 import atexit
@@ -65,8 +67,10 @@ _HOLDING: "set[LeaseRenewer]" = set()
 
 
 class LeaseRenewer(ForkAware):
-    """The renewer of one client. Any thread can use it. A forked process starts without leases.
-    `timeout_s` is the default time limit of the client."""
+    """The lease renewer of one client. It is thread-safe, and has no leases after a fork.
+
+    `timeout_s` is the client's default timeout.
+    """
 
     def __init__(
         self, driver: Driver, environment: BackgroundEnvironment, timeout_s: float
@@ -81,17 +85,24 @@ class LeaseRenewer(ForkAware):
         driver.on_new_timeline(self._lose_all)
 
     def _start(self) -> None:
-        self._lock = threading.RLock()  # reentrant, for `close` in a signal handler
+        # Makes compound changes atomic. It is never held during a request, and is reentrant so that
+        # a signal handler can call `close`.
+        self._lock = threading.RLock()
         self._background = Background(self.driver, self.environment, "metastore-leases")
-        self._shared: dict[int, LeaseState] = {}  # by the requested time to live
+        # The lease that new keys use, by requested TTL. A lost lease is replaced at its next use.
+        self._shared: dict[int, LeaseState] = {}
+        # Each of these leases has one `_keep` coroutine, which removes the lease once it is lost.
         self._leases: dict[LeaseState, Work] = {}
-        # With their owners. By key, so that a registration replaces an earlier one of its name.
+        # Strong references to held keys and their owners, so that the garbage collector releases no
+        # lock. Indexed by key, so that a registration replaces an earlier one with the same name.
         self._pinned: dict[bytes, tuple[LeasedKey, object]] = {}
-        # Keys of contenders that have stopped waiting, and that may still be in their queue.
+        # The keys of contenders that have stopped waiting, which may still be in their queue. The
+        # next request to join that queue deletes them.
         self.given_up: deque[bytes] = deque(maxlen=GIVEN_UP_MAX)
+        # Created by the first `close` if the thread has started, and set when `_close` finishes.
         self._closed: Signal | None = None
-        self.is_closing = False
-        # Entries of `lead`, whose work stops if it is asked to.
+        self.is_closing = False  # never cleared in this process; `keep` then accepts no lease
+        # The keys of running `lead` and `once` functions, which `close` tells to stop.
         self.stoppable: weakref.WeakSet[LeasedKey] = weakref.WeakSet()
 
     def _restart(self) -> None:
@@ -143,7 +154,7 @@ class LeaseRenewer(ForkAware):
             return lease
 
     def keep(self, lease: LeaseState) -> None:
-        """Looks after the lease until it is lost. Raises ClientClosed."""
+        """Renews and checks the lease until it is lost. Raises ClientClosed."""
         with self.lock:
             self.check_open()
             if not lease.is_kept:
@@ -155,7 +166,7 @@ class LeaseRenewer(ForkAware):
                 lease.is_kept = True
 
     def pin(self, leased: LeasedKey) -> None:
-        """Keeps the owner of the LeasedKey and its client in memory, even if the program drops
+        """Keeps the owner of the LeasedKey and its client in memory, even if the application drops
         both."""
         with self.lock:
             self._pinned[leased.key] = (leased, leased.owner())
@@ -189,7 +200,8 @@ class LeaseRenewer(ForkAware):
             leased.writes_after, lease.has_keys = lease.revision, True
             lease.leased_keys[leased] = None
             self.keep(lease)
-            # Every request that finds no confirmed lease asks for it, so none waits for another.
+            # Every request that finds no confirmed lease includes the grant, so none waits for
+            # another.
             grant = SharedLeaseGrant(lease.id, lease.ttl_s)
             granting = [] if lease.is_granted else [grant, ops.lease_keep_alive(lease.id)]
             results = await perform([*granting, *make()])
@@ -264,7 +276,7 @@ class LeaseRenewer(ForkAware):
             await self.perform([ops.lease_revoke(lease.id)])
 
     async def _look_after(self, lease: LeaseState) -> float:
-        """Renews the lease and mends its keys. Returns the time of the next call."""
+        """Renews the lease and reconciles its keys. Returns the time of the next call."""
         due_at = self.now() + lease.interval_s
         _abandon_unwanted(lease)
         self._unpin_unwanted()
@@ -314,7 +326,7 @@ class LeaseRenewer(ForkAware):
             lease.lose(ENDED)
         elif listed.revision < newest:  # somebody has put back older copies of the disks
             lease.lose(NEW_TIMELINE)
-        # The key of an ending that has been added meanwhile is no stray: the ending needs it.
+        # The key of an ending that has been added meanwhile is not a stray: the ending needs it.
         elif (deletions := _compare(lease, listed)) and not lease.endings:
             await self._background.perform([[deletion] for deletion in deletions], deadline)
 
@@ -401,8 +413,8 @@ def _report_losses(lease: LeaseState) -> None:
 
 
 def _abandon_unwanted(lease: LeaseState) -> None:
-    """Ends the LeasedKeys whose owner was interrupted. An owner that is only in the middle of its
-    release gets time until the next keep-alive."""
+    """Abandons the LeasedKeys whose owner was interrupted. An owner that is only in the middle of
+    its release gets time until the next keep-alive."""
     now = lease.now()
     for leased in list(lease.leased_keys):
         if not leased.is_wanted:
@@ -423,7 +435,7 @@ def _compare(lease: LeaseState, listed: TimeToLive) -> list[Operation]:
         if 0 < leased.revision <= listed.revision and leased.key not in keys:
             leased.lose()
         strays.discard(leased.key)
-    if not lease.is_shared:  # the other keys belong to the program
+    if not lease.is_shared:  # the other keys belong to the application
         strays = set(filter(re.compile(rb"/%x-[0-9a-f]+(@[^/]*)?\Z" % lease.id).search, strays))
     return [_undoing(lease, key, int(settled)) for key in sorted(strays)]
 
@@ -454,7 +466,7 @@ def _end(lease: LeaseState, is_in_use: Callable[[LeasedKey], bool]) -> list[Oper
 
 @atexit.register
 def _release_at_exit() -> None:
-    """Only daemon threads can still use something when the program ends."""
+    """Only daemon threads can still use something when the application ends."""
 
     def is_in_use(leased: LeasedKey) -> bool:
         return leased.protects_work and leased.thread is not main and leased.thread.is_alive()

@@ -1,12 +1,12 @@
 """The commands and the saved state of a replicated state machine, as keys of the store.
 
-    <name>/#log/commands/<number>   a command; its revision is its place in the order
+    <name>/#log/commands/<number>   a command; its revision is its position in the order
     <name>/#log/marks/skip          written when a command is skipped, which deletes the command
     <name>/#log/marks/state         describes the saved state; written when its commands are deleted
     <name>/#log/newest              written with each of these; contains the highest version
     <name>/#parts/<id>/<number>     the parts of a saved state
 
-The "#" separates these ranges from the keys of the program, and from a machine `<name>/parts`.
+The "#" separates these ranges from the keys of the application, and from a machine `<name>/parts`.
 
 Commands and parts never change, and are deleted only together with the change of a mark. So a
 reader needs no old revision: if the marks are the same afterwards, it has missed nothing.
@@ -23,7 +23,7 @@ from metastore.client.paging import read_all
 from metastore.client.recipes.backend import Backend, EventSource
 from metastore.client.results import KeyValue, RangeResult
 
-PART_BYTES = 1 << 20  # of a saved state; a request has room for about 1.5 MB
+PART_BYTES = 1 << 20  # of a saved state; a request can hold about 1.5 MB
 
 
 class SavedState(NamedTuple):

@@ -40,7 +40,7 @@ class Follower:
         self.machine = machine
         self.version, self._rejections = declarations_of(machine)
         self.log = CommandLog(backend, name, self.version)
-        self.outcomes: dict[bytes, Outcome | None] = {}  # of the commands of this process, by id
+        self.outcomes: dict[bytes, Outcome | None] = {}  # of the commands of this process, by ID
         self.failed: KeyValue | None = None  # the last command at which this follower stopped
         self.save_commands = SAVE_COMMANDS  # must be the same in all processes
         self._backend = backend
@@ -103,7 +103,7 @@ class Follower:
             )
 
     def new_id(self) -> bytes:
-        """Returns an id that no other process uses, even after a fork."""
+        """Returns an ID that no other process uses, even after a fork."""
         return b"%024x" % self._backend.renewer.environment.randbelow(1 << 96)
 
     def outdated(self) -> MachineStopped:
@@ -196,7 +196,7 @@ class Follower:
                 if version == self.version:
                     self._on_save_point(item, is_own=is_own)
             elif not self._marks and not self._digests and self._count.bit_count() == 1:
-                self._checked_state()  # so that even a short test of the program finds mistakes
+                self._checked_state()  # so that even a short test of the application finds mistakes
         if is_own:
             self.outcomes[command_id] = outcome
 

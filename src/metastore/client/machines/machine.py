@@ -14,8 +14,8 @@ Command = TypeVar("Command", contravariant=True)
 Result = TypeVar("Result", covariant=True)
 State = TypeVar("State")
 
-# A container is encoded as an array that begins with the place of its type in this table. So is an
-# int that is too large for msgpack.
+# A container is encoded as an array that begins with the position of its type in this table. So is
+# an int that is too large for msgpack.
 _BUILDERS: dict[type, Callable[[Any], object]] = {
     list: list,
     tuple: tuple,
@@ -28,35 +28,36 @@ _TYPES = tuple(_BUILDERS)
 
 
 class StateMachine(Protocol[Command, Result, State]):
-    """An object whose state is the same in all processes that use it.
+    """The interface of an object whose state is replicated across processes.
 
-    Commands and states consist of None, bool, int, float, str, bytes, list, tuple, dict, set and
-    frozenset. Other types are refused, including subclasses such as defaultdict.
+    Commands and states may contain only None, bool, int, float, str, bytes, list, tuple, dict, set
+    and frozenset. Other types are rejected, including subclasses such as defaultdict.
 
     Attributes:
-        version (int): Optional, 0 by default. When a process has sent a command, all processes with
-            a lower version stop.
-        rejections (list): Optional. The exception classes that `apply` raises as results, like
-            CommandRejected.
+        version (int): Optional, and 0 by default. Once a process has sent a command, all processes
+            with a lower version stop.
+        rejections (list): Optional. Exception classes that `apply` may raise to reject a command,
+            in addition to CommandRejected.
     """
 
     def apply(self, command: Command, /) -> Result:
-        """Changes the state and returns a result, which only the sender of the command gets.
+        """Applies a command to the state. Only the command's sender receives the result.
 
-        Every process calls this method with the same commands in the same order. So the result and
-        the new state may depend only on the command and the old state, and never on the time,
-        random numbers, the process or the order of a set. Raise CommandRejected to refuse a
-        command. An exception that is not declared as a result stops the machine in this process.
+        Every process calls this method with the same commands in the same order, so it must be
+        deterministic. The result and the new state may depend only on the command and the old
+        state, and never on the time, random numbers, the process or the iteration order of a set.
+
+        Raise CommandRejected to reject a command. Any exception that is not declared in
+        `rejections` stops the machine in this process.
         """
         ...
 
     def snapshot(self) -> State:
-        """Returns the complete state. The program may change the returned object later."""
+        """Returns the complete state. The returned object does not have to be a copy."""
         ...
 
     def restore(self, state: State, /) -> None:
-        """Replaces the state with one that `snapshot` has returned in some process, in this version
-        or an earlier one."""
+        """Replaces the state with a snapshot, which may come from an earlier `version`."""
         ...
 
 

@@ -1,7 +1,7 @@
-"""Replicated state machines: each process has its own copy, and applies the same commands to it.
+"""Replicated state machines: each process has its own copy and applies the same commands to it.
 
-A command is a write of the cluster, so it has the guarantees of a write: it is synced, it is
-applied once, and all processes see the same order. A watch delivers the commands to every process.
+A command is a write to the cluster, with the same guarantees: it is durable, it is applied once,
+and all processes see the same order. A watch delivers the commands to every process.
 """
 
 import asyncio
@@ -42,18 +42,18 @@ GivenMachine = TypeVar("GivenMachine", bound=SomeMachine)  # for arguments
 
 @dataclass(slots=True)
 class _Use:
-    """The record of an object that the program has given to `state_machine`."""
+    """The record of an object that the application has given to `state_machine`."""
 
     first_state: bytes
     user: "weakref.ref[BaseReplicatedMachine]"
-    kept: object = None  # an object without weak references, so that its id stays unique
+    kept: object = None  # an object without weak references, so that its ID stays unique
 
 
-_USES: dict[int, _Use] = {}  # by the id of the object, which may not be hashable
+_USES: dict[int, _Use] = {}  # by the ID of the object, which may not be hashable
 
 
 class BaseReplicatedMachine(ProcessBound, ForkAware):
-    """The part that the machines of the threaded and the asyncio client share."""
+    """The common base of the threaded and asyncio machines."""
 
     def __init__(self, client: HasBackend, name: str | bytes, machine: object) -> None:
         super().__init__()
@@ -157,7 +157,7 @@ class BaseReplicatedMachine(ProcessBound, ForkAware):
         self, since_s: float, *, revision: int = 0, then: Callable[[Any], Any] = lambda _: None
     ) -> Any:
         """Applies all commands that were acknowledged up to the time `since_s`, and returns
-        `then(machine)`. `revision` is that of a command that was sent after this time, or 0."""
+        `then(machine)`. `revision` belongs to a command that was sent after this time, or 0."""
         self._check_caller()
         failure_before = self._failure
 
@@ -206,9 +206,9 @@ class BaseReplicatedMachine(ProcessBound, ForkAware):
 
 
 class ReplicatedMachine(BaseReplicatedMachine, Generic[Machine]):
-    """The copy of a state machine in this process.
+    """This process's copy of a replicated state machine.
 
-    Any number of threads can use it, and so can a forked process:
+    It is thread-safe, and also works after a fork:
 
         class Stock:
             def __init__(self): self.items = {}
@@ -233,14 +233,15 @@ class ReplicatedMachine(BaseReplicatedMachine, Generic[Machine]):
     def apply(self: "ReplicatedMachine[Applying[Command, Result]]", command: Command) -> Result:
         """Applies the command in all processes, and returns the result of `machine.apply`.
 
-        After the other errors of `Client.put`, the command was not stored.
+        This can also raise the other errors of `Client.put`, in which case the command was not
+        stored.
 
         Raises:
-            CommandRejected: The machine has refused the command. The machine can declare further
-                exceptions as results.
-            OutcomeUnknown: The command may have been applied. If the copy stopped after the command
-                was stored, MachineStopped is the cause of this error.
-            MachineStopped: The copy has stopped, and the command was not stored.
+            CommandRejected: The machine rejected the command. The exceptions in its `rejections`
+                are raised in the same way.
+            OutcomeUnknown: The command may have been applied. If this copy stopped after the
+                command was stored, the exception's `__cause__` is MachineStopped.
+            MachineStopped: This copy has stopped, and the command was not stored.
         """
         result: Result = run(self._apply(command))
         return result
@@ -252,39 +253,39 @@ class ReplicatedMachine(BaseReplicatedMachine, Generic[Machine]):
         level: Level = "linearizable",
         stale_s: float = STALE_S,
     ) -> Value:
-        """Calls `function(machine)` and returns its result. No command is applied meanwhile.
+        """Calls `function(machine)` while no command is being applied, and returns its result.
 
         Args:
-            function: A plain function, which must not change the machine.
-            level: With "linearizable", the machine contains all commands that were acknowledged
-                before the call, in any process. With "local", it contains those that have arrived
-                here.
-            stale_s: A local read contains at least the commands that are older than so many
-                seconds. It sends a request only if the copy cannot be sure of this. Default: 5.
+            function: A regular function, which must not modify the machine.
+            level: With "linearizable", the machine reflects every command that was acknowledged in
+                any process before the call. With "local", it reflects the commands that have
+                reached this process.
+            stale_s: The maximum staleness of a local read, in seconds. A request is sent only if
+                this copy could be older. Defaults to 5.
 
         Raises:
-            MachineStopped: The copy has stopped. The errors of `Client.get` are possible, too.
+            MachineStopped: This copy has stopped. The errors of `Client.get` are also possible.
         """
         result: Value = run(self._read(function, level, stale_s))
         return result
 
     def skip(self, revision: int) -> bool:
-        """Removes the command at which this copy stops, for all processes.
+        """Removes the command that stopped this copy, for all processes.
 
-        Processes that have applied the command start again without it. The errors are those of
-        `Client.put`.
+        Processes that have already applied the command reload their state without it. This raises
+        the same errors as `Client.put`.
 
         Args:
-            revision: The attribute of MachineStopped, which is also in its message.
+            revision: The `revision` of the MachineStopped error, which its message also shows.
 
         Returns:
-            False if the copy does not stop at this command, for example because another process has
-            skipped it.
+            False if this command is not stopping the copy, for example because another process has
+            already skipped it.
         """
         return run(self._skip(revision))
 
     def close(self) -> None:
-        """Ends the watch. The state machine stays as it is."""
+        """Stops following commands. The stored state is not affected."""
         run(self._close())
 
     def __enter__(self) -> "ReplicatedMachine[Machine]":
@@ -316,7 +317,7 @@ class ReplicatedMachine(BaseReplicatedMachine, Generic[Machine]):
 
 
 class AsyncReplicatedMachine(BaseReplicatedMachine, AsyncOnly, Generic[Machine]):
-    """The ReplicatedMachine of the asyncio client, which has its methods as coroutines."""
+    """The asyncio version of ReplicatedMachine, whose methods are coroutines."""
 
     def __init__(self, client: HasBackend, name: str | bytes, machine: Machine) -> None:
         super().__init__(client, name, machine)
@@ -327,7 +328,7 @@ class AsyncReplicatedMachine(BaseReplicatedMachine, AsyncOnly, Generic[Machine])
     ) -> Result:
         """Applies the command in all processes, and returns the result of `machine.apply`.
 
-        `metastore.ReplicatedMachine.apply` has the details.
+        See `metastore.ReplicatedMachine.apply` for details.
         """
         result: Result = await self._apply(command)
         return result
@@ -339,22 +340,22 @@ class AsyncReplicatedMachine(BaseReplicatedMachine, AsyncOnly, Generic[Machine])
         level: Level = "linearizable",
         stale_s: float = STALE_S,
     ) -> Value:
-        """Calls `function(machine)` and returns its result. No command is applied meanwhile.
+        """Calls `function(machine)` while no command is being applied, and returns its result.
 
-        `metastore.ReplicatedMachine.read` has the details.
+        See `metastore.ReplicatedMachine.read` for details.
         """
         result: Value = await self._read(function, level, stale_s)
         return result
 
     async def skip(self, revision: int) -> bool:
-        """Removes the command at which this copy stops, for all processes.
+        """Removes the command that stopped this copy, for all processes.
 
-        `metastore.ReplicatedMachine.skip` has the details.
+        See `metastore.ReplicatedMachine.skip` for details.
         """
         return await self._skip(revision)
 
     async def close(self) -> None:
-        """Ends the watch. The state machine stays as it is."""
+        """Stops following commands. The stored state is not affected."""
         await self._close()
 
     async def __aenter__(self) -> "AsyncReplicatedMachine[Machine]":

@@ -1,17 +1,16 @@
-"""Queues: each message is given to one worker, and returns to the queue if the worker fails.
+"""Queues: each message goes to one worker, and returns to the queue if that worker fails.
 
-    queue       the calls of a queue, for threads and for asyncio
+    queue       the Queue class, for threads and for asyncio
     consumer    calls a function for each message; consumed.py has its argument
-    prefetcher  takes and ends messages for a library with a pool of its own
-    message     a message that a worker has taken, and its endings
-    claims      claims and ends many messages with one request
-    waiting     decides when an idle worker claims again
+    prefetcher  takes and settles messages for a library that has its own pool
+    message     a message that a worker has taken, and the ways to settle it
+    claims      claims and settles many messages in one request
+    waiting     decides when an idle worker tries to claim again
     advancing   makes delayed messages due, for tests
 
-activity/queues.py describes the keys, and docs/decisions/0032-queues.md has the reasons.
+See activity/queues.py for the keys, and docs/decisions/0032-queues.md for the design.
 
-A message can be processed twice. A worker can be paused for longer than its lease, and continue
-when another worker has taken the message. `message.check()` and `message.done()` then raise
-LeaseLost. Use the `fencing_token` of the message if the work changes something outside of this
-store (see recipes/lock.py).
+Delivery is at least once. A worker can be suspended for longer than its lease and resume after
+another worker has taken the message. `message.check()` and `message.done()` then raise LeaseLost.
+Use the message's `fencing_token` if the work changes anything outside this store.
 """

@@ -1,8 +1,8 @@
-"""Claims messages and ends their claims, many in one request.
+"""Claims and settles messages, many in one request.
 
-Each claimed message has a LeasedKey under the shared lease (recipes/holder.py). If a message loses
-its LeasedKey before it has an ending, leases/renewer.py returns it to the queue, which costs no
-attempt.
+Each claimed message has a LeasedKey under the shared lease (see recipes/holder.py). If a message
+gives up its LeasedKey without an ending, the lease renewer returns it to the queue, and the attempt
+does not count.
 """
 
 from collections.abc import Iterable, Sequence
@@ -47,7 +47,7 @@ def end(message: BaseMessage, leased: LeasedKey, ending: Settle) -> Ended:
 
 
 def give_back(messages: Iterable[BaseMessage]) -> None:
-    """Leaves messages that the program has not received to the renewer."""
+    """Leaves messages that the application has not received to the renewer."""
     for message in messages:
         leased, message._leased = message._leased, None
         if leased is not None:

@@ -1,4 +1,4 @@
-"""The argument of the function of a consumer."""
+"""The argument that a consumer's function receives."""
 
 from collections.abc import Awaitable, Callable
 from typing import Any, Generic, TypeAlias, TypeVar
@@ -12,30 +12,32 @@ Stop = TypeVar("Stop")
 
 
 class BaseConsumedMessage(HasValue, Generic[Stop]):
-    """The part that the arguments of plain functions and of coroutine functions share."""
+    """The common base of the arguments for regular and coroutine functions."""
 
     def __init__(self, message: BaseMessage, call: Call, stop: Stop) -> None:
         self._check = call.check
         self.id = message.id
-        """The id that `put` has returned."""
+        """The message ID, as returned by `put`."""
         self.value = message.value
         """The content of the message."""
         self.attempts = message.attempts
-        """How often the message has been tried, this time included."""
+        """The number of attempts so far, including this one."""
         self.failures = message.failures
         """The last 50 failures of earlier attempts, oldest first."""
         self.fencing_token = message.fencing_token
         """A number greater than the token of every earlier attempt at this message."""
         self.stop = stop
-        """Set when the consumer is stopped, its lease is lost, or its `time_limit_s` has passed. The
-        function should then end soon. `stop.wait(seconds)` returns whether it is set."""
+        """An event that is set when the consumer is stopped, loses its lease or exceeds its
+        `time_limit_s`. The function should then return soon. `stop.wait(seconds)` returns whether
+        it is set."""
 
     def check(self) -> None:
-        """Checks that the work may continue.
+        """Raises an exception if the work should stop.
 
         Raises:
-            LeaseLost: `stop` is set, or the lease has ended. If the function of a stopped consumer
-                ends with this error, the message returns to the queue, and loses no attempt.
+            LeaseLost: `stop` is set, or the lease has been lost. If the consumer was stopped and
+                the function lets this error propagate, the message returns to the queue and the
+                attempt does not count.
         """
         self._check()
 
@@ -44,8 +46,11 @@ class BaseConsumedMessage(HasValue, Generic[Stop]):
 
 
 class ConsumedMessage(BaseConsumedMessage[Signal]):
-    """The argument of a plain function of `consume`. A coroutine function gets an
-    `aio.ConsumedMessage`, which differs in one point: it must await `stop.wait`."""
+    """The argument passed to a consumer's function.
+
+    A coroutine function receives an `aio.ConsumedMessage` instead, whose `stop.wait` must be
+    awaited.
+    """
 
 
 class AsyncConsumedMessage(BaseConsumedMessage[AwaitableSignal]):

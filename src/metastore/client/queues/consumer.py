@@ -1,12 +1,14 @@
-"""`consume`: claims messages, calls a function for each, and ends them.
+"""`consume`: claims messages, calls a function for each, and settles them.
 
-A consumer has one request in flight. It ends all messages whose calls have returned meanwhile, and
-claims as many as it can begin. So the batches grow with the load, and no timer delays a message.
+A consumer has one request in flight. That request settles all messages whose calls have returned
+since the last one, and claims as many as the consumer can start. Batches therefore grow with the
+load, and no timer delays a message.
 
-A message that kills its process interrupts all others of this process, too. A *suspect* is a
-message that was interrupted before, and could die that way. It runs alone in its consumer,
-unless another call is very long. It never begins beside the last attempt of another message, nor
-beside a suspect of another consumer of its client.
+A poison message, which kills its process, also interrupts all other messages in that process. A
+message is treated as poison if it was interrupted repeatedly, or if it was interrupted and this is
+its last attempt. It then runs alone in its consumer, unless another call takes very long. It never
+starts alongside another message's last attempt, or alongside a poison message in another consumer
+of the same client.
 """
 
 import math
@@ -38,10 +40,10 @@ from metastore.transport.protocol.operations import Ending, Operation, Settle
 from metastore.transport.protocol.queue_keys import BODIES, dead_key
 
 CONCURRENCY_MAX = 10_000
-# Most processes end for reasons other than a message, so one interruption makes no suspect.
+# Most crashes are not caused by a message, so one interruption does not mark it as poison.
 POISON_INTERRUPTIONS = 2
-ALONE_S_MAX = 60.0  # a suspect and the other calls wait at most this long for each other
-POISON_RETRY_S = 2.0  # until a suspect looks again whether that of another consumer has ended
+ALONE_S_MAX = 60.0  # the longest that a poison message and the other calls wait for each other
+POISON_RETRY_S = 2.0  # the delay of a poison message while another consumer runs one
 # A call is very late if it takes this long, and so many times as long as any that has succeeded.
 LATE_S_MIN, LATE_FACTOR = 300.0, 3
 LATE_S_MAX = 10**9
@@ -109,7 +111,7 @@ class MessageDispatcher(Dispatcher):
         self._watch: RunnerWatch | None = None
         self._watching = AsyncExitStack()
         self._seen_refreshes = 0
-        self._alone_until: float | None = None  # while the next message is probably a suspect
+        self._alone_until: float | None = None  # while the next message is probably poison
         # A call with a time limit fails by itself, so its message is late only well after that.
         limit_s = 0 if self.time_limit_s == math.inf else self.time_limit_s
         self._set_late_after(limit_s + LATE_S_MIN)
@@ -166,7 +168,7 @@ class MessageDispatcher(Dispatcher):
         """Waits for the calls, and ends their messages."""
 
         def check() -> None:
-            if self.is_stopped:  # without the lease, the program must not wait for the cluster
+            if self.is_stopped:  # without the lease, the application must not wait for the cluster
                 self._ended = [one for one in self._ended if not one.leased.is_lost]
 
         async def step() -> None:
@@ -345,7 +347,7 @@ def _is_poison(message: BaseMessage) -> bool:
 
 
 class BaseConsumer(BaseHandle[MessageDispatcher]):
-    """The part that the consumers of the threaded and the asyncio client share."""
+    """The common base of the threaded and asyncio consumers."""
 
     def __repr__(self) -> str:
         dispatcher = self._dispatcher
@@ -354,12 +356,15 @@ class BaseConsumer(BaseHandle[MessageDispatcher]):
 
 
 class Consumer(BaseConsumer, Handle[MessageDispatcher]):
-    """The result of `consume`. The consumer runs even if the program drops this object. The end of
-    a `with` block stops it, and so does the end of the client or the program."""
+    """A consumer started with `Queue.consume`.
+
+    The consumer keeps running even if you do not keep a reference to this object. It stops when you
+    call `stop`, leave a `with` block or close the client, or when the process exits.
+    """
 
 
 class AsyncConsumer(BaseConsumer, AsyncHandle[MessageDispatcher]):
-    """The result of `consume`, which also stops with its event loop; see the threaded Consumer."""
+    """The asyncio version of Consumer. It also stops when its event loop does."""
 
 
 def consume(

@@ -1,4 +1,4 @@
-"""A message that a worker has taken, and the operations that end its claim."""
+"""A message that a worker has taken, and the operations that settle its claim."""
 
 import sys
 import warnings
@@ -35,7 +35,7 @@ _NO_ATTEMPTS = AttemptRecord()
 
 
 class MalformedMessage(Exception):
-    """No further attempt can succeed, so a message that fails with this error is dead at once."""
+    """No retry can succeed, so a message that fails with this error becomes a dead letter."""
 
 
 def read_attempt_record(note: bytes) -> AttemptRecord:
@@ -81,10 +81,10 @@ class DeadLetter(HasValue):
     """A message that has used up its attempts.
 
     Attributes:
-        id: The id that `put` has returned.
+        id: The message ID, as returned by `put`.
         value: The content of the message.
-        attempts: How often the message was taken.
-        reason: Describes the last failure.
+        attempts: The number of attempts that were made.
+        reason: The reason for the last failure.
         failures: The last 50 failures, oldest first.
     """
 
@@ -96,7 +96,7 @@ class DeadLetter(HasValue):
 
 
 class BaseMessage(Holder, HasValue):
-    """The part that the messages of the threaded and the asyncio client share."""
+    """The common base of the threaded and asyncio messages."""
 
     _kind = "message"
     _not_held = (
@@ -107,10 +107,10 @@ class BaseMessage(Holder, HasValue):
     queue: str
     """The name of the queue."""
     id: int
-    """The id that `put` has returned."""
+    """The message ID, as returned by `put`."""
     value: bytes
     attempts: int
-    """How often the message has been taken, this time included."""
+    """The number of attempts so far, including this one."""
     fencing_token: int
     """Greater than the tokens of all earlier workers of this message."""
 
@@ -147,7 +147,7 @@ class BaseMessage(Holder, HasValue):
 
     @property
     def is_held(self) -> bool:
-        """False when the message has ended, or when another worker may have taken it."""
+        """False once the message is done, failed or released, or if another worker may have it."""
         return self._is_valid
 
     def check(self) -> None:
@@ -258,30 +258,35 @@ class BaseMessage(Holder, HasValue):
 
 
 class QueueMessage(BaseMessage):
-    """A message that this client has taken. The end of a `with` block calls `done`, or `fail` if
-    the block has raised an exception.
+    """A message that this client has taken from a queue.
 
-    Each of the three endings raises LeaseLost if another worker may have taken the message in the
-    meantime. After Unavailable or OutcomeUnknown, the client repeats the request in the background
-    as long as it holds the message. The end of a block only logs these errors.
+    Settle it with `done`, `fail` or `release`. Leaving a `with` block calls `done`, or `fail` if
+    the block raised an exception.
+
+    All three methods raise LeaseLost if another worker may have taken the message in the meantime.
+    If they raise Unavailable or OutcomeUnknown, the client keeps retrying in the background for as
+    long as it holds the message. A `with` block logs these errors instead of raising them.
+
+    If the object is garbage collected while it is held, the message returns to the queue, and a
+    ResourceWarning is emitted.
     """
 
     def done(self) -> None:
-        """Removes the message from the queue."""
+        """Acknowledges the message, which removes it from the queue."""
         run(self._finish(self._detach()))
 
     def fail(self, reason: str | BaseException = "") -> None:
-        """Returns the message to the queue after a delay.
+        """Records a failed attempt, and schedules a retry after the queue's backoff.
 
-        After the last attempt, moves it to the dead letters.
+        If this was the last attempt, the message becomes a dead letter instead.
 
         Args:
-            reason: A text or an exception, which is stored with the message.
+            reason: A description or an exception, which is stored with the message.
         """
         run(self._fail(self._detach(), reason))
 
     def release(self) -> None:
-        """Returns the message to the queue at once. This attempt does not count."""
+        """Returns the message to the queue immediately, without counting this attempt."""
         run(self._finish(self._detach(), Ending.RELEASE))
 
     def __enter__(self) -> Self:
@@ -294,21 +299,21 @@ class QueueMessage(BaseMessage):
 
 
 class AsyncQueueMessage(BaseMessage, AsyncOnly):
-    """The message of the asyncio client, which has the methods of QueueMessage as coroutines."""
+    """The asyncio version of QueueMessage, whose methods are coroutines."""
 
     async def done(self) -> None:
-        """Removes the message from the queue."""
+        """Acknowledges the message, which removes it from the queue."""
         await self._finish(self._detach())
 
     async def fail(self, reason: str | BaseException = "") -> None:
-        """Returns the message to the queue after a delay.
+        """Records a failed attempt, and schedules a retry after the queue's backoff.
 
-        `metastore.QueueMessage.fail` has the details.
+        See `metastore.QueueMessage.fail` for details.
         """
         await self._fail(self._detach(), reason)
 
     async def release(self) -> None:
-        """Returns the message to the queue at once. This attempt does not count."""
+        """Returns the message to the queue immediately, without counting this attempt."""
         await self._finish(self._detach(), Ending.RELEASE)
 
     async def __aenter__(self) -> Self:

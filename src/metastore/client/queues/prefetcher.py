@@ -1,10 +1,10 @@
-"""Takes and ends messages in a thread, for a library such as Celery that has a pool of its own.
+"""Takes and settles messages in a thread, for a library such as Celery that has its own pool.
 
-One request removes all messages that were acknowledged since the last one, and takes as many as the
-prefetch count allows. So the batches grow with the load.
+Each request removes all messages that were acknowledged since the last one, and takes as many as
+the prefetch count allows, so batches grow with the load.
 
-Such a library also runs the messages whose lease is lost. So after an outage, the prefetcher claims
-them again, and leaves the other workers time to do the same.
+Such a library runs a prefetched message even if its lease has been lost. After an outage, the
+prefetcher therefore reclaims its messages, and gives the other workers time to do the same.
 """
 
 import math
@@ -86,7 +86,7 @@ class Prefetcher:
             self._wake()
 
     def hold(self, message: QueueMessage) -> None:
-        """Records that the program has received the message."""
+        """Records that the application has received the message."""
         with self._changed:
             self._held.add(message)
             self._undelivered.discard(message)

@@ -1,5 +1,7 @@
-"""The calls of a queue. Adding, taking and ending messages are one request each, however many
-clients do so at the same time."""
+"""The Queue class, for threads and for asyncio.
+
+Adding, taking and settling messages each take one request, however many clients do so concurrently.
+"""
 
 import asyncio
 import math
@@ -78,7 +80,7 @@ MESSAGES_PER_REQUEST = 200  # that are purged, or whose bodies are read
 
 
 class BaseQueue(ProcessBound, Generic[AnyMessage]):
-    """The part that the queues of the threaded and the asyncio client share."""
+    """The common base of the threaded and asyncio queues."""
 
     _message_class: type[AnyMessage]
     _is_interrupted = False
@@ -193,7 +195,7 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
         return due
 
     async def _bury_exhausted(self, taken: list[AnyMessage]) -> None:
-        """Removes the messages whose last attempt has ended without a result, as dead ones."""
+        """Removes the messages whose last attempt had no result, and makes them dead letters."""
         exhausted = [one for one in taken if one._rules.is_last(one.attempts - 1)]
         ended = [end(one, one._held, one._postponement(one._held)) for one in exhausted]
         taken[:] = [one for one in taken if one._leased is not None]
@@ -290,13 +292,13 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
 
 
 class Queue(BaseQueue[QueueMessage]):
-    """A queue of messages. Each message is a value of this store, with at most 1.5 MiB by default.
+    """A message queue with at-least-once delivery. By default, a message can be up to 1.5 MiB.
 
         mails = client.queue("mails")
         mails.put("to: ann", delay_s=30)
         mails.consume(send, concurrency=8)
 
-    Any thread can use a queue. docs/python/queues.md describes when a message is processed twice.
+    A queue is thread-safe. See docs/python/queues.md for when a message can be processed twice.
     """
 
     _message_class = QueueMessage
@@ -310,21 +312,23 @@ class Queue(BaseQueue[QueueMessage]):
         at: datetime | None = None,
         priority: int = 0,
     ) -> int:
-        """Adds a message to the queue, and returns its id.
+        """Adds a message to the queue, and returns its ID.
 
-        `metastore.ops.enqueue` does the same in a transaction or a batch.
+        To add a message in a transaction or a batch, use `metastore.ops.enqueue`.
 
         Args:
             value: The content of the message.
-            json: An object to store as JSON in place of `value`.
-            delay_s: No worker gets the message for this number of seconds.
-            at: No worker gets the message before this time, by the clock of the leader. It must
-                have a time zone.
-            priority: From -100 to 100. Workers get the due messages with the highest priority
-                first. A message keeps its priority when it is retried or requeued.
+            json: An object to store as JSON instead of `value`.
+            delay_s: Delays delivery by this many seconds, or by a timedelta.
+            at: Delays delivery until this timezone-aware datetime, according to the Raft leader's
+                clock. Cannot be combined with `delay_s`.
+            priority: An integer from -100 to 100. Among the messages that are due, higher
+                priorities are delivered first. A message keeps its priority when it is retried or
+                requeued.
 
         Raises:
-            InvalidRequest: The message is larger than the setting `request_bytes_max` allows.
+            InvalidRequest: The message is larger than the `request_bytes_max` setting allows.
+            RequestRefused: The store is full.
         """
         put = ops.enqueue(self._name, value, json=json, delay_s=delay_s, at=at, priority=priority)
         return run(self._put(put))
@@ -349,32 +353,34 @@ class Queue(BaseQueue[QueueMessage]):
         """Calls `function` for each message, in the background.
 
         Args:
-            function: A plain function or a coroutine function, with a parameter for the
-                ConsumedMessage. It runs in a thread. Its return removes the message. An exception
-                is logged and stored, and the message is tried again later. Without this argument,
-                `consume` is a decorator that leaves the function as it is.
-            concurrency: How many calls run at the same time in this process.
-            time_limit_s: A call fails after this number of seconds: `message.stop` is set, and a
-                coroutine is cancelled. None means no limit.
+            function: A regular function or a coroutine function that takes a ConsumedMessage. It
+                runs in a thread. When it returns, the message is removed. If it raises an
+                exception, the exception is logged and stored, and the message is retried later. If
+                omitted, `consume` returns a decorator, which leaves the function unchanged.
+            concurrency: The maximum number of concurrent calls in this process, from 1 to 10,000.
+            time_limit_s: The maximum duration of a call in seconds, or None for no limit. A call
+                that exceeds it counts as failed: `message.stop` is set, and a coroutine is
+                cancelled. A thread cannot be killed, so it may overlap the next attempt.
 
         Returns:
-            The consumer, with the method `stop`. The call returns at once, also without a cluster.
+            A Consumer, which you can stop. The call returns immediately, even if the cluster is
+            unavailable.
 
         Raises:
-            InvalidRequest: An argument is wrong. All other errors go to the logger
-                `metastore.jobs`.
+            InvalidRequest: An argument is invalid. All later errors are logged to `metastore.jobs`.
         """
         options = {"concurrency": concurrency, "time_limit_s": time_limit_s}
         return consume(Consumer, self._client, self._rules, function, **options)
 
     def take(self, timeout_s: float | None = None) -> QueueMessage | None:
-        """Waits for a message and takes it. Returns None if there is no message in time.
+        """Waits for a message and takes it. Returns None if none arrives in time.
 
         Args:
-            timeout_s: The seconds to wait. None means no limit, also for an outage.
+            timeout_s: How many seconds to wait, or None to wait indefinitely, even through an
+                outage.
 
         Raises:
-            Unavailable: The cluster does not answer at the end of `timeout_s`.
+            Unavailable: The cluster was unavailable when `timeout_s` expired.
         """
         taken = run(self._take(1, timeout_s))
         return taken[0] if taken else None
@@ -387,31 +393,34 @@ class Queue(BaseQueue[QueueMessage]):
         others: Sequence[Self] = (),
         done: Sequence[QueueMessage] = (),
     ) -> list[QueueMessage]:
-        """Waits like `take`, and takes up to `count` messages with one request.
+        """Waits like `take`, then takes up to `count` messages with one request.
 
-        One call returns at most 250 messages, and stops after 1 MiB. Any thread can end each of
-        them later. All of them lose an attempt if this process ends before that.
+        One call returns at most 250 messages, and stops adding messages at 1 MiB. Any thread can
+        settle each of them later. If the process exits first, each one loses an attempt.
 
         Args:
-            count: The largest number of messages. The call does not wait for more than one.
-            timeout_s: The seconds to wait. None means no limit.
-            others: Further queues of this client. The messages then come from a random one of the
-                queues that have any, and `message.queue` names it.
-            done: Finished messages, which the first request removes. Unlike `done_many`, the call
-                does not report those that another worker may have taken.
+            count: The maximum number of messages. The call returns as soon as there is one.
+            timeout_s: How many seconds to wait, or None to wait indefinitely.
+            others: Additional queues of this client. The messages then come from one randomly
+                chosen non-empty queue, which `message.queue` names.
+            done: Finished messages to acknowledge in the same request. Unlike `done_many`, this
+                does not report messages that another worker may have taken.
+
+        Returns:
+            The messages, or an empty list if none arrived in time.
         """
         return run(self._take(count, timeout_s, others, done))
 
     def interrupt(self) -> None:
-        """Ends the wait of `take` or `take_many` in another thread, as if its time were over.
+        """Makes a `take` or `take_many` in another thread return as if it had timed out.
 
-        If no thread is in such a call of this object, the next call does not wait.
+        If no such call is in progress on this object, the next one does not wait.
         """
         self._is_interrupted = True
         self._backend.renewer.driver.wake()
 
     def done_many(self, messages: Sequence[QueueMessage]) -> list[QueueMessage]:
-        """Calls `done` for messages of any queues of this client, with one request.
+        """Acknowledges messages from any of this client's queues with one request.
 
         Returns:
             The messages for which `done` would have raised LeaseLost.
@@ -419,25 +428,25 @@ class Queue(BaseQueue[QueueMessage]):
         return run(self._done_many(messages))
 
     def count(self) -> int:
-        """Returns the number of messages that wait, are taken or are delayed."""
+        """Returns the number of ready, delayed and taken messages, excluding dead letters."""
         return run(self._count())
 
     def purge(self) -> int:
-        """Deletes the messages that wait or are delayed, and returns their number.
+        """Deletes all ready and delayed messages, and returns how many were deleted.
 
-        Taken and dead letters stay.
+        Taken messages and dead letters are kept.
         """
         return run(self._purge())
 
     def dead_letters(self) -> list[DeadLetter]:
-        """Returns the messages that have used up their attempts, in the order of their addition."""
+        """Returns the messages that have used up their attempts, in the order they were added."""
         return run(self._dead_letters())
 
     def requeue(self, message: DeadLetter | int) -> bool:
-        """Returns a dead letter to the queue, with all its attempts.
+        """Returns a dead letter to the queue, and resets its attempts.
 
         Args:
-            message: One of `dead_letters()`, or its id.
+            message: A DeadLetter, or its ID.
 
         Returns:
             False if this queue has no such dead letter, for example because another client has
@@ -446,7 +455,7 @@ class Queue(BaseQueue[QueueMessage]):
         return run(self._end_dead(message, is_requeued=True))
 
     def discard(self, message: DeadLetter | int) -> bool:
-        """Deletes a dead letter, given as for `requeue`. Returns False if it does not exist."""
+        """Deletes a dead letter, given as a DeadLetter or an ID. Returns False if there is none."""
         return run(self._end_dead(message, is_requeued=False))
 
     async def _wait_for_one_of(self, feeds: Sequence[Feed], deadline: float) -> None:
@@ -459,7 +468,7 @@ class Queue(BaseQueue[QueueMessage]):
 
 
 class AsyncQueue(BaseQueue[AsyncQueueMessage]):
-    """The queue of the asyncio client, which has the methods of Queue as coroutines."""
+    """The asyncio version of Queue, whose methods are coroutines."""
 
     _message_class = AsyncQueueMessage
 
@@ -472,9 +481,9 @@ class AsyncQueue(BaseQueue[AsyncQueueMessage]):
         at: datetime | None = None,
         priority: int = 0,
     ) -> int:
-        """Adds a message to the queue, and returns its id.
+        """Adds a message to the queue, and returns its ID.
 
-        `metastore.Queue.put` has the details.
+        See `metastore.Queue.put` for details.
         """
         put = ops.enqueue(self._name, value, json=json, delay_s=delay_s, at=at, priority=priority)
         return await self._put(put)
@@ -498,16 +507,16 @@ class AsyncQueue(BaseQueue[AsyncQueueMessage]):
     ) -> object:
         """Calls `function` for each message, in the background.
 
-        A coroutine function runs in the current event loop, and a plain function in a thread.
-        `metastore.Queue.consume` has the details.
+        A coroutine function runs in the current event loop, and a regular function in a thread.
+        See `metastore.Queue.consume` for details.
         """
         options = {"concurrency": concurrency, "time_limit_s": time_limit_s}
         return consume(AsyncConsumer, self._client, self._rules, function, **options)
 
     async def take(self, timeout_s: float | None = None) -> AsyncQueueMessage | None:
-        """Waits for a message and takes it. Returns None if there is no message in time.
+        """Waits for a message and takes it. Returns None if none arrives in time.
 
-        `metastore.Queue.take` has the details.
+        See `metastore.Queue.take` for details.
         """
         taken = await self._take(1, timeout_s)
         return taken[0] if taken else None
@@ -520,43 +529,43 @@ class AsyncQueue(BaseQueue[AsyncQueueMessage]):
         others: Sequence[Self] = (),
         done: Sequence[AsyncQueueMessage] = (),
     ) -> list[AsyncQueueMessage]:
-        """Waits like `take`, and takes up to `count` messages with one request.
+        """Waits like `take`, then takes up to `count` messages with one request.
 
-        `metastore.Queue.take_many` has the details.
+        See `metastore.Queue.take_many` for details.
         """
         return await self._take(count, timeout_s, others, done)
 
     async def done_many(self, messages: Sequence[AsyncQueueMessage]) -> list[AsyncQueueMessage]:
-        """Calls `done` for messages of any queues of this client, with one request.
+        """Acknowledges messages from any of this client's queues with one request.
 
-        `metastore.Queue.done_many` has the details.
+        See `metastore.Queue.done_many` for details.
         """
         return await self._done_many(messages)
 
     async def count(self) -> int:
-        """Returns the number of messages that wait, are taken or are delayed."""
+        """Returns the number of ready, delayed and taken messages, excluding dead letters."""
         return await self._count()
 
     async def purge(self) -> int:
-        """Deletes the messages that wait or are delayed, and returns their number.
+        """Deletes all ready and delayed messages, and returns how many were deleted.
 
-        `metastore.Queue.purge` has the details.
+        See `metastore.Queue.purge` for details.
         """
         return await self._purge()
 
     async def dead_letters(self) -> list[DeadLetter]:
-        """Returns the messages that have used up their attempts, in the order of their addition."""
+        """Returns the messages that have used up their attempts, in the order they were added."""
         return await self._dead_letters()
 
     async def requeue(self, message: DeadLetter | int) -> bool:
-        """Returns a dead letter to the queue, with all its attempts.
+        """Returns a dead letter to the queue, and resets its attempts.
 
-        `metastore.Queue.requeue` has the details.
+        See `metastore.Queue.requeue` for details.
         """
         return await self._end_dead(message, is_requeued=True)
 
     async def discard(self, message: DeadLetter | int) -> bool:
-        """Deletes a dead letter, given as for `requeue`. Returns False if it does not exist."""
+        """Deletes a dead letter, given as a DeadLetter or an ID. Returns False if there is none."""
         return await self._end_dead(message, is_requeued=False)
 
     async def _wait_for_one_of(self, feeds: Sequence[Feed], deadline: float) -> None:

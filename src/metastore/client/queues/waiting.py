@@ -1,7 +1,7 @@
-"""Decides when an idle worker claims again, from its last claim and a watch of the index keys.
+"""Decides when an idle worker claims again, based on its last claim and a watch of index keys.
 
-The reply to a claim contains the time of the leader, so the clock of the worker only measures
-durations. A watch does not receive the bodies of the messages.
+The reply to a claim contains the leader's time, so the worker's clock only measures durations. The
+watch does not receive the bodies of messages.
 """
 
 import math

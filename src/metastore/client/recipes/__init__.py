@@ -1,17 +1,18 @@
-"""Leases, locks, elections and the recipes on top of them, for the threaded and the asyncio client.
+"""Leases, locks, elections and the recipes built on them, for the threaded and asyncio clients.
 
-lease, lock, election   the objects that a program uses; lock.py also has the semaphore
-acquisition             what `acquire` of a lock or a semaphore returns
-lock_holder             names the holder of a lock after a timeout
-leader                  runs a function while this process leads
-registry                workers that announce themselves
-mirror                  a dict of all keys with a prefix, which follows the cluster
-counter, barrier        a shared number, and a common start
-holder                  the base of all objects that hold a key under a lease
-contender, lock_queue   the wait for the first place in the queue of a lock, and its keys
-backend                 the calls that both clients implement, and that all algorithms use
+    lease, lock, election   the objects that applications use; lock.py also has the semaphore
+    acquisition             what acquiring a lock or a semaphore returns
+    lock_holder             names the holder of a lock after a timeout
+    leader                  runs a function while this process is the leader
+    registry                service discovery
+    mirror                  a live, local copy of all keys with a prefix
+    counter, barrier        an atomic counter, and a common starting point
+    holder                  the base class of all objects that hold a key under a lease
+    contender, lock_queue   waiting for the first position in a lock's queue, and its keys
+    backend                 the calls that both clients implement and all recipes use
 
-Each recipe has three classes. The base class, like BaseQueue, has the state and each algorithm as a
-private coroutine. The methods of Queue run these coroutines, and those of AsyncQueue await them.
-Both write out their signatures, so that editors and the reference can show them.
+Each recipe has three classes. The base class, such as BaseCounter, holds the state and implements
+each algorithm as a private coroutine. The methods of Counter run these coroutines, and the methods
+of AsyncCounter await them. Both spell out their signatures, so that editors and the reference can
+show them.
 """

@@ -19,10 +19,10 @@ LONG_WAIT_S = 1.0
 
 
 class BaseAcquisition(Contender):
-    """The part that the acquisitions of the threaded and the asyncio client share.
+    """The common base of the threaded and asyncio acquisitions.
 
     An object is acquired at most once, so its key and its token never change, and it cannot
-    release any other acquisition. The program gets the object only if the wait has succeeded.
+    release any other acquisition. The application gets the object only if the wait has succeeded.
     """
 
     _not_held = "this acquisition has been released, or belongs to the parent process"
@@ -38,7 +38,7 @@ class BaseAcquisition(Contender):
     ) -> None:
         super().__init__(client, name, reserved, **options)
         self._role, self._holders_max = role, limit
-        # These three are set once, when the cluster has confirmed the LeasedKey. Unlike `_leased`,
+        # These three are set once, when the cluster has confirmed the key. Unlike `_leased`,
         # they keep their values after a timeout and after the release.
         self._key = b""
         self._revision = 0
@@ -46,7 +46,8 @@ class BaseAcquisition(Contender):
 
     @property
     def fencing_token(self) -> int:
-        """A number greater than the token of every earlier holder: the create revision of `key`."""
+        """A number greater than every earlier holder's token. It is the create revision of
+        `key`."""
         return self._revision
 
     @property
@@ -60,8 +61,10 @@ class BaseAcquisition(Contender):
 
     @property
     def is_held(self) -> bool:
-        """True until the release, while the lease is valid by the clock of this machine. If the
-        process was paused for too long, the value is False as soon as the process continues."""
+        """Whether the lock has not been released and its lease is valid by this machine's clock.
+
+        If the process was suspended for too long, this is False as soon as it resumes.
+        """
         return self._is_valid
 
     async def _wait(self, leased: LeasedKey, view: QueueView, deadline: float) -> bool:
@@ -104,7 +107,7 @@ class BaseAcquisition(Contender):
         return TimedOut(f"{self._not_free_text()}: {holder}; {advice}")
 
     async def _leave_block(self, error: object) -> None:
-        """Releases the acquisition, unless the program has released it inside the block."""
+        """Releases the acquisition, unless the application has released it inside the block."""
         with self._renewer.lock:
             leased, self._leased = self._leased, None
         await self._end_block(leased, error)
@@ -115,31 +118,31 @@ class BaseAcquisition(Contender):
 
 
 class Acquisition(BaseAcquisition):
-    """One acquisition of a lock or a semaphore, which `acquire` and `with` return.
+    """One acquisition of a lock or a semaphore, as returned by `acquire` and `with`.
 
-    Any thread can use the object. If the program drops it without a release, the lock stays held
-    until the client is closed.
+    Any thread can use or release it. If you drop the object without releasing it, the lock stays
+    held until the client is closed.
     """
 
     def release(self) -> None:
         """Releases the lock.
 
-        After Unavailable or OutcomeUnknown, the client repeats the release in the background.
+        If this raises Unavailable or OutcomeUnknown, the client keeps retrying in the background.
 
         Raises:
-            LeaseLost: The lock was lost before. Another client may have worked on the protected
-                data at the same time.
+            LeaseLost: The lock had already been lost, so another client may have accessed the
+                protected data concurrently.
             ClientMisused: This acquisition has already been released.
         """
         run(self._release(self._detach()))
 
 
 class AsyncAcquisition(BaseAcquisition):
-    """The acquisition of the asyncio client, whose `release` is a coroutine; see Acquisition."""
+    """The asyncio version of Acquisition, whose `release` is a coroutine."""
 
     async def release(self) -> None:
         """Releases the lock.
 
-        `metastore.Acquisition.release` has the details.
+        See `metastore.Acquisition.release` for details.
         """
         await self._release(self._detach())

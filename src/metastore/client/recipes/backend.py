@@ -1,8 +1,7 @@
-"""The backend of the recipes: the few calls through which they reach the cluster and the clock.
+"""The backend interface, through which the recipes reach the cluster and the clock.
 
-The recipes are coroutines that call a backend. The backend of the threaded client is in
-client.py, that of the asyncio client in aio/client.py, and that of the etcd gateway in
-etcd/services/concurrency.py.
+Recipes are coroutines that call a backend. The implementations are in client.py (threads),
+aio/client.py (asyncio), jobs/runner.py (jobs) and etcd/services/concurrency.py (the gateway).
 """
 
 from collections.abc import Callable, Sequence

@@ -1,9 +1,9 @@
-"""Barriers: clients wait until all of them have arrived.
+"""Barriers, which block clients until all of them have arrived.
 
-Each client has a LeasedKey in a queue (lock_queue.py). The client that finds all LeasedKeys sets
-the key `_barriers/<name>/state` to "open", and `reset` sets it to "closed". The two values
-alternate. So if the key has changed since a client arrived, the barrier has been open for this
-client, however late it looks.
+Each client has a participant key in a queue (see lock_queue.py). The client that finds all
+participants sets `_barriers/<name>/state` to "open", and `reset` sets it to "closed". Because the
+two values alternate, any change to that key since a client arrived means that the barrier has been
+open for it, however late the client checks.
 """
 
 from contextlib import suppress
@@ -57,7 +57,7 @@ class _Party(Contender):
             if changed > leased.revision or (changed and found.items[0].value == OPEN):
                 self.passed = changed
                 return True
-            # Older LeasedKeys belong to parties that have passed, and have not left yet.
+            # Older keys belong to parties that have passed, and have not left yet.
             if sum(one.create_revision > changed for one in view.participants) >= self._parties:
                 opening = with_headroom(ops.put(key, OPEN))
                 await self._backend.txn(mod_revision(key) == changed, [opening])
@@ -66,7 +66,7 @@ class _Party(Contender):
 
 
 class BaseBarrier(ProcessBound):
-    """The part that the barriers of the threaded and the asyncio client share."""
+    """The common base of the threaded and asyncio barriers."""
 
     def __init__(
         self, client: HasBackend, name: str | bytes, parties: int, ttl_s: int | timedelta = TTL_S
@@ -102,24 +102,24 @@ class BaseBarrier(ProcessBound):
 
 
 class Barrier(BaseBarrier):
-    """Lets clients continue when `parties` of them have arrived.
+    """Blocks clients until `parties` of them have arrived.
 
-    For example, each worker calls `client.barrier("start", 5).wait()` before it starts. The barrier
-    then stays open for workers that come later, until `reset`. For several rounds, each worker
-    keeps its object and calls `wait` again.
+    For example, five workers can each call `client.barrier("start", 5).wait()` to start together.
+    The barrier then stays open for latecomers until `reset` is called. For several rounds, each
+    worker keeps its Barrier object and calls `wait` again.
     """
 
     def wait(self, timeout_s: float | None = None) -> bool:
-        """Waits until all clients have arrived.
+        """Waits until all parties have arrived.
 
-        An object that has passed before waits for the next round.
+        If this object has already passed the barrier, it waits for the next round.
 
         Args:
-            timeout_s: The seconds to wait. None means no limit.
+            timeout_s: How many seconds to wait, or None to wait indefinitely.
 
         Returns:
-            False if the time is over. The others may have counted a client that gives up at the
-            last moment.
+            False if the wait timed out. A client that times out at the last moment may still have
+            been counted by the others.
 
         Raises:
             LeaseLost: This client could not reach the cluster for too long.
@@ -129,25 +129,25 @@ class Barrier(BaseBarrier):
     def reset(self) -> None:
         """Closes an open barrier, so that it can be used again.
 
-        Clients that have arrived before still pass. An object that has passed closes only its own
-        round.
+        Clients that have already arrived still pass. If this object has passed the barrier, it
+        closes only the round that it passed.
         """
         run(self._reset())
 
 
 class AsyncBarrier(BaseBarrier):
-    """The barrier of the asyncio client, which has the methods of Barrier as coroutines."""
+    """The asyncio version of Barrier, whose methods are coroutines."""
 
     async def wait(self, timeout_s: float | None = None) -> bool:
-        """Waits until all clients have arrived.
+        """Waits until all parties have arrived.
 
-        `metastore.Barrier.wait` has the details.
+        See `metastore.Barrier.wait` for details.
         """
         return await self._wait(timeout_s)
 
     async def reset(self) -> None:
         """Closes an open barrier, so that it can be used again.
 
-        `metastore.Barrier.reset` has the details.
+        See `metastore.Barrier.reset` for details.
         """
         await self._reset()

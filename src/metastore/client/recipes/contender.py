@@ -1,7 +1,7 @@
-"""The part that locks, elections and barriers share: a LeasedKey in a queue (lock_queue.py).
+"""The common base of locks, elections and barriers: a participant in a queue (lock_queue.py).
 
-An uncontended lock needs one request to enter the queue and read it, and one to leave. A waiting
-client watches only the LeasedKey directly before its own.
+An uncontended lock takes one request to join and read the queue, and one to leave it. A waiter for
+a lock watches only the key directly ahead of its own.
 """
 
 import math
@@ -36,7 +36,7 @@ from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import Operation
 
 TTL_S = 10  # the default of all recipes
-POLL_INTERVAL_S = 3.0  # between two checks of the client's own LeasedKey during a wait
+POLL_INTERVAL_S = 3.0  # between two checks of the client's own key during a wait
 REQUEST_S_MIN = 1.0  # for the first request, even if the lock has a shorter limit
 FIRST_READ_KEYS = 32  # a longer queue is read with requests of its own
 
@@ -65,12 +65,12 @@ def naming_permission(permission: str, prefix: bytes) -> Iterator[None]:
 
 
 class Contender(Holder):
-    """Waits for one of the first places in a queue, and holds it.
+    """Waits for one of the first positions in a queue, and holds it.
 
     The keys of the queue begin with the namespace, `reserved` and the name (activity/locks.py).
     """
 
-    _role = ""  # for the label of its LeasedKeys
+    _role = ""  # for the label of its keys
     _is_loss_logged = True  # False if the subclass reports a loss in another way
     _holders_max = 1
     _is_crowded = False  # whether the queue was longer than its first read
@@ -108,7 +108,7 @@ class Contender(Holder):
 
     @property
     def fencing_token(self) -> int:
-        """A number greater than the token of every earlier holder: the create revision of `key`.
+        """A number greater than every earlier holder's token. It is the create revision of `key`.
 
         Raises:
             ClientMisused: This object is not the holder.
@@ -131,7 +131,7 @@ class Contender(Holder):
         """Checks that this object is still the holder.
 
         Raises:
-            LeaseLost: Another client may be the holder by now.
+            LeaseLost: The lease or the key has been lost, so another client may be the holder.
             ClientMisused: This object has been released, or has not become the holder.
         """
         self._held.check()
@@ -211,7 +211,7 @@ class Contender(Holder):
         return await self._read(leased) if found.more else view
 
     async def _read(self, leased: LeasedKey) -> QueueView:
-        """Returns the queue, or at least as many LeasedKeys before this one as can hold a place."""
+        """Returns the queue, or at least `_holders_max` participants ahead of this one."""
         if self._is_crowded:  # otherwise each of N waiters would read N keys
             view = await self._queue.read_until(leased.revision, self._holders_max + 1)
             if view is not None:
@@ -219,7 +219,7 @@ class Contender(Holder):
         return await self._queue.read()
 
     async def _wait(self, leased: LeasedKey, view: QueueView, deadline: float) -> bool:
-        """Returns True when the LeasedKey has one of the first places, and False at the
+        """Returns True when this participant becomes a holder, and False at the
         deadline."""
         queue = self._queue
 
@@ -258,8 +258,8 @@ class Contender(Holder):
         return True
 
     async def _release(self, leased: LeasedKey) -> None:
-        """Raises LeaseLost if the place was lost before. Raises Unavailable or OutcomeUnknown if
-        the cluster did not confirm the release."""
+        """Raises LeaseLost if the key had already been lost. Raises Unavailable or OutcomeUnknown
+        if the cluster did not confirm the release."""
         was_lost = leased.is_lost
         try:
             deletion = await self._end(leased, schema.delete_range(leased.key))
@@ -282,7 +282,7 @@ class Contender(Holder):
         return f"the {self._role} {self._name!r} was not free{wait}"
 
     async def _end_block(self, leased: LeasedKey | None, error: object) -> None:
-        """If the block has failed, its error goes before one of the release."""
+        """If the block has failed, its error takes precedence over an error of the release."""
         if (leased := self._own(leased)) is None:
             return
         lease = leased.lease

@@ -1,4 +1,4 @@
-"""Counters: numbers that many clients change at the same time, with one request for each change."""
+"""Atomic counters. Each change takes one request, however many clients share the counter."""
 
 from metastore.client import ops
 from metastore.client.coroutine_runner import run
@@ -9,7 +9,7 @@ from metastore.client.results import AddResult, decode_only
 
 
 class BaseCounter(ProcessBound):
-    """The part that the counters of the threaded and the asyncio client share."""
+    """The common base of the threaded and asyncio counters."""
 
     def __init__(self, client: HasBackend, key: str | bytes) -> None:
         self._backend = client._make_backend()
@@ -33,9 +33,9 @@ class BaseCounter(ProcessBound):
 
 
 class Counter(BaseCounter):
-    """A whole number under a key, stored as text. Several clients can change it at the same time.
+    """An atomic integer counter, stored as decimal text under a key.
 
-    For example, `client.counter("orders/last").add()` returns the number of the next order.
+    For example, `client.counter("orders/last").add()` returns the next order number.
     """
 
     def value(self) -> int:
@@ -43,29 +43,28 @@ class Counter(BaseCounter):
         return run(self._value())
 
     def add(self, amount: int = 1) -> int:
-        """Adds a number, which can be negative.
+        """Atomically adds `amount`, which may be negative.
 
         Returns:
-            The new number, which no other `add` returns unless the counter has also been decreased.
+            The new value. No two calls return the same value unless the counter is also decreased.
 
         Raises:
-            InvalidRequest: The key has a value that is no whole number, or the sum needs more than
-                64 bits.
-            OutcomeUnknown: The number may have been added.
+            InvalidRequest: The stored value is not an integer, or the sum does not fit in 64 bits.
+            OutcomeUnknown: The amount may or may not have been added.
         """
         return run(self._add(amount))
 
 
 class AsyncCounter(BaseCounter):
-    """The counter of the asyncio client, which has the methods of Counter as coroutines."""
+    """The asyncio version of Counter, whose methods are coroutines."""
 
     async def value(self) -> int:
         """Returns the current number, or 0 if the key does not exist."""
         return await self._value()
 
     async def add(self, amount: int = 1) -> int:
-        """Adds a number, which can be negative.
+        """Atomically adds `amount`, which may be negative.
 
-        `metastore.Counter.add` has the details.
+        See `metastore.Counter.add` for details.
         """
         return await self._add(amount)

@@ -1,7 +1,7 @@
-"""Elections: one of the candidates leads, and every client can read which one leads.
+"""Leader election: one candidate is the leader, and every client can see which one.
 
-An election has the same limit as a lock. A leader that was paused can continue its work after
-another client was elected. Send the `fencing_token` to the protected resource; see lock.py.
+An election has the same limitation as a lock: a leader that was suspended can resume its work after
+another one has been elected. Send the `fencing_token` to the protected resource; see Lock.
 """
 
 import math
@@ -20,7 +20,7 @@ from metastore.client.results import KeyValue
 
 
 class BaseElection(Contender):
-    """The part that the elections of the threaded and the asyncio client share."""
+    """The common base of the threaded and asyncio elections."""
 
     _kind = _role = "election"
     _not_held = "this candidate is not the leader; call campaign() first"
@@ -41,9 +41,10 @@ class BaseElection(Contender):
 
     @property
     def is_leader(self) -> bool:
-        """True from the election to `resign`, while the lease is valid by the clock of this
-        machine. If the process was paused for too long, the value is False as soon as the process
-        continues."""
+        """Whether this candidate is the leader and its lease is valid by this machine's clock.
+
+        If the process was suspended for too long, this is False as soon as it resumes.
+        """
         return self._is_valid
 
     async def _campaign(self, value: str | bytes | None, timeout_s: float | None) -> bool:
@@ -71,41 +72,46 @@ class BaseElection(Contender):
 
 
 class Election(BaseElection):
-    """An election with a name. An object is either one candidate or only reads who leads. A `with`
-    block starts when this client is elected, and resigns at its end."""
+    """A named leader election. Each object is either one candidate or an observer.
+
+    A `with` block starts once this candidate is elected, and resigns on exit.
+    """
 
     def campaign(self, value: str | bytes | None = None, timeout_s: float | None = None) -> bool:
-        """Waits until this client is elected.
+        """Waits until this candidate is elected.
 
         Args:
-            value: What every client can read while this client leads. Default: that of the
-                election.
-            timeout_s: The seconds to wait. Default: those of the election.
+            value: A value that every client can read while this candidate is the leader. Defaults
+                to the `value` passed to `client.election`.
+            timeout_s: How many seconds to wait. Defaults to the `timeout_s` passed to
+                `client.election`.
 
         Returns:
-            False if this client was not elected in time.
+            False if this candidate was not elected in time.
 
         Raises:
-            LeaseLost: The lease has ended during the wait.
-            ClientMisused: This object is already in use.
+            LeaseLost: The lease was lost during the wait.
+            ClientMisused: This object is already campaigning or is already the leader.
         """
         return run(self._campaign(value, timeout_s))
 
     def proclaim(self, value: str | bytes) -> None:
-        """Changes the value of this client while it leads.
+        """Changes the leader's value without a new election.
 
         Raises:
-            LeaseLost: This client no longer leads.
+            LeaseLost: This candidate is no longer the leader.
+            ClientMisused: This candidate has not been elected, or has resigned.
         """
         run(self._proclaim(value))
 
     def resign(self) -> None:
-        """Ends the leadership of this client, so that the next candidate is elected.
+        """Gives up the leadership, so that the next candidate is elected.
 
-        After Unavailable or OutcomeUnknown, the client repeats the request in the background.
+        If this raises Unavailable or OutcomeUnknown, the client keeps retrying in the background.
 
         Raises:
-            LeaseLost: The leadership was lost before.
+            LeaseLost: The leadership had already been lost.
+            ClientMisused: This candidate has not been elected, or has already resigned.
         """
         run(self._release(self._detach()))
 
@@ -116,11 +122,11 @@ class Election(BaseElection):
     def observe(self, timeout_s: float | None = None) -> Iterator[KeyValue]:
         """Yields the current leader, and then every new leader and every new value of the leader.
 
-        If the program reads slowly, leaders that led only briefly can be missing.
+        A slow reader may miss leaders that were elected only briefly.
 
         Args:
-            timeout_s: The seconds without a change after which the iteration ends. None means no
-                limit.
+            timeout_s: Stops the iteration after this many seconds without a change. If None, it
+                waits indefinitely.
         """
         return run_each(self._observe(timeout_s))
 
@@ -134,28 +140,28 @@ class Election(BaseElection):
 
 
 class AsyncElection(BaseElection, AsyncOnly):
-    """The election of the asyncio client, which has the methods of Election as coroutines."""
+    """The asyncio version of Election, whose methods are coroutines."""
 
     async def campaign(
         self, value: str | bytes | None = None, timeout_s: float | None = None
     ) -> bool:
-        """Waits until this client is elected.
+        """Waits until this candidate is elected.
 
-        `metastore.Election.campaign` has the details.
+        See `metastore.Election.campaign` for details.
         """
         return await self._campaign(value, timeout_s)
 
     async def proclaim(self, value: str | bytes) -> None:
-        """Changes the value of this client while it leads.
+        """Changes the leader's value without a new election.
 
-        `metastore.Election.proclaim` has the details.
+        See `metastore.Election.proclaim` for details.
         """
         await self._proclaim(value)
 
     async def resign(self) -> None:
-        """Ends the leadership of this client, so that the next candidate is elected.
+        """Gives up the leadership, so that the next candidate is elected.
 
-        `metastore.Election.resign` has the details.
+        See `metastore.Election.resign` for details.
         """
         await self._release(self._detach())
 
@@ -166,7 +172,7 @@ class AsyncElection(BaseElection, AsyncOnly):
     def observe(self, timeout_s: float | None = None) -> AsyncGenerator[KeyValue, None]:
         """Yields the current leader, and then every new leader and every new value of the leader.
 
-        `metastore.Election.observe` has the details.
+        See `metastore.Election.observe` for details.
         """
         return self._observe(timeout_s)
 

@@ -1,8 +1,8 @@
-"""The base of all objects that hold a LeasedKey under a lease: locks, messages, and more.
+"""The base class of objects that hold a key under a lease, such as acquisitions and messages.
 
 Python can raise KeyboardInterrupt at the start of any function, and asyncio can cancel any `await`.
-So an object gives up its LeasedKey first, with a plain assignment to `_leased`, and only then tries
-to delete the key. If this attempt does not reach its end, leases/renewer.py deletes the key.
+An object therefore first gives up its LeasedKey with a plain assignment to `_leased`, and only then
+tries to delete the key. If that attempt does not complete, the lease renewer deletes the key.
 """
 
 import os
@@ -21,7 +21,7 @@ from metastore.transport.protocol.operations import Enqueue, ExtendedPut, Flag, 
 
 
 def with_headroom(operation: Operation) -> Operation:
-    """Returns the put so that a full store accepts it, too."""
+    """Returns a copy of the put that may use the headroom of a full store."""
     match operation:
         case ExtendedPut():
             return structs.replace(operation, flags=operation.flags | Flag.HEADROOM)
@@ -43,7 +43,7 @@ class Holder(ProcessBound):
     _kind = ""  # for messages
     _not_held = ""  # the message for a use without a LeasedKey
     _protects_work = True  # whether an early release lets two processes do the same work
-    _is_pinned = True  # whether the LeasedKey stays if the program drops the object
+    _is_pinned = True  # whether the LeasedKey stays if the application drops the object
 
     def __init__(self, backend: Backend, on_lost: Callable[[], object] | None = None) -> None:
         self._backend = backend

@@ -1,7 +1,7 @@
-"""Runs a function in exactly one of many processes, as long as this process leads.
+"""Runs a function in one of many processes, for as long as that process is the leader.
 
-An election has the same limit as a lock: a process that was paused can continue its work after
-another one was elected. Send the `fencing_token` to the protected resource; see lock.py.
+An election has the same limitation as a lock: a process that was suspended can resume its work
+after another one has been elected. Send the `fencing_token` to the protected resource; see Lock.
 """
 
 import asyncio
@@ -40,7 +40,7 @@ _RUNNING: "set[asyncio.Task[Any]]" = set()  # the event loop has only weak refer
 
 
 class BaseLeadership(Generic[Lost]):
-    """The part that the leaderships of the threaded and the asyncio client share."""
+    """The common base of the threaded and asyncio leaderships."""
 
     def __init__(self, leased: LeasedKey, lost: Lost) -> None:
         self._leased = leased
@@ -55,10 +55,10 @@ class BaseLeadership(Generic[Lost]):
         return f"<{type(self).__name__} fencing_token={self.fencing_token} {state}>"
 
     def check(self) -> None:
-        """Checks that this process still leads.
+        """Checks that this process is still the leader.
 
         Raises:
-            LeaseLost: Another process may lead, or this one must stop leading.
+            LeaseLost: Another process may be the leader, or this one has been told to stop.
         """
         self._leased.check()
         if self._must_stop:
@@ -66,8 +66,13 @@ class BaseLeadership(Generic[Lost]):
 
 
 class Leadership(BaseLeadership[Signal]):
-    """The argument of the function that Client.lead calls. It shows whether this process still
-    leads."""
+    """The argument passed to the function of `Client.lead`.
+
+    Attributes:
+        lost: An event that is set when the leadership is lost or must be given up. The function
+            must then return soon. `lost.wait(seconds)` returns whether it is set.
+        fencing_token: A number greater than every earlier leader's token.
+    """
 
 
 class BaseCampaign(BaseElection, ABC):
@@ -81,7 +86,7 @@ class BaseCampaign(BaseElection, ABC):
 
     @abstractmethod
     async def _work(self, leadership: Any) -> Any:
-        """Runs the work of the program to its end."""
+        """Runs the work of the application to its end."""
 
     async def lead(self) -> Any:
         """Returns the result of the first work that ends while this process leads."""
@@ -205,7 +210,7 @@ class ThreadedCampaign(BaseCampaign):
 
 
 class BaseLeader(ProcessBound):
-    """The part that the background leaders of the threaded and the asyncio client share."""
+    """The common base of the threaded and asyncio background leaders."""
 
     def __init__(self, campaign: BaseCampaign) -> None:
         self._campaign = campaign
@@ -218,7 +223,7 @@ class BaseLeader(ProcessBound):
 
     @property
     def is_leader(self) -> bool:
-        """Whether this process leads now."""
+        """Whether this process is currently the leader."""
         return self._campaign.is_leader
 
     def _limit(self, timeout_s: float | None) -> float:
@@ -227,8 +232,11 @@ class BaseLeader(ProcessBound):
 
 
 class Leader(BaseLeader):
-    """A call of `lead` that runs in a thread of its own. The end of a `with` block stops it, and so
-    does the end of the client or of the program. It does not run in a forked process."""
+    """A call of `lead` that runs in its own thread, as returned by `lead_in_background`.
+
+    It stops when you call `stop`, leave a `with` block or close the client, or when the process
+    exits. It does not continue in a forked process.
+    """
 
     def __init__(self, campaign: BaseCampaign) -> None:
         super().__init__(campaign)
@@ -244,10 +252,11 @@ class Leader(BaseLeader):
         """Sets `lost`, and waits until the work has returned and the leadership is released.
 
         Args:
-            timeout_s: The seconds to wait. Default: the time limit of the client.
+            timeout_s: How many seconds to wait. Defaults to the client's timeout.
 
         Returns:
-            False if the work still runs. This process then leads until the work returns.
+            False if the function is still running. This process then stays the leader until it
+            returns.
         """
         limit_s = self._limit(timeout_s)
         if not self._campaign.stop():
@@ -264,7 +273,7 @@ class Leader(BaseLeader):
 
 
 def start_task(coroutine: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
-    """Starts a task that runs to its end even if the program keeps no reference to it."""
+    """Starts a task that runs to its end even if the application keeps no reference to it."""
     task = asyncio.get_running_loop().create_task(coroutine)
     _RUNNING.add(task)
     task.add_done_callback(_RUNNING.discard)
@@ -272,7 +281,7 @@ def start_task(coroutine: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
 
 
 class AsyncLeadership(BaseLeadership[AsyncSignal]):
-    """The argument of the coroutine that Client.lead runs. It is cancelled when `lost` is set."""
+    """The argument passed to the coroutine of `lead`, which is cancelled when `lost` is set."""
 
 
 Work = Callable[[AsyncLeadership], Awaitable[T]]
@@ -316,7 +325,7 @@ class AsyncCampaign(BaseCampaign):
 
 
 class AsyncLeader(BaseLeader, AsyncOnly):
-    """A call of `lead` that runs in a task of its own; see the threaded Leader."""
+    """The asyncio version of Leader, which runs in its own task."""
 
     def __init__(self, campaign: BaseCampaign) -> None:
         super().__init__(campaign)
@@ -326,7 +335,7 @@ class AsyncLeader(BaseLeader, AsyncOnly):
     async def stop(self, timeout_s: float | None = None) -> bool:
         """Sets `lost`, and waits until the work has returned and the leadership is released.
 
-        `metastore.Leader.stop` has the details.
+        See `metastore.Leader.stop` for details.
         """
         limit_s = self._limit(timeout_s)
         if self._task.get_loop() is not asyncio.get_running_loop():

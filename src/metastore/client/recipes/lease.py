@@ -1,6 +1,6 @@
-"""Leases: the cluster deletes the keys of a lease when the client no longer renews it.
+"""Leases: the cluster deletes a lease's keys when the client stops renewing it.
 
-leases/lease_state.py describes when a lease counts as lost, and leases/renewer.py renews it.
+leases/lease_state.py defines when a lease counts as lost, and leases/renewer.py renews it.
 """
 
 from collections.abc import Callable
@@ -26,7 +26,7 @@ from metastore.transport.protocol.results import Code
 
 
 class BaseLease(Holder):
-    """The part that the leases of the threaded and the asyncio client share."""
+    """The common base of the threaded and asyncio leases."""
 
     def __init__(
         self, backend: Backend, state: LeaseState, on_lost: Callable[[], object] | None
@@ -68,25 +68,25 @@ class BaseLease(Holder):
 
     def _keep(self) -> None:
         if not self._own_leased.is_in_block:
-            self._state.kept_object = self  # a program can keep only the id
+            self._state.kept_object = self  # an application can keep only the ID
         self._renewer.keep(self._state)
 
     @property
     def is_alive(self) -> bool:
-        """True while the program can rely on the lease. False in a forked process."""
+        """True while the application can rely on the lease. False in a forked process."""
         return not self._state.lost_reason
 
     def check(self) -> None:
-        """Checks that the program can still rely on the lease.
+        """Checks that the application can still rely on the lease.
 
         Raises:
-            LeaseLost: The lease is lost. The error has the reason.
+            LeaseLost: The lease has been lost. The error's `reason` says why.
         """
         if reason := self._state.lost_reason:
             raise LeaseLost(self.id, reason)
 
     def remaining(self) -> float:
-        """Returns the seconds for which the program can rely on the lease without another
+        """Returns the seconds for which the application can rely on the lease without another
         keep-alive. Returns 0.0 if the lease is lost."""
         return max(0.0, self._state.ends_at - self._state.now()) if self.is_alive else 0.0
 
@@ -139,29 +139,35 @@ class BaseLease(Holder):
 
 
 class Lease(BaseLease):
-    """A lease in the cluster. The end of a `with` block revokes the lease, which deletes its keys.
-    Any thread can use a lease. A lost lease stays lost."""
+    """A lease. Leaving a `with` block revokes it, which deletes its keys.
+
+    A lease is thread-safe. Once lost, it stays lost.
+
+    Attributes:
+        id: The ID of the lease.
+        ttl_s: The time to live that the cluster granted, in seconds.
+    """
 
     def keep_alive_once(self, timeout_s: float | None = None) -> int:
         """Renews the lease once, and returns the granted time to live in seconds.
 
         Args:
-            timeout_s: The time limit in seconds. Default: that of the client.
+            timeout_s: The timeout in seconds. Defaults to the client's timeout.
 
         Raises:
-            LeaseLost: The lease has ended.
-            Unavailable: No node has replied in time.
+            LeaseLost: The lease has expired or been revoked.
+            Unavailable: No node replied in time.
         """
         return run(self._keep_alive_once(timeout_s))
 
     def revoke(self, timeout_s: float | None = None) -> None:
-        """Ends the lease and deletes its keys. Succeeds if the lease has already ended.
+        """Revokes the lease and deletes its keys. Succeeds even if it has already expired.
 
-        The client treats the lease as lost from now on, also after Unavailable or OutcomeUnknown.
-        In these cases the lease expires in the cluster later.
+        The client treats the lease as lost from now on, even if this call raises Unavailable or
+        OutcomeUnknown. In that case, the lease expires in the cluster later.
 
         Args:
-            timeout_s: The time limit in seconds. Default: that of the client.
+            timeout_s: The timeout in seconds. Defaults to the client's timeout.
 
         Raises:
             ClientMisused: The process was forked after the lease was created.
@@ -178,19 +184,19 @@ class Lease(BaseLease):
 
 
 class AsyncLease(BaseLease, AsyncOnly):
-    """The lease of the asyncio client, which has the methods of Lease as coroutines."""
+    """The asyncio version of Lease, whose methods are coroutines."""
 
     async def keep_alive_once(self, timeout_s: float | None = None) -> int:
         """Renews the lease once, and returns the granted time to live in seconds.
 
-        `metastore.Lease.keep_alive_once` has the details.
+        See `metastore.Lease.keep_alive_once` for details.
         """
         return await self._keep_alive_once(timeout_s)
 
     async def revoke(self, timeout_s: float | None = None) -> None:
-        """Ends the lease and deletes its keys. Succeeds if the lease has already ended.
+        """Revokes the lease and deletes its keys. Succeeds even if it has already expired.
 
-        `metastore.Lease.revoke` has the details.
+        See `metastore.Lease.revoke` for details.
         """
         await self._revoke(timeout_s)
 

@@ -1,16 +1,7 @@
-"""Locks: only one client at a time holds a lock. There is one limit to this guarantee.
-
-A holder can be paused, for example because its process or its machine is suspended. When the pause
-ends, the holder continues its work, although its lease has ended and another client may hold the
-lock. A check of the clock directly before the work cannot prevent this.
-
-If two clients must never change a resource at the same time, the resource itself must help. Send
-the `fencing_token` of the acquisition with every change. The resource must refuse each token that
-is lower than one it has received before. Tokens only grow.
+"""Distributed locks and semaphores. See Lock for the guarantees.
 
 A lock object excludes nobody by itself. Each `acquire` creates an acquisition (acquisition.py) with
-its own LeasedKey in the store, so the threads of one process wait in the same queue as other
-processes.
+its own key in the store, so the threads of one process wait in the same queue as other processes.
 """
 
 import sys
@@ -38,7 +29,7 @@ class _Block(NamedTuple):
 
 
 class BaseLock(ProcessBound, Generic[Held]):
-    """The part that the locks of the threaded and the asyncio client share."""
+    """The common base of the threaded and asyncio locks."""
 
     _acquisition_type: type[Held]
     _role = "lock"
@@ -143,11 +134,16 @@ def _wait_limit(blocking: bool, timeout_s: float | None) -> float | None:
 
 
 class Lock(BaseLock[Acquisition]):
-    """A lock with a name, for example `with client.lock("name") as held: ...`.
+    """A named distributed lock, used as `with client.lock("name") as held: ...`.
 
     `with` and `acquire` return an Acquisition, which has the fencing token, `check` and `release`.
-    Threads can share one lock object, and each gets its own acquisition. The lock is not reentrant.
-    The module docstring describes what a lock cannot guarantee.
+    Threads can share a lock object, and each gets its own acquisition. The lock is not reentrant.
+
+    A lock has one holder at a time, with one limitation. A holder can be suspended for longer than
+    its lease and then resume its work while another client holds the lock. Checking the lock just
+    before the work cannot prevent this. If two clients must never modify a resource concurrently,
+    send the acquisition's `fencing_token` with every change. Tokens only increase, so the resource
+    can reject any token lower than the highest one it has seen.
     """
 
     _acquisition_type = Acquisition
@@ -155,16 +151,17 @@ class Lock(BaseLock[Acquisition]):
     def acquire(
         self, blocking: bool | None = None, timeout_s: float | None = None
     ) -> Acquisition | None:
-        """Waits for the lock, and returns the acquisition, or None if it was not free in time.
+        """Acquires the lock and returns the Acquisition, or None if it was not free in time.
 
-        If both arguments are None, those of `client.lock` apply.
+        If both arguments are None, the ones passed to `client.lock` apply.
 
         Args:
-            blocking: If False, the call does not wait for another holder.
-            timeout_s: The seconds to wait at most.
+            blocking: If False, returns None instead of waiting for another holder.
+            timeout_s: The maximum number of seconds to wait. Cannot be combined with
+                `blocking=False`.
 
         Raises:
-            LeaseLost: The lease has ended during the wait.
+            LeaseLost: The lease was lost during the wait.
         """
         return run(self._acquire(blocking, timeout_s))
 
@@ -176,17 +173,16 @@ class Lock(BaseLock[Acquisition]):
 
 
 class AsyncLock(BaseLock[AsyncAcquisition], AsyncOnly):
-    """The lock of the asyncio client, which has the methods of Lock as coroutines. If a waiting
-    coroutine is cancelled, it leaves the queue of the lock."""
+    """The asyncio version of Lock. A waiter that is cancelled leaves the lock's queue."""
 
     _acquisition_type = AsyncAcquisition
 
     async def acquire(
         self, blocking: bool | None = None, timeout_s: float | None = None
     ) -> AsyncAcquisition | None:
-        """Waits for the lock, and returns the acquisition, or None if it was not free in time.
+        """Acquires the lock and returns the Acquisition, or None if it was not free in time.
 
-        `metastore.Lock.acquire` has the details.
+        See `metastore.Lock.acquire` for details.
         """
         return await self._acquire(blocking, timeout_s)
 
@@ -198,7 +194,7 @@ class AsyncLock(BaseLock[AsyncAcquisition], AsyncOnly):
 
 
 class BaseSemaphore(BaseLock[Held]):
-    """The part that the semaphores of the threaded and the asyncio client share."""
+    """The common base of the threaded and asyncio semaphores."""
 
     _role = "semaphore"
 
@@ -217,13 +213,13 @@ class BaseSemaphore(BaseLock[Held]):
 
 
 class Semaphore(BaseSemaphore[Acquisition], Lock):
-    """A lock with up to `limit` acquisitions at the same time. The methods are those of Lock.
+    """A lock that allows up to `limit` acquisitions at a time. It has the same methods as Lock.
 
     All clients must use the same limit. A semaphore is independent of a lock with the same name.
-    The fencing token does not help here, because an earlier holder with a lower token can still be
-    valid.
+    Fencing tokens cannot protect a resource here, because an earlier holder with a lower token may
+    still be valid.
     """
 
 
 class AsyncSemaphore(BaseSemaphore[AsyncAcquisition], AsyncLock):
-    """The semaphore of the asyncio client; see Semaphore."""
+    """The asyncio version of Semaphore."""

@@ -1,10 +1,10 @@
-"""The queue of a lock or an election: its participant keys in the store, and their order.
+"""The queue of a lock or an election: its participant keys and their order.
 
-Each holder and each waiting client has one participant key, which is attached to a lease. The
-participant key that was created first is the first of the queue. activity/participants.py describes
-the keys. Other keys that start with the name are not participant keys, for example those of a lock
-with a longer name. etcd's clients wait for all these keys, so they exclude our clients that use
-`etcd_compatible`. The etcd gateway uses this queue, too.
+Each holder and each waiter has one key, attached to a lease, and the oldest key is first in the
+queue. activity/participants.py describes the format. Other keys that start with the name, such as
+the keys of a lock with a longer name, are not participants. etcd clients wait for all keys under
+the name, so they and our `etcd_compatible` locks exclude each other. The etcd gateway also uses
+this queue.
 """
 
 from collections.abc import AsyncGenerator, Iterable, Sequence
@@ -92,16 +92,14 @@ class LockQueue:
         return None
 
     async def first(self) -> tuple[int, KeyValue | None]:
-        """Returns (revision, first participant key with its value). The participant key is None if
-        the queue is empty."""
+        """Returns (revision, first participant with its value or None if the queue is empty)."""
         while True:
             view = await self.read()
             if not view.participants:
                 return view.revision, None
             first = view.participants[0]
             found = await self.backend.range(first.key, b"")
-            # New participant keys are added at the end, so this participant key is the first one as
-            # long as it exists.
+            # New participants join at the end, so this one stays first while its key exists.
             for item in found.items:
                 if self.is_participant(item) and item.create_revision == first.create_revision:
                     return found.revision, item

@@ -1,8 +1,9 @@
-"""Mirrors: a local copy of all keys with a prefix, which follows the cluster.
+"""Mirrors: live, local copies of all keys with a prefix.
 
-A mirror reads the keys once. A watch then delivers every change, also after a failure of the node.
-If the changes were compacted before the mirror received them, it reads the keys again and compares.
-The threaded mirror applies the changes at each access, and the asyncio mirror in a task.
+A mirror reads the keys once, and a watch then delivers every change, even across node failures. If
+changes are compacted before the mirror receives them, it reads the keys again and computes the
+differences. The threaded mirror applies changes on each access, and the asyncio mirror applies them
+in a task.
 """
 
 import asyncio
@@ -51,7 +52,7 @@ Items = dict[str, KeyValue]
 
 @dataclass(frozen=True, slots=True)
 class MirrorEvent(Event):
-    """A change of a mirror. `key` is the key in the mirror: text, without the prefix."""
+    """A change to a mirror. `key` is the mirror's key: a str without the prefix."""
 
     key: str
 
@@ -104,11 +105,11 @@ class _Copy(ProcessBound, ForkAware, Mapping[str, KeyValue]):
         return self._access(len)
 
     def items(self) -> ItemsView[str, KeyValue]:
-        """Returns all keys as of one moment."""
+        """Returns a consistent snapshot of all items."""
         return dict(sorted(self._access(dict.copy).items())).items()
 
     def values(self) -> ValuesView[KeyValue]:
-        """Returns all values as of one moment."""
+        """Returns a consistent snapshot of all values."""
         return dict(self.items()).values()
 
     @abstractmethod
@@ -149,7 +150,7 @@ class _Copy(ProcessBound, ForkAware, Mapping[str, KeyValue]):
                 await self._wait(deadline, position)
 
     async def _wait(self, deadline: float, position: _Position) -> None:
-        """Waits until the watch has news, or another caller has applied a change."""
+        """Waits until the watch has an update, or another caller has applied a change."""
         if (feed := self._feed) is not None:
             with suppress(Compacted):  # the next update handles it
                 await feed.wait(deadline, lambda: position.next is not None)
@@ -220,17 +221,19 @@ class _Copy(ProcessBound, ForkAware, Mapping[str, KeyValue]):
 
 
 class Mirror(_Copy):
-    """A dict of all keys with a prefix, which follows the cluster. Every access first applies the
-    changes that have arrived, and never shows a part of a transaction.
+    """A live, read-only mapping of all keys with a prefix.
 
         with client.mirror("config/") as config:
             print(config["port"].text)
             for event in config.changes(timeout_s=60): ...
 
-    The keys are text, without the prefix. Each value is a KeyValue as `get` of the client returns
-    it, with the whole key. Any number of threads can use a mirror, and so can a forked process.
-    The mirror can be some milliseconds behind the cluster, or longer while `is_current` is False.
-    For a copy, use `dict(mirror.items())`: between two accesses, a key can disappear.
+    Keys are str, without the prefix. Each value is a KeyValue with the full key, as returned by
+    `Client.get`. Every access first applies the changes that have arrived, and never shows part of
+    a transaction. A mirror is thread-safe, and also works after a fork.
+
+    A mirror can lag the cluster by a few milliseconds, or by more while `is_current` is False.
+    Because a key can disappear between two accesses, use `dict(mirror.items())` to get a consistent
+    copy.
     """
 
     def __init__(self, client: HasBackend, prefix: str | bytes) -> None:
@@ -241,9 +244,9 @@ class Mirror(_Copy):
 
     @property
     def is_current(self) -> bool:
-        """False while the mirror may be outdated, because no node with a Raft leader replies.
+        """False while the mirror may be stale because no node with a Raft leader is reachable.
 
-        An access then returns the last known value. Also False after `close`.
+        The mirror then serves the last known values. Also False after `close`.
         """
         try:
             run(self._update())
@@ -260,20 +263,20 @@ class Mirror(_Copy):
         self._access(len)
 
     def changes(self, timeout_s: float | None = None) -> Iterator[MirrorEvent]:
-        """Yields every change after it was applied, until `close`.
+        """Yields each change after it has been applied, until the mirror is closed.
 
-        Begins with the changes since the last access or iteration, of which the mirror keeps 1,000.
-        The dict can already contain later changes, which stay in memory until the iteration has
-        read them.
+        The iteration starts with the changes since the last access or iteration, of which the
+        mirror keeps up to 1,000. The mapping may already reflect later changes, which stay in
+        memory until the iteration has read them.
 
         Args:
-            timeout_s: The seconds without a change after which the iteration ends. None means no
-                limit.
+            timeout_s: Stops the iteration after this many seconds without a change. If None, it
+                waits indefinitely.
         """
         return run_each(self._iterate(timeout_s))
 
     def close(self) -> None:
-        """Ends the watch and all iterations. Later accesses raise ClientMisused."""
+        """Closes the watch and stops all iterations. Later accesses raise ClientMisused."""
         self._is_closed = True
         self._drop_feed()
 
@@ -314,7 +317,7 @@ class Mirror(_Copy):
 
 
 class AsyncMirror(_Copy, AsyncOnly):
-    """The mirror of the asyncio client; see Mirror. A task applies the changes until `close`.
+    """The asyncio version of Mirror. A task applies the changes until `close`.
 
         async with client.mirror("config/") as config:
             print(config["port"].text)
@@ -331,9 +334,9 @@ class AsyncMirror(_Copy, AsyncOnly):
 
     @property
     def is_current(self) -> bool:
-        """False while the mirror may be outdated, because no node with a Raft leader replies.
+        """False while the mirror may be stale because no node with a Raft leader is reachable.
 
-        `metastore.Mirror.is_current` has the details.
+        See `metastore.Mirror.is_current` for details.
         """
         self._follow_fork()
         return self._task is not None and self._feed is not None and self._feed.is_current
@@ -344,14 +347,14 @@ class AsyncMirror(_Copy, AsyncOnly):
         self._access(len)
 
     def changes(self, timeout_s: float | None = None) -> AsyncGenerator[MirrorEvent, None]:
-        """Yields every change after it was applied, until `close`.
+        """Yields each change after it has been applied, until the mirror is closed.
 
-        `metastore.Mirror.changes` has the details.
+        See `metastore.Mirror.changes` for details.
         """
         return self._iterate(timeout_s)
 
     async def close(self) -> None:
-        """Ends the watch and all iterations. Later accesses raise ClientMisused."""
+        """Closes the watch and stops all iterations. Later accesses raise ClientMisused."""
         self._follow_fork()
         self._is_closed = True
         self._drop_feed()

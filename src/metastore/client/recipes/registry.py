@@ -1,8 +1,8 @@
-"""Registries: workers announce themselves, and every client can see which workers there are.
+"""Registries for service discovery: workers register themselves, and any client can list them.
 
-A worker has the key `<registry>/#workers/<worker>`, attached to a lease. If the worker fails, its
-key disappears with the lease. If a running worker loses its key, it announces itself again as soon
-as the name is free.
+Each worker has the key `<registry>/#workers/<worker>`, attached to a lease, so the key disappears
+if the worker fails. If a running worker loses its key, it registers again as soon as the name is
+free.
 """
 
 import weakref
@@ -39,7 +39,7 @@ RETRY_S = 1.0  # until the next attempt to announce a worker again
 
 
 class BaseRegistration(Holder):
-    """The part that the registrations of the threaded and the asyncio client share."""
+    """The common base of the threaded and asyncio registrations."""
 
     _kind = "registration"
     _not_held = (
@@ -129,7 +129,7 @@ class BaseRegistration(Holder):
 
 
 async def _return(reference: "weakref.ref[BaseRegistration]", leased: LeasedKey) -> None:
-    """Announces a worker again, in the thread of the renewer."""
+    """Registers a worker again, in the thread of the renewer."""
     # The cluster can still have the key under a lease that the client has given up.
     former_lease = leased.lease.id if leased.lease.lost_reason else 0
     while (worker := reference()) and leased.is_wanted and not worker._renewer.is_closing:
@@ -141,15 +141,16 @@ async def _return(reference: "weakref.ref[BaseRegistration]", leased: LeasedKey)
 
 
 class Registration(BaseRegistration):
-    """One worker in a registry, until `close` or the end of a `with` block."""
+    """A worker's registration, which lasts until `close` or the end of a `with` block."""
 
     def set_value(self, value: str | bytes) -> None:
         """Changes the value that others see.
 
-        If the key is missing at this moment, the worker returns with the new value.
+        If the registration is currently lost, the new value is used when the worker registers
+        again.
 
         Raises:
-            LeaseLost: Another worker has the name.
+            LeaseLost: Another worker has registered under this name.
         """
         run(self._set_value(value))
 
@@ -167,12 +168,12 @@ class Registration(BaseRegistration):
 
 
 class AsyncRegistration(BaseRegistration, AsyncOnly):
-    """The registration of the asyncio client, which has its methods as coroutines."""
+    """The asyncio version of Registration, whose methods are coroutines."""
 
     async def set_value(self, value: str | bytes) -> None:
         """Changes the value that others see.
 
-        `metastore.Registration.set_value` has the details.
+        See `metastore.Registration.set_value` for details.
         """
         await self._set_value(value)
 
@@ -192,7 +193,7 @@ AnyRegistration = TypeVar("AnyRegistration", bound=BaseRegistration)
 
 
 class BaseRegistry(ProcessBound):
-    """The part that the registries of the threaded and the asyncio client share."""
+    """The common base of the threaded and asyncio registries."""
 
     def __init__(self, client: HasBackend, name: str | bytes) -> None:
         self._client = client
@@ -227,7 +228,7 @@ class BaseRegistry(ProcessBound):
 
 
 class Registry(BaseRegistry):
-    """The workers that have announced themselves under one name.
+    """A named set of live workers, for service discovery.
 
     While the block runs, other clients find the worker in `workers()`:
 
@@ -238,12 +239,12 @@ class Registry(BaseRegistry):
     def register(
         self, worker: str, value: str | bytes = b"", *, ttl_s: int | timedelta = TTL_S
     ) -> Registration:
-        """Announces a worker. A worker of the same name is replaced.
+        """Registers a worker, replacing any existing worker with the same name.
 
         Args:
             worker: The name of the worker, without a slash.
-            value: What other clients can read, such as an address.
-            ttl_s: The seconds after which a failed worker disappears. Default: 10.
+            value: A value that other clients can read, such as an address.
+            ttl_s: How many seconds a failed worker stays registered. Defaults to 10.
         """
         return run(self._make_registration(Registration, worker, value, ttl_s)._open())
 
@@ -252,19 +253,19 @@ class Registry(BaseRegistry):
         return run(self._workers())
 
     def mirror(self) -> Mirror:
-        """Returns a dict of the workers by name, which follows the registry. See Mirror."""
+        """Returns a live, read-only mapping of the workers by name. See Mirror."""
         return Mirror(self._client, self._prefix)
 
 
 class AsyncRegistry(BaseRegistry):
-    """The registry of the asyncio client, which has the methods of Registry as coroutines."""
+    """The asyncio version of Registry, whose methods are coroutines."""
 
     def register(
         self, worker: str, value: str | bytes = b"", *, ttl_s: int | timedelta = TTL_S
     ) -> Opening[AsyncRegistration]:
-        """Announces a worker: `await` the result, or use it with `async with`.
+        """Registers a worker. Await the result, or use it with `async with`.
 
-        `metastore.Registry.register` has the details.
+        See `metastore.Registry.register` for details.
         """
         return Opening(self._make_registration(AsyncRegistration, worker, value, ttl_s)._open)
 
@@ -273,5 +274,5 @@ class AsyncRegistry(BaseRegistry):
         return await self._workers()
 
     def mirror(self) -> AsyncMirror:
-        """Returns a dict of the workers by name, which follows the registry. See Mirror."""
+        """Returns a live, read-only mapping of the workers by name. See Mirror."""
         return AsyncMirror(self._client, self._prefix)

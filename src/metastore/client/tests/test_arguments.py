@@ -194,7 +194,7 @@ def test_the_error_suggests_a_wrong_port_if_the_endpoint_never_answers(
     with zmq.Context() as context, context.socket(zmq.ROUTER) as peer:
         port = peer.bind_to_random_port("tcp://127.0.0.1")
         client = Client(f"127.0.0.1:{port - 1}", timeout_s=0.5)
-        with client, pytest.raises(Unavailable, match="check .* port"):
+        with client, pytest.raises(Unavailable, match=r"check .* port"):
             client.get("a")
 
 

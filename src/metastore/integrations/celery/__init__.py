@@ -1,4 +1,4 @@
-"""Celery on MetaStore. Importing this package makes the scheme `metastore://` known to Celery.
+"""Celery on MetaStore. Importing this package registers the `metastore://` scheme with Celery.
 
     stores      finds the store of a URL
     transport   the broker: kombu's connections and channels
@@ -12,7 +12,7 @@
     beat        a scheduler with which `celery beat` can run on every machine
 
 client/queues/prefetcher.py takes and acknowledges the tasks of a worker.
-docs/decisions/0038-celery.md has the reasons.
+See docs/decisions/0038-celery.md for the design.
 """
 
 try:

@@ -1,7 +1,7 @@
-"""A scheduler with which `celery beat` can run on every machine.
+"""A scheduler that lets `celery beat` run on every machine.
 
-The thread of the leadership sends the tasks. Beat handles SIGTERM with an exception in its main
-thread, which could otherwise come between the record of a run and its message.
+Tasks are sent from the leader's thread. Beat handles SIGTERM by raising an exception in its main
+thread, which could otherwise strike between recording a run and sending its message.
 """
 
 from celery.beat import PersistentScheduler, ScheduleEntry, Scheduler, Service
@@ -16,23 +16,23 @@ from metastore.integrations.urls import SCHEME
 
 
 class LeaderScheduler(Scheduler):  # type: ignore[misc]
-    """Sends the tasks of `beat_schedule` only while this process leads.
+    """Sends the tasks of `beat_schedule` only while this process is the leader.
 
-    The next leader continues after the last run of each entry. These settings of the Celery app
-    apply:
+    A new leader continues after the last run of each scheduled task. The scheduler reads these
+    settings of the Celery app:
 
-    * `metastore_folder` is the argument of `metastore.open`. Default: the store of the broker if
-      that is MetaStore, and otherwise "celerybeat-store".
-    * `metastore_name` is the prefix of the keys. Default: "_celery/beat/" and the name of the app.
-    * `metastore_ttl_s` is the time in seconds after which a leader that hangs or is cut off is
-      replaced. Default: 10.
+    * `metastore_folder`: the folder to pass to `metastore.open`. Defaults to the broker's store if
+      the broker is MetaStore, and to "celerybeat-store" otherwise.
+    * `metastore_name`: the key prefix. Defaults to "_celery/beat/" followed by the app's name.
+    * `metastore_ttl_s`: how many seconds it takes to replace a leader that is hung or unreachable.
+      Defaults to 10.
     """
 
     _leader: Leader | None = None
     _runs: LastRuns
 
     def open_store(self) -> Client:
-        """Returns the client. A subclass can return another one, such as a namespace."""
+        """Returns the client. Override this to use a different client, such as a namespace."""
         conf = self.app.conf
         if "metastore_folder" not in conf and str(conf.broker_write_url).startswith(SCHEME):
             return store_of(conf.broker_write_url, conf.broker_transport_options).client

@@ -1,12 +1,12 @@
-"""Deletes the queues with the argument `x-expires` when they are no longer used.
+"""Deletes queues that have the `x-expires` argument once they are unused.
 
     _queues/<queue>/#celery/expires    marks a queue that may be deleted
     _queues/<queue>/#celery/used       has a time to live, which each use of the queue renews
     _celery/expiring/<queue>           the index through which a sweep finds the queue
 
 A sender deletes an expired queue instead of routing a message to it. Processes that use expiring
-queues also sweep the index, for the queues that get no further message. The mark lies among the
-keys of its queue, so whoever can only write `_celery/` cannot get a queue deleted.
+queues also sweep the index, to find queues that receive no more messages. The mark is stored with
+the queue's own keys, so a user who can only write to `_celery/` cannot cause a queue to be deleted.
 """
 
 import math
@@ -173,7 +173,7 @@ class ExpiringQueues:
         self._sweep_start = page.items[-1].key + b"\0" if page.more else INDEX
         queues = []
         for item in page.items:
-            with suppress(InvalidRequest, UnicodeError):  # another program has written the key
+            with suppress(InvalidRequest, UnicodeError):  # another application has written the key
                 to_queue_prefix(queue := item.key.removeprefix(INDEX).decode())
                 queues.append(queue)
         for queue in unused(store, queues):

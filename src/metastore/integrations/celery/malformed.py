@@ -1,8 +1,8 @@
-"""Recognizes malformed messages, which would otherwise end one worker after another.
+"""Detects malformed messages, which would otherwise crash one worker after another.
 
-Celery trusts the types of a message's fields, and has no hook for the errors that follow. So the
-transport checks the fields that a worker uses in its pool or timer. For all others, it tells from
-the traceback of an error whether Celery's worker has failed to handle the message.
+Celery trusts the types of a message's fields and has no hook for the resulting errors. The
+transport therefore validates the fields that a worker uses in its pool or timer. For the other
+fields, it inspects an error's traceback to tell whether the worker failed to handle the message.
 """
 
 import pickle
@@ -100,7 +100,7 @@ def _is_list_of(value: object, is_item: Callable[[object], bool]) -> bool:
 
 def is_caused_by_message(error: Exception) -> bool:
     """Returns whether Celery's worker has failed at a message. The errors of other consumers of
-    kombu belong to their program, and after an outage the message must run as usual."""
+    kombu belong to their application, and after an outage the message must run as usual."""
     modules = (_module_of(frame) for frame, _ in traceback.walk_tb(error.__traceback__))
     is_of_worker = any(name.startswith("celery.worker.") for name in modules)
     return is_of_worker and not isinstance(error, _NOT_CAUSED_BY_MESSAGES)

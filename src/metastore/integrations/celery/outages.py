@@ -1,4 +1,4 @@
-"""Waits for the cluster where an error would lose an accepted task, and limits all other waits."""
+"""Waits out an outage where an error would lose an accepted task, and bounds all other waits."""
 
 import logging
 import threading

@@ -6,7 +6,8 @@
     _celery/chords/<group>/added/<task>   a task that was added to the header later
     _celery/chords/<group>/parts/<task>   the result of a task of the header
 
-A chord counts keys, and not returns. So a task that runs twice cannot start the body too early.
+A chord counts keys instead of task completions, so a task that runs twice cannot start the body too
+early.
 """
 
 import math
@@ -132,7 +133,7 @@ class ResultBackend(KeyValueStoreBackend):  # type: ignore[misc]
         return result
 
     def _is_success(self, stored: bytes) -> bool:
-        """A malformed value is no success, so the real result replaces it."""
+        """A malformed value is not a success, so the real result replaces it."""
         with suppress(DecodeError, LookupError, TypeError):
             return bool(self.decode(stored)["status"] == states.SUCCESS)
         return False
@@ -143,7 +144,7 @@ class ResultBackend(KeyValueStoreBackend):  # type: ignore[misc]
         for _, meta in self.get_many([result.id], **options):
             result._maybe_set_cache(meta)
         if on_interval := options.get("on_interval"):
-            on_interval()  # raises the error of a parent, in place of the ChordError that it causes
+            on_interval()  # raises the error of a parent, instead of the ChordError that it causes
         return result.maybe_throw(propagate=propagate, callback=callback)
 
     def wait_for(self, task_id: str, timeout: float | None = None, **options: Any) -> Meta:

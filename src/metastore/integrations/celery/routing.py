@@ -1,8 +1,8 @@
-"""Exchanges and their bindings, which are stored, so that a sender needs to know no queue.
+"""Exchanges and their bindings, which are stored so that a sender need not know the queues.
 
-A queue that ends with its only listener, such as those for control commands, replies and events,
-is not stored. The sender writes and deletes one key for all listeners, and each of them reads the
-message from a watch. So a listener that has departed leaves nothing behind.
+Queues that exist only for one listener, such as the queues for control commands, replies and
+events, are not stored. The sender writes and deletes one key for all listeners, and each of them
+reads the message from a watch. A listener that has exited therefore leaves nothing behind.
 
     _celery/exchanges/<exchange>/bindings/<queue>/<pattern>    a binding of a queue
     _celery/exchanges/<exchange>/#...                          the registry of the listeners
@@ -121,7 +121,7 @@ class Exchange:
         if len(starts) > 1:
             key += f"/{uuid.uuid4().hex}/{len(starts)}"
         for start in starts:
-            # Workers must obey commands in a full store, and the key takes no room afterwards.
+            # Workers must obey commands in a full store, and the key takes no space afterwards.
             put = with_headroom(ops.put(key, message[start : start + PART_BYTES]))
             raise_if_refused(self.store.batch([put, ops.delete(key)], return_errors=True)[0])
 

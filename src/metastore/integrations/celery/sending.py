@@ -1,7 +1,7 @@
 """Adds a message to its queues exactly once, and revokes tasks that wait in the store.
 
-Workers forget a revoke after three hours and at a restart, and a countdown can be much longer. So
-a revoke also changes the waiting message, which it finds through this key:
+Workers forget a revoke after three hours and at a restart, but a countdown can be much longer. A
+revoke therefore also changes the waiting message, which it finds through this key:
 
     _celery/countdowns/<task>/<key of the message>
 """
@@ -58,7 +58,7 @@ def _send_from_task(store: Client, puts: Sequence[ops.Operation], request: Any) 
         # Within one call, the client repeats a request without the risk of a second message.
         return through_outage("send a task", lambda: store.txn([], puts, timeout_s=math.inf))
     except RequestRefused:
-        # In a full store, one message can take the place of the task: its retry or its successor.
+        # In a full store, one message can replace the task: its retry or its successor.
         if request.get("has_used_headroom"):
             raise
         request.has_used_headroom = True

@@ -1,7 +1,7 @@
-"""The broker: a transport of kombu. Each of its queues is a queue of the store.
+"""The broker: a kombu transport that maps each kombu queue to a queue in the store.
 
-Threads receive the messages, and add them to the inbox of the connection. The inbox has a socket
-for Celery's event loop, which calls the consumers.
+Background threads receive messages and add them to the connection's inbox. The inbox has a socket
+that wakes Celery's event loop, which then calls the consumers.
 """
 
 import atexit
@@ -183,7 +183,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         return route
 
     def _revoked_by(self, message: Any, exchange: str) -> list[object]:
-        """Returns the ids of the tasks, if the message is Celery's command `revoke`."""
+        """Returns the IDs of the tasks, if the message is Celery's command `revoke`."""
         if exchange.endswith(".pidbox") and not exchange.startswith("reply."):
             # This process has encoded the message, so its serializer can be trusted.
             own = self.Message(message, channel=self, accept=[message["content-type"]])

@@ -1,4 +1,4 @@
-"""Django: database connections in jobs and consumers, and the application for INSTALLED_APPS.
+"""Django support: the app for INSTALLED_APPS, and database connections in jobs and consumers.
 
 servers.py finds Django, so the connections need no configuration. testing/django.py has the test
 runner.
@@ -23,10 +23,10 @@ except ModuleNotFoundError as error:
 
 
 class Metastore(AppConfig):  # type: ignore[misc]
-    """Keeps `manage.py test` away from the real store, and adds `manage.py run_tasks`.
+    """Redirects `manage.py test` to a temporary store, and adds `manage.py run_tasks`.
 
-    Must be the first of INSTALLED_APPS. Django imports the models before its test runner, and they
-    may open the store.
+    This app must come first in INSTALLED_APPS, because Django imports the models before it starts
+    the test runner, and they may open the store.
     """
 
     name = __name__
@@ -40,7 +40,7 @@ class Metastore(AppConfig):  # type: ignore[misc]
 
 class FreshConnections:
     """Treats a run like a request: closes broken and old database connections before and after it.
-    Otherwise, a job would fail for good after a restart of the database."""
+    Otherwise, a job would keep failing after the database restarts."""
 
     @contextmanager
     def around_function(self) -> Iterator[None]:

@@ -1,12 +1,12 @@
 """A backend for `django.tasks`, or for its backport `django-tasks` before Django 6.
 
-A task that waits is only a message, so a purge of its queue leaves nothing behind. Its id contains
-the number of this message. Workers write these keys, which expire:
+A waiting task is just a message, so purging its queue leaves nothing behind. The task's ID contains
+the number of that message. Workers write these keys, which expire:
 
     _tasks/<id>/run/<number>    one for each start, until the task has finished
     _tasks/<id>/end             the task with its starts and its outcome; the first one stays
 
-A task that is sent on commit needs its id before its message has a number. So its id is only the
+A task that is sent on commit needs its ID before its message has a number. So its ID is only the
 random part, and the sender writes a key that lasts until the task has finished:
 
     _tasks/<id>                 the number of the message
@@ -97,24 +97,27 @@ class _Enqueued(TypedDict):
 
 
 class WorkerLost(Exception):
-    """The error of a task that was started five times, and whose worker ended or hung each time."""
+    """The error recorded for a task whose worker exited or hung on each of five attempts."""
 
 
 def start_workers(
     backend: str = "default", *, queues: Sequence[str] | None = None, concurrency: int = CONCURRENCY
 ) -> list[Consumer]:
-    """Runs tasks in threads of this process, and returns at once. Call it in `wsgi.py`.
+    """Starts running tasks in threads of this process, and returns immediately.
+
+    Call this in `wsgi.py`.
 
     Args:
-        backend: The name of the backend in the setting TASKS.
-        queues: The queues to run. Default: all QUEUES of the backend.
-        concurrency: How many tasks of each queue run at the same time. Default: 4.
+        backend: The backend's alias in the TASKS setting.
+        queues: The queues to run. Defaults to all of the backend's QUEUES.
+        concurrency: The number of tasks to run concurrently for each queue. Defaults to 4.
 
     Returns:
-        A consumer for each queue. They stop at the end of the program.
+        One Consumer for each queue. The consumers stop when the process exits.
 
     Raises:
-        ImproperlyConfigured: The backend is no MetastoreBackend, or does not have such a queue.
+        ImproperlyConfigured: The backend is not a MetastoreBackend, or a queue is not in its
+            QUEUES.
     """
     found = _tasks.task_backends[backend] if backend in _tasks.task_backends.settings else None
     if not isinstance(found, MetastoreBackend):
@@ -130,16 +133,20 @@ def start_workers(
 
 
 class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-defined]
-    """Keeps tasks and their results in MetaStore. The setting TASKS can give it these OPTIONS:
+    """A task backend that keeps tasks and their results in MetaStore.
 
-    * `store`: `metastore:///path` opens this folder, as `metastore.open` does. The default is the
-      cluster of `secret_url`, or that of the METASTORE_* variables.
+    It accepts these OPTIONS in the TASKS setting:
+
+    * `store`: `metastore:///path` opens that folder, like `metastore.open`. Defaults to the cluster
+      given by `secret_url` or by the METASTORE_* environment variables.
     * `secret_url`: The URL or the addresses of a cluster.
-    * `namespace`: The prefix of all keys.
-    * `result_ttl_s`: A result is deleted after this number of seconds. Default: a day.
-    * `time_limit_s`: A task that runs for longer is given up, and starts again. Default: no limit.
-    * `enqueue_on_commit`: A task that is enqueued inside a database transaction is sent when the
-      transaction commits, and not at all after a rollback. False sends it at once. Default: True.
+    * `namespace`: A prefix for all keys.
+    * `result_ttl_s`: How many seconds to keep a result. Defaults to one day.
+    * `time_limit_s`: The maximum duration of a task in seconds. A task that exceeds it is abandoned
+      and started again. By default, there is no limit.
+    * `enqueue_on_commit`: If True (the default), a task that is enqueued inside a database
+      transaction is sent when the transaction commits, and is dropped on rollback. If False, it is
+      sent immediately.
     """
 
     supports_defer = True
@@ -184,7 +191,7 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
             "priority": int(task.priority),
             "run_after": at and at.isoformat(),
             "enqueued_at": timezone.now().isoformat(),
-            "random": secrets.token_hex(16),  # a visitor must not guess the id of another's result
+            "random": secrets.token_hex(16),  # a visitor must not guess the ID of another's result
         }
         if not (self._options["enqueue_on_commit"] and (transactions := _open_transactions())):
             return self._send(task, record, json.dumps(record))
