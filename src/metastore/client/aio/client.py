@@ -413,7 +413,7 @@ class Client(BaseClient, AsyncOnly):
         """Returns a lock without acquiring it. Use it in a `with` statement, or call `acquire`.
 
         `on_lost` is called in the event loop, and may be a coroutine function.
-        `metastore.Client.lock` has the details.
+        See `metastore.Client.lock` for details.
         """
         return AsyncLock(
             self,
@@ -548,7 +548,7 @@ class Client(BaseClient, AsyncOnly):
     ) -> object:
         """Runs `function` on a schedule, in one of the processes that declare this job.
 
-        A coroutine runs in the current event loop, and is cancelled if the lease is lost. A plain
+        A coroutine runs in the current event loop, and is cancelled if the lease is lost. A regular
         function runs in a thread. See `metastore.Client.every` for details.
         """
         return periodic.every(
@@ -646,7 +646,7 @@ class Client(BaseClient, AsyncOnly):
         """Releases everything that this client holds, and closes its connections.
 
         Anything that an `async with` block or another task still holds is not released.
-        `metastore.Client.close` has the details.
+        See `metastore.Client.close` for details.
         """
         if self._origin is not None:
             return

@@ -58,7 +58,7 @@ def test_an_uncontended_lock_costs_one_request_to_take_and_one_to_release(client
 
 
 @pytest.mark.parametrize(
-    ("key", "lease_id", "is_entry"),
+    ("key", "lease_id", "is_participant"),
     [
         (b"jobs/10", 0x10, True),  # as a client of etcd writes it
         (b"jobs/10-1f", 0x10, True),
