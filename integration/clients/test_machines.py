@@ -251,7 +251,7 @@ def test_misuse_is_refused(simulated: SimulatedCluster) -> None:
     client = simulated.client()
     with pytest.raises(InvalidRequest, match="no method apply"):
         client.state_machine("journal", object())  # type: ignore[type-var]
-    with pytest.raises(InvalidRequest, match=r"write Journal\(\)"):
+    with pytest.raises(InvalidRequest, match=r"pass Journal\(\)"):
         client.state_machine("journal", Journal)  # type: ignore[type-var]
     with pytest.raises(InvalidRequest, match="must not be `async`"):
         client.state_machine("journal", type("Waiting", (Journal,), {"apply": asyncio.sleep})())

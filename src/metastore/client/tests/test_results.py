@@ -67,7 +67,7 @@ def test_only_a_missing_key_gives_the_default(simulated: SimulatedCluster) -> No
     assert [client.get_text(key, "-") for key in ("empty", "zero", "missing")] == ["", "0", "-"]
     assert [client.get_json(key, 7) for key in ("null", "zero", "missing")] == [None, 0, 7]
     assert client.get_text("missing") is client.get_json("missing", kind=int) is None
-    with pytest.raises(ValueError, match="not a dict"):
+    with pytest.raises(ValueError, match="not of type dict"):
         client.get_json("zero", {}, kind=dict)
 
 

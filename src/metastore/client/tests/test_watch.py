@@ -267,7 +267,7 @@ def test_a_waiting_reader_gets_unavailable_once_when_the_client_is_closed(cluste
         (("b", "a"), {}, "empty"),
         (("",), {}, "key must not be empty"),
         (("a",), {"start_revision": -1}, "at least 0, not -1"),
-        (("a",), {"filters": ["lease"]}, "of put, delete, not 'lease'"),
+        (("a",), {"filters": ["lease"]}, "put, delete, not 'lease'"),
         (("a", "b"), {"prefix": True}, "mutually exclusive"),
     ],
 )

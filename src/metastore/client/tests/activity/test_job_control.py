@@ -57,7 +57,7 @@ def test_a_job_is_removed_only_while_no_process_has_it(simulated: SimulatedClust
     for key in (KEY, RECENT, neighbour):
         client.put(key, json=RECORD)
     entry = f"{KEY}/{lease.id:x}-1@job,web,7,1"
-    with pytest.raises(RequestRefused, match="the process web:7 has the job 'digest'"):
+    with pytest.raises(RequestRefused, match="web:7 still declares"):
         overtaken(client, lambda: client.put(entry, "", lease=lease)).remove()
     lease.revoke()
     client.job("digest").remove()

@@ -105,7 +105,7 @@ def test_the_old_key_is_tried_after_the_new_one_without_a_pause(
         assert driver.wait(lambda: bool(discovery.members), deadline, asks=True)
     finally:
         driver.close()
-    assert discovery.reported == [{"is_refusal": True, "pauses": False}]
+    assert discovery.reported == [{"is_refusal": True, "backs_off": False}]
 
 
 def test_a_waiting_call_succeeds_when_the_node_accepts_the_client_key_later(

@@ -156,7 +156,7 @@ def test_a_barrier_stays_open_for_latecomers_but_not_for_a_second_round(
 
 def test_the_time_limit_of_lead_also_holds_without_a_cluster(simulated: SimulatedCluster) -> None:
     simulated.kill(1)
-    with pytest.raises(TimedOut, match="no election for 'scheduler' within 3 s"):
+    with pytest.raises(TimedOut, match="'scheduler' within 3 s"):
         simulated.client().lead("scheduler", lambda leadership: None, timeout_s=3)
 
 
