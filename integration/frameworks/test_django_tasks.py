@@ -109,7 +109,7 @@ class BackendTests(TestCase):
             queue.put(value)
         result = add.enqueue(1, second=2)
         run(result)
-        dead = [(m.text, m.attempts, "not a task" in m.reason) for m in queue.dead_letters()]
+        dead = [(m.text, m.attempts, "not a Django task" in m.reason) for m in queue.dead_letters()]
         assert (result.status, dead) == ("SUCCESSFUL", [(one, 1, True) for one in values])
 
     def test_a_finished_task_does_not_run_again_and_its_result_expires(self):

@@ -109,7 +109,7 @@ def test_a_leadership_move_with_a_lost_reply_is_repeated_only_if_it_names_a_node
     with client_of(cluster[1]) as client:
         assert client.admin.move_leader(1) == 1
         # A repeated move could transfer the leadership back.
-        with pytest.raises(OutcomeUnknown, match="disconnected .* the members or the"):
+        with pytest.raises(OutcomeUnknown, match=r"disconnected .* the members or the"):
             client.admin.move_leader()
     assert [op for op in cluster.applied if type(op) is MoveLeader] == [
         MoveLeader(1),

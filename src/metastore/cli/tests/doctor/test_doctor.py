@@ -72,7 +72,7 @@ def test_the_doctor_repeats_the_problems_of_status_and_exits_with_the_same_code(
     assert done.exit_code == 1
     nowhere = run("--endpoints", unused_address, "--timeout", "0.2", "doctor")
     assert nowhere.exit_code == 3
-    assert nowhere.stdout.startswith("error    no node answered")
+    assert nowhere.stdout.startswith("error    no node replied")
 
 
 def test_errors_come_first_and_each_finding_has_its_advice(run: Run, tmp_path: Path) -> None:

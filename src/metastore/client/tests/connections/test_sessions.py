@@ -80,6 +80,8 @@ def test_writes_refused_for_an_expired_session_are_repeated_in_a_new_session(clu
     with client_of(cluster.leader) as client:
         client.put("a", "1")
         cluster.sessions.clear()
+        # Keep the background from sending the first write before the others have been added.
+        client._driver._is_pumped = True
         with client.pipeline() as pipeline:
             futures = [pipeline.put(str(number), "v") for number in range(3)]
         assert [future.result().revision for future in futures] == [3, 4, 5]
