@@ -486,7 +486,7 @@ def test_a_change_of_the_directory_opens_no_second_store(
 def test_an_option_that_was_meant_to_choose_the_keys_is_refused(idle: Celery, option: str) -> None:
     idle.conf.broker_transport_options = {option: "shop", "visibility_timeout": 60}
     for use in (idle.connection().connect, lambda: idle.backend):
-        with pytest.raises(SettingsInvalid, match=f"no transport option '{option}'"):
+        with pytest.raises(SettingsInvalid, match=f"unknown transport option '{option}'"):
             use()
 
 

@@ -97,7 +97,7 @@ class BackendTests(TestCase):
         with store.queue("tasks/default/default").take() as message:
             record = message.json() | {"task": "os.mkdir", "args": ["called"]}
         store.queue("tasks/default/default").put(json=record)
-        assert [str(one) for one in run()] == ["os.mkdir is no task"]
+        assert [str(one) for one in run()] == ["os.mkdir is not a task"]
 
     def test_a_malformed_message_is_dead_at_once(self):
         queue = metastore.Client().queue("tasks/default/default")

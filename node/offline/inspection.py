@@ -346,8 +346,8 @@ def _of_keys(operation: Operation) -> str:
             return f"add the message {shown(value)} to {shown(queue)}"
         case Claim(queue=queue, limit=limit, lease=lease):
             return f"claim at most {limit} messages of {shown(queue)} under lease {lease:x}"
-        case Settle(queue=queue, place=place, ending=ending):
-            return f"settle the message at {shown(queue + place)}: {ending.name.lower()}"
+        case Settle(queue=queue, index_key=index_key, ending=ending):
+            return f"settle the message at {shown(queue + index_key)}: {ending.name.lower()}"
         case Hit(prefix=prefix, name=name, amount=amount):
             return f"count {amount} hits of the rate limit {shown(prefix + name)}"
         case Compact(revision=revision):
