@@ -1,20 +1,20 @@
-"""The `metastore` command. A subcommand is imported only when it is used.
+"""The `metastore` command. Subcommands are imported only when they are used.
 
-main           the table of subcommands, and the handling of errors
-options        the options before the name of a command
-addresses      creates a client from options, variables or ./cluster.json
-folder         the option --dir for a folder of `metastore.open`, and `stop`
-exit_codes     the exit code of each error, and how a command reports a problem
+main           the table of subcommands, and error handling
+options        the global options, which precede the command name
+addresses      creates a client from options, environment variables or ./cluster.json
+folder         the --dir option for a `metastore.open` folder, and `stop`
+exit_codes     the exit code for each error, and how a command reports a problem
 keys, txn      commands for keys, watches and transactions
-bulk           `load` and `dump` store and print many keys
+bulk           `load` and `dump`, which import and export many keys
 leases, lock   commands for leases, locks and elections
-process_tree   stops the command of `metastore lock`, even if `metastore` was killed
+process_tree   stops the command run by `metastore lock`, even if `metastore` was killed
 serve, ready   run a node, and check that it is ready
-manual         creates the manual page
+manual         generates the manual page
 activity/      commands for jobs, queues and held locks
 cluster/       commands for members, status, replicas, backups, the secret and tokens
-doctor/        `metastore doctor` finds problems
-local/         `metastore local`: a cluster on this machine
+doctor/        `metastore doctor`, which diagnoses problems
+local/         `metastore local`, which runs a cluster on this machine
 offline/       commands for the data directory of a stopped node
 etcd/          commands that replace etcd
 terminal/      how commands read their input and print their results

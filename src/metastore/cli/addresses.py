@@ -1,8 +1,7 @@
-"""Creates clients from the global options, and finds their endpoints and keys.
+"""Creates clients from the global options, and resolves their endpoints and keys.
 
-Options have priority over environment variables, variables over ./cluster.json, and this file over
-the default. The options --cluster and --dir also have priority over variables. METASTORE_URL has
-priority over the other variables.
+Options take precedence over environment variables, then ./cluster.json, then the default. --cluster
+and --dir also override the variables, and METASTORE_URL overrides the other variables.
 """
 
 import json
@@ -76,8 +75,8 @@ def client_sockets(ctx: click.Context, addresses: Sequence[str]) -> list[str]:
 
 
 def given_timeout(ctx: click.Context) -> float | None:
-    """Returns the value of --timeout in seconds. Returns None if the user did not set it; then each
-    call uses its own default."""
+    """Returns --timeout in seconds, or None if it was not given, in which case each call uses its
+    own default."""
     source = ctx.find_root().get_parameter_source("timeout_s")
     is_given = source not in (None, ParameterSource.DEFAULT)
     return global_options(ctx).timeout_s if is_given else None
@@ -142,7 +141,7 @@ def find_endpoints(ctx: click.Context) -> list[str]:
     given = [part.strip() for text in texts for part in text.split(",")]
     given = [part for part in given if part]
     if any(map(is_url, given)):
-        text = f"put a URL into {URL_VARIABLE}, because other users can see the arguments"
+        text = f"pass a URL in {URL_VARIABLE}, because other users can see command-line arguments"
         raise click.UsageError(f"--endpoints takes addresses; {text}", ctx)
     if given:
         return given
@@ -178,15 +177,18 @@ def read_cluster_or_none(ctx: click.Context) -> ClusterFile | None:
     except OSError as error:
         raise click.UsageError(f"cannot read {path}: {error.strerror}", ctx) from None
     except (ValueError, KeyError, TypeError, AttributeError):
-        raise click.UsageError(f"{path} is not a cluster file; give --endpoints", ctx) from None
+        raise click.UsageError(f"{path} is not a cluster file; use --endpoints", ctx) from None
     if not found.addresses:
-        raise click.UsageError(f"{path} names no nodes; give --endpoints", ctx)
+        raise click.UsageError(f"{path} lists no nodes; use --endpoints", ctx)
     return found
 
 
 def reach_folder(ctx: click.Context) -> ReachedFolder:
-    """Returns the way to the folder's node. Starts a sole node for the time of the command. A
-    member that was stopped stays so, and the result then leads to the other members."""
+    """Returns how to reach the folder's node.
+
+    A single-node store is started for the duration of the command. A stopped cluster member is not
+    started, and the result then points to the other members.
+    """
     options = global_options(ctx)
     if options.reached is not None:
         return options.reached
@@ -206,7 +208,7 @@ def reach_folder(ctx: click.Context) -> ReachedFolder:
     options.reached = ReachedFolder(True, [str(folder)], attachment.address, attachment.secret_file)
     if not last.others and ctx.info_name in ("status", "doctor", "ready"):
         if link is None:
-            warn("the node did not run, so this command started it")
+            warn("the node was not running, so this command started it")
         _wait_until_ready(folder, options.timeout_s)
     return options.reached
 

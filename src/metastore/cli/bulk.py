@@ -1,8 +1,8 @@
-"""`metastore load` and `dump` store and print many keys as JSON lines.
+"""`metastore load` and `dump` import and export keys as JSON lines.
 
-`load` has several batches in flight. Storing a pair twice gives the same pair, so a batch with an
-unknown outcome is sent again. Two batches with a common key are never in flight together. Otherwise
-a repetition of the first batch could overwrite the second one.
+`load` keeps several batches in flight. Storing a pair is idempotent, so a batch with an unknown
+outcome is retried. Two batches that share a key are never in flight together, because a retry of
+the first could overwrite the second.
 """
 
 import os
@@ -93,9 +93,12 @@ class Loader:
         self._pipeline: Pipeline = client.pipeline(window=IN_FLIGHT_MAX)
 
     def load(self, batches: Iterable[LineBatch]) -> None:
-        """Stores all batches. Raises LoadFailed for a line that can never be stored. Raises
-        Unavailable or OutcomeUnknown if the cluster has stored nothing for `limit_s` seconds.
-        Waits for the batches in flight if a line is invalid."""
+        """Stores all batches.
+
+        Raises LoadFailed for a line that can never be stored, after waiting for the batches in
+        flight. Raises Unavailable or OutcomeUnknown if nothing could be stored for `limit_s`
+        seconds.
+        """
         try:
             for batch in batches:
                 keys = {key for key, _ in batch.pairs}
@@ -150,7 +153,7 @@ class Loader:
     def _check_deadline(self, batch: LineBatch, error: MetastoreError) -> None:
         if time.monotonic() - self._stored_at > self._limit_s:
             text = f"lines {batch.first_line} to {batch.last_line}: {error}"
-            raise type(error)(f"{text}; run the same load again, repeating is safe") from error
+            raise type(error)(f"{text}; it is safe to run the same load again") from error
 
 
 @click.command()
@@ -159,7 +162,7 @@ class Loader:
     "--acknowledged",
     type=click.File("ab"),
     metavar="FILE",
-    help="Append each acknowledged key to FILE as a JSON line. With -, print the keys.",
+    help="Append each acknowledged key to FILE as a JSON line. Use - for standard output.",
 )
 @click.option(
     "--retry-for",
@@ -168,13 +171,13 @@ class Loader:
     default=STALL_S_MAX,
     show_default=True,
     metavar="SECONDS",
-    help="Give up if nothing could be stored for this time.",
+    help="Give up if nothing could be stored for this long.",
 )
 @click.pass_context
 def load(
     ctx: click.Context, file: IO[bytes], acknowledged: IO[bytes] | None, retry_for_s: float
 ) -> None:
-    """Store the keys and values of FILE (- for the standard input).
+    """Import keys and values from FILE, or from standard input if FILE is -.
 
     \b
     metastore load keys.jsonl
@@ -186,8 +189,8 @@ def load(
     {"key": "a", "value": "1"}
     {"key_base64": "/w==", "value_base64": "AAE="}
 
-    After an interruption, repeat the whole load. An invalid line stops the load. Lines before its
-    batch are stored.
+    If the load is interrupted, run it again from the start. An invalid line stops the load; the
+    batches before it have been stored.
     """
     started_at, size_bytes = time.monotonic(), 0
     with suppress(OSError):
@@ -213,7 +216,7 @@ def load(
 
 def _report(loader: Loader, seconds: float) -> str:
     rate = loader.keys_count / max(seconds, 0.001)
-    repeated = f", {loader.repeated_count} requests repeated" if loader.repeated_count else ""
+    repeated = f", {loader.repeated_count} requests retried" if loader.repeated_count else ""
     return (
         f"loaded {loader.keys_count} keys in {loader.batches_count} requests, "
         f"{seconds:.2f} s, {rate:.0f} keys/s{repeated}"
@@ -227,13 +230,13 @@ def _report(loader: Loader, seconds: float) -> str:
 @click.option(
     "--node",
     metavar="ADDRESS",
-    help="Print the data of this node (implies --level local and --endpoint-only).",
+    help="Read the local data of this node (implies --level local and --endpoint-only).",
 )
 @click.pass_context
 def dump(
     ctx: click.Context, prefix: str, level: Level, endpoint_only: bool, node: str | None
 ) -> None:
-    """Print keys and values as JSON lines, sorted by key. `load` reads this format.
+    """Export keys and values as JSON lines, sorted by key, in the format that `load` reads.
 
     \b
     metastore dump --prefix jobs/ > jobs.jsonl

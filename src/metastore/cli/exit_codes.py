@@ -36,6 +36,6 @@ def warn(text: object) -> None:
 
 
 def fail(text: object, code: ExitCode = ExitCode.FAILED) -> NoReturn:
-    """Prints the reason, and ends the command."""
+    """Prints the reason, and exits."""
     warn(text)
     raise click.exceptions.Exit(code)

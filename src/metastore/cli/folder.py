@@ -1,4 +1,4 @@
-"""The option `--dir`, with which commands work on a folder of `metastore.open`, and `stop`."""
+"""The `--dir` option, which points commands at a `metastore.open` folder, and `stop`."""
 
 import os
 import shlex
@@ -34,9 +34,9 @@ _LATE_IMPORTS = (
 
 
 def use_folder(ctx: click.Context, folder: Path) -> None:
-    """Makes the files of the folder the default of the commands that take such files."""
+    """Makes the folder's files the defaults for commands that take such files."""
     if (name := ctx.invoked_subcommand) in _RUN_NODES:
-        ctx.fail(f"`{name}` does not work on a folder of metastore.open; leave --dir out")
+        ctx.fail(f"`{name}` does not work on a metastore.open folder; omit --dir")
     data = {"data_dir": folder / files.DATA}
     secret = {"file": folder / files.SECRET}  # unless the node has another one; see secret.py
     ctx.default_map = {
@@ -48,11 +48,13 @@ def use_folder(ctx: click.Context, folder: Path) -> None:
 
 
 def enter_folder(ctx: click.Context, path: Path) -> Path:
-    """Makes root work inside the folder of --dir, and as its owner, until the command ends. Returns
-    the name that `path` has from now on. Does nothing for other users, or without --dir.
+    """Makes root work inside the --dir folder, as its owner, until the command finishes.
 
-    The owner can replace any file of the folder by a link at any time, so no check could protect
-    root. Relative paths keep working if the owner cannot reach the folder, or replaces it."""
+    Returns the new name of `path`. Does nothing for other users, or without --dir.
+
+    The owner can replace any file in the folder with a link at any time, so no check could protect
+    root. Relative paths keep working if the owner cannot reach the folder, or replaces it.
+    """
     folder = global_options(ctx).folder
     if folder is None or os.geteuid() != 0:
         return path
@@ -76,7 +78,7 @@ def enter_folder(ctx: click.Context, path: Path) -> Path:
 
 
 def moved(path: Path, folder: Path, inside: Path) -> Path:
-    """Returns the name of an absolute path after `folder` has got the name `inside`."""
+    """Returns the new name of an absolute path, now that `folder` is known as `inside`."""
     return inside / path.relative_to(folder) if path.is_relative_to(folder) else path
 
 
@@ -102,18 +104,20 @@ def refuse_folder(ctx: click.Context, path: Path) -> None:
     """Raises click.UsageError if a folder of `metastore.open` was given as a data directory."""
     if os.path.exists(path / files.LAST_START):
         command = f"metastore --dir {shlex.quote(str(path))} {ctx.info_name} …"
-        ctx.fail(f"{path} is a folder of metastore.open, not a data directory; run `{command}`")
+        ctx.fail(f"{path} is a metastore.open folder, not a data directory; run `{command}`")
 
 
 def folder_hint(ctx: click.Context) -> str:
-    """Returns an addition to the error of a command that has found no node at the default address,
-    if the current directory has a folder of `metastore.open`. With --dir, the addition says that
-    the folder's node is stopped. Otherwise returns ""."""
+    """Returns a hint to append to the error of a command that found no node, or "".
+
+    Without --dir, the hint points to a `metastore.open` folder in the current directory. With
+    --dir, it says that the folder's node is stopped.
+    """
     options = global_options(ctx)
     if options.reached is not None and not options.reached.is_running:
         return (
-            f"; the node of {options.folder} is stopped, and commands do not start a member of a "
-            "cluster: start a program that opens the folder"
+            f"; the node for {options.folder} is stopped, and commands do not start cluster "
+            "members: start an application that opens the folder"
         )
     is_named = options.endpoints or options.cluster or options.folder or os.getenv(URL_VARIABLE)
     with suppress(OSError):
@@ -125,12 +129,12 @@ def folder_hint(ctx: click.Context) -> str:
 
 
 def last_start(folder: Path) -> files.LastStart:
-    """Raises NodeStopped if the folder cannot be read."""
+    """Returns the folder's last start. Raises NodeStopped if the folder cannot be read."""
     try:
         return files.read_last_start(folder)
     except (OSError, ValueError) as error:
         advice = (
-            "; run the command as a user who can write it"
+            "; run the command as a user who can write to it"
             if isinstance(error, PermissionError)
             else ""
         )
@@ -148,9 +152,11 @@ def existing_folder(ctx: click.Context) -> Path:
     """Returns the folder of --dir. Raises click.UsageError if it has no store."""
     folder = global_options(ctx).folder
     if folder is None:
-        ctx.fail(f"name the folder: metastore --dir FOLDER {ctx.info_name}")
+        ctx.fail(f"specify the folder: metastore --dir FOLDER {ctx.info_name}")
     if not os.path.exists(folder / files.DATA):
-        text = f"there is no store in {folder}; a program creates it with metastore.open"
+        text = (
+            f"there is no store in {folder}; an application creates one by calling metastore.open"
+        )
         raise click.UsageError(text, ctx)
     return folder
 
@@ -158,26 +164,28 @@ def existing_folder(ctx: click.Context) -> Path:
 @click.command()
 @click.pass_context
 def stop(ctx: click.Context) -> None:
-    """Stop the node of a folder, and wait until it has ended.
+    """Stop a folder's node, and wait for it to exit.
 
     \b
     metastore --dir data stop
 
-    A node without other members stops anyway, some seconds after its last user. A member of a
-    cluster runs until this command. Stop the programs that have opened the folder first, because
-    they start the node again.
+    A single-node store stops by itself a few seconds after the last process closes it, but a
+    cluster member keeps running until you stop it. Stop the applications that use the folder first,
+    or they will restart the node.
     """
     folder = existing_folder(ctx)
     users = stop_node(folder)
     if users is None:
         _remove_sockets(ctx, folder)
-        click.echo(f"the node of {folder} does not run")
+        click.echo(f"the node for {folder} is not running")
     elif users:
-        listed = ", ".join(str(one or "one in another container") for one in users)
-        text = f"the node has stopped, but the processes that use {folder} start it again: {listed}"
+        listed = ", ".join(str(one or "a process in another container") for one in users)
+        text = (
+            f"the node has stopped, but these processes use {folder} and will restart it: {listed}"
+        )
         fail(text)
     else:
-        click.echo(f"the node of {folder} has stopped")
+        click.echo(f"the node for {folder} has stopped")
 
 
 def _remove_sockets(ctx: click.Context, folder: Path) -> None:
@@ -187,7 +195,9 @@ def _remove_sockets(ctx: click.Context, folder: Path) -> None:
     lock = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     try:
         if not file_locks.try_lock(lock):
-            raise NodeStopped(f"another process has locked {folder}, but no node answers there")
+            raise NodeStopped(
+                f"another process has locked {folder}, but no node is responding there"
+            )
         inside = enter_folder(ctx, folder)
         for name in (files.SOCKET, files.STATUS):
             (inside / name).unlink(missing_ok=True)
@@ -207,9 +217,11 @@ def check_access(folder: Path, *, writes: bool = False) -> None:
 
 
 def keep_stopped(ctx: click.Context, folder: Path) -> Path:
-    """Stops the node. Until the command ends, the programs that use the folder cannot start it.
-    The files that the command creates then get the permissions of the folder. Returns the name of
-    the folder after `enter_folder`."""
+    """Stops the node, and keeps applications from restarting it until the command finishes.
+
+    Files that the command creates then get the folder's permissions. Returns the folder's name
+    after `enter_folder`.
+    """
     check_access(folder, writes=True)
     lock = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     ctx.call_on_close(lambda: os.close(lock))
@@ -217,7 +229,9 @@ def keep_stopped(ctx: click.Context, folder: Path) -> Path:
         if stop_node(folder) is None:
             time.sleep(POLL_INTERVAL_S)
         else:
-            warn("the node was stopped; the programs that use the folder start it again later")
+            warn(
+                "the node was stopped; applications that use the folder will restart it afterwards"
+            )
     inside = enter_folder(ctx, folder)
     files.prepare_files(inside)
     ctx.call_on_close(lambda: files.correct_modes(inside))
@@ -225,7 +239,7 @@ def keep_stopped(ctx: click.Context, folder: Path) -> Path:
 
 
 def stop_node(folder: Path) -> list[int] | None:
-    """Returns the process ids of the users when the node has ended, or None if no node runs."""
+    """Stops the node, and returns its users' process IDs, or None if no node is running."""
     users = None
     # A node that is replaced at this moment ends the link without an answer.
     while users is None and (link := files.connect_or_none(folder)) is not None:
@@ -242,6 +256,6 @@ def _ask_to_stop(folder: Path, link: socket.socket) -> list[int] | None:
         while (messages := reader.read_or_none()) is not None:
             users = next((one["users"] for one in messages if "users" in one), users)
     except TimeoutError:
-        text = f"the node has not stopped within {STOP_S_MAX:g} s; see {folder / files.LOG}"
+        text = f"the node did not stop within {STOP_S_MAX:g} s; see {folder / files.LOG}"
         raise NodeStopped(text) from None
     return users

@@ -46,7 +46,7 @@ level_option = click.option(
     type=click.Choice(list(LEVELS)),
     default="linearizable",
     show_default=True,
-    help="Consistency of the read. `local` returns the data of the node that answers.",
+    help="Read consistency. `local` returns the responding node's data, which may be stale.",
 )
 previous_option = click.option("--prev", is_flag=True, help="Also print the previous value.")
 
@@ -59,11 +59,11 @@ previous_option = click.option("--prev", is_flag=True, help="Also print the prev
     type=lease_id,
     default="0",
     metavar="ID",
-    help="Attach the key to this lease. The key is deleted when the lease ends.",
+    help="Attach the key to this lease. The key is deleted when the lease expires or is revoked.",
 )
 @previous_option
-@click.option("--ignore-value", is_flag=True, help="Keep the current value. Give no VALUE.")
-@click.option("--ignore-lease", is_flag=True, help="Keep the current lease of the key.")
+@click.option("--ignore-value", is_flag=True, help="Keep the current value. VALUE must be omitted.")
+@click.option("--ignore-lease", is_flag=True, help="Keep the key's current lease.")
 @output_option
 @click.pass_context
 def put(
@@ -76,15 +76,15 @@ def put(
     ignore_lease: bool,
     output: str,
 ) -> None:
-    """Store VALUE under KEY. With - as VALUE, the command reads the value from the standard input.
+    """Store VALUE under KEY. If VALUE is -, read the value from standard input.
 
     \b
     metastore put jobs/17 running --lease 5f3a9c
     """
     if (value is None) != ignore_value:
-        raise click.UsageError("give a VALUE, or --ignore-value to keep the current one", ctx)
+        raise click.UsageError("specify a VALUE, or --ignore-value to keep the current value", ctx)
     if lease and ignore_lease:
-        raise click.UsageError("--lease and --ignore-lease exclude each other; give one", ctx)
+        raise click.UsageError("--lease and --ignore-lease are mutually exclusive", ctx)
     data = sys.stdin.buffer.read() if value == "-" else os.fsencode(value or "")
     with open_client(ctx) as client:
         result = client.put(
@@ -106,7 +106,7 @@ def put(
     "--rev",
     "revision",
     metavar="REVISION",
-    help="Read this revision of the store.  [default: the newest]",
+    help="Read at this revision.  [default: the latest]",
 )
 @number_option("--limit", metavar="N", help="Print at most N keys.  [default: all]")
 @click.option(
@@ -122,7 +122,7 @@ def put(
 @click.option("--keys-only", is_flag=True, help="Print keys without values.")
 @click.option("--count-only", is_flag=True, help="Print only the number of keys.")
 @output_option
-@click.option("--raw", is_flag=True, help="Print the exact bytes of the value of one key.")
+@click.option("--raw", is_flag=True, help="Print the raw bytes of a single key's value.")
 @level_option
 @click.pass_context
 def get(
@@ -140,17 +140,21 @@ def get(
     raw: bool,
     level: Level,
 ) -> None:
-    """Print the value of KEY. For several keys, each line has the key, a tab and the value.
+    """Print the value of KEY. For several keys, print one key and value per line, separated by a
+    tab.
 
     \b
     metastore get jobs/17
     metastore get jobs/ --prefix --sort-by mod --order descend --limit 10
 
-    With -o json, each key has one line, as in `dump`, with its version, revisions and lease.
+    With -o json, each key is printed on one line, as in `dump`, with its version, revisions and
+    lease.
     """
     start, end = range_of(ctx, key, is_prefix, range_end)
     if raw and (end or keys_only or count_only or output != TABLE):
-        raise click.UsageError("--raw prints one value; it excludes the other formats", ctx)
+        raise click.UsageError(
+            "--raw prints a single value, and cannot be combined with other formats", ctx
+        )
     options: dict[str, Any] = {"revision": revision, "level": level, "keys_only": keys_only}
     found_count = 0
     with open_client(ctx) as client:
@@ -177,7 +181,7 @@ def get(
             else:
                 write_line(pair_line(item) if end else item.value)
     if not found_count:
-        fail(f"nothing is stored under {key!r}")
+        fail(f"key {key!r} not found")
 
 
 @click.command("del")
@@ -211,7 +215,7 @@ def delete(
     "--rev",
     "revision",
     metavar="REVISION",
-    help="Start with the changes of this revision.  [default: new changes]",
+    help="Start at this revision.  [default: only new changes]",
 )
 @click.option("--prev", is_flag=True, help="Also print the previous value.")
 @stream_option
@@ -219,7 +223,7 @@ def delete(
     "--count",
     type=click.IntRange(min=1),
     metavar="N",
-    help="End after N changes.  [default: no limit]",
+    help="Exit after N changes.  [default: no limit]",
 )
 @click.pass_context
 def watch(
@@ -232,13 +236,14 @@ def watch(
     output: str,
     count: int | None,
 ) -> None:
-    """Print every change of KEY: "put" or "delete", the key and the value, separated by tabs.
+    """Print every change to KEY: "put" or "delete", the key and the value, separated by tabs.
 
     \b
     metastore watch jobs/ --prefix -o json
 
-    The watch continues until Ctrl-C, or for N changes. If its node fails, it continues at another
-    node, without missing or repeated changes. It exits with 1 if the next changes were compacted.
+    The watch runs until you press Ctrl-C, or until N changes have been printed. If its node fails,
+    it resumes on another node without missing or repeating any change. It exits with 1 if the next
+    changes have been compacted.
     """
     outages = logging.StreamHandler()  # otherwise an outage would look like a time without changes
     outages.setFormatter(logging.Formatter("metastore: %(message)s"))

@@ -36,7 +36,8 @@ Result = TypeVar("Result")
 
 @click.group()
 def lease() -> None:
-    """Grant, renew, show and revoke leases. When a lease ends, its keys are deleted.
+    """Grant, renew, show and revoke leases. When a lease expires or is revoked, its keys are
+    deleted.
 
     \b
     id=$(metastore lease grant 60)
@@ -52,13 +53,13 @@ def lease() -> None:
     "lease_id",
     type=to_lease_id,
     default="0",
-    help="The id of the lease, in hexadecimal.  [default: the cluster chooses]",
+    help="The lease ID, in hexadecimal.  [default: chosen by the cluster]",
     metavar="ID",
 )
 @output_option
 @click.pass_context
 def grant(ctx: click.Context, ttl_s: int, lease_id: int, output: str) -> None:
-    """Create a lease of TTL seconds, and print its id.
+    """Create a lease with a time to live of TTL seconds, and print its ID.
 
     \b
     metastore lease grant 60
@@ -68,7 +69,7 @@ def grant(ctx: click.Context, ttl_s: int, lease_id: int, output: str) -> None:
     document = {"lease": f"{granted.id:x}", "granted_ttl_s": granted.ttl_s}
     write_result(output, document, [b"%x" % granted.id])
     if granted.ttl_s != ttl_s:
-        warn(f"granted with {granted.ttl_s} s")
+        warn(f"granted with a TTL of {granted.ttl_s} s")
 
 
 @lease.command()
@@ -87,16 +88,17 @@ def revoke(ctx: click.Context, lease_id: int) -> None:
 
 @lease.command("keep-alive")
 @click.argument("lease_id", metavar="ID", type=to_lease_id)
-@click.option("--once", is_flag=True, help="Renew the lease once.")
+@click.option("--once", is_flag=True, help="Renew the lease once, and exit.")
 @stream_option
 @click.pass_context
 def keep_alive(ctx: click.Context, lease_id: int, once: bool, output: str) -> None:
-    """Renew a lease until Ctrl-C. Print its time to live after every renewal.
+    """Renew a lease until you press Ctrl-C, printing its time to live after each renewal.
 
     \b
     metastore lease keep-alive 5f3a9c
 
-    Exits with 1 if the lease has expired. Without a cluster, the command tries again.
+    Exits with 1 if the lease has expired. If the cluster is unavailable, the command keeps
+    retrying.
     """
     with until_interrupted(), while_read(), open_client(ctx) as client:
         while True:
@@ -105,11 +107,11 @@ def keep_alive(ctx: click.Context, lease_id: int, once: bool, output: str) -> No
             except Unavailable as error:
                 if once:
                     raise
-                warn(f"{error}; trying again")
+                warn(f"{error}; retrying")
                 time.sleep(RETRY_S)
                 continue
             if renewed.ttl_s <= 0:
-                fail(f"there is no lease {lease_id:x}; it has ended")
+                fail(f"lease {lease_id:x} not found; it has expired or was revoked")
             if output == JSON:
                 write_item({"lease": f"{lease_id:x}", "ttl_s": renewed.ttl_s})
             else:
@@ -121,11 +123,11 @@ def keep_alive(ctx: click.Context, lease_id: int, once: bool, output: str) -> No
 
 @lease.command()
 @click.argument("lease_id", metavar="ID", type=to_lease_id)
-@click.option("--keys", is_flag=True, help="Also print the keys of the lease.")
+@click.option("--keys", is_flag=True, help="Also print the keys attached to the lease.")
 @output_option
 @click.pass_context
 def ttl(ctx: click.Context, lease_id: int, keys: bool, output: str) -> None:
-    """Print the remaining time of a lease. Print its granted time as well, both in seconds.
+    """Print a lease's remaining and granted time to live, in seconds.
 
     \b
     metastore lease ttl 5f3a9c --keys
@@ -133,7 +135,7 @@ def ttl(ctx: click.Context, lease_id: int, keys: bool, output: str) -> None:
     with open_client(ctx) as client:
         found = client.time_to_live(lease_id, keys=keys)
     if found.ttl_s < 0:
-        fail(f"there is no lease {lease_id:x}; it has ended")
+        fail(f"lease {lease_id:x} not found; it has expired or was revoked")
     times = {"ttl_s": found.ttl_s, "granted_ttl_s": found.granted_ttl_s}
     listed = {"keys": [encode_field("key", key) for key in found.keys]} if keys else {}
     line = b"%x %d of %d" % (lease_id, found.ttl_s, found.granted_ttl_s)
@@ -144,7 +146,7 @@ def ttl(ctx: click.Context, lease_id: int, keys: bool, output: str) -> None:
 @output_option
 @click.pass_context
 def list_(ctx: click.Context, output: str) -> None:
-    """Print the id of every lease.
+    """Print the ID of every lease.
 
     \b
     metastore lease list

@@ -1,6 +1,6 @@
-"""The `metastore` command: its subcommands and the handling of errors.
+"""The `metastore` command: its subcommands and error handling.
 
-A subcommand is imported only when it is used. Therefore --help is fast, and a command such as `get`
+Subcommands are imported only when they are used, so --help is fast, and a command such as `get`
 does not import the node.
 """
 
@@ -32,52 +32,52 @@ SECTIONS = {
         "local": ("local.command:local", "Start a cluster on this machine, for development."),
         "jobs": (
             "activity.jobs:jobs",
-            "Show the jobs and their results; run, pause or remove one.",
+            "List jobs and their results; run, pause or remove a job.",
         ),
-        "queues": ("activity.queues:queues", "Show the queues; requeue or discard dead letters."),
-        "locks": ("activity.locks:locks", "Show who holds each lock, and who waits."),
+        "queues": ("activity.queues:queues", "List queues; requeue or discard dead letters."),
+        "locks": ("activity.locks:locks", "Show who holds each lock, and who is waiting."),
         "dashboard": ("cluster.dashboard:dashboard", "Show keys, jobs and nodes in a browser."),
-        "stop": ("folder:stop", "Stop the node of a folder (--dir)."),
+        "stop": ("folder:stop", "Stop a folder's node (see --dir)."),
     },
     "Keys": {
         "get": ("keys:get", "Print the value of a key, or of many keys."),
         "put": ("keys:put", "Store a value under a key."),
         "del": ("keys:delete", "Delete a key, or all keys with a prefix."),
         "watch": ("keys:watch", "Print changes as they happen."),
-        "txn": ("txn:txn", "Change several keys at one revision if conditions are true."),
-        "load": ("bulk:load", "Store keys and values from a file of JSON lines."),
-        "dump": ("bulk:dump", "Print keys and values as JSON lines."),
+        "txn": ("txn:txn", "Run a conditional transaction on several keys."),
+        "load": ("bulk:load", "Import keys and values from JSON lines."),
+        "dump": ("bulk:dump", "Export keys and values as JSON lines."),
     },
     "Locks and leases": {
-        "lock": ("lock:lock", "Run a command while a lock is held."),
-        "elect": ("lock:elect", "Stand for an election, or watch one."),
+        "lock": ("lock:lock", "Run a command while holding a lock."),
+        "elect": ("lock:elect", "Campaign in an election, or observe one."),
         "lease": ("leases:lease", "Grant, renew, show and revoke leases."),
     },
     "Run a cluster": {
         "serve": ("serve:serve", "Run one node of a cluster."),
         "member": ("cluster.member:member", "Show and change the members of the cluster."),
-        "transfer": ("cluster.member:transfer", "Transfer the leadership to another node."),
-        "secret": ("cluster.secret:secret", "Create or rotate the secret of a cluster."),
-        "token": ("cluster.tokens:token", "Create, list and revoke the tokens of programs."),
-        "compact": ("cluster.check:compact", "Delete old versions from before a revision."),
+        "transfer": ("cluster.member:transfer", "Transfer leadership to another node."),
+        "secret": ("cluster.secret:secret", "Create or rotate a cluster's secret."),
+        "token": ("cluster.tokens:token", "Create, list and revoke application tokens."),
+        "compact": ("cluster.check:compact", "Discard the history before a revision."),
     },
     "Check a cluster": {
         "status": ("cluster.status:status", "Show every node, and whether the cluster is healthy."),
-        "doctor": ("doctor.command:doctor", "Find problems, and show what to do."),
+        "doctor": ("doctor.command:doctor", "Diagnose problems, and suggest fixes."),
         "ready": ("ready:ready", "Check whether the node on this machine has caught up."),
         "check": ("cluster.check:check", "Compare the data of all replicas."),
         "inspect": (
             "offline.inspection:inspect",
-            "Show or verify the data of a stopped node, or a backup.",
+            "Inspect or verify a stopped node's data, or a backup.",
         ),
     },
     "Backup and recovery": {
-        "backup": ("cluster.backup:backup", "Save all data of a running cluster to a file."),
+        "backup": ("cluster.backup:backup", "Back up a running cluster to a file."),
         "restore": ("offline.restore:restore", "Create a member of a new cluster from a backup."),
-        "recover": ("offline.restore:recover", "Continue with one node if a majority is lost."),
+        "recover": ("offline.restore:recover", "Recover from a lost majority, using one node."),
     },
-    "In place of etcd": {
-        "etcd": ("etcd.etcd:etcd", "Run a node with the flags of etcd."),
+    "Replace etcd": {
+        "etcd": ("etcd.etcd:etcd", "Run a node with etcd's flags."),
         "gateway": ("etcd.gateway:gateway", "Serve the etcd API for a node that runs elsewhere."),
         "convert": ("etcd.convert:convert", "Convert a backup to an etcd snapshot."),
     },
@@ -99,7 +99,7 @@ class LazyGroup(click.Group):
         return command
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
-        """Completes names without an import of the subcommands, because a shell waits for this."""
+        """Completes names without importing the subcommands, because the shell is waiting."""
         found = [
             CompletionItem(name, help=summary)
             for name, (_, summary) in SUBCOMMANDS.items()
@@ -157,14 +157,14 @@ class LazyGroup(click.Group):
 
 def _finite(_: click.Context, __: click.Parameter, value: float) -> float:
     if not math.isfinite(value):
-        raise click.BadParameter(f"{value} is not a number of seconds")
+        raise click.BadParameter(f"{value} is not a finite number of seconds")
     return value
 
 
 @click.group(
     cls=LazyGroup,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 120},
-    epilog="Exit codes: 0 done, 1 not found or refused, 2 wrong usage, 3 the cluster is "
+    epilog="Exit codes: 0 success, 1 not found or refused, 2 usage error, 3 the cluster is "
     "unavailable (nothing was changed), 4 outcome unknown (a write may or may not have "
     "been applied).",
 )
@@ -174,29 +174,29 @@ def _finite(_: click.Context, __: click.Parameter, value: float) -> float:
     multiple=True,
     envvar="METASTORE_ENDPOINTS",
     metavar="ADDRESS[,ADDRESS…]",
-    help="Addresses of some nodes, as HOST or HOST:PORT. Repeatable. [env METASTORE_ENDPOINTS; "
-    "default: the addresses in ./cluster.json, or 127.0.0.1:7001]",
+    help="Addresses of one or more nodes, as HOST or HOST:PORT. Repeatable. [env "
+    "METASTORE_ENDPOINTS; default: the addresses in ./cluster.json, or 127.0.0.1:7001]",
 )
 @click.option(
     "--cluster",
     metavar="DIR",
     type=click.Path(exists=True),
-    help="Read the addresses from DIR/cluster.json, which the launcher of a local cluster writes.",
+    help="Read the addresses from DIR/cluster.json, which `metastore local` writes.",
 )
 @click.option(
     "--dir",
     "folder",
     metavar="FOLDER",
     type=click.Path(file_okay=False, readable=False),
-    help="Work on the store that programs open with metastore.open(FOLDER).",
+    help="Use the store that applications open with metastore.open(FOLDER).",
 )
 @click.option(
     "--secret-file",
     envvar="METASTORE_SECRET_FILE",
     metavar="PATH",
-    help="The secret of the cluster, for the administrator. Other users set METASTORE_URL to their "
-    "URL, which also contains the addresses. [env METASTORE_SECRET_FILE; default: the file named "
-    "in cluster.json]",
+    help="The cluster's secret file, for administrators. Other users set METASTORE_URL to their "
+    "token URL, which includes the addresses. [env METASTORE_SECRET_FILE; default: the file "
+    "named in cluster.json]",
 )
 @click.option(
     "--timeout",
@@ -206,7 +206,7 @@ def _finite(_: click.Context, __: click.Parameter, value: float) -> float:
     default=5.0,
     show_default=True,
     metavar="SECONDS",
-    help="Time limit for a request.",
+    help="Timeout for each request.",
 )
 @click.pass_context
 def cli(
@@ -226,7 +226,7 @@ def cli(
     ctx.obj = GlobalOptions(endpoints, cluster, path, secret_file, timeout_s)
     if path is not None:
         if cluster or ctx.get_parameter_source("endpoints") is ParameterSource.COMMANDLINE:
-            ctx.fail("--dir names the store already; leave --cluster and --endpoints out")
+            ctx.fail("--dir cannot be combined with --cluster or --endpoints")
         use_folder(ctx, path)
 
 

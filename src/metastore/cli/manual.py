@@ -1,9 +1,9 @@
-"""Creates the manual page metastore(1) from the help texts of all commands.
+"""Generates the manual page metastore(1) from the help texts of all commands.
 
     python -m metastore.cli.manual > docs/metastore.1
 
-A test checks that the committed page is up to date. Packages install it in share/man/man1. The page
-is written in man(7), the language of the program `man`.
+A test checks that the committed page is up to date. Packages install it in share/man/man1. The
+output is in man(7) format.
 """
 
 import inspect
@@ -32,7 +32,10 @@ def page() -> str:
     lines += [".SH OPTIONS", *_options(cli, context), ".SH COMMANDS"]
     for name in cli.list_commands(context):
         lines += _command(name, cli.get_command(context, name), context)
-    lines += [".SH SEE ALSO", "The documentation: docs/README.md in the sources."]
+    lines += [
+        ".SH SEE ALSO",
+        "The full documentation starts at docs/README.md in the source distribution.",
+    ]
     return "\n".join(lines) + "\n"
 
 

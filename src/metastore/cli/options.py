@@ -8,8 +8,8 @@ import click
 
 @dataclass(frozen=True)
 class ReachedFolder:
-    """How commands reach the store of --dir. `endpoints` has only the path of the folder while its
-    node runs. `address` and `secret_file` are those of the node, or "" if it has none."""
+    """How commands reach the --dir store. While the folder's node is running, `endpoints` contains
+    only the folder's path. `address` and `secret_file` are the node's, or "" if it has none."""
 
     is_running: bool
     endpoints: list[str]

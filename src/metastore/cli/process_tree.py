@@ -1,10 +1,10 @@
-"""Stops the command of `metastore lock` with its descendants, even if `metastore` was killed.
+"""Stops the command run by `metastore lock`, and its descendants, even if `metastore` was killed.
 
-The command stays in the process group of its caller, so that it can use the terminal. Its
-descendants are therefore found by their parents.
+The command stays in its caller's process group so that it can use the terminal. Its descendants are
+therefore found by walking the process tree.
 
-As a program, this module is the *guard*. It reads a process id from its standard input, and stops
-that process when the input ends. The kernel ends the input when `metastore` ends in any way.
+When run as a script, this module is the *guard*. It reads a process ID from standard input, and
+stops that process when the input closes. The kernel closes it however `metastore` exits.
 """
 
 import os
@@ -52,8 +52,8 @@ def tree_of(process_id: int) -> list[psutil.Process]:
 
 
 def stop_tree(tree: list[psutil.Process], stop_s: float) -> None:
-    """Sends SIGTERM to the processes and their descendants, and SIGKILL to those that still run
-    after `stop_s` seconds. Returns when all have ended or received SIGKILL."""
+    """Sends SIGTERM to the processes and their descendants, then SIGKILL to any that are still
+    running after `stop_s` seconds. Returns when all have exited or been sent SIGKILL."""
     deadline = time.monotonic() + stop_s
     tree = _running_with_descendants(tree)
     _send(tree, psutil.Process.terminate)

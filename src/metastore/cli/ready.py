@@ -1,7 +1,7 @@
-"""`metastore ready` asks one node whether it has caught up with its cluster.
+"""`metastore ready` checks whether one node has caught up with its cluster.
 
-Containers and scripts run this command on the machine of the node. The command takes the settings
-of the node, so it needs no options of its own.
+Containers and scripts run it on the node's machine. It reads the node's settings, so it needs no
+options of its own.
 """
 
 import os
@@ -33,12 +33,12 @@ def ready(ctx: click.Context, /, **flags: Any) -> None:
     \b
     metastore ready --config /etc/metastore/metastore.toml
 
-    Takes the settings of the node from the same options, file and METASTORE_* variables as
-    `serve`, or from the folder of --dir.
+    The node's settings are read from the same options, file and METASTORE_* variables as for
+    `serve`, or from the --dir folder. In a rolling restart, wait until this command succeeds before
+    you stop the next node.
 
-    In a rolling restart, wait until this command succeeds before you stop the next node.
-    Exit codes: 0 ready; 1 the node runs, but is not ready; 2 wrong settings; 3 the node does not
-    answer.
+    Exit codes: 0 ready; 1 the node is running but not ready; 2 invalid settings; 3 the node did not
+    respond.
     """
     address, security, node_id = _find_node(ctx, flags)
     limit_s = global_options(ctx).timeout_s
@@ -48,7 +48,7 @@ def ready(ctx: click.Context, /, **flags: Any) -> None:
     if "error" in answer:
         fail(f"{name} at {address}: {answer['error']['message']}", ExitCode.UNAVAILABLE)
     if answer.get("waits_for"):
-        fail(f"{name} waits for {answer['waits_for']}")
+        fail(f"{name} is waiting for {answer['waits_for']}")
     # An alarm must not stop a rolling restart, which may be the repair: it raises the quota.
     if why_unhealthy(answer, ALL_ALARMS):
         for finding in judge_node(answer).findings:
@@ -57,7 +57,7 @@ def ready(ctx: click.Context, /, **flags: Any) -> None:
     # Only a warning for the cluster, but the clients of this gateway must find another one.
     if trouble := [one for one in judge_node(answer).findings if _is_broken_gateway(one)]:
         fail(trouble[0])
-    click.echo(f"{name} is ready; node {answer['leader_id']} leads")
+    click.echo(f"{name} is ready; node {answer['leader_id']} is the leader")
 
 
 def _is_broken_gateway(finding: Finding) -> bool:

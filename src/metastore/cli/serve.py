@@ -17,8 +17,8 @@ def serve(ctx: click.Context, /, **flags: Any) -> None:
     metastore serve --data-dir ./node-1
     metastore serve --config /etc/metastore.toml
 
-    Each setting can be in the file, in a variable METASTORE_NAME, or a flag. Flags take precedence
-    over variables, and variables over the file. `metastore doctor` checks the settings before the
-    start.
+    Each setting can be given as a flag, as a METASTORE_* environment variable, or in the settings
+    file, in that order of precedence. Use `metastore doctor` to check the settings before you start
+    the node.
     """
     ctx.exit(process.run(flags))

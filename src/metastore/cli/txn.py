@@ -1,7 +1,7 @@
-"""`metastore txn` runs several operations at one revision if its conditions hold.
+"""`metastore txn` runs several operations atomically if its conditions hold.
 
-Conditions and operations are split into words as in a shell, so that quoted text stays together.
-The parsers raise click.UsageError with the valid forms.
+Conditions and operations are split into words as in a shell, so quoted text stays together. The
+parsers raise click.UsageError with a description of the valid forms.
 """
 
 import os
@@ -69,7 +69,9 @@ def parse_lines(text: str) -> Transaction:
             elif word in branches:
                 branches[word].append(parse_operation(rest))
             else:
-                raise click.UsageError(f"begins with {word!r}; lines begin with if, then or else")
+                raise click.UsageError(
+                    f"expected if, then or else at the start of the line, not {word!r}"
+                )
         except click.UsageError as error:
             raise click.UsageError(f"line {number}: {error}") from None
     return found
@@ -79,7 +81,7 @@ def parse_condition(text: str) -> Comparison:
     """Returns the comparison for a condition."""
     words = _split(text)
     if len(words) != 4 or words[0] not in _SUBJECTS or words[2] not in _COMPARISONS:
-        raise click.UsageError(f"{text!r} is not a condition; write {CONDITION_FORM}")
+        raise click.UsageError(f"{text!r} is not a condition; expected {CONDITION_FORM}")
     name, key, comparison, operand = words
     subject = _SUBJECTS[name](os.fsencode(key))
     return _COMPARISONS[comparison](subject, _parse_operand(name, operand))
@@ -100,7 +102,7 @@ def parse_operation(text: str) -> Operation:
             return ops.delete(os.fsencode(key))
         case ["del", key, "--prefix"]:
             return ops.delete(*prefix_range(os.fsencode(key)))
-    raise click.UsageError(f"{text!r} is not an operation; write {OPERATION_FORM}")
+    raise click.UsageError(f"{text!r} is not an operation; expected {OPERATION_FORM}")
 
 
 def _split(text: str) -> list[str]:
@@ -118,7 +120,9 @@ def _parse_operand(name: str, text: str) -> bytes | int:
     try:
         return int(text)
     except ValueError:
-        raise click.UsageError(f"{text!r} is not a number; a {name} is compared with one") from None
+        raise click.UsageError(
+            f"{text!r} is not a number; {name} must be compared with a number"
+        ) from None
 
 
 @click.command()
@@ -127,20 +131,20 @@ def _parse_operand(name: str, text: str) -> bytes | int:
     "conditions",
     multiple=True,
     metavar="CONDITION",
-    help="A condition, see above. Repeatable.",
+    help="A condition, as described above. Repeatable.",
 )
 @click.option(
     "--then",
     multiple=True,
     metavar="OPERATION",
-    help="An operation for the case that all conditions are true. Repeatable.",
+    help="An operation to run if all conditions are true. Repeatable.",
 )
 @click.option(
     "--else",
     "otherwise",
     multiple=True,
     metavar="OPERATION",
-    help="An operation for the case that a condition is false. Repeatable.",
+    help="An operation to run if any condition is false. Repeatable.",
 )
 @output_option
 @click.pass_context
@@ -151,8 +155,8 @@ def txn(
     otherwise: tuple[str, ...],
     output: str,
 ) -> None:
-    """Carry out every --then if every --if is true, otherwise every --else. All changes have one
-    revision.
+    """Run the --then operations if every --if is true, and the --else operations otherwise. All
+    changes are applied atomically, at one revision.
 
     \b
     metastore txn --if 'value jobs/17 = waiting' \\
@@ -170,8 +174,8 @@ def txn(
     \b
     put KEY VALUE [--lease ID]    get KEY [--prefix]    del KEY [--prefix]
 
-    Quote texts with spaces. Without options, the command reads the standard input. Each line begins
-    with if, then or else.
+    Quote values that contain spaces. Without options, the command reads the transaction from
+    standard input, where each line starts with if, then or else.
 
     The command prints "succeeded" or "failed" and the result of each operation. It exits with 1 if
     a condition was false.
@@ -185,7 +189,7 @@ def txn(
     else:
         transaction = parse_lines(sys.stdin.buffer.read().decode(errors="surrogateescape"))
     if not (transaction.then or transaction.otherwise):
-        ctx.fail("the transaction does nothing; give a --then or an --else")
+        ctx.fail("the transaction is empty; specify --then or --else")
     with open_client(ctx) as client:
         result = client.txn(transaction.conditions, transaction.then, transaction.otherwise)
     head = {"succeeded": result.succeeded, "revision": result.revision}

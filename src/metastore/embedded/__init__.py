@@ -1,14 +1,14 @@
-"""`metastore.open(folder)`: the processes of a program share one node, which starts when needed.
+"""`metastore.open(folder)`: an application's processes share one node, which starts on demand.
 
-opening      the function `open`; it decides between a folder and a cluster that runs elsewhere
+opening      the `open` function, which chooses between a folder and a remote cluster
 aio          the same for asyncio
-attachment   the link of one process to the node of a folder; starts the node, and restarts it
-files        the files of a folder, and the control messages on its socket
-permissions  who may use a folder, and the modes of the files in it
-launcher     the start of the node's process: takes the lock, or takes over from the running node
-host         runs the node with the settings of the folder, and reports its failure
-control      the thread of that process that accepts connections, and watches the users
+attachment   one process's link to the folder's node; starts and restarts the node
+files        the files in a folder, and the control messages on its socket
+permissions  who may use a folder, and the modes of its files
+launcher     entry point of the node process: takes the lock, or takes over from the running node
+host         runs the node with the folder's settings, and reports failures
+control      the thread in the node process that accepts connections and monitors the users
 
-The first three run in the program, and the last three in the process of the node.
-docs/decisions/0025 has the reasons.
+The first three modules run in the application, and the last three in the node process. See
+docs/decisions/0025 for the rationale.
 """

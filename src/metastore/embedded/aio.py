@@ -1,4 +1,4 @@
-"""`metastore.aio.open` returns an asyncio client of the store in a folder."""
+"""`metastore.aio.open` returns an asyncio client for the store in a folder."""
 
 import os
 from collections.abc import Sequence
@@ -20,11 +20,13 @@ def open(
     engine: Literal["memory", "rocksdb"] | None = None,
     timeout_s: float = TIMEOUT_S,
 ) -> Client:
-    """Returns an asyncio client of the store in `folder`. The arguments and the errors are those of
-    `metastore.open`.
+    """Returns an asyncio client for the store in `folder`.
 
-    Call it when the program starts, at the top of a module or with `async with`. It needs no event
-    loop. If it must start the node, it blocks until the node listens, usually for half a second.
+    Takes the same arguments and raises the same errors as `metastore.open`.
+
+    Call it at application startup, either at module level or with `async with`. It does not need a
+    running event loop. If it has to start the node, it blocks until the node is listening, which
+    usually takes half a second.
     """
     check_default_timeout(timeout_s)
     target, environment = reach(

@@ -1,10 +1,10 @@
-"""The link of one process to the node of a folder. It starts the node, and starts it again.
+"""One process's link to the node of a folder. Starts the node, and restarts it when it exits.
 
-Requests use other connections to the same socket. The link shows the node who uses the folder,
-and it shows the user when the node ends. A thread waits for this end, so a member of a cluster
-comes back even if the client talks only to other nodes.
+Requests use separate connections to the same socket. The link tells the node who is using the
+folder, and tells the user when the node exits. A thread waits for that, so a cluster member is
+restarted even if the client only talks to other nodes.
 
-Only this module starts a node, and always with the interpreter of its own process.
+This is the only module that starts a node, and it always uses the current interpreter.
 """
 
 import json
@@ -47,13 +47,14 @@ _PASSED_VARIABLES = ("PATH", "LANG", "LC_", "TZ", "PYTHON", "LD_LIBRARY_PATH")
 
 
 class Attachment(ForkAware):
-    """Makes this process a user of the folder, until `close`. Returns when the node listens.
+    """Registers this process as a user of the folder until `close` is called.
 
-    Any thread can use the object. A forked process attaches at its first use. Raises
-    SettingsInvalid, BindFailed or NodeStopped.
+    The constructor returns once the node is listening, or raises SettingsInvalid, BindFailed or
+    NodeStopped. The object is thread-safe, and a forked process attaches on first use.
 
-    Without `may_replace`, a running node with the right settings always stays. `wait_s` limits the
-    wait for an answer of the node, and is START_S_MAX by default."""
+    Unless `may_replace` is set, a running node with matching settings is never replaced. `wait_s`
+    limits the wait for the node's reply, and defaults to START_S_MAX.
+    """
 
     address: str  # "" if the node has none; it can have another one after a restart
     secret_file: str  # "" if the node has none
@@ -91,17 +92,17 @@ class Attachment(ForkAware):
             self._keep_attached(None)
 
     def problem(self) -> str:
-        """Returns why the node does not run, or "". A node that has failed is then tried again."""
+        """Returns why the node is not running, or "". Also retries a node that has failed."""
         self._follow_fork()
         # Since a fork, the folder may have got a node that this process must not use.
         if not self._has_tried.wait(FORK_S_MAX):
-            return f"the node of {self.folder} is starting"
+            return f"the node for {self.folder} is starting"
         if problem := self._problem:
             self._is_needed.set()
         return problem
 
     def end_with_process(self, lease: LeaseState) -> None:
-        """Asks the node to revoke the lease when this process has ended."""
+        """Tells the node to revoke the lease when this process exits."""
         self._follow_fork()
         with self._lock:
             self._leases.add(lease)
@@ -114,7 +115,7 @@ class Attachment(ForkAware):
             files.send(link, "leases", ids=[lease.id for lease in self._leases])
 
     def close(self) -> None:
-        """Never blocks, so a finalizer can call this method."""
+        """Detaches without blocking, so that a finalizer can call this method."""
         self._is_closed = True
         if os.getpid() == self._process_id:
             self._is_needed.set()
@@ -131,30 +132,30 @@ class Attachment(ForkAware):
             raise SettingsInvalid(f"the folder {self.folder} {error}") from None
         except TimeoutError:
             raise NodeStopped(
-                f"the node of {self.folder} did not answer within {self._launcher.wait_s:g} s. Its "
-                "process or container may be paused, its disk may hang, or it may still be "
-                f"starting; see {self.folder / files.LOG}"
+                f"the node for {self.folder} did not respond within {self._launcher.wait_s:g} s. "
+                "It may still be starting, its process or container may be paused, or its disk "
+                f"may be hanging; see {self.folder / files.LOG}"
             ) from None
         except (OSError, ValueError, KeyError, TypeError) as error:
             if not os.path.lexists(self.folder) and isinstance(error, FileNotFoundError):
-                text = f"the folder {self.folder} was moved or deleted; restart the program"
-                raise NodeStopped(f"{text}, or put a folder there") from None
+                text = f"the folder {self.folder} was moved or deleted; restart the application"
+                raise NodeStopped(f"{text}, or put a folder at that path") from None
             raise NodeStopped(f"cannot use the folder {self.folder}: {error}") from None
         if link is not None:
             return link
         log = self.folder / files.LOG
-        text = f"the node of {self.folder} ends at each start; see {log}"
+        text = f"the node for {self.folder} exits every time it is started; see {log}"
         with suppress(OSError, IndexError):
             last_line = files.read_end(log).splitlines()[-1].decode(errors="replace")
             text += f", which ends with: {last_line}"
         raise NodeStopped(text)
 
     def _link_or_none(self, start: files.Start) -> socket.socket | None:
-        """Returns an attached link, or None if each node has ended without an answer."""
+        """Returns an attached link, or None if every node exited without replying."""
         may_wait = True
         for _ in range(ATTEMPTS_MAX):
             if self._is_closed:  # while the thread waited for a node that has ended again
-                raise NodeStopped(f"the client of {self.folder} is closed")
+                raise NodeStopped(f"the client for {self.folder} is closed")
             if (link := _connect_or_none(self._launcher, start)) is None:
                 continue
             with ExitStack() as undo:
@@ -186,7 +187,10 @@ class Attachment(ForkAware):
         except MetastoreError as error:
             if has_other_settings:
                 raise
-            LOG.warning("the node continues, because this process cannot run one: %s", error)
+            LOG.warning(
+                "keeping the running node, because this process cannot start a replacement: %s",
+                error,
+            )
             return start._replace(version="", host="")
         return start
 
@@ -247,7 +251,7 @@ class Attachment(ForkAware):
 
     def _wait_for_end(self, link: socket.socket) -> str:
         """Returns the cause, as far as the node has reported one."""
-        problem = f"the node of {self.folder} has ended, and is started again"
+        problem = f"the node for {self.folder} exited and is being restarted"
         reader = files.Reader(link)
         with suppress(OSError, ValueError, KeyError, TypeError):
             while (messages := reader.read_or_none()) is not None:
@@ -259,7 +263,7 @@ class Attachment(ForkAware):
 
 def _error_of(folder: Path, failure: files.Message) -> MetastoreError:
     error = _ERRORS.get(failure["error"], NodeStopped)
-    return error(f"the node of {folder} cannot run: {failure['text']}")
+    return error(f"the node for {folder} cannot run: {failure['text']}")
 
 
 def _own_host(answer: files.Message) -> str:
@@ -273,7 +277,7 @@ def _own_host(answer: files.Message) -> str:
 
 
 def _ask_or_none(link: socket.socket, start: files.Start, wait_s: float) -> files.Message | None:
-    """Returns the answer to `attach`, or None if the node has ended without one."""
+    """Returns the reply to `attach`, or None if the node exited without replying."""
     link.settimeout(wait_s)
     files.send(link, "attach", start=start._asdict())
     reader = files.Reader(link)
@@ -324,7 +328,7 @@ def _turn(folder: Path) -> Iterator[bool]:
 
 
 class Launcher:
-    """Starts nodes with the interpreter and the `sys.path` of this process; see launcher.py."""
+    """Starts nodes with this process's interpreter and `sys.path`; see launcher.py."""
 
     def __init__(self, folder: Path, wait_s: float) -> None:
         self.folder = folder
@@ -335,11 +339,12 @@ class Launcher:
 
     def check_folder(self) -> None:
         """Raises UnsafeFolder or another OSError if the path now leads to another user's store,
-        which must not get the settings that the former store has reported."""
+        which must not receive the settings that the previous store reported."""
         self._owner = permissions.check_same(self.folder, self._owner)
 
     def run(self, start: files.Start, *, replaces: bool = False) -> files.Message | None:
-        """Returns None when a node listens, or else the failure. Raises NodeStopped or OSError."""
+        """Returns None once a node is listening, or else the failure. Raises NodeStopped or
+        OSError."""
         self._check_python()
         self.check_folder()
         user = permissions.node_user(self.folder)
@@ -365,20 +370,22 @@ class Launcher:
             return files.decode(lines[-1])
         # The exit code is lost in a program that ignores or handles SIGCHLD.
         if process.returncode or (lines and not (self.folder / files.SOCKET).exists()):
-            ending = f"{self._python} ended with {process.returncode}"
+            ending = f"{self._python} exited with code {process.returncode}"
             reason = lines[-1].decode(errors="replace") if lines else ending
-            raise NodeStopped(f"the node of {self.folder} cannot start: {reason}")
+            raise NodeStopped(f"the node for {self.folder} cannot start: {reason}")
         return None
 
     def _check_python(self) -> None:
         if not self._python:
             raise NodeStopped(
-                "a frozen program (PyInstaller, cx_Freeze) has no Python to start the node of "
-                f"{self.folder}; run `metastore serve` beside it, and set METASTORE_URL"
+                "a frozen application (PyInstaller, cx_Freeze) has no Python interpreter to "
+                f"start the node for {self.folder}; run `metastore serve` separately and set "
+                "METASTORE_URL"
             )
         if not os.path.exists(self._python):
             raise NodeStopped(
-                f"cannot start the node, because {self._python} is gone; restart the program"
+                f"cannot start the node, because {self._python} no longer exists; restart the "
+                "application"
             )
 
     def _variables(self, launch: files.Message, *, is_for_other_user: bool) -> dict[str, str]:

@@ -1,14 +1,15 @@
-"""Accepts the connections to the socket of a folder, in a thread of the node's process.
+"""Accepts connections on a folder's socket, in a thread of the node process.
 
-The thread passes the connections for requests to the loop of the node. On the others, it greets the
-users and revokes the leases of those that have died. It also stops a node that is no longer needed,
-keeps the permissions of the files right, and rotates the log. files.py describes the messages.
+The thread hands request connections to the node's loop. On control connections, it greets users and
+revokes the leases of users that have died. It also stops a node that is no longer needed, maintains
+file permissions, and rotates the log. files.py describes the messages.
 
-A closed link proves nothing: its process can still work under a lock. So leases are revoked only
-when the kernel reports the end of the process, and only the kernel says which process that is.
+A closed link proves nothing, because its process may still be working under a lock. Leases are
+therefore revoked only when the kernel reports that the process has exited, and only the kernel is
+trusted to identify that process.
 
-No user can block this thread, and a malformed message ends only its own link. Nothing here is
-imported late, because a deployment can delete the environment of a running node.
+No user can block this thread, and a malformed message closes only its own link. Nothing here is
+imported lazily, because a deployment may delete a running node's virtual environment.
 """
 
 import logging
@@ -53,8 +54,11 @@ CLOSED_USERS_MAX = 256  # whose processes are still watched; the leases of older
 
 @dataclass(eq=False, slots=True)
 class FolderUser:
-    """One link. `process_id` is 0 for a process in another PID namespace, and is only for messages.
-    `end` becomes readable when the process has ended, and is None if the kernel cannot tell."""
+    """One process that uses the folder.
+
+    `process_id` is only used in messages, and is 0 for a process in another PID namespace. `end`
+    becomes readable when the process exits, and is None if the kernel cannot report that.
+    """
 
     link: socket.socket
     reader: files.Reader
@@ -65,7 +69,8 @@ class FolderUser:
 
 
 class Control:
-    """`differs` is Host._differs. `version` is that of the user who has started this node."""
+    """The control thread. `differs` is Host._differs, and `version` is the version of the user that
+    started this node."""
 
     def __init__(
         self,
@@ -97,7 +102,7 @@ class Control:
         self.missing_host = ""  # see files.py
 
     def serve(self, started: files.LastStart, board: StatusBoard, local: LocalClients) -> None:
-        """Begins to answer. Called again if the node is opened a second time. Raises OSError."""
+        """Starts serving. Called again if the node is reopened. Raises OSError."""
         self._started, self._board, self._local = started, board, local
         if not self.is_started:
             files.correct_modes(Path())
@@ -108,7 +113,7 @@ class Control:
             threading.Thread(target=self._run, name="control", daemon=True).start()
 
     def end(self, failure: files.Message | None) -> None:
-        """Sends the failure to all who use the node or wait for it."""
+        """Sends the failure to every process that is using the node or waiting for it."""
         self._lock.acquire()  # permanently, so that the thread does nothing more
         if failure is not None and not self.has_successor:
             files.refuse_waiting(self._listener, failure)
@@ -138,10 +143,10 @@ class Control:
             return
         is_alone = not self._started.others and self._board.members_count <= 1
         if is_alone and not self._users and time.monotonic() >= self._unused_since + LINGER_S:
-            self._stop("no process uses the folder")
+            self._stop("no process is using the folder")
         elif self._is_displaced():
             # Otherwise, old users would keep this store, while new ones get the other.
-            self._stop(f"another store has taken the place of {self._folder}")
+            self._stop(f"{self._folder} was replaced by another store")
         elif os.path.exists(f"{files.DATA}/{IDENTITY_FILE}"):  # not while it is being deleted
             with suppress(OSError):
                 self._repair_files()
@@ -158,7 +163,7 @@ class Control:
         """Follows a change of the folder's permissions, and replaces deleted or linked sockets."""
         access = Access.of(Path())
         if access != self._access:
-            LOG.info("the permissions of the folder have changed")
+            LOG.info("the folder's permissions have changed")
             self._access, self._is_outdated = access, True
             share_new_files(access.mode)
         if self._is_outdated or access.is_shared:  # RocksDB lets only the owner write its new files
@@ -304,25 +309,27 @@ class Control:
             descriptors = [self._folder_lock, self._listener.fileno()]
             socket.send_fds(user.link, [files.encode("handover")], descriptors)
             self.has_successor = True
-            successor = "the container with its address" if has_host else "a newer version"
-            self._stop("a user has other settings" if differs else f"{successor} takes over")
+            successor = "the container that has its address" if has_host else "a newer version"
+            self._stop(
+                "a process needs different settings" if differs else f"{successor} is taking over"
+            )
 
     def _stop(self, reason: str) -> None:
         """Users that connect from now on wait for the next node."""
         if not self._is_stopping:
             self._is_stopping = True
             self._selector.unregister(self._listener)
-            LOG.info("the node stops, because %s", reason)
+            LOG.info("the node is stopping, because %s", reason)
             os.kill(os.getpid(), signal.SIGTERM)
 
 
 def _on_failed_thread(error: BaseException) -> None:
-    LOG.error("a socket of the folder has failed, so the node stops", exc_info=error)
+    LOG.error("a socket in the folder failed, so the node is stopping", exc_info=error)
     os.kill(os.getpid(), signal.SIGTERM)
 
 
 class Revoker:
-    """Revokes leases through the leader, in threads, because there may be no quorum."""
+    """Revokes leases through the leader. Uses threads, because there may be no quorum."""
 
     def __init__(self, secret_file: str) -> None:
         self._client = Client(Target([folder_endpoint(Path())], read_security(secret_file)))
@@ -334,11 +341,15 @@ class Revoker:
             for lease in leases:
                 try:
                     self._client.admin.revoke(lease)
-                    LOG.info("%s has ended, so its lease %x was revoked", process, lease)
+                    LOG.info("%s exited, so its lease %x was revoked", process, lease)
                 except RequestRefused:
                     pass  # the process has revoked the lease itself
                 except MetastoreError as error:
-                    LOG.warning("the leases of %s must expire: %s", process, error)
+                    LOG.warning(
+                        "could not revoke the leases of %s, so they will expire instead: %s",
+                        process,
+                        error,
+                    )
                     return
 
         threading.Thread(target=run, daemon=True).start()

@@ -1,24 +1,24 @@
-"""The files of a folder, and the control messages on its socket.
+"""The files in a folder, and the control messages on its socket.
 
-A connection carries either requests (transport/local_socket.py) or control messages. Its first
-byte says which, and comes with a proof of write access (`system.connect_to_file`). A control
-message is one line with a JSON object. Its key "kind" says what the other keys are:
+A connection carries either requests (transport/local_socket.py) or control messages. Its first byte
+says which, and comes with proof of write access (`system.connect_to_file`). A control message is a
+JSON object on one line, whose "kind" determines the other keys:
 
     attach    from a user: `start` (see Start)
-    ready     from the node: its `address`, its `secret_file` and its `settings`; `missing_host`
-              is the host of its advertised address if its own network lacks that host
-    outdated  from the node, in place of `ready`: the user must start a successor, because it has a
-              newer version, the missing host, or `has_other_settings`
+    ready     from the node: its `address`, `secret_file` and `settings`; `missing_host` is the host
+              of its advertised address, if the node's own network lacks that host
+    outdated  from the node, instead of `ready`: the user must start a successor, because the user
+              has a newer version or the missing host, or because `has_other_settings`
     replace   from that successor: `start`
     handover  from the node, with the descriptors of the lock and the socket; it then stops
-    leases    from a user: the `ids` of the leases that must end with its process
+    leases    from a user: the `ids` of the leases to revoke when its process exits
     stop      from `metastore stop`
-    stopping  from the node, after `stop`: the process ids of the `users`
-    failed    from the node: the name of an `error` of errors.py, and its `text`; `is_refused` if
-              it must not be started again; `own_settings` of the user that has started it
+    stopping  from the node, after `stop`: the process IDs of the `users`
+    failed    from the node: the name of an `error` in errors.py, and its `text`; `is_refused` if it
+              must not be restarted; `own_settings` of the user that started it
 
-No message and no file names a program. A release must understand `attach` and `replace` of all
-other releases, so unknown keys are ignored.
+No message or file ever names an executable. Every release must understand `attach` and `replace`
+from all other releases, so unknown keys are ignored.
 """
 
 import json
@@ -55,13 +55,13 @@ Message = dict[str, Any]
 
 
 class Start(NamedTuple):
-    """Describes which node a user wants.
+    """Describes the node that a user wants.
 
-    settings: values by their names in docs/operations/settings.md, written as in variables. They
-        replace those of the last start. An empty text restores the default.
-    version: the version of the user, or "" if the user accepts an older node.
-    known: the settings of the node that this user has had so far, for a folder that has lost them.
-    host: the `missing_host` of the node if the network of this user has that host, and else "".
+    settings: values by their names in docs/operations/settings.md, in environment variable syntax.
+        They override the last start's settings. An empty string restores the default.
+    version: the user's version, or "" if the user accepts an older node.
+    known: the settings of the user's previous node, in case the folder has lost them.
+    host: the node's `missing_host` if this user's network has that host, otherwise "".
     """
 
     settings: dict[str, str]
@@ -75,12 +75,12 @@ class Start(NamedTuple):
         fields = message["start"]
         start = cls(**{name: fields[name] for name in cls._fields if name in fields})
         if not (isinstance(start.version, str) and all(map(_are_settings, start.own_settings))):
-            raise ValueError("a malformed start")
+            raise ValueError("malformed start message")
         return start
 
     @property
     def own_settings(self) -> list[dict[str, str]]:
-        """All that determines the settings of a node which this user starts."""
+        """Everything that determines the settings of a node started by this user."""
         return [self.settings, self.known]
 
 
@@ -89,15 +89,15 @@ def _are_settings(value: object) -> bool:
 
 
 class LastStart(NamedTuple):
-    """The last start that has succeeded.
+    """The last successful start.
 
-    address, secret_file: "" if the node has none. A secret in the folder is stored by its name,
-        because the folder can be renamed, or mounted at several paths.
-    others: the addresses of the other nodes that the settings name.
-    former: the settings from before the last change of `members` or `join`.
-    forgotten: the settings that the cluster has refused.
-    folder: the path of the folder, as the node has seen it.
-    config: the values in the file of the setting `config`, which other containers may lack.
+    address, secret_file: "" if the node has none. A secret inside the folder is stored by name,
+        because the folder may be renamed or mounted at several paths.
+    others: the addresses of the other nodes named in the settings.
+    former: the settings before the last change to `members` or `join`.
+    forgotten: the settings that the cluster rejected.
+    folder: the folder's path, as the node saw it.
+    config: the contents of the `config` file, which other containers may not have.
     """
 
     settings: dict[str, str]
@@ -111,8 +111,8 @@ class LastStart(NamedTuple):
 
 
 def secret_in(folder: Path, secret_file: str) -> str:
-    """Returns the path of the secret file that a node has named, or "". The owner of a folder must
-    not make root use the secret of another cluster."""
+    """Returns the path of the secret file that a node reported, or "". A folder's owner must not be
+    able to make root use another cluster's secret."""
     with suppress(OSError):
         if secret_file and can_node_read(folder, folder / secret_file):
             return str(folder / secret_file)
@@ -138,13 +138,13 @@ def read_last_start(folder: Path) -> LastStart:
             last = LastStart(**{name: stored[name] for name in LastStart._fields if name in stored})
             return last._replace(secret_file=secret_in(folder, last.secret_file))
         except (ValueError, TypeError, RecursionError) as error:
-            advice = "delete it, and give all settings again"
-            raise ValueError(f"{LAST_START} is damaged ({error}); {advice}") from None
+            advice = "delete it, and specify all settings again"
+            raise ValueError(f"{LAST_START} is corrupt ({error}); {advice}") from None
     return LastStart({}, "", "", [])
 
 
 def write_last_start(folder: Path, last: LastStart) -> None:
-    """Raises OSError."""
+    """Records a successful start. Raises OSError."""
     if last.secret_file == str(folder / SECRET):
         last = last._replace(secret_file=SECRET)
     Access.of(folder).write(folder / LAST_START, json.dumps(last._asdict(), indent=2).encode())
@@ -159,7 +159,7 @@ def prepare_files(folder: Path) -> None:
 
 
 def correct_modes(folder: Path) -> None:
-    """Gives the files the permissions that follow from the folder's own. Raises OSError."""
+    """Sets the files' permissions to match the folder's. Raises OSError."""
     Access.of(folder).apply_to_all(folder, STORED)
     Access.of_secret(folder).apply_to_all(folder, [SECRET])
 
@@ -219,7 +219,7 @@ def send(link: socket.socket, kind: str, **fields: object) -> None:
 
 
 def refuse_waiting(listener: socket.socket, failure: Message) -> None:
-    """Sends a failure to all users that have connected, but were not accepted yet."""
+    """Sends a failure to all users that have connected but have not been accepted yet."""
     # Accepts all of them first, or a user that tries again at once would get the old failure.
     links = []
     with suppress(OSError):
@@ -247,13 +247,13 @@ class Reader:
             return None
         *lines, self._rest = (self._rest + data).split(b"\n")
         if len(self._rest) > MESSAGE_BYTES_MAX:
-            raise ValueError("a control message is too long")
+            raise ValueError("control message too long")
         return [decode(line) for line in lines] if data else None
 
 
 def decode(line: bytes) -> Message:
-    """Raises ValueError."""
+    """Decodes a control message. Raises ValueError if it is malformed."""
     with suppress(RecursionError):
         if isinstance(message := json.loads(line), dict) and "kind" in message:
             return message
-    raise ValueError("a control message is a JSON object with a kind")
+    raise ValueError("a control message must be a JSON object with a kind")

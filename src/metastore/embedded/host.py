@@ -1,7 +1,7 @@
-"""Runs the node of a folder, in the process that launcher.py has started.
+"""Runs the node of a folder, in the process that launcher.py started.
 
-The working directory is the folder, and this process has its lock and its socket. All users wait at
-this socket, and all of them receive the cause if the start fails.
+The working directory is the folder, and this process holds its lock and its socket. All users wait
+on that socket, and all of them are told the cause if startup fails.
 """
 
 import json
@@ -43,7 +43,7 @@ _OF_CLUSTER = ("members", "join", "config")
 
 
 class StillRefused(Exception):
-    """Raised in place of a start with data and settings that the cluster has refused before."""
+    """Raised instead of starting with data and settings that the cluster has already rejected."""
 
 
 def run(
@@ -58,8 +58,8 @@ def run(
 
 
 def failure_or_none(start: files.Start) -> files.Message | None:
-    """Returns why this process could not run the node, as far as that is known while another node
-    runs. Changes nothing."""
+    """Returns why this process could not run the node, as far as that can be determined while
+    another node is running. Has no side effects."""
     try:
         last = files.read_last_start(Path())
         given = _merged(last, start)
@@ -71,7 +71,7 @@ def failure_or_none(start: files.Start) -> files.Message | None:
 
 
 class Host:
-    """Runs the node once, with the remembered settings and those of `start`."""
+    """Runs the node once, with the remembered settings and the settings in `start`."""
 
     def __init__(
         self, folder: Path, start: files.Start, lock: int, listener: socket.socket
@@ -84,7 +84,7 @@ class Host:
         self._is_unaccepted: Callable[[], bool] = bool  # whether no cluster has accepted the node
 
     def run(self) -> Control:
-        """Returns the control of the node when the node has ended."""
+        """Runs the node until it stops, and returns its Control."""
         failure = None
         try:
             files.prepare_files(Path())
@@ -110,8 +110,8 @@ class Host:
         with suppress(OSError):  # the cluster then refuses the next start, too
             if isinstance(error, FINAL_REFUSALS):
                 text = (
-                    f"{error}. The data_dir is `{files.DATA}` in this folder. To try the same data "
-                    f"again, delete {files.REFUSAL}"
+                    f"{error}. The data_dir is `{files.DATA}` in this folder. To retry with the "
+                    f"same data, delete {files.REFUSAL}"
                 )
                 refusal = {"settings": _only(_PLACING, self._given), "text": text}
                 Access.of(Path()).write(Path(files.REFUSAL), json.dumps(refusal, indent=2).encode())
@@ -186,8 +186,8 @@ def _only(names: Sequence[str], settings: dict[str, str]) -> dict[str, str]:
 
 
 def _check_not_copy_of_member(last: files.LastStart, settings: dict[str, str]) -> None:
-    """Raises DataDirectoryForeign if this folder would take the place of a member whose own folder
-    is still there. While that member is stopped, the cluster could not tell them apart."""
+    """Raises DataDirectoryForeign if this folder would impersonate a member whose own folder still
+    exists. While that member is stopped, the cluster could not tell them apart."""
     if not last.others or _only(_PLACING, settings) != _only(_PLACING, last.settings):
         return
     own, original = (Path(folder, files.DATA, IDENTITY_FILE) for folder in ("", last.folder))
@@ -195,8 +195,9 @@ def _check_not_copy_of_member(last: files.LastStart, settings: dict[str, str]) -
         is_same = read_identity(own).directory_id == read_identity(original).directory_id
         if is_same and not Path(last.folder).samefile("."):
             raise DataDirectoryForeign(
-                f"it is a copy of the member in {last.folder}, and would write to its cluster. To "
-                "look at the data, restore a backup. To move the member, rename the old folder"
+                f"it is a copy of the member in {last.folder}, and would write to that member's "
+                "cluster. To inspect the data, restore a backup. To move the member, rename the "
+                "old folder"
             )
 
 
@@ -215,7 +216,7 @@ def _config_or_none(last: files.LastStart, start: files.Start) -> dict[str, Any]
         return None
     is_remembered = last.config is not None and path == last.settings.get("config")
     if is_remembered and "config" not in start.settings and not os.access(path, os.R_OK):
-        LOG.warning("cannot read %s, so its values from the last start apply", path)
+        LOG.warning("cannot read %s; using its values from the last start", path)
         return last.config
     return read_file(Path(path))
 
@@ -249,13 +250,15 @@ def _check(settings: Settings) -> None:
     """Checks the settings before any file is created. Raises the errors of exit_codes.py."""
     if _lacks_secret(settings):
         if len(settings.members) > 1 or settings.join:
-            expected = "the same file on all machines (`metastore secret create FILE` makes one)"
+            expected = (
+                "the same file on all machines (create one with `metastore secret create FILE`)"
+            )
             raise NodeSettingsInvalid("setting", "secret_file", None, expected)
         settings = replace(settings, secret_file=None)
     elif settings.secret_file == Path(files.SECRET) and not os.access(files.SECRET, os.R_OK):
         raise UnsafeFolder(
-            f"has a secret that user {os.geteuid()} cannot read; remove a sticky bit from the "
-            "folder (`chmod -t`), and let the owner of the secret open the folder once"
+            f"has a secret that user {os.geteuid()} cannot read; remove the folder's sticky bit "
+            "(`chmod -t`), then open the folder once as the secret's owner"
         )
     check_start(settings)
 

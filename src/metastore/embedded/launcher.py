@@ -1,13 +1,13 @@
-"""The start of a node's process. attachment.py runs it with the interpreter of the program.
+"""The entry point of the node process. attachment.py runs it with the application's interpreter.
 
-The process takes the lock of the folder and listens at its socket before it imports the node. So
-a process that loses the race for the lock ends quickly, and all users wait at the socket.
+The process takes the folder's lock and listens on its socket before importing the node. That way, a
+process that loses the race for the lock exits quickly, and all users wait on the socket.
 
 To replace a running node, the process receives the lock and the socket from that node. The lock is
-never free in between, so no user with an older version or older settings can start a node.
+never released in between, so no user can start a node with an older version or older settings.
 
-The process works inside the folder, with relative paths. If somebody deletes or renames the folder
-and opens a new one with the same name, this node cannot write into it.
+The process works inside the folder and uses relative paths. If the folder is deleted or renamed and
+a new one is created with the same name, this node cannot write into the new folder.
 """
 
 import json
@@ -33,8 +33,11 @@ LOCAL_DISK = "use a folder on a local disk, or a named volume in a container"
 
 
 def main() -> NoReturn:
-    """Exits as soon as a node listens, and leaves that node to a child. So a server that waits for
-    any child, as gunicorn does, never sees the node. A failure is the last line of the output."""
+    """Forks the node into a child process, and exits as soon as a node is listening.
+
+    This hides the node from servers that wait for any child, as gunicorn does. A failure is
+    reported on the last line of output.
+    """
     folder, launch = Path(sys.argv[-1]), json.loads(os.environ.pop(files.LAUNCH_VARIABLE))
     start, predecessor = files.Start.of(launch), None
     signal.pthread_sigmask(signal.SIG_SETMASK, [])
@@ -67,7 +70,7 @@ def _enter(folder: Path, owner: int) -> Access:
     os.chdir(folder)
     permissions.check_user(Path())
     if os.stat(".").st_uid != owner or permissions.node_user(Path()):
-        raise UnsafeFolder("has just got another owner; open it again")
+        raise UnsafeFolder("has just changed owner; open it again")
     access = Access.of(Path())
     share_new_files(access.mode)
     return access
@@ -82,9 +85,10 @@ def _lock(wait_s: float) -> int:
             sys.exit()
         if time.monotonic() > deadline:
             raise OSError(
-                f"another process has locked the folder, but no node has answered for {wait_s:g} "
-                "s. The folder may be on a network file system and in use on another machine, the "
-                "process may be paused, or this user may lack the permission for the socket"
+                f"another process has locked the folder, but no node responded within {wait_s:g} "
+                "s. The folder may be on a network file system and in use on another machine, "
+                "the process may be paused, or this user may not have permission to use the "
+                "socket"
             )
         time.sleep(POLL_INTERVAL_S)
     return lock
@@ -106,9 +110,9 @@ def _listen(access: Access) -> socket.socket:
     except OSError as error:
         reason = error.strerror or error
         if os.stat(".").st_mode & stat.S_ISVTX and os.path.lexists(files.SOCKET):
-            text = f"the socket of another user cannot be replaced ({reason}); run `chmod -t`"
+            text = f"cannot replace another user's socket ({reason}); run `chmod -t`"
             raise OSError(f"{text} on the folder, or use a subdirectory") from None
-        text = f"its file system cannot hold a Unix socket ({reason}); {LOCAL_DISK}"
+        text = f"its file system does not support Unix sockets ({reason}); {LOCAL_DISK}"
         raise OSError(text) from None
     return listener
 

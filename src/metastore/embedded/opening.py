@@ -1,6 +1,6 @@
-"""`metastore.open` returns a client of the store in a folder, or of a cluster that runs elsewhere.
+"""`metastore.open` returns a client for the store in a folder, or for a remote cluster.
 
-aio.py has the same function for asyncio.
+aio.py has the asyncio version.
 """
 
 import filecmp
@@ -49,37 +49,41 @@ def open(
     engine: Literal["memory", "rocksdb"] | None = None,
     timeout_s: float = TIMEOUT_S,
 ) -> Client:
-    """Returns a client of the store in `folder`, which is created if necessary.
+    """Returns a client for the store in `folder`, creating the store if necessary.
 
-    Any number of processes on one machine can open the same folder, also from several containers.
-    The first one starts a node in a process of its own, and the others use this node. It is
-    restarted if it ends. When a process dies, the node releases its locks and jobs at once.
+    Any number of processes on one machine can open the same folder, even from different containers.
+    The first process starts a node in the background, and the others share it. The node is
+    restarted if it exits. When a process dies, the node releases that process's locks and jobs
+    immediately.
 
-    Whoever can write the folder can use the store. A new folder is private (mode 0700), and the
-    mode of an existing one is not changed. docs/python/open.md has the details.
+    Anyone with write access to the folder can use the store. A new folder is private (mode 0700),
+    and an existing folder keeps its mode. See docs/python/open.md for details.
 
-    The variables METASTORE_MEMBERS and so on replace missing arguments, and give all other settings
-    of a node. The folder remembers them. A node that runs with other settings is started again. If
-    METASTORE_URL is set, the client uses this cluster, and the folder is not touched.
+    Omitted arguments, and all other node settings, are read from environment variables such as
+    METASTORE_MEMBERS. The folder remembers its settings, and a node that is running with different
+    settings is restarted. If METASTORE_URL is set, the client connects to that cluster and the
+    folder is not touched.
 
     Args:
-        folder: The path of the folder, or its URL as for Celery: `metastore:///var/lib/shop`,
-            `metastore://./data` or `metastore://~/shop`.
-        members: The addresses (HOST or HOST:PORT) of all machines that keep the data. A machine
-            that is not among them starts no node, and is only a client.
-        secret_file: The secret, which all members need. Default: the file `secret` in the folder.
-        address: The address of this node, if it does not follow from `members`. Without
-            `members`, `address` and `join`, the node opens no port.
-        join: Addresses of a running cluster, of which this node becomes a further member.
-        engine: The engine of a new store. Default: "memory", which also writes to the disk.
-        timeout_s: The time limit of a call in seconds, unless the call has its own. Default: 5.
+        folder: The path of the folder, or its URL in the form used for Celery:
+            `metastore:///var/lib/shop`, `metastore://./data` or `metastore://~/shop`.
+        members: The addresses (HOST or HOST:PORT) of all machines that store the data. A machine
+            that is not listed starts no node and acts only as a client.
+        secret_file: The path of the secret that all members share. Defaults to the file `secret` in
+            the folder.
+        address: This node's address, if it cannot be derived from `members`. Without `members`,
+            `address` or `join`, the node does not open a port.
+        join: Addresses of a running cluster that this node joins as an additional member.
+        engine: The storage engine for a new store. Defaults to "memory", which also persists to
+            disk.
+        timeout_s: The default timeout for calls, in seconds. Defaults to 5.
 
     Returns:
-        The client, as soon as the node listens, even if its cluster has no quorum.
+        The client, as soon as the node is listening, even if its cluster has no quorum.
 
     Raises:
-        SettingsInvalid: A setting cannot be used, or this user may not use the folder.
-        BindFailed: The address is in use.
+        SettingsInvalid: A setting is invalid, or this user may not use the folder.
+        BindFailed: The address is already in use.
         NodeStopped: The node cannot run for another reason.
     """
     check_default_timeout(timeout_s)
@@ -90,15 +94,16 @@ def open(
 
 
 def reach(folder: str | os.PathLike[str], **arguments: object) -> tuple[Target, SocketEnvironment]:
-    """Returns the target and the environment for the client of `open`, and raises its errors."""
+    """Returns the target and environment for the client that `open` creates. Raises the errors
+    documented there."""
     if not isinstance(folder, str | os.PathLike) or not os.fspath(folder):
         raise SettingsInvalid(f"the folder must be a path such as 'data', not {folder!r}")
     if isinstance(folder, str) and names_folder_or_nothing(folder):
         folder = unquote(folder.removeprefix(SCHEME))
     elif isinstance(folder, str) and _ADDRESS.fullmatch(folder):
         raise SettingsInvalid(
-            f"open takes a folder, such as 'data' or '{SCHEME}/var/lib/shop'; give an address to "
-            f"Client, or put the URL of a cluster into {URL_VARIABLE}"
+            f"open() takes a folder, such as 'data' or '{SCHEME}/var/lib/shop'; pass addresses to "
+            f"Client(), or set {URL_VARIABLE} to a cluster's URL"
         )
     if folder == ":memory:":  # as in SQLite
         raise SettingsInvalid(
@@ -138,8 +143,11 @@ def _warn_of_another_secret(folder: Path, given: str) -> None:
     with suppress(OSError, ValueError):  # the node reports a file that it cannot use
         last = files.read_last_start(folder).secret_file
         if last and not filecmp.cmp(last, given, shallow=False):
-            text = f"the secret {given} is not that of {folder}, whose tokens stop working with it"
-            warnings.warn(f"{text}; to go back, give secret_file={last!r}", stacklevel=4)
+            text = (
+                f"the secret {given} differs from the one that {folder} has used so far, so "
+                "existing tokens will stop working"
+            )
+            warnings.warn(f"{text}; to switch back, pass secret_file={last!r}", stacklevel=4)
 
 
 def _given_settings(arguments: dict[str, object]) -> dict[str, str]:
@@ -201,8 +209,7 @@ def prepare_folder(folder: Path) -> None:
 
 
 class FolderEnvironment(SocketEnvironment):
-    """Connects a client to the node of its folder and to the other members, and owns the
-    attachment."""
+    """Connects a client to its folder's node and to the other members. Owns the attachment."""
 
     def __init__(self, attachment: Attachment) -> None:
         self._attachment = attachment

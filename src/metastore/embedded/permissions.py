@@ -1,8 +1,8 @@
-"""File permissions are the access control of a folder: whoever can write it can use the store.
+"""Access control for a folder: anyone with write access to it can use the store.
 
-The socket and the files get read and write permission for exactly those classes of users (owner,
-group, others) that can write the folder. Other users may have put anything into the folder, so
-this module changes files only through descriptors, and follows no symbolic link.
+The socket and the files are readable and writable for exactly the classes of users (owner, group,
+others) that can write to the folder. Other users may have put anything there, so this module
+changes files only through descriptors and never follows symbolic links.
 """
 
 import grp
@@ -26,38 +26,46 @@ _NO_GROUP = 65534  # `nogroup` or `nobody`
 
 
 class UnsafeFolder(OSError):
-    """This process must not use the folder. The text continues "the folder X ..."."""
+    """This process must not use the folder. The message completes the sentence "the folder X
+    ..."."""
 
 
 def check_user(folder: Path) -> None:
     """Raises UnsafeFolder unless this process may use the folder, or another OSError."""
     status = folder.stat()
     if os.statvfs(folder).f_flag & os.ST_RDONLY:
-        raise UnsafeFolder("is on a read-only mount; mount it writable, even if you only read")
+        raise UnsafeFolder(
+            "is on a read-only mount; mount it read-write, even if you only read from the store"
+        )
     if not os.access(folder, os.W_OK | os.X_OK, effective_ids=True):
         raise UnsafeFolder(
-            f"is not writable for user {os.geteuid()}; run as its owner (user {status.st_uid}), or "
-            "let a group of both users write it"
+            f"is not writable for user {os.geteuid()}; run as its owner (user {status.st_uid}), "
+            "or make it writable for a group that both users belong to"
         )
     is_shared = _is_member(status.st_gid) and _may_write(system.effective_mode(folder) >> 3)
     # Anybody could have prepared a folder that everybody can write, for example in /tmp.
     if status.st_uid not in (0, os.geteuid()) and not is_shared and not _is_root(status):
         raise UnsafeFolder(
-            f"belongs to user {status.st_uid}, who does not share it with a group of user "
-            f"{os.geteuid()}; run as its owner, or let a group of both users write it"
+            f"belongs to user {status.st_uid} and is not shared with any group of user "
+            f"{os.geteuid()}; run as its owner, or make it writable for a group that both users "
+            "belong to"
         )
 
 
 def check_same(folder: Path, owner: int | None) -> int:
-    """Returns the owner of a folder whose path was resolved earlier. `owner` is the former result.
-    Raises UnsafeFolder if the path can lead to another user's store now, or another OSError.
+    """Returns the owner of a folder whose path was resolved earlier.
 
-    Only root needs the same owner. Among other users, whoever restores a shared folder owns it."""
+    `owner` is the previous result. Raises UnsafeFolder if the path may now lead to another user's
+    store, or another OSError. Only root requires the owner to be unchanged, because a shared folder
+    belongs to whichever user restores it.
+    """
     status = folder.lstat()
     if stat.S_ISLNK(status.st_mode) or folder.resolve() != folder:
-        raise UnsafeFolder("was replaced by a symbolic link; put it back, or restart the program")
+        raise UnsafeFolder(
+            "was replaced by a symbolic link; put the folder back, or restart the application"
+        )
     if os.geteuid() == 0 and owner not in (None, status.st_uid):
-        raise UnsafeFolder(f"no longer belongs to user {owner}; restart the program")
+        raise UnsafeFolder(f"no longer belongs to user {owner}; restart the application")
     return status.st_uid
 
 
@@ -122,7 +130,7 @@ class Access(NamedTuple):
 
     @classmethod
     def of(cls, folder: Path) -> "Access":
-        """Raises OSError."""
+        """Returns the permissions for the contents of a folder. Raises OSError."""
         status, bits = folder.stat(), system.effective_mode(folder)
         is_root = _is_root(status)
         owner = status.st_uid if is_root and status.st_uid else _UNCHANGED
@@ -183,7 +191,7 @@ class Access(NamedTuple):
             file.write(data)
 
     def apply_to_all(self, folder: Path, names: Sequence[str]) -> None:
-        """Applies these permissions to some entries of the folder, and to all that they contain."""
+        """Applies these permissions recursively to the given names in the folder."""
         for parent, name, status in _walk(folder, names):
             is_plain = stat.S_ISREG(status.st_mode) or stat.S_ISDIR(status.st_mode)
             fits = self.has_ids(status) and stat.S_IMODE(status.st_mode) == self._mode_for(status)
@@ -194,25 +202,27 @@ class Access(NamedTuple):
 
 
 def check_entries(folder: Path, names: Iterable[str]) -> None:
-    """Raises UnsafeFolder if another user has left a symbolic link or a special file in these
-    entries. The node would write through a link with the permissions of this process."""
+    """Raises UnsafeFolder if another user has left a symbolic link or special file under these
+    names. The node would write through such a link with this process's permissions."""
     for _, name, status in _walk(folder, names):
         is_plain = stat.S_ISREG(status.st_mode) or stat.S_ISDIR(status.st_mode)
         if not is_plain and status.st_uid not in (0, os.geteuid()):
             raise UnsafeFolder(
-                f"contains {name!r}, a symbolic link or special file of user {status.st_uid}; "
-                "remove it"
+                f"contains {name!r}, a symbolic link or special file owned by user "
+                f"{status.st_uid}; remove it"
             )
 
 
 def take_over_files(folder: Path, name: str) -> None:
-    """Replaces the files in a directory that this process can only read by copies. RocksDB creates
-    such files, and the node of another user may have died before it had corrected their modes.
+    """Replaces files that this process can read but not write with copies that it owns.
 
-    Removes the empty directories that this process cannot write. Skips what it can neither replace
-    nor remove, which is usually a temporary file; the node reports a file that it needs.
+    RocksDB creates such files, and another user's node may have died before correcting their modes.
+    Empty directories that this process cannot write to are removed. Anything that can be neither
+    replaced nor removed is skipped: it is usually a temporary file, and the node reports any file
+    that it does need.
 
-    No node may be running. Raises OSError."""
+    The node must not be running. Raises OSError.
+    """
     for parent, child, status in _walk(folder, [name]):
         is_foreign = status.st_uid != os.geteuid()
         if not is_foreign or os.access(child, os.W_OK, dir_fd=parent, effective_ids=True):

@@ -1,6 +1,6 @@
-"""Logs the calls that the gateway refuses, and the administration that it does for a caller.
+"""Logs refused calls, and administrative actions that the gateway performs for a caller.
 
-The node logs all other administration, because these requests carry the name of their user.
+The node logs all other administrative actions itself, because those requests carry the user name.
 """
 
 import logging
@@ -22,8 +22,11 @@ _log = logging.getLogger("metastore.etcd")
 
 
 class Refusals:
-    """Logs refusals, but equal ones only once per period. Strangers can cause any number of them.
-    The next line has the number of those that were left out."""
+    """Logs refused calls, with identical refusals logged at most once per period.
+
+    Unauthenticated clients can cause any number of refusals. The next line that is logged reports
+    how many were suppressed.
+    """
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
@@ -56,7 +59,7 @@ log_refusal = Refusals().log  # the limit is for the log, which the whole proces
 async def administer(
     link: NodeClient, caller: Caller, operation: Returning[Success], timeout_s: float | None = None
 ) -> Success:
-    """Performs an operation on the members for a caller who was checked. Raises ApiError."""
+    """Performs a membership operation for an authorized caller. Raises ApiError."""
     who = _user_of(link, caller)
     result = await link.ask_as_gateway(operation, timeout_s=timeout_s)
     for fields in actions_of(cast(Operation, operation)):

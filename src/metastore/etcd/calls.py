@@ -1,4 +1,4 @@
-"""The common parts of all calls: the caller, the errors of a call, and its method."""
+"""Types that all calls share: the caller, the errors and the method."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -39,7 +39,7 @@ class Status(IntEnum):
 
 
 class ApiError(Exception):
-    """Raised when a call fails. Clients of etcd compare the text."""
+    """Raised when a call fails. etcd clients match on the message text."""
 
     def __init__(self, code: Status, message: str) -> None:
         super().__init__(message)
@@ -48,8 +48,11 @@ class ApiError(Exception):
 
 
 class Refused(ApiError):
-    """Raised if the caller lacks a valid credential or a permission. `user` is for the log, and is
-    "" unless the name belongs to a user: a wrong name can be a password in the wrong field."""
+    """Raised if the caller lacks a valid credential or a permission.
+
+    `user` is for the log. It is "" unless the user exists, because an unknown name may be a
+    password typed into the wrong field.
+    """
 
     def __init__(self, code: Status, message: str, user: str = "") -> None:
         super().__init__(code, message)
@@ -76,16 +79,16 @@ class DirectCall(Protocol):
     """A unary call that a service starts without a task."""
 
     def answer(self, outcome: Any) -> None:
-        """Ends the call with a response, or with the exception that ended it. Has no effect after
-        the end."""
+        """Completes the call with a response or an exception. Does nothing if the call has already
+        finished."""
         ...
 
     def has_ended(self) -> bool: ...
 
 
 Start: TypeAlias = Callable[[Any, Caller, DirectCall], bool]
-"""Starts a call without a task, which costs less. Returns False if only the coroutine function of
-the method can serve this call. Raises ApiError."""
+"""Starts a call without the cost of a task. Returns False if the call has to go through the
+method's coroutine function. Raises ApiError."""
 
 
 class Method(NamedTuple):
@@ -108,7 +111,7 @@ class Method(NamedTuple):
 
 class UserIdentity(NamedTuple):
     """A caller as the node identifies it. `user` is "" for an anonymous caller. `token_key` is the
-    public key of a token of `metastore token create`."""
+    public key of a token from `metastore token create`."""
 
     user: str
     auth_revision: int
@@ -131,14 +134,14 @@ class Access(Protocol):
     async def identity_of(
         self, caller: Caller, level: ReadLevel = ReadLevel.LINEARIZABLE
     ) -> UserIdentity:
-        """Returns the user of the caller. LOCAL accepts the data of the own node, so no leader is
-        needed. Raises ApiError if the token is not valid."""
+        """Returns the caller's identity. LOCAL trusts the local node's data, so no leader is
+        needed. Raises ApiError if the token is invalid."""
         ...
 
     def known_or_none(self, caller: Caller) -> UserIdentity | None:
-        """Returns the user of the caller, or None if `identity_of` has to ask the cluster."""
+        """Returns the caller's identity, or None if `identity_of` has to query the cluster."""
         ...
 
     async def refresh(self, level: ReadLevel = ReadLevel.LINEARIZABLE) -> None:
-        """Reads the auth state again, because users or roles have changed."""
+        """Reloads the auth state after users or roles have changed."""
         ...

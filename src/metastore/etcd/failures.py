@@ -1,7 +1,7 @@
-"""Translates errors of the client library into errors of etcd.
+"""Translates client library errors into etcd errors.
 
-Read with node_client.py. The client library classifies errors by what its user must do. Clients of
-etcd compare the texts of errors. The module has no state.
+Read this with node_client.py. The client library classifies errors by what the caller must do,
+whereas etcd clients match on the error text.
 """
 
 from metastore.client import errors
@@ -15,7 +15,7 @@ TOO_MANY = "etcdserver: too many requests"
 STOPPED = "etcdserver: server stopped"
 TOO_LARGE = "etcdserver: request is too large"
 OTHER_CLUSTER = (
-    "metastore: the node of this gateway belongs to another cluster; restart the gateway"
+    "metastore: this gateway's node now belongs to a different cluster; restart the gateway"
 )
 TOO_MANY_WATCHES = "metastore: too many watches"  # as the nodes write it
 _SOURCES = ("etcdserver", "metastore")  # the first words of error texts
@@ -30,15 +30,15 @@ class WatchCompacted(ApiError):
 
 
 class ResultTooLarge(ApiError):
-    """Raised for a read whose result does not fit into one message of the node. A part of the
-    result may fit."""
+    """Raised if the result of a read does not fit into one reply from the node. A smaller range may
+    fit."""
 
     def __init__(self, message: str) -> None:
         super().__init__(Status.RESOURCE_EXHAUSTED, message)
 
 
 def translated(error: errors.MetastoreError) -> ApiError:
-    """Returns the error of etcd for an error of the client library."""
+    """Returns the etcd error that corresponds to a client library error."""
     text = _without_address(str(error))
     if isinstance(error, errors.Compacted):
         return WatchCompacted(error.revision)

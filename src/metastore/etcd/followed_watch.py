@@ -1,8 +1,8 @@
-"""A watch on the node that calls a function when it has news.
+"""A watch on the node that invokes a callback when it has updates.
 
-Read with node_client.py, which opens the watches. Ten thousand such watches need neither tasks nor
-polling. All code here runs in the event loop. The batches that wait here never exceed the credit of
-the watch. The module does not interpret batches for etcd clients.
+Read this with node_client.py, which opens the watches. Even ten thousand of them need neither tasks
+nor polling. All code here runs in the event loop, and the buffered batches never exceed the watch's
+credit. Converting batches for etcd clients is left to services/watch/.
 """
 
 from collections import deque
@@ -16,11 +16,11 @@ from metastore.etcd.failures import TIMED_OUT, TOO_MANY_WATCHES, translated
 
 
 class FollowedWatch:
-    """A watch that continues on another node, at the same position, when its node fails.
+    """A watch that resumes on another node, at the same position, if its node fails.
 
-    The constructor opens the watch. `on_news` is called when a node has accepted the watch, and
-    when batches have arrived. `on_news` is also called when the watch ends without a call to close
-    it. `on_news` must not raise an exception."""
+    The constructor opens the watch. `on_update` is called when a node accepts the watch, when
+    batches arrive, and when the watch terminates without having been closed. It must not raise.
+    """
 
     def __init__(self, bridge: Bridge, stream: WatchState, on_news: Callable[[], None]) -> None:
         self._bridge = bridge
@@ -38,14 +38,13 @@ class FollowedWatch:
 
     @property
     def accepted_revision(self) -> int:
-        """The newest revision of the serving node at the moment when it accepted the watch."""
+        """The serving node's latest revision at the time it accepted the watch."""
         return self.stream.accepted_revision
 
     @property
     def trouble(self) -> ApiError:
-        """The reason why no node accepts the watch: the nodes have too many watches, or no node
-        replies."""
-        if self.stream.stale_reason.endswith(TOO_MANY_WATCHES):
+        """Why no node has accepted the watch: the nodes have too many watches, or none replies."""
+        if self.stream.trouble.endswith(TOO_MANY_WATCHES):
             return ApiError(Status.RESOURCE_EXHAUSTED, TOO_MANY_WATCHES)
         return ApiError(Status.UNAVAILABLE, TIMED_OUT)
 

@@ -1,8 +1,8 @@
-"""The single port for clients, as in etcd: gRPC and HTTP/1.1, with or without TLS.
+"""The client port. As in etcd, it serves both gRPC and HTTP/1.1, with or without TLS.
 
-The first bytes of a connection select the server. HTTP/2 begins with a fixed text, and goes to the
-gRPC server. Everything else that looks like a request goes to the HTTP server. The server takes
-over the connection as if it had accepted it. A client that sends nothing, or neither protocol, is
+The first bytes of a connection select the server. The HTTP/2 preface selects the gRPC server, and
+anything else that looks like a request goes to the HTTP server. That server then takes over the
+connection as if it had accepted it. A client that sends nothing, or speaks neither protocol, is
 disconnected.
 """
 
@@ -46,14 +46,14 @@ _log = logging.getLogger("metastore.etcd.listener")
 
 
 def connections_possible(wanted: int) -> int:
-    """Returns for how many of the `wanted` connections the process has file descriptors. Raises the
-    soft limit of open files first if necessary and allowed."""
+    """Returns how many of the `wanted` connections the file descriptor limit allows, after raising
+    the soft limit if that is necessary and permitted."""
     return max(1, system.allow_descriptors(wanted + DESCRIPTORS_KEPT) - DESCRIPTORS_KEPT)
 
 
 class AcceptedConnection(asyncio.Protocol):
-    """An accepted connection. Receives the data until the server is known. The listener counts the
-    connection until its end."""
+    """An accepted connection, which buffers data until the protocol is known. It counts toward the
+    listener's limit until it closes."""
 
     def __init__(self, listener: "Listener", tls: Tls | None) -> None:
         self._listener = listener
@@ -117,7 +117,7 @@ class AcceptedConnection(asyncio.Protocol):
                 plain, self, tls.context(), server_side=True, ssl_handshake_timeout=FIRST_BYTES_S
             )
         except OSError as error:  # also from ssl: a client without a certificate, or without TLS
-            _log.debug("a TLS handshake failed", extra={"reason": str(error)})
+            _log.debug("TLS handshake failed", extra={"reason": str(error)})
         finally:
             if secured is None:
                 plain.abort()
@@ -278,8 +278,8 @@ class Listener:
         self.connections_max = connections_possible(configured)
         if self.connections_max < configured:
             _log.warning(
-                f"the limit of open files allows {self.connections_max} connections of clients, "
-                f"not {configured}"
+                f"the open file limit allows only {self.connections_max} client connections, not "
+                f"{configured}"
             )
         try:
             for url in self._listen:
@@ -314,13 +314,14 @@ class Listener:
     def admit(self, connection: AcceptedConnection) -> bool:
         """Counts a new connection, or returns False if it must be closed.
 
-        At the limit, the host with the most connections loses its newest one. So one host cannot
-        lock out the others with idle connections."""
+        At the limit, the host with the most connections loses its newest one, so that a single host
+        cannot lock out the others with idle connections.
+        """
         if len(self._connections) >= self.connections_max:
             self.refused_count += 1
             if self.refused_count & (self.refused_count - 1) == 0:  # the 1st, 2nd, 4th, 8th ...
                 _log.warning(
-                    "a connection was refused: the limit of connections is reached",
+                    "connection refused: connection limit reached",
                     extra={"connections_max": self.connections_max, "refused": self.refused_count},
                 )
             busiest = max(self._by_host.values(), key=len)
@@ -357,7 +358,7 @@ class Listener:
         tls = None
         if url.partition(":")[0].lower() in TLS_SCHEMES:
             if self._tls is None:
-                raise ValueError(f"{url}: https needs a certificate and its key")
+                raise ValueError(f"{url}: https requires a certificate and its key")
             tls = self._tls
         if (path := socket_path_or_none(url)) is not None:
             check_socket_path(path)  # asyncio would replace the socket of a running program

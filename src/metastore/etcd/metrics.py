@@ -1,7 +1,7 @@
-"""The metrics of the gateway for Prometheus, under etcd's names, so that etcd's dashboards work.
+"""The gateway's Prometheus metrics. They use etcd's names, so that etcd's dashboards work.
 
-The values of the node are read from its status socket for each request. metrics/ contains
-the names, and converts the status.
+The node's values are read from its status socket on each scrape. The metrics package defines the
+names and converts the status.
 """
 
 import time

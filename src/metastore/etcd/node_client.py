@@ -1,9 +1,8 @@
-"""The connection of the gateway to its node, and through the node to the cluster.
+"""The gateway's connection to its node, and through that node to the cluster.
 
-Writes and linearizable reads go to the leader. Every write belongs to a session, so a write that is
-sent again is applied only once. Other reads go to the gateway's own node (see LocalReads). Every
-request contains the user of the caller (see Access). The request is repeated if users or roles
-changed in the meantime.
+Writes and linearizable reads go to the leader. Every write belongs to a session, so a retried write
+is applied only once. Other reads go to the local node (see LocalReads). Every request carries the
+caller's user (see Access), and is retried if users or roles changed in the meantime.
 """
 
 import asyncio
@@ -63,8 +62,8 @@ _OUTDATED = (auth_ops.AUTH_OLD_REVISION, auth_ops.UNKNOWN_TOKEN)
 
 
 class NodeClient:
-    """The link of one gateway, for one event loop. `node_id` and `cluster_id` are 0 until the node
-    has been reached for the first time (see `start`)."""
+    """A gateway's connection to its node, for one event loop. `node_id` and `cluster_id` are 0
+    until the node is first reached (see `start`)."""
 
     def __init__(
         self,
@@ -75,7 +74,8 @@ class NodeClient:
         private_id: bytes = b"",
         timeout_s: float = REQUEST_TIMEOUT_S,
     ) -> None:
-        """With `private_id`, only the own node serves this gateway, and forwards its writes."""
+        """With `private_id`, the gateway talks only to the local node, which forwards its
+        writes."""
         self.private_id = private_id
         self.client_address = client_address
         self.status_address = status_address
@@ -101,13 +101,15 @@ class NodeClient:
 
     @property
     def limits(self) -> RequestLimits:
-        """The limits that the own node has last reported."""
+        """The limits that the local node last reported."""
         return self._discovery.limits.get(self.client_address, DEFAULT_LIMITS)
 
     async def start(self, timeout_s: float) -> None:
-        """Waits until the own node has sent its identity. Raises ApiError with the reason if this
-        takes more than `timeout_s` seconds. Logs the reason for the delay at doubling intervals,
-        because the gateway's port is closed until then."""
+        """Waits until the local node has sent its identity.
+
+        Raises ApiError with the reason after `timeout_s` seconds. The gateway's port stays closed
+        until then, so the reason for the delay is logged, with exponential backoff.
+        """
         node, passed_s, step_s = self._discovery, 0.0, FIRST_REPORT_S
         while passed_s < timeout_s:
             wait_s = min(step_s, timeout_s - passed_s)
@@ -119,15 +121,15 @@ class NodeClient:
             passed_s, step_s = passed_s + wait_s, step_s * 2
             if passed_s < timeout_s:
                 _log.warning(
-                    "etcd clients are not served: the node does not answer",
+                    "cannot serve etcd clients: the node is not responding",
                     extra={"node": node.own_address, "reason": node.reason, "waited_s": passed_s},
                 )
-        text = f"the node at {self.client_address} was not reached within {timeout_s:g} s"
+        text = f"could not reach the node at {self.client_address} within {timeout_s:g} s"
         raise ApiError(Status.UNAVAILABLE, f"{text}: {node.reason}")
 
     async def wait_until_listed(self, client_urls: str) -> None:
-        """Waits until the member list has these URLs for the own node, so that the first response
-        of this gateway contains them. The wait is limited, because no node can register without a
+        """Waits until the member list shows these URLs for the local node, so that the gateway's
+        first response includes them. The wait is bounded, because a node cannot register without a
         leader."""
         give_up_at = clock.now() + LISTED_S
         while clock.now() < give_up_at:
@@ -138,11 +140,11 @@ class NodeClient:
                 ]:
                     return
             await asyncio.sleep(LISTED_PAUSE_S)
-        _log.warning("the member list does not have the URLs of this gateway yet")
+        _log.warning("the member list does not include this gateway's URLs yet")
 
     @property
     def node_id(self) -> int:
-        """The id of the gateway's own node, also while this node is not reachable."""
+        """The ID of the local node, even while that node is unreachable."""
         return self._discovery.own_id
 
     @property
@@ -151,8 +153,8 @@ class NodeClient:
 
     @property
     def revision(self) -> int:
-        """The highest revision in any reply of the current cluster, or 0 if there was no reply
-        since another cluster has replaced the old one."""
+        """The highest revision in any reply from the current cluster, or 0 if there has been no
+        reply since the cluster was replaced."""
         return self._revision if self._last_store == self._discovery.store else 0
 
     @property
@@ -241,10 +243,12 @@ class NodeClient:
         level: ReadLevel = ReadLevel.LINEARIZABLE,
         writes: bool = False,
     ) -> bool:
-        """Performs a small operation as the user of the caller, in one request with operations of
-        other calls. `take` gets the same result as from `ask`, or the exception. If `is_dropped`
-        returns True by then, the operation is not sent. Returns False if only `ask` can identify
-        the caller."""
+        """Performs a small operation as the caller's user, batched with other calls' operations.
+
+        `take` receives the result that `ask` would return, or the exception. The operation is not
+        sent if `is_dropped` returns True by then. Returns False if the caller can only be
+        identified by `ask`.
+        """
         identity = NOBODY if self.access is None else self.access.known_or_none(caller)
         if identity is None:
             return False
@@ -282,12 +286,12 @@ class NodeClient:
     async def ask_own_node(
         self, operation: Returning[Success], *, timeout_s: float | None = None
     ) -> Success:
-        """Like `ask_as_gateway`, for a read that is about the own node, even if it is behind."""
+        """Like `ask_as_gateway`, but reads from the local node, even if it is lagging."""
         call = await self._send(_alone(operation), ReadLevel.LOCAL, timeout_s)
         return _checked(call.results[-1], operation.result_type)
 
     async def read_own_revision(self) -> None:
-        """Makes `revision` and `term` as new as those of the own node, if it replies."""
+        """Updates `revision` and `term` from the local node, if it replies."""
         with suppress(ApiError):
             await self.ask_as_gateway(_PROBE, level=ReadLevel.LOCAL)
 
@@ -300,7 +304,7 @@ class NodeClient:
         results = await self._perform((*header, *operations), ReadLevel.LINEARIZABLE, timeout_s)
         if len(results) != len(operations):
             _checked(results[0], Ok)
-            raise ApiError(Status.INTERNAL, "the node has sent too few results")
+            raise ApiError(Status.INTERNAL, "the node returned too few results")
         return results
 
     async def check(
@@ -330,7 +334,7 @@ class NodeClient:
                 raise denial if error.code == Status.UNAVAILABLE else error from None
 
     async def status(self, timeout_s: float | None = None, address: str = "") -> dict[str, Any]:
-        """Returns the status of the own node, or of the node whose status socket is at `address`.
+        """Returns the status of the local node, or of the node whose status socket is at `address`.
         Raises ApiError if no reply arrives."""
         address = address or self.status_address
         limit_s = self._timeout_s if timeout_s is None else timeout_s
@@ -340,8 +344,9 @@ class NodeClient:
         return answer
 
     async def current_status(self, timeout_s: float | None = None) -> dict[str, Any]:
-        """Returns the status of the own node when it has applied all that the gateway has replied.
-        Returns earlier if the node has no leader, or after CATCH_UP_S. Raises ApiError."""
+        """Returns the local node's status once it has applied every write that the gateway has
+        acknowledged. Returns early if the node has no leader, or after CATCH_UP_S. Raises
+        ApiError."""
         index, revision = self._local_reads.index, self.revision
         give_up_at = clock.now() + CATCH_UP_S
         while True:
@@ -383,8 +388,8 @@ class NodeClient:
         flags: int,
         on_news: Callable[[], None],
     ) -> FollowedWatch:
-        """Opens a watch that calls `on_news` when it has news, so that no task has to wait for it.
-        `flags` is a combination of WatchFlag. Raises ApiError."""
+        """Opens a watch that calls `on_update` when it has updates, so that no task has to wait on
+        it. `flags` is a combination of WatchFlag values. Raises ApiError."""
         if len(key) + len(range_end) > self.limits.size_bytes:
             raise ApiError(Status.INVALID_ARGUMENT, TOO_LARGE)
         stream = WatchState(key, range_end, start_revision, flags)
@@ -400,7 +405,7 @@ class NodeClient:
             self._bridge.ask_progress(*(watch.stream for watch in watches))
 
     def close_watches(self, watches: Iterable[FollowedWatch]) -> None:
-        """Closes all these watches at once. The watches do not call `on_news` again."""
+        """Closes all these watches at once. They do not call `on_update` again."""
         self._bridge.close_stream(*(watch.stream for watch in watches))
 
     async def close(self) -> None:

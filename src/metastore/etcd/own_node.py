@@ -1,7 +1,7 @@
-"""The gateway's own node: its id, and reads from it that never go back behind earlier replies.
+"""The gateway's local node: its ID, and reads from it that are never older than earlier replies.
 
-Read with node_client.py. The client library treats all nodes of a cluster alike. A gateway belongs
-to one node, and its responses must contain the id of this node.
+Read this with node_client.py. The client library treats all nodes alike, but a gateway belongs to
+one node, and its responses must carry that node's ID.
 """
 
 import asyncio
@@ -20,9 +20,11 @@ Send = Callable[[Sequence[Operation], ReadLevel, float | None], Awaitable[Pendin
 
 
 class OwnNode(Discovery):
-    """The discovery of the client library, extended by the state of the own node. The thread of the
-    driver changes the fields, and the event loop reads them. Each field is a single number that is
-    replaced as a whole."""
+    """Extends the client library's discovery with the state of the local node.
+
+    The driver thread writes the fields, and the event loop reads them. Each field is a single
+    number that is replaced atomically.
+    """
 
     def __init__(self, address: str, *, is_pinned: bool = False) -> None:
         super().__init__((address,), is_pinned)
@@ -43,7 +45,7 @@ class OwnNode(Discovery):
         leader_id: int,
         members: Sequence[MemberAddresses],
     ) -> None:
-        """Stores the id of the own node. Raises WrongCluster."""
+        """Stores the ID of the local node. Raises WrongCluster."""
         super().on_welcome(endpoint, cluster_id, node_id, leader_id, members)
         if endpoint == self.own_address:
             # The id can change: a node that lost its disk returns with another id.
@@ -64,11 +66,12 @@ class OwnNode(Discovery):
 
 
 class LocalReads:
-    """Serves the reads that need no leader, so that they see all that the gateway has replied.
+    """Serves reads that need no leader, and guarantees that they see every acknowledged write.
 
-    An etcd member applies a write before it replies. A gateway passes on the reply of the leader at
-    once, when its own node may still be behind. So the leader repeats a read if the own node has
-    not applied `index`, the highest log index in any reply. Writes wait for nothing."""
+    An etcd member applies a write before it responds. A gateway relays the leader's reply at once,
+    when the local node may still be lagging. The read is therefore repeated on the leader if the
+    local node has not applied `index`, the highest log index in any reply. Writes never wait.
+    """
 
     def __init__(self, send: Send) -> None:
         """`send` performs a request within a time limit in seconds, and raises ApiError."""

@@ -1,11 +1,11 @@
-"""Sends the simple operations of many calls to the node in one request.
+"""Batches simple operations from many calls into one request to the node.
 
-Used by node_client.py. One more operation in a request costs much less than one more request. While
-requests are running, new operations are collected for the next one.
+Used by node_client.py. An extra operation in a request costs much less than an extra request, so
+new operations are collected while earlier requests are in flight.
 
-The operations of a request are independent: each write has its own revision, and each operation has
-its own result. An operation that fails is sent again alone. Its error can come from another
-operation of the request, because the node refuses some requests as a whole.
+The operations in a request are independent: each write gets its own revision, and each operation
+its own result. A failed operation is retried alone, because the node rejects some requests as a
+whole and another operation may have caused the error.
 """
 
 import asyncio
@@ -144,6 +144,6 @@ def _pass(waiting: QueuedOperation, outcome: Ok | Exception) -> None:
     try:
         waiting.take(outcome)
     except Exception as error:  # the other operations must still get their outcomes
-        _log.exception("a call could not take its outcome")
+        _log.exception("could not deliver the result of a call")
         with suppress(Exception):
             waiting.take(error)

@@ -1,8 +1,8 @@
 """Runs the gateway as a process: options, signals and exit codes.
 
-`python -m metastore.gateway` calls `main`, and `metastore gateway` calls `run`. The gateway stores
-no lasting data, so it stops quickly. At its end, the gateway accepts no new connections, ends its
-streams, and gives running calls a moment to finish.
+`python -m metastore.gateway` calls `main`, and `metastore gateway` calls `run`. The gateway has no
+persistent state, so it shuts down quickly: it stops accepting connections, closes its streams, and
+gives running calls a moment to finish.
 """
 
 import asyncio

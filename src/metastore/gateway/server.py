@@ -1,4 +1,4 @@
-"""Joins the parts of one gateway: node link, access, services, both servers, and the port."""
+"""Assembles a gateway from the node connection, authentication, services and servers."""
 
 import asyncio
 import logging
@@ -66,7 +66,7 @@ async def start_gateway(settings: GatewaySettings, stack: AsyncExitStack) -> Seq
     rules = BrowserRules()
     is_open = security is not None and not settings.needs_credential
     if is_open:
-        _log.warning("callers need no credential, although the cluster has a secret")
+        _log.warning("anonymous callers are allowed, although the cluster has a secret")
     dashboard = DASHBOARD_PATH, PageServer(link, rules, is_open=is_open).serve
     web = WebApp(table, link, metrics, rules=rules, dashboard=dashboard, admit=guard.admit)
     grpc = GrpcServer(
@@ -141,7 +141,7 @@ async def _report_leader(
         except ApiError:
             has_leader = False
         except Exception:
-            _log.exception("the check for a leader failed")
+            _log.exception("leader check failed")
             has_leader = True
         # A normal election must not end the streams that require a leader.
         now = time.monotonic()

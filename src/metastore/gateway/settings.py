@@ -1,7 +1,7 @@
-"""The options of `metastore gateway`: the `etcd` settings of a node, and a few more.
+"""The options of `metastore gateway`: a node's `etcd` settings, plus a few more.
 
-The values come from the command line and from METASTORE_GATEWAY_* variables. This module works
-without the extra [etcd], because the help of `metastore` imports it.
+Values come from the command line and from METASTORE_GATEWAY_* environment variables. This module
+must work without the [etcd] extra, because `metastore --help` imports it.
 """
 
 import re
@@ -30,33 +30,48 @@ _HIDDEN = ("etcd_advertise", "etcd_peer_urls", "until_stdin_ends", "ready_fd", "
 
 
 class GatewaySettingsInvalid(Exception):
-    """Raised if an option cannot be used. The message names the option and the expected value."""
+    """Raised if an option is invalid. The message names the option and the expected value."""
 
 
 @dataclass(frozen=True, kw_only=True, repr=False)
 class GatewaySettings(EtcdSettings):
-    """The settings of a gateway. Raises GatewaySettingsInvalid if they do not fit together."""
+    """The settings of a gateway. Raises GatewaySettingsInvalid if they are inconsistent."""
 
-    node: str = setting(str, "The node, as HOST or HOST:PORT.", "")
+    node: str = setting(str, "Address of the node, as HOST or HOST:PORT.", "")
     etcd: tuple[str, ...] = setting(
-        parse_gateway_urls, "The URLs for etcd clients.", "", ("http://127.0.0.1:2379",), "URL"
+        parse_gateway_urls,
+        "URLs to listen on for etcd clients.",
+        "",
+        ("http://127.0.0.1:2379",),
+        "URL",
     )
     secret_file: Path | None = setting(  # noqa: RUF009 - returns a field
-        parse_path_or_nothing, "The secret of the cluster. [env METASTORE_SECRET_FILE]", "", None
+        parse_path_or_nothing,
+        "Path of the cluster's secret file. [env METASTORE_SECRET_FILE]",
+        "",
+        None,
     )
     connections_max: int = setting(
-        number_from(1, 1 << 31), "How many connections are served at once.", "", CONNECTIONS_MAX
+        number_from(1, 1 << 31), "Maximum number of concurrent connections.", "", CONNECTIONS_MAX
     )
-    insecure: bool = setting(parse_flag, "Allows http for clients on other machines.", "", False)
-    log_level: str = setting(Choice(*log_lines.LEVELS), "The lowest level to log.", "", "info")
-    log_format: str = setting(Choice(*log_lines.FORMATS), "The format of the log.", "", "console")
-    until_stdin_ends: bool = setting(parse_flag, "Exits with the node.", "", False)
-    ready_fd: int = setting(number_from(0, 1 << 31), "A pipe for reports to the node.", "", -1)
-    private_id: str = setting(str, "The id for a node that serves no other client.", "", "")
+    insecure: bool = setting(
+        parse_flag, "Allow plain http for clients on other machines.", "", False
+    )
+    log_level: str = setting(
+        Choice(*log_lines.LEVELS), "Minimum level of log messages.", "", "info"
+    )
+    log_format: str = setting(Choice(*log_lines.FORMATS), "Format of the log.", "", "console")
+    until_stdin_ends: bool = setting(parse_flag, "Exit when the node exits.", "", False)
+    ready_fd: int = setting(
+        number_from(0, 1 << 31), "File descriptor of a pipe for heartbeats to the node.", "", -1
+    )
+    private_id: str = setting(
+        str, "Client ID to use with a node that serves only this gateway.", "", ""
+    )
 
     @property
     def needs_credential(self) -> bool:
-        """Whether anonymous callers are refused, also while etcd's auth is off."""
+        """Whether anonymous callers are rejected, even while etcd's auth is disabled."""
         return self.secret_file is not None and not self.etcd_insecure_anonymous
 
     def __post_init__(self) -> None:
@@ -69,15 +84,17 @@ class GatewaySettings(EtcdSettings):
             if is_plain and not (self.insecure or parse_listen_url(url).address.is_loopback):
                 raise GatewaySettingsInvalid(
                     f"--listen {url}: other machines can reach this address; use https with "
-                    "certificates, or give --insecure"
+                    "certificates, or pass --insecure"
                 )
         has_tls = any(url.lower().startswith(TLS_SCHEMES) for url in self.etcd + self.etcd_metrics)
         if has_tls and not (self.etcd_cert_file and self.etcd_key_file):
-            raise GatewaySettingsInvalid("https needs --cert-file and --cert-key-file")
+            raise GatewaySettingsInvalid("https requires --cert-file and --cert-key-file")
         if self.etcd_client_cert_auth and self.etcd_trusted_ca_file is None:
-            raise GatewaySettingsInvalid("--client-cert-auth needs --trusted-ca-file")
+            raise GatewaySettingsInvalid("--client-cert-auth requires --trusted-ca-file")
         if self.etcd_tls_min_version > self.etcd_tls_max_version:
-            raise GatewaySettingsInvalid("--tls-min-version is above --tls-max-version")
+            raise GatewaySettingsInvalid(
+                "--tls-min-version must not be higher than --tls-max-version"
+            )
 
 
 def _option(field: "Field[Any]") -> click.Option:

@@ -1,16 +1,16 @@
-"""A testing kit for programs that use MetaStore.
+"""Tools for testing applications that use MetaStore.
 
-    local      LocalCluster: real node processes; nodes.py is its lower layer
-    plugin     the pytest fixtures; django.py has the test runner for Django
-    clock      Clock: moves the time of jobs, and drains queues
-    redirection  leads `open` and `Client()` to a cluster; sharing.py reuses it for several tests,
-               and program.py ends the clients and jobs of each test
-    links      links that a test can cut
-    waiting    waits for conditions
-    guardian   a helper process that ends the nodes when the test process ends
+    local        LocalCluster, a cluster of real node processes; built on nodes.py
+    plugin       the pytest fixtures; django.py has the Django test runner
+    clock        Clock, which advances time for jobs and drains queues
+    redirection  redirects `open` and `Client()` to a test cluster; sharing.py reuses clusters
+                 across tests, and application.py cleans up each test's clients and jobs
+    links        network links that a test can cut
+    waiting      waits for conditions
+    guardian     a helper process that kills the nodes when the test process exits
 
-node_process.py starts one node, and ports.py reserves its ports. This package
-imports a class only when it is first used, because pytest imports the package at every start.
+node_process.py starts one node, and ports.py allocates its ports. Classes are imported on first
+use, because pytest imports this package on every run.
 """
 
 from importlib import import_module

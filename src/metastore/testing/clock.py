@@ -1,4 +1,4 @@
-"""Lets a test move the time of jobs and queues, and waits until their work is done."""
+"""Lets a test advance time for jobs and queues, and wait until their work is done."""
 
 import asyncio
 import math
@@ -26,22 +26,22 @@ POLL_INTERVAL_S = 0.002
 
 
 class Clock:
-    """The time of the jobs in a test. Inside the `with` block, it stands still until `advance`.
+    """A fake clock for jobs. Inside the `with` block, time stands still until you call `advance`.
 
-    Jobs and consumers that a module has declared at its import run only during `advance` and
-    `drain`. The clock does not change `time.time`, leases, or time limits. In a coroutine, write
-    `await asyncio.to_thread(clock.advance, 60)`, so that the runs can use the event loop.
+    Jobs and consumers declared at import time run only during `advance` and `drain`. The clock does
+    not affect `time.time`, leases or time limits. In a coroutine, use `await
+    asyncio.to_thread(clock.advance, 60)`, so that the event loop stays free for the runs.
 
     Args:
-        start: The time at the beginning, with a time zone. Default: now.
+        start: The initial time, as a timezone-aware datetime. Defaults to now.
 
     Raises:
-        ClientMisused: The test may use a real store, or another clock is in use.
+        ClientMisused: The test could reach a real store, or another clock is active.
     """
 
     def __init__(self, start: datetime | None = None) -> None:
         if start is not None and (not isinstance(start, datetime) or start.tzinfo is None):
-            raise InvalidRequest(f"start must be a datetime with a time zone, not {start!r}")
+            raise InvalidRequest(f"start must be a timezone-aware datetime, not {start!r}")
         self._now_ms = round(1000 * (time.time() if start is None else start.timestamp()))
         self._failures: list[BaseException] = []
         self._runs_count = 0
@@ -53,12 +53,12 @@ class Clock:
     def __enter__(self) -> Self:
         if not isinstance(active := redirection.active, Redirection):
             raise ClientMisused(
-                "a Clock would change the jobs of a real store; use the pytest plugin, the test "
-                "runner for Django, or a Redirection (docs/python/testing.md)"
+                "a Clock would affect the jobs of a real store; use the pytest plugin, the "
+                "Django test runner, or a Redirection (docs/python/testing.md)"
             )
         self._program = active.program
         if self._program.frozen_s is not None:
-            raise ClientMisused("another Clock is in use; end its `with` block first")
+            raise ClientMisused("another Clock is in use; exit its `with` block first")
         with ExitStack() as stack:
             self._backend = stack.enter_context(Client(timeout_s=SILENCE_S_MAX))._make_backend()
             stack.callback(setattr, self._program, "frozen_s", None)
@@ -84,26 +84,29 @@ class Clock:
         return to_datetime(self._now_ms)
 
     def advance(self, seconds: float | timedelta, *, raises: bool = True) -> list[BaseException]:
-        """Lets time pass, and returns when the jobs and consumers have done the work of this time.
+        """Advances the clock, and returns when jobs and consumers have done all work that became
+        due.
 
-        Ticks, delayed messages and retries come in their order. A job runs for each of its last 100
-        ticks in this time. It misses earlier ones as in an outage: they cause one run whenever the
-        clock stops for another job or a message.
+        Ticks, delayed messages and retries are processed in chronological order. A job runs once
+        for each of its last 100 ticks in the interval. Earlier ticks are missed, as in an outage:
+        they cause one run each time the clock stops for another job or a message.
 
         Args:
-            seconds: The time to pass.
-            raises: If True, the first exception of a run is raised, and the clock stays at its
-                time.
+            seconds: How far to advance, in seconds or as a timedelta.
+            raises: If True, the first exception from a run is re-raised, and the clock stops at the
+                time of that run.
 
         Returns:
-            The exceptions of the runs, if `raises` is False.
+            The exceptions from the runs, if `raises` is False.
 
         Raises:
-            TimeoutError: There is work, but no run has ended for 60 real seconds.
+            TimeoutError: Work is pending, but no run has finished for 60 real seconds.
         """
         seconds = seconds.total_seconds() if isinstance(seconds, timedelta) else seconds
         if not isinstance(seconds, int | float) or not 0 <= seconds < math.inf:
-            raise InvalidRequest(f"seconds must be at least 0, or a timedelta, not {seconds!r}")
+            raise InvalidRequest(
+                f"seconds must be a non-negative number or timedelta, not {seconds!r}"
+            )
         start_ms, end_ms = self._now_ms, self._now_ms + round(seconds * 1000)
         first_visit_ms = cache(partial(_first_visit_ms, start_ms=start_ms, end_ms=end_ms))
         with self._running():
@@ -116,8 +119,10 @@ class Clock:
         return failures
 
     def drain(self, *, raises: bool = True) -> list[BaseException]:
-        """Returns when the consumers have processed all messages that are due, also those that they
-        have added themselves. This is `advance(0)`, which describes the argument and the result."""
+        """Waits until the consumers have processed all due messages, including any that they add.
+
+        Equivalent to `advance(0)`, which documents the argument and the result.
+        """
         return self.advance(0, raises=raises)
 
     def _set(self, now_ms: int) -> None:
@@ -138,7 +143,8 @@ class Clock:
             loop = asyncio.get_running_loop()
         if loop is not None and any(one.loop is loop for one in self._program.dispatchers()):
             raise ClientMisused(
-                "the runs need this event loop; write `await asyncio.to_thread(clock.advance, …)`"
+                "advance() would block the event loop that the runs need; use `await "
+                "asyncio.to_thread(clock.advance, …)`"
             )
         with self._program.held_running():
             yield
@@ -175,7 +181,7 @@ class Clock:
             if count != self._runs_count:
                 count, deadline = self._runs_count, time.monotonic() + SILENCE_S_MAX
             elif time.monotonic() > deadline:
-                raise TimeoutError(f"{', '.join(busy)} has not finished in {SILENCE_S_MAX:g} s")
+                raise TimeoutError(f"{', '.join(busy)} did not finish within {SILENCE_S_MAX:g} s")
             time.sleep(POLL_INTERVAL_S)
 
 

@@ -1,4 +1,4 @@
-"""The test runner for Django, and the database connections of runs in a test."""
+"""The Django test runner, and database connection sharing for job runs in tests."""
 
 import asyncio
 import functools
@@ -19,15 +19,16 @@ from metastore.testing.redirection import Redirection
 
 @functools.cache
 def redirect() -> Redirection:
-    """Leads this process to a test cluster. Raises ImproperlyConfigured if that comes too late."""
+    """Redirects this process to a test cluster. Raises ImproperlyConfigured if a real store is
+    already open."""
     if "metastore.client.client" in sys.modules:
         from metastore.testing.program import clients_of_other_stores
 
         if names := clients_of_other_stores(None):
             raise ImproperlyConfigured(
-                f"{', '.join(names)} is a real store, which the tests would change; make "
-                '"metastore.integrations.django.Metastore" the first of INSTALLED_APPS, and open '
-                "no store in the settings"
+                f"{', '.join(names)} is a real store, which the tests would modify; put "
+                '"metastore.integrations.django.Metastore" first in INSTALLED_APPS, and do not '
+                "open a store in the settings"
             )
     made = Redirection()
     made.begin()
@@ -70,7 +71,7 @@ class _ParallelSuite(runner.ParallelTestSuite):  # type: ignore[misc]
 
 
 class TestRunner(runner.DiscoverRunner):  # type: ignore[misc]
-    """Gives each test an empty store in place of the real one, also with `--parallel`."""
+    """Gives each test an empty store instead of the real one. Supports `--parallel`."""
 
     __test__ = False  # for pytest
     parallel_test_suite = _ParallelSuite
@@ -100,8 +101,8 @@ def _connections_of_test() -> Any:
 
 
 class SharedConnections:
-    """Lets runs use the database connections of the test that has created this object. A TestCase
-    commits nothing, so other connections would not see its rows."""
+    """Lets runs use the database connections of the test that created this object. A TestCase never
+    commits, so other connections would not see its rows."""
 
     def __init__(self) -> None:
         self._connections = _connections_of_test()

@@ -1,10 +1,11 @@
-"""The guardian: a helper process that removes nodes and folders when the test process ends.
+"""The guardian: a helper process that removes nodes and folders when the test process exits.
 
-The guardian is a separate process, because a process that receives SIGKILL cannot clean up. The
-test process writes the process groups and temporary folders to the standard input of the guardian.
-When the test process ends, this input ends too. Then the guardian kills the groups, even paused
-ones, and removes the folders. The guardian runs as a script and uses only the standard library. The
-guardian does not depend on threads, because the thread that starts a node may end before the node.
+It is a separate process, because a process that receives SIGKILL cannot clean up. The test process
+writes its process groups and temporary folders to the guardian's standard input. When that input
+closes, the guardian kills the groups, even paused ones, and removes the folders.
+
+The guardian runs as a script and uses only the standard library. It is not tied to a thread,
+because the thread that starts a node may exit before the node does.
 """
 
 import atexit
@@ -24,8 +25,8 @@ _COMMAND = (sys.executable, "-I", "-S", os.path.abspath(__file__))
 
 
 class Guardian:
-    """The connection to the guardian process. Each process has one. The guardian process starts
-    with the first registration. Thread-safe."""
+    """A thread-safe connection to the guardian process, which starts on the first registration.
+    There is one per process."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -34,16 +35,15 @@ class Guardian:
         self._owner_pid = 0
 
     def take_group(self, group: int) -> None:
-        """Registers a process group that must be killed when this process ends."""
+        """Registers a process group to kill when this process exits."""
         self._add(f"group {group}")
 
     def drop_group(self, group: int) -> None:
-        """Removes a process group from the list after it has ended. The system may give its number
-        to another process group."""
+        """Unregisters a process group that has exited, because the system may reuse its ID."""
         self._remove(f"group {group}")
 
     def take_folder(self, path: str) -> None:
-        """Registers a folder that must be deleted with its contents when this process ends."""
+        """Registers a folder to delete, with its contents, when this process exits."""
         self._add(f"folder {path}")
 
     def drop_folder(self, path: str) -> None:

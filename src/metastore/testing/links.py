@@ -1,11 +1,12 @@
 """A small TCP relay for one direction of a network link, so that a test can cut the link.
 
-Tests use links between real nodes, and between clients and a node. This module does not depend on
-the clusters. `cut` closes the connections, and the link refuses new ones until `heal`. A link can
-also lose only the replies: data for the target arrives, and data from the target is dropped. On a
-new connection, the first message of the target still arrives. This is the reply to the HELLO of a
-client, which sends no request without it. No root rights are needed. If a reader stops reading,
-only the relay of its connection stops, as a connection without a relay would.
+Tests put links between nodes, and between clients and a node. No root privileges are needed. `cut`
+closes the open connections and refuses new ones until `heal` is called.
+
+A link can also drop only the replies, while data for the target still arrives. The target's first
+message on a new connection is let through, because it is the reply to the client's HELLO, without
+which the client sends no requests. If a reader stops reading, only its own connection stalls, as it
+would without the relay.
 """
 
 import contextlib
@@ -75,7 +76,7 @@ class Link:
                 self._drop_all()
 
     def close(self) -> None:
-        """Closes all connections and ends the thread. Does nothing on later calls."""
+        """Closes all connections and stops the thread. Idempotent."""
         if self._is_closing:
             return
         self._is_closing = True
@@ -130,7 +131,7 @@ class Link:
     def _relay(self, source: socket.socket) -> None:
         data = source.recv(CHUNK_BYTES)
         if not data:
-            raise ConnectionResetError("closed by its other end")
+            raise ConnectionResetError("closed by the peer")
         if self._loses_replies and source not in self._client_sockets:
             kept = self._opening_part(source, data)
             self.lost_bytes += len(data) - len(kept)

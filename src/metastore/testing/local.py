@@ -1,8 +1,7 @@
-"""A cluster of real node processes on the loopback interface. Tests can kill, pause and isolate
-nodes.
+"""A cluster of real node processes on the loopback interface.
 
-This is the top layer of the kit for real processes. nodes.py starts them. Links to status
-sockets are never cut, so a test sees both sides of a partition.
+Tests can kill, pause and isolate its nodes. This is the top layer of the kit; nodes.py starts the
+processes. Status sockets are never cut off, so a test can observe both sides of a partition.
 """
 
 import http.client
@@ -43,27 +42,28 @@ _DELETED_AT_ONCE = 10_000
 
 
 class LocalCluster(Nodes):
-    """A cluster of real nodes, which run, with a leader, inside the `with` block.
+    """A cluster of real nodes. Inside the `with` block, the nodes are running and have a leader.
 
-    When the test process ends in any way, its nodes and the temporary folder are removed.
+    The nodes and the temporary folder are removed when the test process exits, even if it is
+    killed.
 
     Args:
-        nodes: The number of nodes. They have the ids 1, 2, 3 and so on.
-        engine: "memory" or "rocksdb", which needs the extra `rocksdb` of the package.
-        folder: Where the nodes store their data. The folder is kept, and nodes continue with data
-            that it already contains. Default: a temporary folder.
+        nodes: The number of nodes. Their IDs are 1, 2, 3 and so on.
+        engine: "memory" or "rocksdb". The latter requires the `rocksdb` extra.
+        folder: Where the nodes store their data. The folder is kept afterwards, and existing data
+            in it is reused. Defaults to a temporary folder.
         partitions: Whether the links between nodes can be cut.
-        etcd: Whether each node has a gateway for etcd clients. The gateway needs the extra `etcd`.
-        secret: Whether the cluster has a secret. Its path is `secret_file`, and the clients of
-            `client` are administrators.
-        settings: Settings of every node, with the names of docs/operations/settings.md. Two
-            defaults differ: `heartbeat_ms` is 30 instead of 100, and `election_timeout_ms` is 300
-            instead of 1000.
+        etcd: Whether each node has an etcd gateway. Requires the `etcd` extra.
+        secret: Whether the cluster has a secret. If so, its path is `secret_file`, and clients
+            returned by `client` are administrators.
+        settings: Settings for every node, named as in docs/operations/settings.md. Two defaults
+            differ: `heartbeat_ms` is 30 instead of 100, and `election_timeout_ms` is 300 instead of
+            1000.
 
     Raises:
         ValueError: An argument is invalid.
-        NodeFailed: A node does not start. The error has its last log lines.
-        TimeoutError: The cluster does not start in time.
+        NodeFailed: A node failed to start. The error includes its last log lines.
+        TimeoutError: The cluster did not start in time.
     """
 
     def __init__(
@@ -116,8 +116,7 @@ class LocalCluster(Nodes):
 
     @property
     def endpoints(self) -> list[str]:
-        """The addresses of all nodes. With partitions=True these are the addresses of the
-        links."""
+        """The addresses of all nodes, or of their links if partitions=True."""
         return self._places_of_clients(())
 
     def endpoint(self, node_id: int) -> str:
@@ -138,7 +137,7 @@ class LocalCluster(Nodes):
             ValueError: The cluster was created without gateways.
         """
         if not self._has_etcd:
-            raise ValueError("there are no gateways; create the cluster with etcd=True")
+            raise ValueError("this cluster has no gateways; create it with etcd=True")
         return [self._places[node_id].etcd_url for node_id in self.node_ids]
 
     def client(
@@ -149,9 +148,11 @@ class LocalCluster(Nodes):
         use_sessions: bool = True,
         secret_file: str | os.PathLike[str] | None = None,
     ) -> Client:
-        """Returns a client that connects to the given nodes, or to all nodes if none are given.
-        The options are those of metastore.Client, and `secret_file` is that of the cluster by
-        default. The cluster closes the client when the cluster is closed."""
+        """Returns a client for the given nodes, or for all nodes if none are given.
+
+        The options are passed to `metastore.Client`, with `secret_file` defaulting to the cluster's
+        secret. The client is closed together with the cluster.
+        """
         client = Client(
             self._places_of_clients(node_ids),
             timeout_s=timeout_s,
@@ -170,8 +171,7 @@ class LocalCluster(Nodes):
         use_sessions: bool = True,
         secret_file: str | os.PathLike[str] | None = None,
     ) -> aio.Client:
-        """Returns an asyncio client. Use the client as `async with cluster.aio_client() as
-        client`."""
+        """Returns an asyncio client. Use it as `async with cluster.aio_client() as client`."""
         return aio.Client(
             self._places_of_clients(node_ids),
             timeout_s=timeout_s,
@@ -200,23 +200,22 @@ class LocalCluster(Nodes):
         """Returns the status of one node in the format of `metastore status -o json`.
 
         Raises:
-            RuntimeError: The node does not run.
+            RuntimeError: The node is not running.
             TimeoutError: The node does not reply within `limit_s` seconds, for example because it
                 is paused.
         """
         self._check([node_id])
         if node_id not in self.running:
-            raise RuntimeError(f"node {node_id} does not run: it {self._end_of(node_id)}")
+            raise RuntimeError(f"node {node_id} is not running: it {self._end_of(node_id)}")
         answers = self.statuses(node_id, limit_s=limit_s)
         if node_id not in answers:
-            raise TimeoutError(f"node {node_id} does not answer within {limit_s:g} s")
+            raise TimeoutError(f"node {node_id} did not reply within {limit_s:g} s")
         return answers[node_id]
 
     def leader(self, limit_s: float = LIMIT_S) -> int:
-        """Waits for a leader and returns its node id.
+        """Waits for a leader and returns its node ID.
 
-        The leader counts if a majority of the voters follows the leader and can still exchange
-        messages with it.
+        A leader counts only if a majority of the voters follows it and can still reach it.
 
         Raises:
             TimeoutError: There is no such leader within `limit_s` seconds.
@@ -224,8 +223,8 @@ class LocalCluster(Nodes):
         return self.wait_for("a leader", self.leader_or_zero, limit_s)
 
     def leader_or_zero(self) -> int:
-        """Returns the id of the current leader as `leader` does, without waiting. Returns 0 if
-        there is no leader."""
+        """Returns the current leader's ID, or 0 if there is none. Like `leader`, but does not
+        wait."""
         answers = self.statuses()
         for node_id, answer in answers.items():
             if answer["state"] == "leader" and self._leads(answer, answers):
@@ -295,17 +294,17 @@ class LocalCluster(Nodes):
                 answer["applied"] == commit for answer in answers.values()
             )
 
-        self.wait_for("all nodes have applied the same", all_applied, limit_s)
+        self.wait_for("all nodes have applied the same entries", all_applied, limit_s)
 
     # Start and stop
 
     def start(self, *node_ids: int) -> None:
         """Starts the given nodes, or all stopped nodes if none are given.
 
-        Returns when each of them replies and its gateway serves. There may be no leader yet.
+        Returns when each node replies and its gateway is serving. There may be no leader yet.
 
         Raises:
-            NodeFailed: A node has ended instead.
+            NodeFailed: A node exited during startup.
         """
         self._check(node_ids)
         chosen = [n for n in node_ids or self.node_ids if n not in self.running]
@@ -313,10 +312,10 @@ class LocalCluster(Nodes):
         self.wait_until_started(*chosen)
 
     def wait_until_started(self, *node_ids: int, limit_s: float = START_S_MAX) -> None:
-        """Waits until nodes that were launched reply, and their gateways serve.
+        """Waits until launched nodes reply and their gateways are serving.
 
         Raises:
-            NodeFailed: A node has ended instead.
+            NodeFailed: A node exited during startup.
             TimeoutError: `limit_s` seconds have passed.
         """
         left = set(node_ids)
@@ -327,11 +326,11 @@ class LocalCluster(Nodes):
                 raise NodeFailed(f"a node did not start: {self.last_words(node_id)}")
             return not left
 
-        self.wait_for(f"nodes {sorted(left)} start", all_answer, limit_s)
+        self.wait_for(f"nodes {sorted(left)} have started", all_answer, limit_s)
         if self._has_etcd:
             for node_id in node_ids:
                 served = partial(self.serves_etcd, node_id)
-                self.wait_for(f"the gateway of node {node_id} serves", served, limit_s)
+                self.wait_for(f"the gateway of node {node_id} is serving", served, limit_s)
 
     def stop(self, *node_ids: int) -> None:
         """Sends SIGTERM to the nodes, resumes paused ones, and returns when they have exited.
@@ -339,7 +338,7 @@ class LocalCluster(Nodes):
         The nodes hand over the leadership before they exit.
 
         Raises:
-            NodeFailed: An exit code is not 0.
+            NodeFailed: A node exited with a non-zero code.
         """
         self.signal(signal.SIGTERM, *node_ids)
         self.signal(signal.SIGCONT, *node_ids)
@@ -359,11 +358,11 @@ class LocalCluster(Nodes):
         """Prepares the cluster for the next test.
 
         Closes the clients, heals the links, resumes paused nodes, starts stopped nodes, and deletes
-        all keys and leases. Revisions continue to count. Users, roles and alarms are kept.
+        all keys and leases. The revision is not reset, and users, roles and alarms are kept.
 
         Raises:
-            NodeFailed: A node does not start.
-            MetastoreError: The cluster does not delete the keys or the leases.
+            NodeFailed: A node failed to start.
+            MetastoreError: The keys or leases could not be deleted.
         """
         self.close_clients()
         if self._wiring is not None:
@@ -386,19 +385,19 @@ class LocalCluster(Nodes):
     def add_node(
         self, role: MemberRole = "voter", *, settings: Mapping[str, object] | None = None
     ) -> int:
-        """Adds a node and returns its id when the node is a member.
+        """Adds a node, waits until it is a member, and returns its ID.
 
         Args:
             role: "voter" or "learner".
-            settings: Additional settings of this node.
+            settings: Additional settings for this node.
 
         Raises:
-            NodeFailed: The node has ended.
-            TimeoutError: The node does not join in time.
-            ValueError: Links can be cut, and the other nodes have no links to the new one.
+            NodeFailed: The node exited.
+            TimeoutError: The node did not join in time.
+            ValueError: The cluster was created with partitions=True, which fixes the set of nodes.
         """
         if self._wiring is not None:
-            raise ValueError("with partitions=True no node can be added: there are no links to it")
+            raise ValueError("cannot add a node to a cluster created with partitions=True")
         if role not in ROLES:
             raise ValueError(f"role = {role!r}: expected one of {', '.join(ROLES)}")
         settings = checked_settings(settings or {})
@@ -417,7 +416,7 @@ class LocalCluster(Nodes):
         """Removes a node from the cluster permanently, and returns when its process has exited.
 
         Raises:
-            MetastoreError: An error of `Admin.member_remove`.
+            MetastoreError: `Admin.member_remove` failed.
         """
         self._check([node_id])
         with Client(self.endpoints, secret_file=self.secret_file) as client:
@@ -435,7 +434,7 @@ class LocalCluster(Nodes):
         named = [node_id for group in groups for node_id in group]
         self._check(named)
         if len(set(named)) != len(named):
-            raise ValueError(f"a node cannot be on two sides: {groups}")
+            raise ValueError(f"a node cannot be on two sides of a partition: {groups}")
         self._wired().partition(groups)
 
     def isolate(self, node_id: int, *, from_clients: bool = False) -> None:
@@ -454,8 +453,8 @@ class LocalCluster(Nodes):
         self._wired().cut([(source, target)])
 
     def lose_replies(self, node_id: int) -> None:
-        """Drops all replies of this node to requests of clients from now on. Clients can still
-        connect, and their requests arrive."""
+        """Drops this node's replies to clients from now on. Clients can still connect, and their
+        requests still arrive."""
         self._check([node_id])
         self._wired().clients[node_id].lose_replies()
 
@@ -465,5 +464,5 @@ class LocalCluster(Nodes):
 
     def _wired(self) -> Wiring:
         if self._wiring is None:
-            raise ValueError("the links cannot be cut; create the cluster with partitions=True")
+            raise ValueError("cannot cut links; create the cluster with partitions=True")
         return self._wiring

@@ -1,7 +1,6 @@
-"""One node as an operating system process: its start, its signals, its end and its output.
+"""One node as an operating system process: startup, signals, exit and output.
 
-This module is between the guardian and the clusters. The clusters build the command; this module
-does not interpret settings.
+The cluster classes build the command line, so this module does not interpret settings.
 """
 
 import subprocess
@@ -18,7 +17,7 @@ _KILL_S_MAX = 30.0
 
 
 class NodeFailed(RuntimeError):
-    """Raised if a node has ended unexpectedly or did not start. The message contains its last log
+    """Raised if a node exits unexpectedly or fails to start. The message includes its last log
     lines."""
 
 
@@ -31,9 +30,11 @@ class NodeProcess:
         self._last: LoggedProcess | None = None  # the process of the last start
 
     def start(self, command: Sequence[str], environment: Mapping[str, str]) -> None:
-        """Starts the process and does not wait. The process gets its own session: Ctrl-C reaches
-        only the test process, and all child processes can be killed together. Raises RuntimeError
-        if a process already runs."""
+        """Starts the process without waiting for it. Raises RuntimeError if it is already running.
+
+        The process gets its own session, so that Ctrl-C reaches only the test process and all of
+        the node's children can be killed together.
+        """
         if self.is_running:
             raise RuntimeError(f"the node is already running as process {self.pid}")
         self.end()  # a node that has exited may have left child processes
@@ -51,8 +52,8 @@ class NodeProcess:
 
     @property
     def exit_text(self) -> str:
-        """How the last process ended, as text that follows the name of the node."""
-        return self._last.state if self._last else "was not started yet"
+        """How the last process exited, as a phrase to follow the node's name."""
+        return self._last.state if self._last else "has not been started yet"
 
     def describe(self) -> str:
         """Returns the state of the last process, and the end of the log."""
@@ -67,25 +68,28 @@ class NodeProcess:
     def signal(self, number: int) -> None:
         """Sends a signal. Raises RuntimeError if the process does not run."""
         if self._child is None or self._child.poll() is not None:
-            raise RuntimeError("it does not run")
+            raise RuntimeError("the node is not running")
         self._child.send_signal(number)
 
     def wait(self, limit_s: float) -> int:
-        """Waits for the end of the process and returns its exit code. The code is negative if a
-        signal ended the process. Later calls return the same code. Kills all remaining child
-        processes. Raises TimeoutError after `limit_s` seconds, and RuntimeError if no process was
-        started."""
+        """Waits for the process to exit, kills its remaining children, and returns its exit code.
+
+        The code is negative if a signal killed the process, and later calls return the same code.
+        Raises TimeoutError after `limit_s` seconds, or RuntimeError if no process was started.
+        """
         child = self._child
         if child is not None:
             try:
                 child.wait(limit_s)
             except subprocess.TimeoutExpired:
-                raise TimeoutError(f"process {child.pid} still runs after {limit_s:g} s") from None
+                raise TimeoutError(
+                    f"process {child.pid} is still running after {limit_s:g} s"
+                ) from None
             self._child = None
             end_group(child.pid)
             GUARDIAN.drop_group(child.pid)
         if self._last is None:
-            raise RuntimeError("it was not started")
+            raise RuntimeError("the node has not been started")
         return self._last.returncode
 
     def end(self) -> None:

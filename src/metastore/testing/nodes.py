@@ -1,8 +1,8 @@
 """The nodes of a local cluster: their addresses, commands, processes and logs.
 
-local.py is the layer above and sends queries to running nodes. This module waits only for
-processes. Long-running test harnesses can override four methods: `data_dir`, `environment`,
-`options` and `around`.
+This module only manages processes; local.py builds on it and queries the running nodes.
+Long-running test harnesses can override four methods: `data_dir`, `environment`, `options` and
+`around`.
 """
 
 import os
@@ -84,7 +84,7 @@ def new_place(
     bootstraps: bool = True,
     settings: Mapping[str, object] | None = None,
 ) -> NodePorts:
-    """Reserves ports for a node. Raises NoFreePorts if there are not enough free ports."""
+    """Allocates ports for a node. Raises NoFreePorts if there are not enough free ports."""
     return NodePorts(node_id, HeldPorts(len(SOCKETS) + 1), role, bootstraps, dict(settings or {}))
 
 
@@ -100,9 +100,10 @@ def address_settings(
 ) -> dict[str, object]:
     """Returns the settings with which a node listens and finds the other nodes.
 
-    `places` are the addresses of all nodes. `shown` contains, by node id, the ports that other
-    processes must use instead of the node's own ports. `dials` contains, by node id, the ports on
-    which this node reaches the peer sockets of other nodes through links."""
+    `all_ports` contains the ports of every node. `shown` maps node IDs to the ports that other
+    processes must use instead of the node's own ports. `dials` maps node IDs to the link ports
+    through which this node reaches the other nodes' peer sockets.
+    """
     addresses = {node_id: places[node_id].node_address(shown.get(node_id)) for node_id in places}
     settings: dict[str, object] = {
         "address": addresses[place.node_id],
@@ -117,14 +118,19 @@ def address_settings(
 
 
 def checked_settings(settings: Mapping[str, object]) -> dict[str, object]:
-    """Returns the settings with absolute paths, because a test can change its directory before it
-    starts a node again. Raises ValueError for a setting that the cluster chooses itself. The node
-    reports unknown settings and wrong values."""
+    """Returns the settings with absolute paths, because a test may change directory before it
+    restarts a node.
+
+    Raises ValueError for a setting that the cluster chooses itself. Unknown settings and invalid
+    values are reported by the node.
+    """
     for name in settings:
         if name != name.replace("-", "_"):
-            raise ValueError(f"setting {name!r}: write {name.replace('-', '_')!r}")
+            raise ValueError(f"invalid setting {name!r}; use {name.replace('-', '_')!r}")
         if name in _OURS:
-            raise ValueError(f"setting {name!r}: the cluster derives it from {_OURS[name]}")
+            raise ValueError(
+                f"setting {name!r} cannot be set: the cluster derives it from {_OURS[name]}"
+            )
     return {
         name: Path(str(value)).absolute() if value and name.endswith("_file") else value
         for name, value in settings.items()
@@ -147,8 +153,8 @@ _CLUSTER_ID = "cluster-id"
 
 
 class Nodes:
-    """The process methods of LocalCluster. The constructor chooses addresses and starts no
-    nodes."""
+    """The process management of LocalCluster. The constructor chooses addresses, but does not start
+    any nodes."""
 
     def __init__(
         self,
@@ -203,21 +209,20 @@ class Nodes:
         return self.folder / f"node-{node_id}"
 
     def environment(self, node_id: int) -> Mapping[str, str]:
-        """Returns the environment variables of a node. These are the variables of this process
-        without those that begin with METASTORE_, because those are meant for the test."""
+        """Returns a node's environment: this process's variables except for METASTORE_*, which are
+        meant for the test."""
         variables = {k: v for k, v in os.environ.items() if not k.startswith("METASTORE_")}
         if self._is_temporary:  # so that files of a killed gateway are deleted with the folder
             variables["TMPDIR"] = str(self.folder)
         return variables
 
     def options(self, node_id: int) -> Sequence[str]:
-        """Returns additional arguments of one node. These arguments come last on its command
-        line."""
+        """Returns additional arguments to append to a node's command line."""
         return ()
 
     def around(self, node_id: int) -> Sequence[str]:
-        """Returns a command that is put before the command of a node, for example a wrapper. The
-        wrapper must finally replace itself with the node (exec)."""
+        """Returns a wrapper command to prepend to a node's command line. The wrapper must exec the
+        node."""
         return ()
 
     # Nodes and their addresses
@@ -260,8 +265,8 @@ class Nodes:
         return self._processes[node_id].log(of_this_start=of_this_start)
 
     def last_words(self, *node_ids: int) -> str:
-        """Returns the state and the last log lines of the given nodes, or of all nodes if none are
-        given."""
+        """Returns the state and the last log lines of the given nodes, or of all nodes by
+        default."""
         chosen = node_ids or self.node_ids
         return "\n".join(f"node {n} {self._processes[n].describe()}" for n in chosen)
 
@@ -296,7 +301,7 @@ class Nodes:
         Use `launch` instead of `start` if a node is expected to refuse to start.
 
         Raises:
-            RuntimeError: A node already runs.
+            RuntimeError: A node is already running.
         """
         self._check(node_ids)
         if self._is_closed:
@@ -305,7 +310,7 @@ class Nodes:
             self._processes[node_id].start(self.command(node_id), self.environment(node_id))
 
     def kill(self, *node_ids: int) -> None:
-        """Sends SIGKILL to all given nodes at once. Returns when the processes have ended."""
+        """Sends SIGKILL to all given nodes at once, and waits until they have exited."""
         self.signal(signal.SIGKILL, *node_ids)
         for node_id in node_ids:
             self.wait_until_gone(node_id)
@@ -325,17 +330,17 @@ class Nodes:
         """Sends a signal to the given nodes.
 
         Raises:
-            RuntimeError: One of them does not run. No node then gets the signal.
+            RuntimeError: One of the nodes is not running. In that case, no signal is sent.
         """
         self._check(node_ids)
         for node_id in node_ids:
             if not self._processes[node_id].is_running:
-                raise RuntimeError(f"node {node_id} does not run: it {self._end_of(node_id)}")
+                raise RuntimeError(f"node {node_id} is not running: it {self._end_of(node_id)}")
         for node_id in node_ids:
             self._processes[node_id].signal(number)
 
     def wait_until_gone(self, node_id: int, limit_s: float = STOP_S_MAX) -> int:
-        """Waits for the end of a node, and returns its exit code, which is negative after a signal.
+        """Waits for a node to exit, and returns its exit code (negative if a signal killed it).
 
         Raises:
             TimeoutError: `limit_s` seconds have passed.
@@ -344,9 +349,10 @@ class Nodes:
         return self._processes[node_id].wait(limit_s)
 
     def close(self) -> None:
-        """Closes the clients, kills the nodes and removes the temporary folder. Does nothing on
-        later calls. Does nothing in a forked child, because the nodes belong to the parent
-        process."""
+        """Closes the clients, kills the nodes and removes the temporary folder.
+
+        Idempotent. Does nothing in a forked child, because the nodes belong to the parent process.
+        """
         if self._is_closed or self._owner_pid != os.getpid():
             return
         self._is_closed = True

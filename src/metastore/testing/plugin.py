@@ -1,8 +1,8 @@
-"""The pytest plugin: keeps tests away from real stores, and has fixtures for a real cluster.
+"""The pytest plugin: isolates tests from real stores, and provides fixtures for a real cluster.
 
-pytest imports this module wherever the package is installed. Therefore the client and the kit are
-imported only when a test uses a fixture or opens a store. The marker `metastore` describes the
-cluster of one test, class or module.
+pytest imports this module wherever the package is installed, so the client and the testing kit are
+imported only when a test uses a fixture or opens a store. The `metastore` marker configures the
+cluster for a test, class or module.
 """
 
 from collections.abc import Generator, Iterator
@@ -19,20 +19,21 @@ if TYPE_CHECKING:
 
 MARKER = (
     "metastore(nodes=3, engine='memory', partitions=False, etcd=False, settings={}, own=False): "
-    "the cluster of the fixture metastore_cluster; own=True: of this test alone, as new"
+    "configure the cluster of the metastore_cluster fixture; own=True gives this test a fresh "
+    "cluster of its own"
 )
 _REDIRECTION = pytest.StashKey[Redirection]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    group = parser.getgroup("metastore", "clusters of MetaStore")
-    engine = "engine of the clusters that tests get: memory (default) or rocksdb"
-    nodes = "nodes of the clusters that tests get (default: 3)"
+    group = parser.getgroup("metastore", "MetaStore test clusters")
+    engine = "storage engine of test clusters: memory (default) or rocksdb"
+    nodes = "number of nodes in test clusters (default: 3)"
     group.addoption("--metastore-engine", choices=("memory", "rocksdb"), help=engine)
     group.addoption("--metastore-nodes", type=int, metavar="N", help=nodes)
     parser.addini("metastore_engine", engine, default="memory")
     parser.addini("metastore_nodes", nodes, default="3")
-    redirect = "false: only tests with a fixture of MetaStore are kept away from real stores"
+    redirect = "if false, only tests that use a MetaStore fixture are isolated from real stores"
     parser.addini("metastore_redirect", redirect, type="bool", default=True)
 
 
@@ -66,9 +67,11 @@ def _metastore_redirection(pytestconfig: pytest.Config) -> Iterator[Redirection]
 def metastore_cluster(
     request: pytest.FixtureRequest, _metastore_redirection: Redirection
 ) -> "Iterator[LocalCluster]":
-    """A running cluster of real nodes without keys. Tests share the cluster one after the other.
-    The cluster is repaired or replaced before each test. During the test, `metastore.open` and
-    `Client()` lead to this cluster, also in child processes."""
+    """A running, empty cluster of real nodes.
+
+    Tests share the cluster, which is reset or replaced before each test. During the test,
+    `metastore.open` and `Client()` are redirected to it, including in child processes.
+    """
     from metastore.testing.sharing import Shape
 
     options = _options(request)
@@ -83,8 +86,8 @@ def metastore_cluster(
 
 @pytest.fixture
 def metastore_clock(_metastore_checked_cluster: "LocalCluster") -> "Iterator[Clock]":
-    """Stops the time of the jobs. `advance(seconds)` runs their ticks at once, and `drain()` lets
-    the consumers process their messages."""
+    """Freezes time for jobs. `advance(seconds)` runs the ticks in that interval immediately, and
+    `drain()` lets consumers process their messages."""
     from metastore.testing.clock import Clock
 
     with Clock() as clock:
@@ -93,26 +96,26 @@ def metastore_clock(_metastore_checked_cluster: "LocalCluster") -> "Iterator[Clo
 
 @pytest.fixture
 def store(_metastore_checked_cluster: "LocalCluster") -> "Client":
-    """A client of the empty store to which `metastore.open` leads in this test."""
+    """A client for the empty store that `metastore.open` is redirected to in this test."""
     return _metastore_checked_cluster.client()
 
 
 @pytest.fixture
 def aio_store(_metastore_checked_cluster: "LocalCluster") -> "aio.Client":
-    """The fixture `store` for asyncio. It works in any event loop, and is closed after the test."""
+    """The asyncio version of `store`. It works in any event loop, and is closed after the test."""
     return _metastore_checked_cluster.aio_client()
 
 
 @pytest.fixture
 def _metastore_checked_cluster(metastore_cluster: "LocalCluster") -> "LocalCluster":
-    """Fails if the program under test uses another store than the test."""
+    """Fails if the application under test uses a different store than the test."""
     from metastore.testing.program import clients_of_other_stores
 
     if names := clients_of_other_stores(metastore_cluster):
         pytest.fail(
-            f"{', '.join(names)} was opened before this test, and does not use the cluster of the "
-            "test. Remove the marker `metastore` or the setting `metastore_redirect = false` "
-            "(docs/python/testing.md). If you intend this, use `metastore_cluster.client()` "
+            f"{', '.join(names)} was opened before this test, and does not use the test's "
+            "cluster. Remove the `metastore` marker or the setting `metastore_redirect = false` "
+            "(docs/python/testing.md). If this is intended, use `metastore_cluster.client()` "
             "instead of `store`.",
             pytrace=False,
         )
@@ -134,7 +137,7 @@ def _options(request: pytest.FixtureRequest) -> dict[str, Any]:
     options = _default_options(request.config)
     for marker in reversed(list(request.node.iter_markers("metastore"))):
         if marker.args:
-            pytest.fail(f"marker metastore: only options with names: {MARKER}", pytrace=False)
+            pytest.fail(f"marker metastore takes only keyword arguments: {MARKER}", pytrace=False)
         options.update(marker.kwargs)
     return options
 
@@ -154,4 +157,4 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     cluster = getattr(item, "funcargs", {}).get("metastore_cluster")
     report = outcome.get_result()
     if report.failed and cluster is not None and hasattr(cluster, "last_words"):
-        report.sections.append(("nodes of MetaStore", cluster.last_words()))
+        report.sections.append(("MetaStore nodes", cluster.last_words()))

@@ -1,13 +1,13 @@
-"""Free ports of the loopback interface, and ports that stay reserved while a node is stopped.
+"""Finds free loopback ports, and keeps them reserved while a node is stopped.
 
-This module does not depend on nodes or clusters. A port is reserved by a UDP socket with the same
-number, which this module respects in all processes. A TCP socket would keep out other programs too,
-but on macOS, it would also keep out the node.
+A reserved port is marked by a UDP socket with the same number, which this module respects in every
+process. A TCP socket would also keep out other applications, but on macOS it would keep out the
+node as well.
 
-A port seems free until its node listens there, and again while the node restarts. Therefore each
-process takes its ports from blocks that it has claimed, and takes each port of a block once. To
-claim a block, it binds a UDP socket to the block's first port. Other processes that use this module
-then skip the block. The operating system releases the claim when the process ends.
+A port looks free until its node listens on it, and again while the node restarts. Each process
+therefore takes its ports from blocks that it has claimed, and uses each port in a block only once.
+It claims a block by binding a UDP socket to the block's first port, which makes other processes
+skip the block. The operating system releases the claim when the process exits.
 """
 
 import os
@@ -84,7 +84,7 @@ class HeldPorts:
             self.close()
             raise
         self.close()
-        raise NoFreePorts(f"found no {count} free ports between {PORT_LOW} and {PORT_HIGH}")
+        raise NoFreePorts(f"could not find {count} free ports between {PORT_LOW} and {PORT_HIGH}")
 
     @property
     def numbers(self) -> Sequence[int]:
@@ -108,9 +108,11 @@ class HeldPorts:
 
 
 def free_ports(count: int) -> list[int]:
-    """Returns `count` ports that are free now, without reserving them.
-    This module does not return them again, in any process, until this process has tried 100 more
-    ports or has ended. Raises NoFreePorts if there are not enough free ports."""
+    """Returns `count` ports that are currently free, without holding them.
+
+    No process gets the same ports from this module until this process has tried 100 more ports or
+    has exited. Raises NoFreePorts if there are not enough free ports.
+    """
     held = HeldPorts(count)
     numbers = list(held.numbers)
     held.close()

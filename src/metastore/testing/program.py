@@ -1,4 +1,4 @@
-"""The clients and the jobs of the program under test, which redirection.py has taken over."""
+"""The clients and jobs of the application under test, as taken over by redirection.py."""
 
 import asyncio
 import sys
@@ -20,7 +20,8 @@ AnyClient = Client | aio.Client
 
 
 class Program:
-    """A client ends with its test, unless it is older, or a module has opened it at its import."""
+    """Tracks the application's clients. A client is closed with its test, unless it predates the
+    test or was opened at import time."""
 
     def __init__(self) -> None:
         self.frozen_s: float | None = None  # the time of the jobs, while a test controls it
@@ -70,7 +71,7 @@ class Program:
         self._older = {*self._clients, *dispatchers()}
 
     def end_test(self) -> None:
-        """Ends what the test has created, because its jobs would go on in the next test."""
+        """Stops everything that the test created, so that its jobs do not run in the next test."""
         _stop(self._started_by_test())
         for client, module in list(self._clients.items()):
             is_imported = module is not None and sys.modules.get(module.__name__) is module

@@ -1,10 +1,10 @@
-"""Leads `metastore.open` and `Client()` to a test cluster, and cleans up between two tests.
+"""Redirects `metastore.open` and `Client()` to a test cluster, and cleans up between tests.
 
-The pytest plugin and the test runner for Django share this module. It imports the client and starts
-a cluster only when the program under test asks for a store.
+The pytest plugin and the Django test runner share this module. It imports the client and starts a
+cluster only when the application under test opens a store.
 
-What a test creates ends with this test. What a module creates during its import cannot be created
-again for the next test, so it stays for as long as the module. Its clients use the main cluster.
+Whatever a test creates is closed with that test. Whatever a module creates at import time cannot be
+recreated for the next test, so it lives as long as the module and uses the main cluster.
 """
 
 import inspect
@@ -28,12 +28,13 @@ PREFIX = "METASTORE_"
 
 
 class Redirection:
-    """Keeps the tests of a process away from real stores. For pytest and Django, use the plugin or
-    the test runner, which call this class.
+    """Isolates the tests in a process from real stores.
+
+    With pytest or Django, use the plugin or the test runner, which are built on this class.
 
     Args:
-        nodes: The number of nodes of the LocalCluster that replaces the stores.
-        engine: Their engine.
+        nodes: The number of nodes in the LocalCluster that replaces the stores.
+        engine: The storage engine of those nodes.
     """
 
     def __init__(self, nodes: int = 1, *, engine: str = "memory") -> None:
@@ -48,11 +49,11 @@ class Redirection:
         self._may_have_faults = False  # whether a test has controlled the main cluster
 
     def begin(self) -> None:
-        """Redirects the whole process until `close`. Call it before the program is imported."""
+        """Redirects the whole process until `close`. Call it before importing the application."""
         self._stack.enter_context(self._activated())
 
     def close(self) -> None:
-        """Closes the clients of the program, and removes the clusters."""
+        """Closes the application's clients and removes the clusters."""
         with self._stack, ExitStack() as stack:
             if self._clusters is not None:
                 stack.callback(self._clusters.close)
@@ -61,7 +62,7 @@ class Redirection:
 
     @contextmanager
     def test(self) -> Iterator[None]:
-        """Surrounds one test, which begins with an empty store."""
+        """Returns a context manager for one test, which starts with an empty store."""
         if self._main is not None and (self._may_have_faults or self._has_keys(self._main)):
             self._probe, self._may_have_faults = None, False
             self._main = self._take(self._options)
@@ -75,7 +76,7 @@ class Redirection:
 
     @contextmanager
     def cluster(self, options: Mapping[str, Any], *, is_own: bool) -> Iterator["LocalCluster"]:
-        """Gives the current test the control of a cluster, and redirects the process to it."""
+        """Gives the current test control of a cluster, and redirects the process to it."""
         from metastore.testing.local import LocalCluster
 
         with ExitStack() as stack:
@@ -93,7 +94,7 @@ class Redirection:
             yield cluster
 
     def leave_parent(self) -> None:
-        """Gives a forked process that runs tests a main cluster of its own."""
+        """Gives a forked test worker its own main cluster."""
         inherited = self._main, self._clusters, self._probe
         self._main = self._clusters = self._probe = None
         if self._program is not None and inherited[0] is not None:
@@ -105,7 +106,7 @@ class Redirection:
 
     @property
     def program(self) -> "Program":
-        """The clients and the jobs of the program under test."""
+        """The clients and jobs of the application under test."""
         from metastore.testing.program import Program
 
         with self._lock:
@@ -115,8 +116,8 @@ class Redirection:
     # Called by the client
 
     def url(self) -> str:
-        """Returns the URL of the cluster, which it starts if necessary. Also replaces the variables
-        for child processes, each time, because a program can load a `.env` file."""
+        """Returns the cluster's URL, starting the cluster if necessary. Also resets the environment
+        for child processes on every call, because the application may have loaded a `.env` file."""
         from metastore.client.target import URL_VARIABLE
         from metastore.transport.encryption.tokens import SCHEME
 
@@ -126,12 +127,12 @@ class Redirection:
             return url
 
     def adopt(self, client: Any) -> None:
-        """Takes over a new client if it belongs to the cluster of the test."""
+        """Takes over a new client if it belongs to the test's cluster."""
         if (cluster := self._chosen or self._main) is not None:
             self.program.adopt(client, cluster, _importer() if cluster is self._main else None)
 
     def holds(self, dispatcher: Any) -> bool:
-        """Returns True for a job or a consumer that a module declares during its import."""
+        """Returns True for a job or consumer that is declared at import time."""
         return _importer() is not None and self.program.hold(dispatcher)
 
     def frozen_s(self) -> float | None:

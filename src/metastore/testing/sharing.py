@@ -1,6 +1,6 @@
-"""Local clusters that several tests use one after the other. Each cluster is reset between tests.
+"""Local clusters that consecutive tests share. Each cluster is reset between tests.
 
-This module is between local.py and redirection.py, and does not depend on pytest.
+This module sits between local.py and redirection.py, and does not depend on pytest.
 """
 
 from collections.abc import Mapping
@@ -26,22 +26,22 @@ class Shape:
         known = ", ".join((*names, "own"))  # the plugin handles `own`
         for name in self.options:
             if name not in names:
-                raise ValueError(f"there is no option {name!r}; there are {known}")
+                raise ValueError(f"unknown option {name!r}; expected one of {known}")
 
     @property
     def key(self) -> str:
-        """A text that is equal for equal shapes."""
+        """A string that is equal for equal shapes."""
         settings = sorted(dict(self.options.get("settings") or {}).items())
         return repr((sorted((k, v) for k, v in self.options.items() if k != "settings"), settings))
 
     def make(self) -> LocalCluster:
-        """Returns a new cluster that does not run yet."""
+        """Returns a new cluster that has not been started."""
         return LocalCluster(**self.options)
 
 
 class SharedClusters:
-    """The running clusters, by shape. Only one thread may use them. Call `close` after the last
-    test. The cluster of the shape `main` never has to make room for another one."""
+    """The running clusters, by shape. Not thread-safe. Call `close` after the last test. The
+    cluster with the `main` shape is never evicted."""
 
     def __init__(self, main: Shape | None = None) -> None:
         self._main_key = main and main.key

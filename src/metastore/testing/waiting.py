@@ -12,9 +12,11 @@ T = TypeVar("T")
 
 
 def eventually(what: str, condition: Callable[[], T | None], limit_s: float = LIMIT_S) -> T:
-    """Waits until the condition returns a true value, and returns this value. Errors of the
-    condition are passed on. Raises TimeoutError after `limit_s` seconds; the message contains
-    `what`."""
+    """Waits until the condition returns a true value, and returns that value.
+
+    Exceptions from the condition propagate. Raises TimeoutError after `limit_s` seconds, with
+    `what` in the message.
+    """
     began_s = time.monotonic()
     while True:
         value = condition()
@@ -22,5 +24,5 @@ def eventually(what: str, condition: Callable[[], T | None], limit_s: float = LI
             return value
         waited_s = time.monotonic() - began_s
         if waited_s >= limit_s:
-            raise TimeoutError(f"waited {limit_s:g} s in vain: {what}")
+            raise TimeoutError(f"timed out after {limit_s:g} s waiting for: {what}")
         time.sleep(min(_PAUSE_S_MIN + waited_s / 5, _PAUSE_S_MAX))

@@ -1,7 +1,7 @@
-"""The commands that show what the processes of programs run and hold.
+"""Commands that show what an application's processes are running and holding.
 
-jobs     `metastore jobs`: the jobs, their results, and the actions on one
-queues   `metastore queues`: the queues, and the actions on dead letters
-locks    `metastore locks`
-listing  what these commands share: finds a name, and prints times, rows and findings
+jobs     `metastore jobs`: lists jobs and their results, and controls a job
+queues   `metastore queues`: lists queues, and requeues or discards dead letters
+locks    `metastore locks`: lists lock holders and waiters
+listing  shared code: looks up a name, and prints times, rows and findings
 """

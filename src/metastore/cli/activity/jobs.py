@@ -42,18 +42,23 @@ ACTIONS = {
 @click.command()
 @click.argument("name", required=False)
 @namespace_option
-@click.option("--run-now", is_flag=True, help="Request one run of NAME, also if it is paused.")
-@click.option("--pause", is_flag=True, help="Skip the ticks of NAME. A current run continues.")
-@click.option("--resume", is_flag=True, help="End the pause of NAME.")
+@click.option("--run-now", is_flag=True, help="Request one run of NAME, even if it is paused.")
+@click.option(
+    "--pause",
+    is_flag=True,
+    help="Skip the ticks of NAME until it is resumed. A run in progress continues.",
+)
+@click.option("--resume", is_flag=True, help="Resume the paused job NAME.")
 @click.option(
     "--remove",
     is_flag=True,
-    help="Delete NAME, which no process may have. A job of once() then runs again.",
+    help="Delete NAME, which must not be registered in any process. A once() job can then run "
+    "again.",
 )
 @click.option(
     "--kind",
     type=click.Choice(list(FOLDER_OF)),
-    help="Needed only if both every() and once() have a job NAME.",
+    help="The kind of job. Needed only if NAME is both an every() job and a once() job.",
 )
 @output_option
 @click.pass_context
@@ -66,8 +71,9 @@ def jobs(
     output: str,
     **flags: bool,
 ) -> None:
-    """Show the jobs of every() and once(), and what is wrong with them. With NAME, show the last
-    runs and the tracebacks of one job, or act on it.
+    """List the every() and once() jobs, and report any problems.
+
+    With NAME, show that job's recent runs and tracebacks, or control the job.
 
     \b
     metastore jobs
@@ -75,16 +81,16 @@ def jobs(
     metastore jobs send_reports --run-now
     metastore jobs --namespace shop/ -o json
 
-    The state is running, idle (between two runs), paused, stopped (no process has the job) or done.
+    A job is running, idle (between runs), paused, stopped (not registered in any process) or done.
 
-    Exit codes: 0 all is well, or the action is stored; 1 a job fails, hangs, is overdue or has no
-    process, or there is no job NAME.
+    Exit codes: 0 no problems, or the action was recorded; 1 a job is failing, hanging, overdue or
+    stopped, or there is no job NAME.
     """
     actions = [action for action, is_given in flags.items() if is_given]
     if len(actions) > 1:
-        ctx.fail("give only one of --run-now, --pause, --resume and --remove")
+        ctx.fail("--run-now, --pause, --resume and --remove are mutually exclusive")
     if name is None and (actions or kind):
-        ctx.fail("give the NAME of a job")
+        ctx.fail("specify the NAME of a job")
     with open_client(ctx) as client:
         if name is None:
             _show_all(ctx, client, namespace, output)
@@ -112,7 +118,7 @@ def _act(handle: Job, job: JobInfo, action: str, output: str) -> None:
     function(handle)
     name = text_of(job.namespace + job.name)
     if action == "run_now" and job.leader is None:
-        result = "will run when a process has it"
+        result = "will run when a process registers it"
     elif action == "run_now" and job.current_run is not None:
         result = "will run after its current run"
     if output == TABLE:
@@ -138,9 +144,9 @@ def _show_all(ctx: click.Context, client: Client, namespace: str, output: str) -
             "next",
             "last result",
         )
-        write_rows(columns, rows, "no job was found" if activity.omissions else "there are no jobs")
+        write_rows(columns, rows, "no jobs found" if activity.omissions else "there are no jobs")
         if hidden:
-            warn(f"{len(hidden)} older jobs that are done are not shown; -o json has them")
+            warn(f"{len(hidden)} older finished jobs are not shown; use -o json to list them")
     else:
         document = plain(activity)
         del document["queues"]
@@ -190,7 +196,7 @@ def _show_one(job: JobInfo) -> None:
         text = run.traceback or run.error
         title = f"run {run.number} failed {when(run.started)} on {run.host}:{run.pid}"
         if text == earlier:
-            write_section(f"{title}, in the same way")
+            write_section(f"{title}, with the same error")
         else:
             write_section(f"{title}:", text)
         earlier = text

@@ -1,4 +1,4 @@
-"""Finds a job or a queue by its name, and prints times, rows and findings."""
+"""Looks up a job or queue by name, and prints times, rows and findings."""
 
 import os
 from collections.abc import Callable, Sequence
@@ -25,27 +25,32 @@ namespace_option = click.option(
     "--namespace",
     metavar="PREFIX",
     default="",
-    help="Look only in this namespace, such as shop/, and in those within it.",
+    help="Search only this namespace, such as shop/, and the namespaces nested in it.",
 )
 
 
 def list_all(requests: Requests, namespace: str, subject: Subject) -> Activity:
-    """Reads the jobs or the queues, and reports what it has left out."""
+    """Reads the jobs or the queues, and reports any that were left out."""
     try:
         activity = run(read_activity(requests, os.fsencode(namespace), [subject]))
     except PermissionDenied as error:
-        raise PermissionDenied(f"{error}; give a --namespace that it may read") from None
+        raise PermissionDenied(
+            f"{error}; use --namespace to select a namespace that you can read"
+        ) from None
     for omission in activity.omissions:
         warn(omission)
     return activity
 
 
 def find_or_none(namespace: str, name: str, read: Callable[[bytes, bytes], T | None]) -> T | None:
-    """Returns the first result of `read(namespace, name)`. A listing joins the two, so any place in
-    `name` can be the end of the namespace. Raises PermissionDenied if no place may be read."""
+    """Returns the first result of `read(namespace, name)`.
+
+    Listings concatenate the two, so the namespace can end at any position in `name`. Raises
+    PermissionDenied if none of these namespaces is readable.
+    """
     start, whole = len(os.fsencode(namespace)), os.fsencode(namespace + name)
     if not name:
-        raise click.UsageError("NAME is empty")
+        raise click.UsageError("NAME must not be empty")
     refusals = []
     for end in range(start, len(whole)):
         try:
@@ -59,7 +64,7 @@ def find_or_none(namespace: str, name: str, read: Callable[[bytes, bytes], T | N
 
 
 def report_findings(ctx: click.Context, findings: Sequence[ActivityFinding]) -> None:
-    """Prints the findings to the standard error, and ends the command with their exit code."""
+    """Prints the findings to standard error, and exits with their exit code."""
     for finding in findings:
         warn(printable(str(finding)))
     ctx.exit(ExitCode.FAILED if findings else ExitCode.OK)
@@ -81,7 +86,7 @@ def write_facts(facts: dict[str, object]) -> None:
 
 
 def write_section(title: str, text: str = "") -> None:
-    """Prints a heading, and below it a text that a program has stored."""
+    """Prints a heading, followed by text that an application has stored."""
     click.echo(f"\n{printable(title)}")
     for line in text.splitlines():
         click.echo(f"    {printable(line)}")

@@ -1,6 +1,6 @@
-"""`metastore backup` copies all data of a running node to one file, as of a single revision.
+"""`metastore backup` copies all data from a running node to a file, as of a single revision.
 
-Uses the offline tools of the node only to verify the complete file before it gets its final name.
+The node's offline tools are used only to verify the file before it gets its final name.
 """
 
 from collections import deque
@@ -33,8 +33,8 @@ from metastore.node.offline.restore import check_backup
     "--local",
     "is_local",
     is_flag=True,
-    help="Save the data of one node, which may lack recent writes. Use this if the cluster has "
-    "no majority.",
+    help="Back up one node's local data, which may lack recent writes. Use this if the cluster "
+    "has lost its quorum.",
 )
 @click.option(
     "--wait",
@@ -43,21 +43,21 @@ from metastore.node.offline.restore import check_backup
     default=60.0,
     show_default=True,
     metavar="SECONDS",
-    help="Time limit for a node to make the backup.",
+    help="How long to wait for a node to create the backup.",
 )
 @output_option
 @click.pass_context
 def backup(ctx: click.Context, file: Path, is_local: bool, wait_s: float, output: str) -> None:
-    """Save all data of the cluster, as of one revision, to FILE.
+    """Save a consistent backup of the cluster's data to FILE.
 
     \b
     metastore backup monday.backup
     metastore backup - | ssh other 'cat > monday.backup'
 
-    The backup contains every write that was acknowledged before the command started. The command
-    verifies the backup before it creates or replaces FILE. If it fails, an existing FILE is
-    unchanged. With -, it writes to the standard output. Use `restore` to create a new cluster from
-    the backup.
+    The backup contains every write that was acknowledged before the command started. It is verified
+    before FILE is created or replaced, so a failed backup leaves an existing FILE unchanged. If
+    FILE is -, the backup is written to standard output. Use `metastore restore` to create a new
+    cluster from it.
 
     The backup comes from the first endpoint that can provide it, so list a follower first to spare
     the leader. Concurrent backups to the same FILE are safe, and a symbolic link is followed. A

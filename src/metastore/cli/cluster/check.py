@@ -32,33 +32,35 @@ RETRY_S = 0.05  # seconds to wait for a node that has not reached the revision y
 @click.option(
     "--disarm",
     is_flag=True,
-    help="Clear all alarms and let all replicas serve clients again, without a comparison.",
+    help="Clear all alarms and let every replica serve clients again, without comparing them.",
 )
 @click.option(
     "--hash",
     "only_hash",
     is_flag=True,
-    help="Compare only the checksums of the keys at one revision. This stops no replica.",
+    help="Only compare checksums of the keys at one revision. This never quarantines a replica.",
 )
 @number_option(
-    "--rev", "revision", metavar="REVISION", help="The revision for --hash.  [default: the newest]"
+    "--rev", "revision", metavar="REVISION", help="The revision for --hash.  [default: the latest]"
 )
 @click.pass_context
 def check(ctx: click.Context, output: str, disarm: bool, only_hash: bool, revision: int) -> None:
-    """Compare the data of all replicas as of one log entry. A replica that differs from the
-    majority stops serving clients.
+    """Compare the data of all replicas as of the same log entry.
+
+    A replica that differs from the majority stops serving clients.
 
     \b
     metastore check
     metastore check --hash --rev 1200
 
-    The cluster also does this every corruption_check_ms. Exits with 1 if a replica differs, and
-    with 3 if one does not answer.
+    The cluster also runs this check periodically; see the corruption_check_ms setting.
+
+    Exit codes: 0 the replicas match; 1 a replica differs; 3 a replica did not respond.
     """
     if disarm and only_hash:
-        ctx.fail("give either --disarm or --hash")
+        ctx.fail("--disarm and --hash are mutually exclusive")
     if revision and not only_hash:
-        ctx.fail("--rev needs --hash")
+        ctx.fail("--rev requires --hash")
     if disarm:
         _disarm(ctx)
     elif only_hash:
@@ -88,16 +90,16 @@ def _print(found: ReplicaCheck) -> None:
     differing = [replica for replica in found.replicas if replica.verdict == "differs"]
     for replica in differing:
         reason = "differs from the majority" if any(replica.digest) else "cannot read its data"
-        advice = "stop it, and start it with an empty data_dir"
-        warn(f"node {replica.node_id}: {reason}; it serves no clients any more: {advice}")
+        advice = "stop it, and restart it with an empty data_dir"
+        warn(f"node {replica.node_id} {reason} and no longer serves clients; {advice}")
     if not differing and not found.is_alike:
         warn(
-            "the replicas differ, and no majority has the same data; writes are "
-            "refused until you replace the wrong replicas and run `metastore check "
-            "--disarm`, see docs/operations/members.md"
+            "the replicas differ, and no majority has the same data; writes are refused until "
+            "you replace the corrupt replicas and run `metastore check --disarm` (see "
+            "docs/operations/members.md)"
         )
     elif not differing:
-        click.echo(f"the replicas that answered have the same data as of index {found.index}")
+        click.echo(f"the replicas that responded have the same data as of index {found.index}")
 
 
 def _disarm(ctx: click.Context) -> None:
@@ -105,13 +107,13 @@ def _disarm(ctx: click.Context) -> None:
         found = client.admin.disarm(timeout_s=given_timeout(ctx))
     for alarm in found.alarms:
         name = Alarm(alarm).name if alarm in tuple(Alarm) else str(alarm)
-        click.echo(f"the alarm {name} is cleared")
+        click.echo(f"cleared the alarm {name}")
     for node_id in sorted({node_id for node_id, _ in found.quarantined}):
         click.echo(
             f"node {node_id} may serve clients again, unless the next check finds a difference"
         )
     if not found.alarms and not found.quarantined:
-        click.echo("there is no alarm")
+        click.echo("there are no alarms")
 
 
 def _compare_hashes(ctx: click.Context, revision: int, output: str) -> None:
@@ -163,7 +165,7 @@ def _hash_of(ctx: click.Context, node_id: int, address: str, revision: int) -> d
 @click.option("--physical", is_flag=True, help="Wait until the nodes have freed the space.")
 @click.pass_context
 def compact(ctx: click.Context, revision: int, physical: bool) -> None:
-    """Delete old versions of keys from before REVISION. Current values stay.
+    """Discard the history of keys before REVISION. Current values are kept.
 
     \b
     metastore compact 100000

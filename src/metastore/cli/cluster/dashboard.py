@@ -1,7 +1,7 @@
-"""`metastore dashboard` serves a page that shows the cluster in a browser.
+"""`metastore dashboard` serves the web dashboard.
 
-The nodes need no etcd gateway. aiohttp is slow to load, so the server is imported only when the
-command runs.
+The nodes do not need an etcd gateway. aiohttp is slow to import, so the server is imported only
+when the command runs.
 """
 
 import asyncio
@@ -27,20 +27,20 @@ from metastore.transport.addresses import folder_or_none
     type=click.IntRange(0, 65535),
     default=0,
     metavar="PORT",
-    help="The port on 127.0.0.1. [a free port]",
+    help="Port to listen on, at 127.0.0.1. [default: a free port]",
 )
-@click.option("--open", "opens", is_flag=True, help="Open the page in the default browser.")
+@click.option("--open", "opens", is_flag=True, help="Open the dashboard in the default browser.")
 @click.pass_context
 def dashboard(ctx: click.Context, port: int, opens: bool) -> None:
-    """Show the cluster in a browser: its health, jobs, queues, locks and keys.
+    """Show the cluster's health, jobs, queues, locks and keys in a browser.
 
     \b
     metastore dashboard --open
     metastore --dir data dashboard --open
 
-    The page is served on this machine until Ctrl-C, and has the permissions of this client. The
-    printed address contains a secret; do not give it to others. If the nodes have etcd gateways,
-    these serve the same page at /dashboard/.
+    The dashboard is served on this machine until you press Ctrl-C, and has the same permissions as
+    this command. The printed URL contains a secret, so do not share it. Nodes with an etcd gateway
+    also serve the dashboard at /dashboard/.
     """
     node = _find_node(ctx)
     asyncio.run(_serve(ctx, node, port, opens))
@@ -58,7 +58,9 @@ def _find_node(ctx: click.Context) -> tuple[str, str]:
     for node in nodes:
         if "error" not in answers[node.status]:
             return node.client, node.status
-    raise Unavailable(f"no status socket replies at {', '.join(addresses)}; see `metastore status`")
+    raise Unavailable(
+        f"no reply from the status sockets at {', '.join(addresses)}; see `metastore status`"
+    )
 
 
 async def _serve(ctx: click.Context, node: tuple[str, str], port: int, opens: bool) -> None:
@@ -72,7 +74,7 @@ async def _serve(ctx: click.Context, node: tuple[str, str], port: int, opens: bo
         async with serving_page(node, port=port, security=find_security(ctx)) as url:
             # The user of a folder has one node, and cares more about the jobs than about it.
             url += "" if global_options(ctx).folder is None else "/jobs"
-            click.echo(f"{url}\nCtrl-C stops the page.")
+            click.echo(f"{url}\nPress Ctrl-C to stop.")
             with _opened(url) if opens else nullcontext():
                 await stop.wait()
     except ApiError as error:

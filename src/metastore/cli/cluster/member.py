@@ -1,6 +1,6 @@
 """`metastore member list`, `add`, `promote`, `remove`, `update`, and `transfer`.
 
-All commands can be repeated safely.
+All of these commands are idempotent.
 """
 
 import shlex
@@ -41,13 +41,16 @@ def _next_steps(members: Sequence[Member], cluster_id: int, has_keys: bool) -> I
         if member.state == MemberState.AWAITED:
             line = _serve_line(member, members, cluster_id, has_keys)
             yield (
-                f"node {member.node_id} has not joined yet; start it with an empty data_dir, and "
-                f"with the options that your nodes need, such as --engine: {line}"
+                f"node {member.node_id} has not joined yet; start it with an empty data_dir, "
+                f"adding any options that your nodes need, such as --engine: {line}"
             )
         elif member.state == MemberState.JOINING:
             yield f"node {member.node_id} is catching up, and will then become a voter"
         elif member.state == MemberState.LEAVING:
-            yield f"node {member.node_id} votes until the current membership change is complete"
+            yield (
+                f"node {member.node_id} remains a voter until the current membership change is "
+                "complete"
+            )
     if members and not any(member.is_leader for member in members):
         yield "the queried node has no leader; see `metastore status`"
 
@@ -81,7 +84,9 @@ def _voters(members: Iterable[Member]) -> str:
 node_id_argument = click.argument("node_id", metavar="ID", type=click.IntRange(min=1))
 priority_type = click.IntRange(min=0, max=PRIORITY_MAX)
 force_option = click.option(
-    "--force", is_flag=True, help="Make the change even if too few voters answer afterwards."
+    "--force",
+    is_flag=True,
+    help="Make the change even if too few voters would be reachable afterwards.",
 )
 
 
@@ -102,7 +107,7 @@ def member() -> None:
 @output_option
 @click.pass_context
 def list_(ctx: click.Context, level: Level, output: str) -> None:
-    """Show every member, and what to do for missing ones.
+    """List the members, with the next step for any that have not fully joined.
 
     \b
     metastore member list
@@ -127,7 +132,7 @@ def list_(ctx: click.Context, level: Level, output: str) -> None:
     type=click.Choice([role.value for role in Role]),
     default=Role.VOTER.value,
     show_default=True,
-    help="A learner has all data, but does not vote.",
+    help="A learner replicates all data, but does not vote.",
 )
 @click.option(
     "--priority",
@@ -135,7 +140,7 @@ def list_(ctx: click.Context, level: Level, output: str) -> None:
     metavar="N",
     default=0,
     show_default=True,
-    help="The voter with the highest priority becomes leader if possible.",
+    help="Election priority. The voter with the highest priority is preferred as leader.",
 )
 @click.pass_context
 def add(ctx: click.Context, node_id: int, address: str, role: MemberRole, priority: int) -> None:
@@ -144,7 +149,7 @@ def add(ctx: click.Context, node_id: int, address: str, role: MemberRole, priori
     \b
     metastore member add 4 h4
 
-    The node receives all data before it votes. The id of a removed node is refused.
+    The node receives all data before it starts to vote. The ID of a removed node cannot be reused.
     """
     with open_client(ctx) as opened:
         members = opened.admin.member_add(
@@ -164,14 +169,14 @@ def add(ctx: click.Context, node_id: int, address: str, role: MemberRole, priori
 @force_option
 @click.pass_context
 def promote(ctx: click.Context, node_id: int, force: bool) -> None:
-    """Make the learner ID a voter. The request is refused until the learner has caught up.
+    """Promote the learner ID to a voter. This fails until the learner has caught up.
 
     \b
     metastore member promote 4
     """
     with open_client(ctx) as client:
         members = client.admin.member_promote(node_id, force=force, timeout_s=given_timeout(ctx))
-    click.echo(f"node {node_id} votes; {_voters(members)}")
+    click.echo(f"node {node_id} is now a voter; {_voters(members)}")
 
 
 @member.command()
@@ -179,19 +184,21 @@ def promote(ctx: click.Context, node_id: int, force: bool) -> None:
 @force_option
 @click.pass_context
 def remove(ctx: click.Context, node_ids: tuple[int, ...], force: bool) -> None:
-    """Remove the nodes ID permanently, all of them or none.
+    """Permanently remove one or more nodes. Either all of them are removed, or none.
 
     \b
     metastore member remove 4 5
 
-    The command does not ask for confirmation. It is refused if the voters that answer now would
-    have no majority afterwards. The error names the missing voters.
+    The command does not ask for confirmation. It fails if the voters that are currently reachable
+    would not form a majority afterwards; the error lists the unreachable voters.
     """
     chosen = tuple(dict.fromkeys(node_ids))
     with open_client(ctx) as client:
         members = client.admin.member_remove(*chosen, force=force, timeout_s=given_timeout(ctx))
     click.echo(f"removed: {', '.join(map(str, chosen))}; {_voters(members)}")
-    click.echo("a removed node exits with code 7; its id cannot be used again; delete its data_dir")
+    click.echo(
+        "a removed node exits with code 7, and its ID cannot be reused; you can delete its data_dir"
+    )
 
 
 @member.command()
@@ -201,19 +208,20 @@ def remove(ctx: click.Context, node_ids: tuple[int, ...], force: bool) -> None:
     "--priority",
     type=priority_type,
     metavar="N",
-    help="The voter with the highest priority becomes leader if possible.",
+    help="Election priority. The voter with the highest priority is preferred as leader.",
 )
 @click.pass_context
 def update(ctx: click.Context, node_id: int, address: str | None, priority: int | None) -> None:
-    """Change the address or the priority of the node ID. Omitted values stay.
+    """Change the address or priority of the node ID. Omitted values are left unchanged.
 
     \b
     metastore member update 3 --priority 10
 
-    A node reports its address at every start. To move a node, restart it with a new address.
+    A node reports its address whenever it starts, so you can move a node by restarting it with a
+    new address.
     """
     if priority is None and address is None:
-        raise click.UsageError("nothing to update; give --address or --priority", ctx)
+        raise click.UsageError("nothing to update; specify --address or --priority", ctx)
     with open_client(ctx) as opened:
         limit_s = given_timeout(ctx)
         members = opened.admin.member_update(
@@ -223,24 +231,29 @@ def update(ctx: click.Context, node_id: int, address: str | None, priority: int 
     name = f" ({updated.name})" if updated.name else ""
     click.echo(f"node {node_id}{name}: priority {updated.priority}, address {updated.address}")
     if address is not None:
-        warn(f"start node {node_id} with this address from now on; otherwise its old one returns")
+        warn(
+            f"start node {node_id} with this address from now on, or it will revert to the old "
+            "address"
+        )
 
 
 @click.command()
 @click.argument("node_id", metavar="[ID]", type=click.IntRange(min=1), required=False)
 @click.pass_context
 def transfer(ctx: click.Context, node_id: int | None) -> None:
-    """Transfer the leadership to the node ID or, without ID, to the most suitable one.
+    """Transfer leadership to the node ID, or to the most suitable node if ID is omitted.
 
     \b
     metastore transfer 2
 
-    Writes wait for a moment. To prefer a node permanently, give it a priority:
+    Writes pause briefly during the transfer. To prefer a node permanently, give it a priority:
+
+    \b
     metastore member update 2 --priority 10
     """
     with open_client(ctx) as client:
         leader_id = client.admin.move_leader(node_id or 0, timeout_s=given_timeout(ctx))
-    click.echo(f"node {leader_id} leads")
+    click.echo(f"node {leader_id} is the leader")
 
 
 def _find(members: Sequence[Member], node_id: int) -> Member:
@@ -248,5 +261,5 @@ def _find(members: Sequence[Member], node_id: int) -> Member:
         if found.node_id == node_id:
             return found
     raise MetastoreError(
-        f"node {node_id} is no longer a member, because of another change; see `member list`"
+        f"node {node_id} was removed by a concurrent change; see `metastore member list`"
     )

@@ -1,6 +1,6 @@
 """`metastore secret create`, `rotate` and `finish` change a secret file.
 
-The secret never appears on the screen or on a connection.
+The secret is never shown on the screen or sent over a connection.
 """
 
 import os
@@ -29,9 +29,9 @@ _file_argument = click.argument("file", type=click.Path(path_type=Path, readable
 
 @click.group()
 def secret() -> None:
-    """Create the secret of a cluster, or replace it without downtime.
+    """Create a cluster's secret, or rotate it without downtime.
 
-    The secret encrypts all connections. Its owner is the administrator of the cluster.
+    The secret encrypts all connections. Anyone who has it is an administrator of the cluster.
 
     \b
     metastore secret create /etc/metastore/secret
@@ -41,9 +41,10 @@ def secret() -> None:
 @secret.command()
 @click.argument("file", type=output_argument)
 def create(file: Path) -> None:
-    """Write a new secret to FILE, which only you can read. An existing file is never overwritten.
+    """Write a new secret to FILE, readable only by you. An existing file is never overwritten.
 
-    With -, the secret is written to the standard output, for example for a secret manager.
+    If FILE is -, the secret is written to standard output, for example to pipe it to a secret
+    manager.
 
     \b
     metastore secret create /etc/metastore/secret
@@ -57,26 +58,26 @@ def create(file: Path) -> None:
         os.chmod(file.parent, _FOLDER_MODE)
     with _reporting_errors():
         create_secret_file(file)
-    click.echo(f"Created {file}. Copy it to each node, and give it with --secret-file.")
+    click.echo(f"Created {file}. Copy it to each node, and pass it with --secret-file.")
 
 
 @secret.command()
 @_file_argument
 @click.pass_context
 def rotate(ctx: click.Context, file: Path) -> None:
-    """Begin a rotation: add the next secret to FILE. The old secret and all URLs still work.
+    """Start a rotation by adding a new secret to FILE. The old secret and all URLs keep working.
 
-    Run this on one machine only, and copy FILE to the others. Running nodes read it again.
+    Run this on one machine only, and copy FILE to the others. Running nodes reload it
+    automatically.
 
     \b
     metastore secret rotate /etc/metastore/secret
     """
     file, command = _change(ctx, file, begin_rotation)
     click.echo(
-        f"Added the next secret to {file}. Now:\n"
-        "  1. Copy the file to each node, and check them with: metastore status\n"
-        "  2. Give each program a new URL: metastore token create NAME\n"
-        f"  3. Run: {command}"
+        f"Added a new secret to {file}. Next steps:\n  1. Copy the file to each node, and check "
+        "the nodes with: metastore status\n  2. Give each application a new URL: metastore token "
+        f"create NAME\n  3. Run: {command}"
     )
 
 
@@ -84,9 +85,9 @@ def rotate(ctx: click.Context, file: Path) -> None:
 @_file_argument
 @click.pass_context
 def finish(ctx: click.Context, file: Path) -> None:
-    """End a rotation: remove the old secret from FILE.
+    """Finish a rotation by removing the old secret from FILE.
 
-    As soon as one node has read this file, the old secret and older URLs no longer work.
+    As soon as any node has read this file, the old secret and the URLs based on it stop working.
 
     \b
     metastore secret finish /etc/metastore/secret
@@ -108,7 +109,7 @@ def _change(ctx: click.Context, file: Path, change: Callable[[Path], None]) -> t
     try:
         change(file)
     except SecretFileInvalid as error:
-        hint = " (root works as the owner of the folder, unless the command names a FILE)"
+        hint = " (root acts as the folder's owner, unless you specify a FILE)"
         fail(f"{error}{hint if os.geteuid() != user else ''}")
     return folder / file, f"metastore --dir {folder} secret finish"
 

@@ -1,7 +1,7 @@
-"""`metastore status` prints one row for each node of the cluster, and a verdict.
+"""`metastore status` prints one row per node, and a verdict on the cluster's health.
 
-The command uses the status sockets, which reply even without a leader. `metastore doctor` shows the
-same view.
+It uses the status sockets, which reply even without a leader. `metastore doctor` uses the same
+view.
 """
 
 import sys
@@ -52,9 +52,11 @@ EXIT_CODES = {
 
 @dataclass(frozen=True, slots=True)
 class ClusterView:
-    """The status of a cluster at one time: the status addresses and the replies by node id, and the
-    verdict. Both are empty if no node was found. If the endpoints are URLs of etcd, `endpoint` is
-    the address of a node for a Client."""
+    """The status of a cluster at one point in time.
+
+    Holds the status addresses and the replies by node ID, both empty if no node was found, and the
+    verdict. If the endpoints are etcd URLs, `endpoint` is a node address that a Client can use.
+    """
 
     time: datetime
     addresses: dict[int, str]
@@ -64,8 +66,8 @@ class ClusterView:
 
 
 def view_cluster(ctx: click.Context, previous: ClusterView | None = None) -> ClusterView:
-    """Requests the status of all members. With `previous`, the command asks at the addresses of
-    that view, and does not search for the nodes again."""
+    """Requests the status of all members. With `previous`, reuses that view's addresses instead of
+    discovering the nodes again."""
     try:
         if previous is None or not previous.addresses:
             known, endpoint = _find_nodes(ctx)
@@ -73,7 +75,7 @@ def view_cluster(ctx: click.Context, previous: ClusterView | None = None) -> Clu
             known, endpoint = previous.addresses, previous.endpoint
         addresses, answers = _ask(ctx, known)
     except Unavailable as error:
-        advice = f"asked at {', '.join(find_endpoints(ctx))}{folder_hint(ctx)}"
+        advice = f"tried {', '.join(find_endpoints(ctx))}{folder_hint(ctx)}"
         finding = Finding(ERROR, str(error), advice, rule="no_reply")
         return ClusterView(datetime.now(UTC), {}, {}, Verdict.of([finding]))
     now = datetime.now(UTC)
@@ -81,8 +83,8 @@ def view_cluster(ctx: click.Context, previous: ClusterView | None = None) -> Clu
 
 
 def limit_s(ctx: click.Context) -> float:
-    """Returns for how many seconds to wait for the reply of a node."""
-    return given_timeout(ctx) or STATUS_TIMEOUT_S
+    """Returns how long to wait for a node's reply, in seconds."""
+    return given_timeout(ctx) or ANSWER_S
 
 
 def _find_nodes(ctx: click.Context) -> tuple[dict[int, str], str | None]:
@@ -92,7 +94,7 @@ def _find_nodes(ctx: click.Context) -> tuple[dict[int, str], str | None]:
     if cluster is not None:
         return cluster.status, None
     endpoints = find_endpoints(ctx)
-    error = Unavailable("no node answers at these URLs")
+    error = Unavailable("no node responded at these URLs")
     if not all(text.startswith(("http://", "https://")) for text in endpoints):
         try:
             with open_client(ctx) as client:
@@ -156,7 +158,7 @@ FIELDS = ("node_id", "state", "term", "leader_id", "applied", "commit")
 
 @click.command()
 @output_option
-@click.option("--watch", "is_live", is_flag=True, help="Show the status again and again.")
+@click.option("--watch", "is_live", is_flag=True, help="Refresh the status continuously.")
 @click.option(
     "--interval",
     "interval_s",
@@ -164,31 +166,32 @@ FIELDS = ("node_id", "state", "term", "leader_id", "applied", "commit")
     default=INTERVAL_S,
     show_default=True,
     metavar="SECONDS",
-    help="The time between two updates with --watch.",
+    help="Time between updates with --watch.",
 )
 @click.pass_context
 def status(ctx: click.Context, output: str, is_live: bool, interval_s: float) -> None:
-    """Show every node of the cluster, and whether an operator must act.
+    """Show the status of every node, and whether the cluster needs attention.
 
     \b
     metastore status
     metastore status --watch --interval 5
     metastore --endpoints http://10.0.0.1:2379 status    # an etcd URL
 
-    The last line is the verdict. Exit codes: 0 healthy: a write commits now, and still does after
-    one failure; 1 clients are served, but something needs attention; 3 no client can write.
+    The last line is the verdict. A node that does not respond within two seconds counts as missing;
+    use --timeout to change that.
 
-    A node that does not answer within two seconds counts as missing; --timeout changes that.
+    With --watch, the command runs until you press Ctrl-C. If the output is not a terminal, it
+    prints one block per update, or one line per update with -o json.
 
-    With --watch, the command runs until Ctrl-C. If the output is not a terminal, it prints one
-    block for each update, or one line with -o json.
+    Exit codes: 0 healthy (writes commit, and would still commit after one failure); 1 clients are
+    served, but something needs attention; 3 no client can write.
     """
     if not is_live:
         view = view_cluster(ctx)
         _print(view, output)
         ctx.exit(EXIT_CODES[view.verdict.health])
     if output == YAML:
-        raise click.UsageError("--watch prints a stream, which has no yaml; use -o json", ctx)
+        raise click.UsageError("--watch does not support -o yaml; use -o json", ctx)
     with until_interrupted(), while_read():
         if output == TABLE and sys.stdout.isatty():
             _show_live(_views(ctx, interval_s))

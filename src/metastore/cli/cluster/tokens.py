@@ -1,6 +1,6 @@
 """`metastore token create`, `list` and `revoke`.
 
-The command creates the key pair of a token, and sends only the public half to the cluster.
+A token's key pair is generated locally, and only the public key is sent to the cluster.
 """
 
 import os
@@ -28,22 +28,29 @@ from metastore.transport.encryption.secret import fingerprint_of
 from metastore.transport.encryption.tokens import Token, format_url
 from metastore.transport.protocol.auth_ops import ROOT, UserAdd, UserGrant
 
-NO_SECRET = "tokens need a cluster with a secret; give its file: metastore --secret-file FILE token"
+NO_SECRET = (
+    "tokens require a cluster with a secret; specify its file: metastore --secret-file FILE token"
+)
 NO_ADDRESS = (
-    "a token is for programs that connect over the network, but this store has no address; open "
-    "its folder with the setting `address` (METASTORE_ADDRESS=HOST:PORT) first"
+    "tokens are for applications that connect over the network, but this store has no address; "
+    "first open its folder with the `address` setting (METASTORE_ADDRESS=HOST:PORT)"
 )
 OUTDATED = (
-    "the nodes are rotating the secret, and a URL from this older secret would soon stop working; "
-    "use a copy of their secret file"
+    "the nodes are rotating the secret, so a URL based on this older secret would soon stop "
+    "working; use a copy of the nodes' secret file"
 )
-_VALID, _ENDING, _ENDED, _UNKNOWN = "valid", "ends with the rotation", "ended by a rotation", "-"
+_VALID, _ENDING, _ENDED, _UNKNOWN = (
+    "valid",
+    "expires with the rotation",
+    "expired by a rotation",
+    "-",
+)
 _COLUMNS = ("name", "id", "read", "write", "state")
 
 
 @click.group()
 def token() -> None:
-    """Create, list and revoke the tokens with which programs connect.
+    """Create, list and revoke the tokens that applications connect with.
 
     \b
     metastore token create web --read config/ --write _jobs/ --write _locks/
@@ -56,23 +63,27 @@ def token() -> None:
     "--read",
     multiple=True,
     metavar="PREFIX",
-    help='Allow reads of these keys; "" means all. Repeatable.',
+    help='Allow reading keys with this prefix; "" means all keys. Repeatable.',
 )
 @click.option(
-    "--write", multiple=True, metavar="PREFIX", help="Allow reads and writes. Repeatable."
+    "--write",
+    multiple=True,
+    metavar="PREFIX",
+    help="Allow reading and writing keys with this prefix. Repeatable.",
 )
-@click.option("--admin", is_flag=True, help="Give the role root, which allows everything.")
+@click.option("--admin", is_flag=True, help="Grant the root role, which allows everything.")
 @click.pass_context
 def create(
     ctx: click.Context, name: str, read: tuple[str, ...], write: tuple[str, ...], admin: bool
 ) -> None:
     """Create a token for the user NAME, and print its URL. The URL cannot be shown again.
 
-    A program needs only this URL: Client(url), or the variable METASTORE_URL. The prefixes replace
-    the permissions of NAME. Without prefixes, an existing user gets one more token.
+    The URL is all that an application needs: pass it to Client(), or set METASTORE_URL. The given
+    prefixes replace the permissions of NAME. Without prefixes, an existing user gets an additional
+    token.
 
-    For etcd clients and the dashboard, the token is the password of NAME. With --admin, it can
-    manage the users of the etcd API.
+    For etcd clients and the dashboard, the token is the password of NAME. With --admin, it can also
+    manage etcd users.
 
     \b
     metastore token create web --read config/ --write _jobs/ --write _locks/
@@ -84,7 +95,9 @@ def create(
     if security is None:
         raise click.UsageError(NO_SECRET, ctx)
     if admin and (read or write):
-        raise click.UsageError("--admin allows all keys; give no --read or --write with it", ctx)
+        raise click.UsageError(
+            "--admin allows all keys, so it cannot be combined with --read or --write", ctx
+        )
     keys = new_keys()
     cluster_keys = tuple(curve.server_key for curve in reversed(security.curves()))
     with open_client(ctx) as client:
@@ -135,9 +148,9 @@ def _make_admin(client: Client, name: str) -> None:
 @output_option
 @click.pass_context
 def list_(ctx: click.Context, output: str) -> None:
-    """Show the user, the id and the permissions of each token. A later token has a higher id.
+    """List each token's user, ID and permissions. Newer tokens have higher IDs.
 
-    The state shows the tokens from before a rotation of the secret. Revoke them.
+    The state column marks tokens that predate a rotation of the secret. Revoke those tokens.
 
     \b
     metastore token list
@@ -161,7 +174,7 @@ def list_(ctx: click.Context, output: str) -> None:
 @click.argument("token_id", metavar="[ID]", type=click.IntRange(min=1), required=False)
 @click.pass_context
 def revoke(ctx: click.Context, name: str, token_id: int | None) -> None:
-    """Revoke all tokens of the user NAME, or the one with this ID.
+    """Revoke all tokens of the user NAME, or only the token with the given ID.
 
     Open connections and watches lose their access, too.
 

@@ -1,7 +1,7 @@
-"""Checks whether a node can start with its settings, and what would trouble it later.
+"""Checks whether a node can start with its settings, and what could cause problems later.
 
-The checks use the code that a start uses. They change nothing, except for a temporary file on the
-disk of the data directory.
+The checks run the same code as startup. They change nothing, apart from writing a temporary file to
+the data directory's disk.
 """
 
 import errno
@@ -37,9 +37,12 @@ def check_ports(settings: Settings) -> Iterator[Finding]:
             check_listening(address)
         except ListenFailed as error:
             is_in_use = os.strerror(errno.EADDRINUSE) in str(error)
-            advice = "set listen to an address of this machine, with ports that this user may use"
+            advice = (
+                "set listen to an address of this machine, with ports that this user is allowed "
+                "to bind"
+            )
             if is_in_use:
-                advice = "stop the program that uses the port, or choose another port"
+                advice = "stop the process that is using the port, or choose another port"
             yield Finding(ERROR, str(error), advice)
 
 
@@ -73,7 +76,7 @@ def check_reachable(settings: Settings) -> Iterator[Finding]:
             yield Finding(
                 NOTE,
                 f"this node advertises {host}, which is not an address of this machine",
-                "this is right only if that address is forwarded to this machine",
+                "make sure that this address is forwarded to this machine",
             )
 
 
@@ -94,7 +97,7 @@ def check_start(flags: Mapping[str, Any], environment: Mapping[str, str]) -> Ite
         yield Finding(ERROR, str(error), "correct the setting; see docs/operations/settings.md")
         return
     if ignored := unknown_variables(environment):
-        text = f"no setting has the name of these variables: {', '.join(ignored)}"
+        text = f"these environment variables do not match any setting: {', '.join(ignored)}"
         yield Finding(WARNING, text, "correct or remove them, because the node ignores them")
     yield from _check_keys(settings)
     yield from _check_certificate(settings.etcd_cert_file, settings.etcd_key_file)
@@ -124,10 +127,10 @@ def _check_keys(settings: Settings) -> Iterator[Finding]:
     except SecretFileInvalid as error:
         yield Finding(ERROR, str(error), "correct the file; see docs/operations/security.md")
     if settings.insecure and settings.secret_file is None:
-        text = "insecure is true, so everybody who reaches this node can read, write and vote"
-        yield Finding(NOTE, text, "set secret_file, unless the network is closed")
+        text = "insecure is true, so anyone who can reach this node can read, write and vote"
+        yield Finding(NOTE, text, "set secret_file, unless the network is isolated")
     if settings.has_open_gateway:
-        text = "the gateway serves callers without a credential, although the nodes use a secret"
+        text = "the gateway allows anonymous callers, although the nodes use a secret"
         advice = "give the clients tokens or certificates, and remove etcd_insecure_anonymous"
         yield Finding(WARNING, text, advice)
 
@@ -141,16 +144,16 @@ def _check_certificate(file: Path | None, key_file: Path | None) -> Iterator[Fin
         end = end_of_certificate(file.read_bytes())
     except (OSError, ValueError) as error:  # ssl.SSLError is an OSError
         text = f"the certificate {file} cannot be used with the key {key_file}: {error}"
-        yield Finding(ERROR, text, "give both files of one pair, in the format PEM")
+        yield Finding(ERROR, text, "specify a matching certificate and key, both in PEM format")
         return
     if mode & (stat.S_IROTH | stat.S_IWOTH):
-        text = f"every user of this machine can read or change {key_file}"
+        text = f"every user on this machine can read or change {key_file}"
         yield Finding(WARNING, text, f"run `chmod 600 {key_file}`")
     days = (end - datetime.now(UTC)).days
     if days < CERTIFICATE_DAYS_MIN:
-        text = f"the certificate {file} ends on {end:%Y-%m-%d}"
+        text = f"the certificate {file} expires on {end:%Y-%m-%d}"
         severity = ERROR if days < 0 else WARNING
-        yield Finding(severity, text, "replace the file; a running node reads it again")
+        yield Finding(severity, text, "replace the file; a running node reloads it automatically")
 
 
 def _check_descriptors(settings: Settings) -> Iterator[Finding]:
@@ -159,8 +162,8 @@ def _check_descriptors(settings: Settings) -> Iterator[Finding]:
     if limit < wanted:
         yield Finding(
             WARNING,
-            f"a process may open {limit} files here, but connections_max = "
-            f"{settings.connections_max} needs about {wanted}",
+            f"the open file limit is {limit}, but connections_max = {settings.connections_max} "
+            f"needs about {wanted}",
             "raise the limit (LimitNOFILE in systemd, ulimit -Hn in a shell), or lower "
             "connections_max",
         )

@@ -1,4 +1,4 @@
-"""Checks the data directory of a stopped node quickly, and the newest backup in a folder."""
+"""Runs quick checks on a stopped node's data directory, and on the newest backup in a folder."""
 
 import time
 from collections.abc import Iterator
@@ -16,7 +16,7 @@ from metastore.node.storage.identity import IDENTITY_FILE, DataDirectoryForeign,
 
 _SEVERITIES = {Integrity.WARNING: NOTE, Integrity.UNREAD: ERROR, Integrity.DAMAGED: ERROR}
 _ADVICE = {
-    Integrity.WARNING: "there is nothing to do: the node repairs this when it starts",
+    Integrity.WARNING: "no action is needed: the node repairs this when it starts",
     Integrity.UNREAD: (
         "check the permissions and the disk, then run `metastore inspect --verify {path}`"
     ),
@@ -48,10 +48,12 @@ def check_directory(path: Path, settings: Settings | None = None) -> Iterator[Fi
                 yield Finding(_SEVERITIES[verdict], f"{part} in {path}: {sentence}", advice)
     except DataDirectoryLocked:
         advice = "check the running node with `metastore doctor`, without arguments"
-        yield Finding(NOTE, f"a node runs in {path}, so its files were not checked", advice)
+        yield Finding(NOTE, f"a node is running in {path}, so its files were not checked", advice)
     except (*NOT_READ, OSError) as error:
         text = f"{path} could not be checked: {text_of(error)}"
-        yield Finding(ERROR, text, "name the data_dir of a node, and run the command as its user")
+        yield Finding(
+            ERROR, text, "specify a node's data_dir, and run the command as the node's user"
+        )
 
 
 def _check_owner(path: Path, settings: Settings) -> Iterator[Finding]:
@@ -64,7 +66,7 @@ def _check_owner(path: Path, settings: Settings) -> Iterator[Finding]:
         if stored != expected:
             yield Finding(
                 ERROR,
-                f"{path} belongs to {name} {stored}, but the settings have {expected}",
+                f"{path} belongs to {name} {stored}, but the settings specify {expected}",
                 f"correct {name}, or choose another data_dir",
             )
     try:
@@ -89,19 +91,19 @@ def check_backups(folder: Path, age_s_max: float) -> Iterator[Finding]:
         newest = next((file for file in files if _is_backup(file[1])), None)
     except OSError as error:
         text = f"{error.filename or folder} cannot be read: {error.strerror}"
-        yield Finding(WARNING, text, "run the command as a user who may read the backups")
+        yield Finding(WARNING, text, "run the command as a user who can read the backups")
         return
     if future is not None:
-        text = f"the backup {future} has a date in the future, so its age is unknown"
+        text = f"the backup {future} is dated in the future, so its age is unknown"
         yield Finding(WARNING, text, "check the clocks, and correct the date with `touch`")
     if newest is None:
         text = f"there is no backup in {folder}"
-        yield Finding(WARNING, text, "make one with `metastore backup FILE`")
+        yield Finding(WARNING, text, "create one with `metastore backup FILE`")
         return
     changed_s, path = newest
     if (age_s := time.time() - changed_s) > age_s_max:
         text = f"the newest backup, {path}, is {duration(age_s)} old"
-        advice = "run `metastore backup FILE`, and check the job that makes the backups"
+        advice = "run `metastore backup FILE`, and check the job that creates the backups"
         yield Finding(WARNING, text, advice)
     try:
         ((verdict, _, sentence),) = verify_file(path, _no_progress)
@@ -112,7 +114,7 @@ def check_backups(folder: Path, age_s_max: float) -> Iterator[Finding]:
         yield Finding(WARNING, f"the newest backup, {path}, is damaged: {sentence}", advice)
     elif verdict is Integrity.UNREAD:
         text = f"the newest backup, {path}, could not be verified: {sentence}"
-        yield Finding(WARNING, text, f"remove the cause, and run `metastore inspect {path}`")
+        yield Finding(WARNING, text, f"fix the cause, and run `metastore inspect {path}`")
 
 
 def _files(folder: Path) -> list[tuple[float, Path]]:

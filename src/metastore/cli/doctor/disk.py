@@ -1,4 +1,4 @@
-"""Checks the disk on which the data directory is, or will be created."""
+"""Checks the disk that holds, or will hold, the data directory."""
 
 import os
 import statistics
@@ -31,7 +31,7 @@ _ON_NETWORK = (
 
 
 def check_disk(data_dir: Path) -> Iterator[Finding]:
-    """Yields the problems of the disk. Writes only to a temporary file without a name."""
+    """Yields the disk's problems. Writes only to an anonymous temporary file."""
     folder = data_dir.absolute()
     while not folder.exists():
         folder = folder.parent
@@ -45,15 +45,17 @@ def check_disk(data_dir: Path) -> Iterator[Finding]:
         sync_ms = _sync_ms(folder)
     except OSError as error:
         reason = error.strerror or str(error)
-        advice = "give the directory to the user that runs the node (chown), or check the disk"
+        advice = "make the node's user the owner of the directory (chown), or check the disk"
         yield Finding(ERROR, f"this user cannot write and sync files in {folder}: {reason}", advice)
         return
     if free_bytes < FREE_BYTES_MIN:
-        text = f"the disk of data_dir has only {free_bytes >> 20} MiB left"
-        yield Finding(WARNING, text, "free space on this disk, because a full disk stops the node")
+        text = f"the disk that holds data_dir has only {free_bytes >> 20} MiB left"
+        yield Finding(
+            WARNING, text, "free up space on this disk, because a full disk stops the node"
+        )
     if sync_ms > SYNC_MS_MAX:
-        text = f"the disk of data_dir needs {sync_ms:.0f} ms for a sync"
-        yield Finding(WARNING, text, "use a faster disk, because every write waits for syncs")
+        text = f"the disk that holds data_dir takes {sync_ms:.0f} ms per sync"
+        yield Finding(WARNING, text, "use a faster disk, because every write waits for a sync")
 
 
 def filesystem_of(folder: Path) -> str:
@@ -73,10 +75,12 @@ def filesystem_of(folder: Path) -> str:
 
 def _check_kind(data_dir: Path, kind: str) -> Iterator[Finding]:
     if kind in _IN_MEMORY:
-        text = f"{data_dir} is in memory ({kind}), so a restart of the machine deletes it"
+        text = f"{data_dir} is in memory ({kind}), so it is lost when the machine reboots"
         yield Finding(WARNING, text, "choose a data_dir on a disk")
     elif kind in _IN_CONTAINER:
-        text = f"{data_dir} is in the file system of a container, and is deleted with it"
+        text = (
+            f"{data_dir} is in a container's own file system, so it is deleted with the container"
+        )
         yield Finding(WARNING, text, "mount a volume for data_dir")
     elif kind in _ON_NETWORK:
         text = f"{data_dir} is on a network file system ({kind})"

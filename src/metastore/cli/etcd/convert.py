@@ -1,8 +1,7 @@
-"""`metastore convert` converts a backup to an etcd snapshot, for a return to etcd or for etcd's
-tools.
+"""`metastore convert` converts a backup to an etcd snapshot, for etcd itself or its tools.
 
-The gateway also runs this command, in a separate process. The gateway must not read the files of
-engines itself. Sorting a million keys in one of its threads would also delay all its clients.
+The gateway also runs this command, in a separate process. It must not read engine files itself, and
+sorting a million keys in one of its threads would delay all its clients.
 """
 
 from pathlib import Path
@@ -40,8 +39,8 @@ def convert(ctx: click.Context, backup: Path, target: Path) -> None:
     metastore convert monday.backup monday.db
 
     The snapshot contains keys, values, revisions, leases and the history since the last compaction.
-    `etcdutl snapshot restore` creates an etcd from it. TARGET is created when it is complete. With
-    -, the command writes to the standard output.
+    You can restore it with `etcdutl snapshot restore`. TARGET appears only once it is complete. If
+    TARGET is -, the snapshot is written to standard output.
     """
     try:
         check_protobuf()

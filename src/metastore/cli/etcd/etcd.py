@@ -1,7 +1,7 @@
-"""`metastore etcd` accepts the flags of etcd, so that it can replace etcd in a script.
+"""`metastore etcd` accepts etcd's flags, so that it can replace etcd in a script.
 
-etcd_flags.py parses the flags, and etcd_mapping.py converts them. This module finds the ids of the
-node and the cluster, in the data directory or at a running cluster.
+etcd_flags.py parses the flags, and etcd_mapping.py converts them. This module determines the node
+and cluster IDs, from the data directory or from a running cluster.
 """
 
 import os
@@ -51,9 +51,8 @@ def _print_version(ctx: click.Context, _: click.Parameter, is_given: bool) -> No
         "help_option_names": ["-h", "-help", "--help"],
         "token_normalize_func": stable_name,
     },
-    epilog=f"Accepted with a warning, and ignored: {', '.join(WITHOUT_EFFECT)}."
-    "\n\nRefused, unless METASTORE_SECRET_FILE encrypts the traffic between nodes: https peer "
-    "URLs.",
+    epilog=f"Ignored with a warning: {', '.join(WITHOUT_EFFECT)}.\n\nhttps peer URLs are "
+    "rejected, unless METASTORE_SECRET_FILE encrypts the traffic between nodes.",
 )
 @click.option(
     "--version",
@@ -62,24 +61,24 @@ def _print_version(ctx: click.Context, _: click.Parameter, is_given: bool) -> No
     is_eager=True,
     expose_value=False,
     callback=_print_version,
-    help="Show the version of etcd that the gateway reports, and exit.",
+    help="Show the etcd version that the gateway reports, and exit.",
 )
 @click.pass_context
 def etcd(ctx: click.Context, /, **given: tuple[str, ...]) -> None:
-    """Run a node and its gateway in the place of an etcd, with the flags of etcd.
+    """Run a node and its gateway as a drop-in replacement for etcd, using etcd's flags.
 
     \b
     metastore etcd --name n1 --data-dir ./n1 \\
         --listen-client-urls http://127.0.0.1:2379 \\
         --advertise-client-urls http://127.0.0.1:2379
 
-    Every flag can also be a variable: ETCD_NAME for --name. The flags of etcd 3.5 are also accepted
-    with experimental- before the name. Settings without a flag of etcd come from METASTORE_*
-    variables, as with `metastore serve`: METASTORE_ENGINE=rocksdb, for example.
+    Every flag can also be set as an environment variable, such as ETCD_NAME for --name. The
+    experimental- prefix from etcd 3.5 is accepted. Settings that have no etcd flag come from
+    METASTORE_* variables, as with `metastore serve`; for example, METASTORE_ENGINE=rocksdb.
 
-    Nodes reach each other at the port of the peer URL, and at three more above it (+3000, +6000,
-    +9000): registration, status, snapshots. With METASTORE_SECRET_FILE, these ports are encrypted,
-    and +3000 also serves the clients of MetaStore.
+    Nodes communicate on the peer URL's port and on three ports above it: +3000 for registration,
+    +6000 for status, and +9000 for snapshots. With METASTORE_SECRET_FILE, these ports are
+    encrypted, and +3000 also serves MetaStore clients.
     """
     flags = read_flags(given, os.environ)
     directory = Path(data_dir(flags))
@@ -100,7 +99,7 @@ def _replaced_variables(settings: Iterable[str], environ: Mapping[str, str]) -> 
     for name in settings:
         variable = f"METASTORE_{name.upper()}"
         if environ.get(variable):
-            yield f"{variable} has no effect: the value follows from etcd's flags"
+            yield f"{variable} has no effect: its value is derived from etcd's flags"
 
 
 def _member_ids(layout: MemberLayout, directory: Path, secret_file: str | None) -> MemberIds:
@@ -121,7 +120,7 @@ def _member_ids(layout: MemberLayout, directory: Path, secret_file: str | None) 
 def _ask_the_cluster(layout: MemberLayout, secret_file: str | None) -> MemberIds:
     if not layout.others:
         raise click.UsageError(
-            "--initial-cluster-state existing: --initial-cluster names no other member"
+            "--initial-cluster-state existing: --initial-cluster lists no other member"
         )
     endpoints = [str(place.addresses) for place in layout.others]
     try:
@@ -130,10 +129,10 @@ def _ask_the_cluster(layout: MemberLayout, secret_file: str | None) -> MemberIds
             # Without a secret, only the status sockets show the members that were added.
             answers = client.admin.status(timeout_s=STATUS_S).values()
     except Unavailable as error:
-        raise click.UsageError(f"no member of --initial-cluster answers: {error}") from None
+        raise click.UsageError(f"no member of --initial-cluster responded: {error}") from None
     newest = max(answers, key=lambda answer: (not answer.error, answer.applied)).details
     if newest is None:
-        raise click.UsageError("no member of --initial-cluster answers at its peer port + 6000")
+        raise click.UsageError("no member of --initial-cluster responded at its peer port + 6000")
     peer = layout.own.address("peer")
     for member in newest["members"]:
         if member["peer"] == peer:

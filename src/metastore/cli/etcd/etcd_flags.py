@@ -1,12 +1,13 @@
-"""Parses the flags and ETCD_* variables of etcd, and its configuration file.
+"""Parses etcd's flags, ETCD_* environment variables and configuration file.
 
-Used by etcd.py. The options for click follow the syntax of Go: one dash or two, `=` or a space, and
-a switch without a value is true. As in etcd, the command line has priority over the environment.
-This module does not depend on the node.
+Used by etcd.py, and independent of the node. The click options follow Go's syntax: one or two
+dashes, `=` or a space, and a boolean flag without a value is true. As in etcd, the command line
+takes precedence over the environment.
 
-The tables list the flags of etcd 3.4 to 3.7. A flag is refused only if ignoring it would weaken
-security or durability, or change the cluster of the node. Every other flag has its effect, or gets
-a remark. Many flags lost the prefix `experimental-` in 3.6, and are accepted with it, too.
+The tables list the flags of etcd 3.4 to 3.7. A flag is rejected only if ignoring it would weaken
+security or durability, or change the node's cluster. Every other flag either takes effect or
+produces a warning. Many flags lost their `experimental-` prefix in 3.6, and both forms are
+accepted.
 """
 
 import re
@@ -95,18 +96,16 @@ _WITHOUT_EFFECT = (
         "grpc-keepalive-min-time grpc-keepalive-interval grpc-keepalive-timeout",
     ),
     Topic(
-        "nodes use no certificates between each other, but METASTORE_SECRET_FILE",
+        "nodes authenticate each other with METASTORE_SECRET_FILE, not with certificates",
         "peer-cert-file peer-key-file peer-client-cert-file peer-client-key-file "
         "peer-trusted-ca-file peer-crl-file peer-cert-allowed-cn peer-cert-allowed-hostname",
         "peer-client-cert-auth",
     ),
-    Topic(
-        "only the dashboard of the cluster may use the API from a browser", "cors host-whitelist"
-    ),
+    Topic("only the cluster's dashboard may use the API from a browser", "cors host-whitelist"),
     Topic("JSON is always served, with the same permissions as gRPC", "", "enable-grpc-gateway"),
-    Topic("the metrics always include the durations of calls", "metrics"),
-    Topic("a port can be bound again at once", "", "socket-reuse-port socket-reuse-address"),
-    Topic("JSON is served without an inner connection", "client-cert-file client-key-file"),
+    Topic("the metrics always include call durations", "metrics"),
+    Topic("a port can always be rebound immediately", "", "socket-reuse-port socket-reuse-address"),
+    Topic("JSON is served without an internal connection", "client-cert-file client-key-file"),
     Topic(
         "a new leader always knows the remaining time of leases",
         "",
@@ -118,7 +117,7 @@ _WITHOUT_EFFECT = (
         "compact-hash-check-enabled",
     ),
     Topic(
-        "the log goes to standard error, and there are no traces or profiles of Go",
+        "the log goes to standard error, and there is no Go tracing or profiling",
         "logger log-output log-outputs log-package-levels log-rotation-config-json "
         "warning-apply-duration warning-unary-request-duration distributed-tracing-address "
         "distributed-tracing-instance-id distributed-tracing-sampling-rate "
@@ -147,7 +146,7 @@ WITHOUT_EFFECT: Mapping[str, str] = {
 
 
 class Fixed(NamedTuple):
-    """A flag that is refused unless it has etcd's default. Ignoring it would be dangerous."""
+    """A flag that is rejected unless it has etcd's default, because ignoring it would be unsafe."""
 
     default: str
     advice: str
@@ -164,10 +163,13 @@ REFUSED: Mapping[str, Fixed] = {
     "client-crl-file": Fixed("", "revoked certificates are not checked; change --trusted-ca-file"),
     "client-cert-allowed-hostname": Fixed(
         "",
-        "any certificate of --trusted-ca-file would be accepted; give these clients their own CA",
+        "any certificate signed by --trusted-ca-file would be accepted; give these clients their "
+        "own CA",
     ),
     "proxy": Fixed(
-        "off", "the node would become a member; `metastore gateway` serves without data"
+        "off",
+        "the node would become a member; use `metastore gateway` to serve clients without storing "
+        "data",
     ),
 }
 CONFIG_FILE = "config-file"
@@ -245,10 +247,10 @@ def options() -> list[click.Parameter]:
         name: "As in etcd." + (f"  [default: {default}]" if default else "")
         for name, default in {**USED, **USED_SWITCHES}.items()
     }
-    texts["auto-tls"] = "Refused for https client URLs without --cert-file and --key-file."
-    texts[CONFIG_FILE] = "Read all flags from this YAML file of etcd."
+    texts["auto-tls"] = "Rejected for https client URLs without --cert-file and --key-file."
+    texts[CONFIG_FILE] = "Read all flags from this etcd configuration file (YAML)."
     for name, fixed in REFUSED.items():
-        texts[name] = f"Refused unless it is {fixed.default or 'empty'}: {fixed.advice}."
+        texts[name] = f"Rejected unless it is {fixed.default or 'empty'}: {fixed.advice}."
     return [_option(name, texts.get(name)) for name in (*texts, *sorted(NAMES - texts.keys()))]
 
 
@@ -288,7 +290,7 @@ def read_flags(given: Mapping[str, Sequence[str]], environ: Mapping[str, str]) -
         if variable in names:
             _take(flags, names[variable], value, variable)
         elif variable.startswith(ENVIRONMENT) and variable != "ETCD_UNSUPPORTED_ARCH":
-            flags.remarks.append(f"{variable} is not a variable of etcd and has no effect")
+            flags.remarks.append(f"{variable} is not an etcd variable and has no effect")
     for name, value in pairs:
         _take(flags, name, value, f"--{name}")
     return flags
@@ -299,7 +301,9 @@ def _take_file(flags: EtcdFlags, path: Path) -> None:
     try:
         import yaml  # of the extra [etcd]
     except ModuleNotFoundError:
-        raise click.UsageError("--config-file needs `pip install metastore-raft[etcd]`") from None
+        raise click.UsageError(
+            "--config-file requires `pip install metastore-raft[etcd]`"
+        ) from None
     try:
         document = yaml.safe_load(path.read_text("utf-8"))
     except (OSError, ValueError, yaml.YAMLError) as error:
@@ -315,7 +319,7 @@ def _take_file(flags: EtcdFlags, path: Path) -> None:
         elif name == "discovery-config" and value not in _EMPTY:
             _take_discovery(flags, value, f"{path}: {name}")
         elif name not in NAMES:
-            flags.remarks.append(f"{path}: {name} is not a setting of etcd and has no effect")
+            flags.remarks.append(f"{path}: {name} is not an etcd setting and has no effect")
         elif value not in _EMPTY:
             _take(flags, name, _to_text(name, value), f"{path}: {name}")
 
@@ -393,7 +397,7 @@ def _take_gates(flags: EtcdFlags, text: str, source: str) -> None:
         if FEATURE_GATES[gate]:
             _take(flags, FEATURE_GATES[gate], switch, f"{source} {gate}")
         else:
-            flags.remarks.append(f"{source} {gate} has no effect here: it tunes the code of etcd")
+            flags.remarks.append(f"{source} {gate} has no effect here: it tunes etcd's internals")
 
 
 def _to_switch(value: str, source: str) -> str:
@@ -401,4 +405,4 @@ def _to_switch(value: str, source: str) -> str:
         return "true"
     if value.lower() in _FALSE:
         return "false"
-    raise click.UsageError(f"{source}: {value!r} is neither true nor false")
+    raise click.UsageError(f"{source}: expected true or false, not {value!r}")

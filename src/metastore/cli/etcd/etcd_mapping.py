@@ -1,8 +1,8 @@
-"""Converts etcd's flags to the settings of a node and its gateway.
+"""Converts etcd's flags to node and gateway settings, with pure functions.
 
-Pure functions only. The nodes of an etcd cluster share `--initial-cluster` and the token. All
-common values are derived from these flags. The id of a member depends on its peer URL. The ports of
-its other three sockets have fixed distances to the port of this URL.
+The members of an etcd cluster share `--initial-cluster` and the cluster token, so all shared values
+are derived from these flags. A member's ID depends on its peer URL, and its other three sockets are
+at fixed offsets from that URL's port.
 """
 
 import hashlib
@@ -65,8 +65,8 @@ class MemberLayout:
         return [place for name, place in self.members.items() if name != self.name]
 
     def node_id(self, name: str) -> int:
-        """Returns the id of an initial member. The id is between 2^53 and 2^63, and as random as
-        the ids of etcd."""
+        """Returns the ID of an initial member. It lies between 2^53 and 2^63, and is as random as
+        etcd's member IDs."""
         place = self.members[name]
         text = f"{self.token}/{name}/{place.host}:{place.port}"
         number = int.from_bytes(hashlib.blake2b(text.encode(), digest_size=8).digest(), "big")
@@ -97,20 +97,21 @@ def layout_of(flags: EtcdFlags, *, has_data: bool = False) -> MemberLayout:
         if "initial-advertise-peer-urls" in flags.given or urls == flags["listen-peer-urls"]:
             # The other entries may be as old, and the node would wait for a majority of them.
             flags.remarks.append(
-                f"--initial-cluster has no effect: it lacks {alone}, and the data name the members"
+                f"--initial-cluster has no effect: it does not list {alone}, and the data "
+                "directory already records the members"
             )
             text, members = alone, {name: advertised[0]}
         else:  # only the list has an address, and the member must not move to localhost
             advertised = list(members.values())
     if name not in members:
-        raise click.UsageError(f"--initial-cluster has no member of this node's --name, {name!r}")
+        raise click.UsageError(f"--initial-cluster does not list this node's --name, {name!r}")
     if members[name] not in advertised:
         raise click.UsageError(
-            f"--initial-cluster has {name}=http://{members[name].host}:{members[name].port}, but "
-            "that is missing from --initial-advertise-peer-urls"
+            f"--initial-cluster lists {name}=http://{members[name].host}:{members[name].port}, "
+            "but that URL is missing from --initial-advertise-peer-urls"
         )
     if len(members) > 1 and not all(place.port for place in members.values()):
-        raise click.UsageError("--initial-cluster: port 0 is possible for a single node only")
+        raise click.UsageError("--initial-cluster: port 0 is only allowed for a single node")
     state = flags["initial-cluster-state"]
     if state not in ("new", "existing"):
         raise click.UsageError(f"--initial-cluster-state {state!r}: expected new or existing")
@@ -276,13 +277,13 @@ def _gateway_settings(flags: EtcdFlags) -> dict[str, Any]:
     if not flags.is_on("strict-reconfig-check"):
         settings["etcd_force_member_changes"] = True
     if not has_tls and (flags["cert-file"] or flags.is_on("client-cert-auth")):
-        flags.remarks.append("no client URL begins with https, so certificates have no effect")
+        flags.remarks.append("no client URL uses https, so the certificates have no effect")
     if flags.is_on("auto-tls"):
         if has_tls and not flags["cert-file"]:
             raise click.UsageError(
-                "--auto-tls: a node makes no certificate. Give --cert-file and --key-file; this "
-                "makes a self-signed pair: `openssl req -x509 -newkey rsa:2048 -nodes -days 365 "
-                "-subj /CN=etcd -out cert.pem -keyout key.pem`"
+                "--auto-tls: nodes do not generate certificates. Use --cert-file and --key-file; "
+                "to create a self-signed pair, run `openssl req -x509 -newkey rsa:2048 -nodes "
+                "-days 365 -subj /CN=etcd -out cert.pem -keyout key.pem`"
             )
         flags.remarks.append("--auto-tls has no effect: only https uses TLS, with --cert-file")
     return settings
@@ -315,9 +316,7 @@ def _bounded(flags: EtcdFlags) -> dict[str, int]:
             continue  # both mean no limit of its own
         settings[setting] = min(max(least, value), most)
         if settings[setting] != value:
-            flags.remarks.append(
-                f"--{flag} {value} is not possible here: {settings[setting]} applies"
-            )
+            flags.remarks.append(f"--{flag} {value} is out of range; using {settings[setting]}")
     return settings
 
 
@@ -344,7 +343,7 @@ def _retention(flags: EtcdFlags) -> dict[str, int]:
     age_ms = _number(flags, flag) * _HOUR_MS if is_number else _duration_ms(flags, flag)
     if mode == "revision":  # etcd takes the nanoseconds for a number of revisions
         flags.remarks.append(
-            f"--{flag} {flags[flag]} is no number of revisions: nothing is compacted"
+            f"--{flag} {flags[flag]} is not a number of revisions, so nothing is compacted"
         )
     elif age_ms:
         settings["auto_compact_ms"] = age_ms

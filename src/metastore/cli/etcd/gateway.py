@@ -12,7 +12,7 @@ INSTALL_HINT = "pip install 'metastore-raft[etcd]'"
 
 
 def check_installed() -> None:
-    """Raises InvalidRequest if the packages of the extra [etcd] are not installed."""
+    """Raises InvalidRequest if the [etcd] extra is not installed."""
     if find_spec("google") is None or find_spec("google.protobuf") is None:
         raise InvalidRequest(f"the package protobuf is not installed; {INSTALL_HINT}")
 

@@ -30,7 +30,7 @@ _ANSWER_SECONDS = 5.0
 
 
 def _lists(node: NodeLayout, urls: Collection[str], security: ClientSecurity | None) -> bool:
-    """Returns whether the gateway answers, and the member list of its node contains all `urls`."""
+    """Returns whether the gateway responds, and its node's member list contains all `urls`."""
     try:
         urlopen(f"{node.etcd}/version", timeout=_ANSWER_SECONDS).close()
     except (OSError, HTTPException):
@@ -62,8 +62,8 @@ def ignore_signals() -> None:
 
 
 class Launcher:
-    """One run of the launcher. It owns the processes that it started. Nodes of a later --start are
-    recorded only in cluster.json, and are stopped together with its own."""
+    """One run of the launcher, which owns the processes that it started. Nodes started later with
+    --start are recorded only in cluster.json, and are stopped together with the others."""
 
     def __init__(self, directory: Path, layout: ClusterLayout) -> None:
         self.directory = directory
@@ -90,7 +90,7 @@ class Launcher:
             while not _lists(node, [one.etcd for one in gateways], security):
                 if time.monotonic() >= deadline:
                     process = self.children[node.node_id].describe()
-                    raise LaunchFailed(f"{node.etcd} is not served; its node {process}")
+                    raise LaunchFailed(f"{node.etcd} is not responding; its node {process}")
                 time.sleep(_POLL_SECONDS)
         return table
 
@@ -114,7 +114,7 @@ class Launcher:
             if len(counted) > len(self.layout.nodes) // 2 and status.agreed_leader(counted):
                 return _table(running, replies)
             if time.monotonic() >= deadline:
-                text = f"the nodes agreed on no leader within {seconds:.0f} s"
+                text = f"the nodes did not agree on a leader within {seconds:.0f} s"
                 raise LaunchFailed(f"{text}\n{_table(running, replies)}\n{_logs(self.children)}")
             time.sleep(_POLL_SECONDS)
 
@@ -124,7 +124,7 @@ class Launcher:
         for node_id in [n for n, child in ended.items() if child.returncode == REMOVED]:
             del ended[node_id]
             self.layout = layouts.update(self.directory, {}, removed_id=node_id)
-            click.echo(f"Removed from the cluster, and left out from now on: node {node_id}")
+            click.echo(f"Skipping node {node_id}, which was removed from the cluster")
         if ended:
             raise LaunchFailed(_logs(ended))
 
@@ -140,7 +140,7 @@ class Launcher:
         while True:
             for node_id, child in self._take_ended().items():
                 click.echo(f"\nnode {node_id} {child.describe()}")
-                click.echo(f"Start it again: {start_command(self.directory, node_id)}\n")
+                click.echo(f"To restart it: {start_command(self.directory, node_id)}\n")
             if not self.children and not any(map(processes.is_running, self._recorded())):
                 return
             time.sleep(_POLL_SECONDS)
@@ -202,33 +202,37 @@ def tool() -> str:
     "--nodes",
     type=click.IntRange(1, NODES_MAX),
     metavar="N",
-    help="The number of nodes.  [default: 3]",
+    help="Number of nodes.  [default: 3]",
 )
 @click.option(
-    "--engine", type=click.Choice(["memory", "rocksdb"]), help="The engine.  [default: memory]"
+    "--engine", type=click.Choice(["memory", "rocksdb"]), help="Storage engine.  [default: memory]"
 )
 @click.option(
     "--data-dir",
     type=click.Path(path_type=Path, resolve_path=True),
     metavar="DIR",
-    help="A folder that keeps the data. If it contains a cluster, that one is started again.  "
-    "[default: a temporary folder, which is deleted at the end]",
+    help="Directory for the data. If it already contains a cluster, that cluster is restarted.  "
+    "[default: a temporary directory, deleted on exit]",
 )
 @click.option(
     "--base-port",
     type=int,
     metavar="P",
-    help="The first port. Each node needs 4 ports.  [default: free ports]",
+    help="First port to use. Each node needs 4 ports.  [default: free ports]",
 )
 @click.option("--secret", is_flag=True, help="Encrypt all connections. Creates DIR/secret.")
-@click.option("--etcd", is_flag=True, help="Give every node a gateway for clients of etcd.")
-@click.option("--detach", is_flag=True, help="Return when there is a leader; see --stop.")
+@click.option("--etcd", is_flag=True, help="Run an etcd gateway for every node.")
+@click.option(
+    "--detach",
+    is_flag=True,
+    help="Run in the background, and return once there is a leader; see --stop.",
+)
 @click.option("--stop", is_flag=True, help="Stop a cluster that was started with --detach.")
 @click.option(
     "--start",
     type=int,
     metavar="NODE_ID",
-    help="Start one node of a running cluster again, for example after you have killed it.",
+    help="Restart one node of a running cluster, for example after you have killed it.",
 )
 def local(
     *,
@@ -242,17 +246,17 @@ def local(
     stop: bool,
     start: int | None,
 ) -> None:
-    """Start a cluster on this machine, for development and tests. It runs until Ctrl-C.
+    """Start a cluster on this machine, for development and tests. It runs until you press Ctrl-C.
 
     \b
     metastore local
     metastore local --data-dir ./cluster --detach
     metastore local --data-dir ./cluster --stop
 
-    DIR/cluster.json contains all addresses and paths. Exits with 1 if the cluster does not start.
+    DIR/cluster.json contains all addresses and paths. Exits with 1 if the cluster fails to start.
     """
     if detach + stop + (start is not None) > 1:
-        raise click.UsageError("use only one of --detach, --stop and --start")
+        raise click.UsageError("--detach, --stop and --start are mutually exclusive")
     try:
         if stop:
             _stop_detached(*folders.find_detached(data_dir))
@@ -281,18 +285,18 @@ def _launch(session: Launcher, *, keep: bool, detach: bool) -> None:
         is_detached = detach
         click.echo(f"\n{table}\n\n{_next_steps(directory, session.layout)}")
         if detach:
-            click.echo(f"\nStart a killed node again: {start_command(directory, 'NODE_ID')}")
+            click.echo(f"\nRestart a killed node: {start_command(directory, 'NODE_ID')}")
             click.echo(f"Stop the cluster: {tool()} local --data-dir {directory} --stop")
             return
-        data = "keeps the data" if keep else "deletes the data; --data-dir DIR keeps it"
+        data = "keeps the data" if keep else "deletes the data; use --data-dir DIR to keep it"
         click.echo(f"\nCtrl-C stops everything and {data}.")
         session.watch()
-        fail("no node is left")
+        fail("all nodes have exited")
     except Interrupted:
         is_detached, must_delete = False, not keep
         click.echo("\nStopping ...")
     except LaunchFailed as failure:
-        fail(f"{failure}\nThe files stay in {directory}")
+        fail(f"{failure}\nThe files are kept in {directory}")
     finally:
         # With `--detach | head -3`, the reader of the output has gone, but the cluster must run.
         if not is_detached:
@@ -306,7 +310,7 @@ def _stop_detached(directory: Path, layout: ClusterLayout) -> None:
     running = [node for node in layout.nodes if processes.is_running(node)]
     _report_killed(processes.stop(running))
     click.echo(
-        f"Stopped {len(running)} of {len(layout.nodes)} nodes; the files stay in {directory}"
+        f"Stopped {len(running)} of {len(layout.nodes)} nodes; the files are kept in {directory}"
     )
 
 

@@ -1,7 +1,7 @@
 """Chooses the folder and the layout of a local cluster.
 
-The folder is the given one, a temporary one, or that of a running cluster. A cluster in an existing
-folder keeps its ids and its data. The cluster also keeps its ports if they are still free.
+The folder is given by the user, is temporary, or belongs to a running cluster. A cluster in an
+existing folder keeps its IDs and data, and also its ports if they are still free.
 """
 
 import tempfile
@@ -68,9 +68,9 @@ def _reuse(
     running = [str(node.node_id) for node in kept.nodes if is_running(node)]
     if running:
         raise LayoutFailed(
-            f"the cluster in {directory} is already running (nodes {', '.join(running)}); "
-            f"start a killed node with --start NODE_ID, or stop the cluster with --stop, and give "
-            f"--data-dir {directory}"
+            f"the cluster in {directory} is already running (nodes {', '.join(running)}); with "
+            f"--data-dir {directory}, use --start NODE_ID to restart a killed node, or --stop to "
+            "stop the cluster"
         )
     for name, given, found in (("nodes", nodes, len(kept.nodes)), ("engine", engine, kept.engine)):
         if given is not None and given != found:
@@ -121,9 +121,9 @@ def find_detached(directory: Path | None) -> tuple[Path, ClusterLayout]:
     if len(found) == 1:
         return found[0]
     if not found:
-        raise LayoutFailed("no cluster runs from a temporary folder; give --data-dir DIR")
+        raise LayoutFailed("no cluster is running in a temporary folder; specify --data-dir DIR")
     choices = "\n".join(f"  --data-dir {folder}" for folder, _ in found)
-    raise LayoutFailed(f"several clusters run; choose one:\n{choices}")
+    raise LayoutFailed(f"several clusters are running; choose one:\n{choices}")
 
 
 def _running_temporaries() -> Sequence[tuple[Path, ClusterLayout]]:

@@ -102,12 +102,14 @@ def consecutive_ports(base: int, count: int, free: Callable[[int], bool] = is_fr
     use.
     """
     if not 1 <= base <= 65_536 - count:
-        raise LayoutFailed(f"--base-port {base}: {count} ports from there do not fit below 65536")
+        raise LayoutFailed(
+            f"--base-port {base} is too high: {count} ports are needed, all below 65536"
+        )
     ports = list(range(base, base + count))
     taken = next((port for port in ports if not free(port)), None)
     if taken is not None:
         raise LayoutFailed(
-            f"port {taken} is taken; stop what uses it or choose another --base-port"
+            f"port {taken} is already in use; free it, or choose another --base-port"
         )
     return ports
 
@@ -125,7 +127,7 @@ def read(directory: Path) -> ClusterLayout | None:
     except FileNotFoundError:
         return None
     except (OSError, ValueError, TypeError, KeyError) as error:
-        raise LayoutFailed(f"{path} is not the file of a local cluster: {error!r}") from None
+        raise LayoutFailed(f"{path} is not a valid local cluster file: {error!r}") from None
 
 
 def write(directory: Path, layout: ClusterLayout) -> None:

@@ -26,7 +26,7 @@ _LOG_TAIL_BYTES = 64 * 1024
 
 
 class LoggedProcess(subprocess.Popen[bytes]):
-    """A process whose output is appended to a file. `options` are those of Popen.
+    """A process whose output is appended to a file. `options` are passed to Popen.
 
     It has its own session, so Ctrl-C reaches only the parent, which stops its nodes in order. A
     detached node keeps running when the terminal is closed.
@@ -42,13 +42,13 @@ class LoggedProcess(subprocess.Popen[bytes]):
 
     @property
     def state(self) -> str:
-        """Whether the process runs or how it ended, as text that follows its name."""
+        """Whether the process is running or how it exited, as a phrase to follow its name."""
         code = self.poll()
         if code is None:
-            return f"runs as process {self.pid}"
+            return f"is running as process {self.pid}"
         if code < 0:
-            return f"was ended by signal {-code} ({signal.strsignal(-code)})"
-        return f"ended with exit code {code}"
+            return f"was killed by signal {-code} ({signal.strsignal(-code)})"
+        return f"exited with code {code}"
 
     def describe(self) -> str:
         """Returns the state and the last lines of the log."""
@@ -58,7 +58,7 @@ class LoggedProcess(subprocess.Popen[bytes]):
                 lines = file.read().decode(errors="replace").splitlines()[-_LOG_LINES_SHOWN:]
         except OSError as error:
             lines = [f"(no log: {error})"]
-        return "\n    ".join([f"{self.state}; the end of {self.log_path}:", *lines])
+        return "\n    ".join([f"{self.state}; last lines of {self.log_path}:", *lines])
 
 
 def command(layout: ClusterLayout, node: NodeLayout) -> list[str]:

@@ -24,17 +24,17 @@ from metastore.node.settings.schema import parse_cluster_id
 
 
 @click.command(
-    epilog="Exit codes: 0 shown or sound (warnings included), 1 damaged, 3 a file could not be "
-    "read, there was no room for temporary files, a node uses the directory, or its engine is not "
-    "installed."
+    epilog="Exit codes: 0 shown or sound (possibly with warnings); 1 damaged; 3 a file could not "
+    "be read, there was no space for temporary files, a node is using the directory, or "
+    "its engine is not installed."
 )
 @click.argument("path", metavar="DATA_DIR|FILE", type=InputPath(dir_okay=True))
-@number_option("--from", "first", metavar="INDEX", help="Show log entries from this index on.")
+@number_option("--from", "first", metavar="INDEX", help="Show log entries starting at this index.")
 @number_option("--to", "last", metavar="INDEX", help="Show log entries up to this index.")
 @click.option("--keys", is_flag=True, help="Show all current keys as well.")
-@click.option("--verify", is_flag=True, help="Check all data instead of showing them.")
-@click.option("--cluster-id", metavar="NAME", help="The cluster id that --verify expects.")
-@click.option("--node-id", type=int, metavar="ID", help="The node id that --verify expects.")
+@click.option("--verify", is_flag=True, help="Verify all data instead of showing it.")
+@click.option("--cluster-id", metavar="NAME", help="The cluster ID that --verify expects.")
+@click.option("--node-id", type=int, metavar="ID", help="The node ID that --verify expects.")
 @output_option
 @click.pass_context
 def inspect(
@@ -48,17 +48,17 @@ def inspect(
     node_id: int | None,
     output: str,
 ) -> None:
-    """Show the data directory of a stopped node: identity, votes, snapshots, log entries, leases
-    and sessions.
+    """Show the contents of a stopped node's data directory: identity, votes, snapshots, log
+    entries, leases and sessions.
 
     \b
     metastore inspect /var/lib/metastore --from 1200 --keys
     metastore inspect --verify /var/lib/metastore
     metastore inspect --verify monday.backup
 
-    With --verify, the command checks the log, the snapshots and the state. It prints the first
-    damaged place of each part with its file and byte or its index. It repairs nothing and writes
-    nothing. A backup FILE is always verified.
+    With --verify, the command checks the log, the snapshots and the state. For each part, it
+    reports the first damage that it finds, by file and byte offset or by index. It never writes or
+    repairs anything. A backup FILE is always verified.
     """
     refuse_folder(ctx, path)
     if (folder := global_options(ctx).folder) is not None and path.is_relative_to(folder):
@@ -69,7 +69,7 @@ def inspect(
         _verify(path, cluster_id, node_id, output)
     else:
         if cluster_id is not None or node_id is not None:
-            ctx.fail("--cluster-id and --node-id need --verify")
+            ctx.fail("--cluster-id and --node-id require --verify")
         _show(path, Selection(first, last, keys), output)
 
 
@@ -133,4 +133,4 @@ def _verify(path: Path, cluster_id: str | None, node_id: int | None, output: str
     if Integrity.DAMAGED in found:
         fail(f"{path} is damaged")
     if Integrity.UNREAD in found:
-        fail(f"{path} is not verified: not all of it could be read", ExitCode.UNAVAILABLE)
+        fail(f"{path} is not verified: parts of it could not be read", ExitCode.UNAVAILABLE)

@@ -29,8 +29,8 @@ from metastore.transport.limits import DEFAULT_LIMITS, SETTING_BYTES_MAX
 _OF_ETCD = ("name", "initial_cluster", "initial_cluster_token", "initial_advertise_peer_urls")
 _OF_SERVE = ("cluster_id", "node_id", "members")
 _NO_SECRET = (
-    "no secret is set, so the restored node will start without one, and will not ask clients for a "
-    "secret or a token; if the old cluster had a secret, start the node with --secret-file"
+    "no secret is set, so the restored node will accept clients without a secret or token; if "
+    "the old cluster had a secret, start the node with --secret-file"
 )
 _SWITCHES = ("--skip-hash-check", "--mark-compacted")
 
@@ -64,29 +64,31 @@ class _Command(click.Command):
 )
 @click.argument("file", type=InputPath())
 @click.option("--data-dir", type=click.Path(path_type=Path), help="A new or empty directory.")
-@click.option("--config", metavar="FILE", help="The settings file of `serve` (METASTORE_CONFIG).")
+@click.option(
+    "--config", metavar="FILE", help="The settings file, as for `serve`. [env METASTORE_CONFIG]"
+)
 @click.option(
     "--cluster-id",
     metavar="NAME",
-    help="The id of the cluster, which can stay the same. [default: as for `serve`]",
+    help="The cluster ID, which may be the same as before. [default: as for `serve`]",
 )
 @click.option(
     "--node-id",
     type=click.IntRange(min=1),
     metavar="ID",
-    help="The id of this member. [default: as for `serve`]",
+    help="The ID of this member. [default: as for `serve`]",
 )
 @click.option(
     "--members",
     multiple=True,
     metavar="ADDRESS,...",
-    help="The members of the new cluster, as for `serve`, or only their ids. Ids of members that "
-    "were removed from the old cluster are refused. [default: only this node]",
+    help="The members of the new cluster, as for `serve`, or only their IDs. The IDs of members "
+    "that were removed from the old cluster cannot be reused. [default: only this node]",
 )
 @click.option(
     "--name",
     metavar="NAME",
-    help="As for `metastore etcd`, if it will run the member. [default: default]",
+    help="The member's name, if `metastore etcd` will run it. [default: default]",
 )
 @click.option("--initial-cluster", metavar="NAME=URL,...", help="As for `metastore etcd`.")
 @click.option("--initial-cluster-token", metavar="TOKEN", help="As for `metastore etcd`.")
@@ -94,20 +96,20 @@ class _Command(click.Command):
 @click.option(
     "--engine",
     type=click.Choice(["memory", "rocksdb"]),
-    help="Engine of the new node. Every backup works with every engine. [default: memory]",
+    help="Storage engine of the new node. Any backup works with any engine. [default: memory]",
 )
 @click.option(
     "--bump-revision",
     type=click.IntRange(min=0, max=1 << 50),
     metavar="COUNT",
-    help="Raise the revision by at least this number. The revision of a backup always jumps to the "
-    "time in microseconds. That of an etcd snapshot does so only with this option, which it needs "
-    "if etcd accepted later writes.",
+    help="Increase the revision by at least this amount. When a backup is restored, the revision "
+    "always jumps to the current time in microseconds. For an etcd snapshot, it jumps only "
+    "with this option, which you need if etcd accepted writes after the snapshot.",
 )
 @click.option(
     "--skip-hash-check",
     is_flag=True,
-    help="Accept an etcd database without a hash, copied from a data directory.",
+    help="Accept an etcd database without a hash, such as one copied from a data directory.",
 )
 @click.option(
     "--mark-compacted",
@@ -125,22 +127,24 @@ def restore(
     skip_hash_check: bool,
     **flags: Any,
 ) -> None:
-    """Create the data directory of one member of a new cluster from the backup FILE. Run the
-    command for every member with the same FILE, and then start all members.
+    """Restore the backup FILE into the data directory of one member of a new cluster.
+
+    Run the command for every member with the same FILE, and then start all members.
 
     \b
     metastore restore monday.backup --data-dir node-1 --node-id 1
 
-    Like `serve`, the command takes the directory, the engine, the ids and the members from
-    METASTORE_* variables and from the settings file, unless flags give them. With the flags of
-    `etcdutl snapshot restore`, or without any ids and members, it creates a member for `metastore
-    etcd`, by default in the directory NAME.etcd.
+    Like `serve`, the command reads the directory, engine, IDs and members from METASTORE_*
+    variables and the settings file, unless flags override them. With the flags of
+    `etcdutl snapshot restore`, or without any IDs and members, it creates a member for
+    `metastore etcd`, by default in the directory NAME.etcd.
 
-    The keys, their revisions and the leases are restored, and leases get their full time to live.
-    Sessions and history are not restored: at the first start, the revision jumps above all that
-    the old cluster has used, and running programs lose their locks.
-    FILE can also be an etcd snapshot
-    (`etcdctl snapshot save`). Then revision and history are kept.
+    Keys, their revisions and leases are restored, and each lease starts with its full time to live.
+    Sessions and history are not restored. On first start, the revision jumps above any revision
+    that the old cluster used, and running applications lose their locks.
+
+    FILE can also be a snapshot from `etcdctl snapshot save`, in which case the revision and history
+    are kept.
     """
     target = _target(ctx, {name: value for name, value in flags.items() if value})
     try:
@@ -167,8 +171,8 @@ def restore(
         warn(f"nothing was restored: {text_of(error)}")
         if folder is not None and (data_dir / "identity").exists():
             warn(
-                f"stop the programs that use the folder and its node, move {target.data_dir} "
-                "away, and repeat this command; or restore into a new folder"
+                "stop the applications that use the folder, stop its node, move "
+                f"{target.data_dir} away, and run this command again; or restore into a new folder"
             )
         is_refused = isinstance(error, RestoreRefused) or is_damage(error)
         ctx.exit(ExitCode.FAILED if is_refused else ExitCode.UNAVAILABLE)
@@ -182,13 +186,13 @@ def restore(
     if not (target.has_secret or needs_secret):
         warn(_NO_SECRET)
     if count := result.keys_without_lease:
-        warn(f"{count} keys name leases that are not in {file}; they stay, without a lease")
+        warn(f"{count} keys refer to leases that are not in {file}; they are kept without a lease")
     if result.largest_bytes > target.request_bytes_max:
         warn(_too_large_line(result.largest_bytes, target))
 
 
 def _too_large_line(size_bytes: int, target: _Target) -> str:
-    found = f"the largest key has {size_bytes} bytes with its value, and can be read and deleted"
+    found = f"the largest key takes {size_bytes} bytes with its value, and can be read and deleted"
     if size_bytes > SETTING_BYTES_MAX:
         return f"{found}; it cannot be written again, because no node accepts more than 10 MiB"
     setting = "the setting request_bytes_max" if target.etcd_name is None else "--max-request-bytes"
@@ -212,7 +216,7 @@ def _target(ctx: click.Context, flags: Mapping[str, Any]) -> _Target:
                 request_bytes_max=size_max, has_secret=has_secret, is_insecure=is_insecure
             )
         if data_dir is None:
-            ctx.fail("--data-dir is needed, as a flag or as a setting")
+            ctx.fail("--data-dir is required, as a flag or as a setting")
         members, node_id = written.get("members", ()), flags.get("node_id", values.get("node_id"))
         if node_id is None:
             values |= parse_sources([("flag", {"members": members})])[0] | {"data_dir": data_dir}
@@ -220,7 +224,7 @@ def _target(ctx: click.Context, flags: Mapping[str, Any]) -> _Target:
     except NodeSettingsInvalid as error:
         raise click.UsageError(str(error), ctx) from None
     if not node_id:
-        ctx.fail("--node-id is needed for a node with the setting `join`")
+        ctx.fail("--node-id is required for a node with the `join` setting")
     cluster_id = str(written.get("cluster_id", DEFAULT_CLUSTER))
     return _Target(
         data_dir, engine, cluster_id, node_id, members, None, size_max, has_secret, is_insecure
@@ -231,7 +235,9 @@ def _target_for_etcd(
     ctx: click.Context, flags: Mapping[str, Any], data_dir: Path | None, engine: str
 ) -> _Target:
     if flags.keys() & _OF_SERVE:
-        ctx.fail("use --name and --initial-cluster, or --cluster-id, --node-id and --members")
+        ctx.fail(
+            "use either --name and --initial-cluster, or --cluster-id, --node-id and --members"
+        )
     given = {name.replace("_", "-"): flags[name] for name in _OF_ETCD if name in flags}
     node_id, cluster_id, members = initial_members_of(given)
     name = flags.get("name", "default")
@@ -242,7 +248,7 @@ def _prepare_start(folder: Path | None, target: _Target) -> str:
     """Returns how the restored node is started."""
     if folder is not None:
         remember(folder, cluster_id=target.cluster_id, engine=target.engine)
-        return "the next program that opens the folder starts it"
+        return "it starts when an application next opens the folder"
     if target.etcd_name is None:
         return f"start it with --cluster-id {target.cluster_id} --engine {target.engine}"
     engine = "" if target.engine == "memory" else f"METASTORE_ENGINE={target.engine} "
@@ -268,16 +274,20 @@ def _check_bump(
     """Raises click.UsageError if the revision would stay, although the file or a flag rules that
     out."""
     if mark_compacted and not bump_revision:
-        ctx.fail("--mark-compacted needs --bump-revision above 0")
+        ctx.fail("--mark-compacted requires a --bump-revision above 0")
     if bump_revision == 0 and not is_etcd_snapshot(file):
-        text = "the revision of a backup has to be raised; only that of an etcd snapshot may stay"
+        text = (
+            "the revision must be increased when restoring a backup; only an etcd snapshot can "
+            "keep its revision"
+        )
         raise click.UsageError(text, ctx)
 
 
 @click.command(
     epilog="Exit codes: 0 recovered; 1 refused, not confirmed or failed (the last line says "
-    "whether the node is recovered nevertheless); 3 a node uses the directory, it is no "
-    "data directory, or its engine is not installed. See docs/operations/runbooks/lost-quorum.md."
+    "whether the node was recovered anyway); 3 a node is using the directory, it is not a "
+    "data directory, or its engine is not installed. See "
+    "docs/operations/runbooks/lost-quorum.md."
 )
 @click.argument("data_dir", type=click.Path(exists=True, file_okay=False, path_type=Path))
 @click.option(
@@ -285,17 +295,17 @@ def _check_bump(
     required=True,
     type=click.IntRange(min=1),
     metavar="ID",
-    help="The node to which the directory belongs.",
+    help="The ID of the node that owns the directory.",
 )
 @click.option(
     "--force",
     is_flag=True,
-    help="Recover even if other members answer or if this node is a learner.",
+    help="Recover even if other members respond, or if this node is a learner.",
 )
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.pass_context
 def recover(ctx: click.Context, data_dir: Path, node_id: int, force: bool, yes: bool) -> None:
-    """Make the node of DATA_DIR the only member of its cluster. This is the last resort when a
+    """Make the node in DATA_DIR the only member of its cluster. This is the last resort when a
     majority of the disks is lost.
 
     \b
@@ -318,8 +328,8 @@ def recover(ctx: click.Context, data_dir: Path, node_id: int, force: bool, yes: 
             running = _running_members(recovery.plan)
             if running and not force:
                 raise RecoveryRefused(
-                    f"still running: node {', '.join(map(str, running))}; two clusters with the "
-                    "same id would diverge. Stop them first, or repeat with --force"
+                    f"still running: node {', '.join(map(str, running))}; recovering now could "
+                    "cause a split brain. Stop those nodes first, or use --force"
                 )
             if not yes and not _is_confirmed():
                 raise RecoveryRefused("not confirmed")
@@ -333,7 +343,7 @@ def recover(ctx: click.Context, data_dir: Path, node_id: int, force: bool, yes: 
     _note(Path(data_dir), "recover")
     click.echo(
         f"{shown}: node {node_id} is the only member, {done.key_count} keys, revision "
-        f"{done.revision}; the directory as it was: {Path(folder or '', done.kept)}"
+        f"{done.revision}; the previous contents are in {Path(folder or '', done.kept)}"
     )
 
 
@@ -341,7 +351,7 @@ def _note(data_dir: Path, action: str, **fields: str) -> None:
     try:
         leave_note(data_dir, action, **fields)
     except OSError as error:
-        warn(f"the log of the node will not show this {action}: {error}")
+        warn(f"could not record this {action} in the node's log: {error}")
 
 
 def _running_members(plan: Any) -> list[int]:

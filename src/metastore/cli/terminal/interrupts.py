@@ -26,7 +26,7 @@ def interrupted_by_sigterm() -> Iterator[None]:
 
 @contextmanager
 def until_interrupted() -> Iterator[None]:
-    """Lets Ctrl-C and SIGTERM end the block. The command then succeeds."""
+    """Lets Ctrl-C and SIGTERM exit the block, after which the command succeeds."""
     with suppress(KeyboardInterrupt), interrupted_by_sigterm():
         yield
 

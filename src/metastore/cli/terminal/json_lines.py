@@ -49,7 +49,7 @@ def decode_line(line: bytes) -> tuple[bytes, bytes]:
     except (ValueError, RecursionError) as error:
         raise BadLine(f"not JSON: {error}") from None
     if not isinstance(fields, dict):
-        raise BadLine('not an object such as {"key": "a", "value": "1"}')
+        raise BadLine('expected an object such as {"key": "a", "value": "1"}')
     unknown = sorted(set(fields) - {*FIELDS, *FACTS})
     if unknown:
         raise BadLine(f"unknown field {unknown[0]!r}; the fields are {', '.join(FIELDS)}")
@@ -69,7 +69,7 @@ def encode_field(name: str, data: bytes) -> dict[str, str]:
 def _decode_field(fields: dict[str, Any], name: str) -> bytes:
     coded_name = f"{name}_base64"
     if (name in fields) == (coded_name in fields):
-        raise BadLine(f"needs one of {name} and {coded_name}")
+        raise BadLine(f"expected exactly one of {name} and {coded_name}")
     text = fields.get(name, fields.get(coded_name))
     if not isinstance(text, str):
         raise BadLine(f"{name} is not a string; write numbers in quotes")
@@ -78,13 +78,15 @@ def _decode_field(fields: dict[str, Any], name: str) -> bytes:
             return text.encode()
         return base64.b64decode(text, validate=True)
     except UnicodeEncodeError:
-        raise BadLine(f"{name} contains half a surrogate pair, which is not valid text") from None
+        raise BadLine(
+            f"{name} contains an unpaired surrogate, which is not valid Unicode"
+        ) from None
     except (binascii.Error, ValueError) as error:
-        raise BadLine(f"{coded_name} is not base64: {error}") from None
+        raise BadLine(f"{coded_name} is not valid base64: {error}") from None
 
 
 def _unique_fields(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     fields = dict(pairs)
     if len(fields) != len(pairs):
-        raise BadLine("a field appears twice")
+        raise BadLine("duplicate field")
     return fields

@@ -1,8 +1,8 @@
-"""FILE arguments of the commands: which files can be read, and how output is written.
+"""FILE arguments: which files can be read, and how output is written.
 
-A command writes a regular file under a temporary name, and renames it when it is complete. "-" is
-the standard output. The standard output, a FIFO and a device are streams. Bytes written to a stream
-cannot be taken back. Therefore a command writes to a stream only when the output is complete.
+A regular file is written under a temporary name and renamed once it is complete. Standard output
+("-"), FIFOs and devices are streams. Bytes written to a stream cannot be taken back, so a command
+writes to a stream only once its output is complete.
 """
 
 import os
@@ -37,7 +37,7 @@ class InputPath(click.Path):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         path = Path(os.fsdecode(super().convert(value, param, ctx)))
         if not path.is_file() and not path.is_dir():
-            self.fail(f"{path} is not a regular file; copy it to one first", param, ctx)
+            self.fail(f"{path} is not a regular file; copy it to a regular file first", param, ctx)
         return path
 
 
@@ -48,9 +48,9 @@ def stream_or_none(target: Path) -> Iterator[BinaryIO | None]:
     output. Raises OSError if the stream cannot be opened."""
     if target == STANDARD_OUTPUT:
         if is_output_closed():
-            raise click.UsageError("the standard output is closed")
+            raise click.UsageError("standard output is closed")
         if sys.stdout.isatty():
-            raise click.UsageError("the standard output is a terminal; redirect it, or name a FILE")
+            raise click.UsageError("standard output is a terminal; redirect it, or specify a FILE")
         yield sys.stdout.buffer
         sys.stdout.buffer.flush()
     elif _is_stream(target):
@@ -80,7 +80,7 @@ def _writable_folder() -> Path:
     of the node is writable. Raises click.UsageError if there is no such folder."""
     folder = temporary_folder(Path(os.environ.get("METASTORE_DATA_DIR") or "."))
     if not os.access(folder, os.W_OK):
-        raise click.UsageError("no folder for temporary files is writable; set TMPDIR to one")
+        raise click.UsageError("no writable directory for temporary files; set TMPDIR")
     return folder
 
 

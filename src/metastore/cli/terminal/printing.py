@@ -2,8 +2,8 @@
 
 With the option -o, a command prints one document, or one item after another. JSON items are one
 line each, and YAML items are the elements of one list. Bytes have the format of json_lines.py.
-Commands that run until Ctrl-C flush every line. They have no YAML, because a YAML parser returns a
-list only after its end.
+Commands that run until Ctrl-C flush every line. They do not support YAML, because a YAML parser
+returns a list only after its end.
 """
 
 import json
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from rich.table import Table
 
 TABLE, JSON, YAML = "table", "json", "yaml"
-YAML_MISSING = "yaml needs the package PyYAML: run pip install PyYAML, or use -o json"
+YAML_MISSING = "-o yaml requires PyYAML; run `pip install PyYAML`, or use -o json"
 
 
 def _check_installed(_: click.Context, __: click.Parameter, value: str) -> str:
@@ -52,11 +52,9 @@ def _option(formats: Sequence[str], text: str) -> Callable[[Any], Any]:
     )
 
 
-output_option = _option(
-    (TABLE, JSON, YAML), "Format of the output: table for people, json or yaml for programs."
-)
+output_option = _option((TABLE, JSON, YAML), "Output format: a human-readable table, json or yaml.")
 stream_option = _option(
-    (TABLE, JSON), "Format of the output: table for people, or json with one object per line."
+    (TABLE, JSON), "Output format: a human-readable table, or json with one object per line."
 )
 
 
@@ -71,7 +69,7 @@ def write_document(document: Any, output: str, *, is_error: bool = False) -> Non
 
 
 def write_result(output: str, document: Any, lines: Iterable[bytes]) -> None:
-    """Prints the document as JSON or YAML, or else the lines for people."""
+    """Prints the document as JSON or YAML, or else the human-readable lines."""
     if output == TABLE:
         sys.stdout.buffer.writelines(line + b"\n" for line in lines)
     else:
@@ -118,7 +116,7 @@ def lease_id(text: str) -> int:
         number = -1
     if not 0 <= number < 1 << 63:
         raise click.BadParameter(
-            f"{text!r} is not a lease id; ids are hexadecimal, as `lease grant` prints them"
+            f"{text!r} is not a lease ID; IDs are hexadecimal, as printed by `lease grant`"
         )
     return number
 
@@ -129,7 +127,7 @@ def range_of(
     """Returns (key, range_end) for the options. `range_end` is b"" for a single key. Raises
     click.UsageError if both options are given."""
     if is_prefix and range_end is not None:
-        raise click.UsageError("--prefix and --range-end exclude each other; give one", ctx)
+        raise click.UsageError("--prefix and --range-end are mutually exclusive", ctx)
     start = os.fsencode(key)
     return prefix_range(start) if is_prefix else (start, os.fsencode(range_end or ""))
 
@@ -165,7 +163,7 @@ def result_fields(result: BatchResult) -> dict[str, Any]:
 
 
 def result_lines(result: BatchResult) -> Iterator[bytes]:
-    """Yields the result of a put, a delete or a range as lines for people."""
+    """Yields the result of a put, a delete or a range as human-readable lines."""
     if isinstance(result, PutResult):
         yield b"revision %d" % result.revision
         if result.previous is not None:
@@ -178,7 +176,7 @@ def result_lines(result: BatchResult) -> Iterator[bytes]:
 
 
 def held_line(key: bytes, fencing_token: int, output: str) -> bytes:
-    """Returns the line that shows other programs that a lock or a leadership is held."""
+    """Returns the line that tells other processes that a lock or leadership is held."""
     if output == JSON:
         return encode_fields(encode_field("key", key) | {"fencing_token": fencing_token})
     return key + b"\t%d" % fencing_token
@@ -277,5 +275,5 @@ def table_text(table: "Table", width: int | None = None) -> str:
 
 
 def printable(text: str) -> str:
-    """Escapes control characters, so that a text of another user cannot control the terminal."""
+    """Escapes control characters, so that another user's text cannot control the terminal."""
     return "".join(one if one.isprintable() else repr(one)[1:-1] for one in text)

@@ -1,11 +1,11 @@
-"""Identifies callers by tokens, passwords and certificates.
+"""Authenticates callers by token, password or certificate.
 
-    tokens          the tokens that Authenticate issues, signed with the secret of the cluster
-    jwt_tokens      tokens that are signed with the operator's keys
-    passwords       hashes and checks passwords with bcrypt, outside the event loop
-    known_users     caches users, and the tokens of `metastore token create`
+    tokens          the tokens that Authenticate issues, signed with the cluster secret
+    jwt_tokens      tokens signed with the operator's keys
+    passwords       hashes and checks passwords with bcrypt, off the event loop
+    known_users     caches users and the tokens issued by `metastore token create`
     authenticator   identifies callers; used by etcd/node_client.py and the Auth service
-    guard           refuses strangers before a call begins, and ends the streams of revoked tokens
+    guard           rejects unauthenticated clients, and closes the streams of revoked tokens
 
-The state machine decides what a user is allowed to do.
+Authorization is left to the state machine.
 """

@@ -1,9 +1,8 @@
-"""Identifies the caller of a request: by a token, by a client certificate, or as anonymous.
+"""Identifies the caller of a request by token or client certificate, or as anonymous.
 
-Implements Access of calls.py. The user data in this module are only a cache. The state
-machine refuses requests with an outdated auth revision, and then the data are read again. So
-outdated data are not a security risk. If a token looks invalid according to the cache, the data are
-read again before the call is refused.
+Implements `calls.Access`. The user data in this module is only a cache. Stale data is not a
+security risk, because the state machine rejects requests with an outdated auth revision, which
+triggers a reload. The cache is also reloaded before a token that looks invalid is rejected.
 """
 
 import secrets
@@ -46,18 +45,20 @@ AUTH_FAILED = "etcdserver: authentication failed, invalid user ID or password"
 # The text of etcd, without its usual prefix and code.
 NO_PASSWORD = "auth: authentication failed, password was given for no password user"
 NO_CREDENTIAL = (
-    "metastore: this cluster has a secret, so a call needs a token or a client certificate. "
-    "`metastore token create NAME` makes a token; use it as the password of NAME"
+    "metastore: this cluster requires a token or a client certificate. Create a token with "
+    "`metastore token create NAME`, and use it as the password for user NAME"
 )
-NO_SECRET = "metastore: the cluster has no secret to sign tokens with"
+NO_SECRET = "metastore: cannot sign tokens, because the cluster has no secret"
 # Tokens in the cache. Above this number, the least recently used one is removed, and decoded again
 # at its next use.
 TOKENS_MAX = 20_000
 
 
 def read_spec(spec: str, simple_ttl_s: float = TOKEN_TTL_S) -> Tokens:
-    """Returns the tokens for a value of etcd's `--auth-token`: "simple", or "jwt,key=value,…".
-    As in etcd, a JWT has its own option for its lifetime. Raises TokenSpecInvalid."""
+    """Returns the token provider for etcd's `--auth-token`: "simple" or "jwt,key=value,…".
+
+    As in etcd, the lifetime of a JWT is set by its own option. Raises TokenSpecInvalid.
+    """
     kind, *parts = spec.split(",")
     if kind in ("simple", "") and not parts:
         return SimpleTokens(simple_ttl_s)
@@ -68,9 +69,12 @@ def read_spec(spec: str, simple_ttl_s: float = TOKEN_TTL_S) -> Tokens:
         name, equals, value = part.partition("=")
         if not equals or name not in _OPTIONS:
             names = ", ".join(_OPTIONS)
-            raise TokenSpecInvalid(f"--auth-token: {part!r} is not one of {names}, each NAME=VALUE")
+            raise TokenSpecInvalid(
+                f"--auth-token: invalid option {part!r}; expected NAME=VALUE, where NAME is one "
+                f"of {names}"
+            )
         if name in options:
-            raise TokenSpecInvalid(f"--auth-token: {name} is given twice")
+            raise TokenSpecInvalid(f"--auth-token: duplicate option {name}")
         options[name] = value
     # Most gateways need no JWTs, and the libraries for them take 11 MB of memory.
     from metastore.etcd.access.jwt_tokens import JwtTokens
@@ -79,7 +83,7 @@ def read_spec(spec: str, simple_ttl_s: float = TOKEN_TTL_S) -> Tokens:
 
 
 class LogIn(NamedTuple):
-    """The result of a login. `revision` is the revision of the store."""
+    """The result of a login. `revision` is the store revision."""
 
     token: str
     revision: int
@@ -94,8 +98,8 @@ class _Bearer:
 
 
 class Authenticator:
-    """Identifies callers, for one event loop. `clock` returns the seconds since 1970. `timer`
-    returns the seconds since any fixed moment."""
+    """Identifies callers. An instance belongs to one event loop. `clock` returns Unix time, and
+    `timer` returns monotonic time, both in seconds."""
 
     def __init__(
         self,
@@ -109,7 +113,7 @@ class Authenticator:
         timer: Callable[[], float] = time.monotonic,
     ) -> None:
         """`spec` is the value of etcd's --auth-token. With `needs_credential`, anonymous callers
-        are refused, also while auth is off. Raises TokenSpecInvalid."""
+        are rejected even while auth is disabled. Raises TokenSpecInvalid."""
         self.needs_credential = needs_credential
         self.passwords = passwords or Passwords()
         self._tokens = read_spec(spec, simple_ttl_s)
@@ -125,9 +129,11 @@ class Authenticator:
     async def identity_of(
         self, caller: Caller, level: ReadLevel = ReadLevel.LINEARIZABLE
     ) -> UserIdentity:
-        """Returns the user of the caller. LOCAL uses the data of the own node if they are
-        sufficient, so that no leader is needed. Raises ApiError if the token is not valid, or if
-        the caller lacks a credential."""
+        """Returns the caller's identity.
+
+        LOCAL uses the local node's data where possible, so that no leader is needed. Raises
+        ApiError if the token is invalid or a required credential is missing.
+        """
         identity = self.known_or_none(caller)
         if identity is not None:
             return identity
@@ -144,7 +150,7 @@ class Authenticator:
         return self._without_token(caller)
 
     def known_or_none(self, caller: Caller) -> UserIdentity | None:
-        """Returns the user of the caller, or None if `identity_of` has to ask the cluster."""
+        """Returns the caller's identity, or None if `identity_of` has to query the cluster."""
         if token := caller.token:
             return self._cluster_tokens.remembered_or_none(token) or self._remembered_or_none(token)
         if self.known_users.state is None or self._is_stranger(caller):
@@ -159,26 +165,30 @@ class Authenticator:
         return nobody._replace(user=name) if name else nobody
 
     def is_cluster_token(self, text: str) -> bool:
-        """Returns whether the text has the form of the tokens of `metastore token create`."""
+        """Returns whether the text looks like a token from `metastore token create`."""
         return bool(text) and self._cluster_tokens.is_token(text)
 
     async def confirm_token(self, text: str, level: ReadLevel = ReadLevel.LOCAL) -> KnownToken:
-        """Returns such a token as it is after this call. Raises ApiError if it is not valid."""
+        """Returns the current state of a cluster token. Raises ApiError if it is invalid."""
         token = await self._cluster_tokens.look_up(text, level)
         if token is None:
             raise Refused(Status.UNAUTHENTICATED, INVALID_TOKEN)
         return token
 
     async def refresh(self, level: ReadLevel = ReadLevel.LINEARIZABLE) -> None:
-        """Reads the auth state again, because users or roles have changed. Afterwards the cache is
-        newer than this call. With LOCAL, it is at least as new as the data of the own node."""
+        """Reloads the auth state after users or roles have changed.
+
+        The cache then reflects every change made before this call. With LOCAL, it is at least as
+        recent as the local node's data.
+        """
         await self.known_users.ask(level=level)
 
     async def log_in(self, name: str, password: str) -> LogIn:
-        """Returns a new token if the password is right. Raises ApiError.
+        """Returns a new token if the password is correct. Raises ApiError otherwise.
 
-        A token of `metastore token create` is a password of its user, also while auth is off. It is
-        returned as it is, so later calls are checked as those of this token."""
+        A token from `metastore token create` serves as its user's password, even while auth is
+        disabled. It is returned unchanged, so later calls are authorized against that token.
+        """
         if self.is_cluster_token(password):
             token = await self._cluster_tokens.look_up(password, ReadLevel.LOCAL)
             if token is None or name not in ("", token.identity.user):

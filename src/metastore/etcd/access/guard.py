@@ -1,7 +1,7 @@
-"""Checks the caller before a call begins, and ends the streams of a token that has lost rights.
+"""Authenticates the caller before each call, and closes streams whose token has lost rights.
 
-Many methods need no permission in etcd, or do not reach the state machine. The guard wraps all
-methods, so a new one cannot serve a stranger by mistake.
+Many etcd methods need no permission or never reach the state machine. The guard wraps every method,
+so that a new method cannot serve an unauthenticated client by mistake.
 """
 
 import asyncio
@@ -19,7 +19,7 @@ from metastore.transport.protocol.envelope import ReadLevel
 
 POLL_INTERVAL_S = 0.5  # between two checks of the streams that send nothing
 # The code is UNAVAILABLE, so clients open the stream again, and keep the watches that are allowed.
-RIGHTS_CHANGED = "metastore: the permissions of this token have changed; open the stream again"
+RIGHTS_CHANGED = "metastore: the permissions of this token have changed; reopen the stream"
 _LOGIN = "/etcdserverpb.Auth/Authenticate"
 # Each of its calls is an operation with the caller's header. A second check would only cost time.
 _KV = "etcdserverpb.KV"
@@ -37,22 +37,23 @@ class _Stream:
 
 
 class Guard:
-    """For one event loop. `follow_streams` must run as a task while calls are served."""
+    """Adds authentication to methods. An instance belongs to one event loop, where `follow_streams`
+    must run as a task while calls are served."""
 
     def __init__(self, authenticator: Authenticator) -> None:
         self._authenticator = authenticator
         self._streams: set[_Stream] = set()
 
     def guarded(self, method: Method) -> Method:
-        """Returns the method with the checks."""
+        """Returns the method wrapped in the authentication checks."""
         if method.path == _LOGIN or method.service == _KV:
             return method
         serve = self._serve_stream if method.sends_stream else self._serve_once
         return method._replace(handler=partial(serve, method), start=None)
 
     async def admit(self, caller: Caller) -> None:
-        """Raises ApiError if the caller needs a credential and has none, or if its token is not
-        valid. The own node decides, so a known caller needs no leader."""
+        """Raises ApiError if a required credential is missing or the token is invalid. The check
+        uses the local node, so a known caller needs no leader."""
         access = self._authenticator
         if access.is_cluster_token(caller.token):
             await access.confirm_token(caller.token)
@@ -103,7 +104,7 @@ class Guard:
         stream.rights, stream.revision = token.rights, token.revision
 
     async def follow_streams(self) -> None:
-        """Checks all streams after each change of users, roles or tokens. Never returns."""
+        """Rechecks all streams whenever users, roles or tokens change. Never returns."""
         checked_revision = 0
         while True:
             await asyncio.sleep(POLL_INTERVAL_S)

@@ -1,8 +1,8 @@
-"""JSON Web Tokens, as specified by etcd's `--auth-token jwt,...`.
+"""JSON Web Tokens, as configured by etcd's `--auth-token jwt,...`.
 
-An alternative to tokens.py. Everyone who has the private key can create tokens. A token is valid
-for a fixed time. The claims are those of etcd: `username`, `revision` (the auth revision at the
-time of issue) and `exp`. Key files are read once, when the gateway starts.
+This is the alternative to tokens.py. Anyone with the private key can issue tokens, and each token
+is valid for a fixed time. The claims are the same as in etcd: `username`, `revision` (the auth
+revision at the time of issue) and `exp`. Key files are read once, when the gateway starts.
 """
 
 import math
@@ -51,8 +51,8 @@ _CHECKS: Any = {f"verify_{name}": False for name in ("exp", "aud", "iss", "sub",
 
 
 class JwtTokens:
-    """Tokens that are signed, but readable for everyone. The gateway does not store tokens. So a
-    token can be revoked before it expires only by a new password of its user."""
+    """Tokens that are signed but not encrypted. The gateway does not store them, so the only way to
+    revoke a token before it expires is to change its user's password."""
 
     slides = False
     needs_secret = False
@@ -109,17 +109,19 @@ class JwtTokens:
         try:
             token = self.issue(TokenSubject("", 0, 0, b""), 0.0)
         except (jwt.PyJWTError, ValueError, TypeError) as error:
-            text = f"--auth-token: priv-key does not fit {self._method}: {error}"
+            text = f"--auth-token: priv-key cannot be used with {self._method}: {error}"
             raise TokenSpecInvalid(text) from None
         if self.read_or_none(token, b"") is None:
-            raise TokenSpecInvalid("--auth-token: pub-key is not the public key of priv-key")
+            raise TokenSpecInvalid("--auth-token: pub-key does not match priv-key")
 
 
 def _secret_of(options: Mapping[str, str]) -> tuple[Any, Any]:
     """Returns the HMAC secret for signing and checking. As in etcd, this is the private key."""
     secret = _read(options, "priv-key")
     if not secret:
-        raise TokenSpecInvalid("--auth-token: HS methods need priv-key, a file with the secret")
+        raise TokenSpecInvalid(
+            "--auth-token: HS methods require priv-key, the path of a file containing the secret"
+        )
     return secret, secret
 
 
@@ -132,7 +134,7 @@ def _keys_of(options: Mapping[str, str], family: str) -> tuple[Any, Any]:
     if data := _read(options, "pub-key"):
         public = _loaded(data, "pub-key", family)
     if private is None and public is None:
-        raise TokenSpecInvalid("--auth-token: jwt needs priv-key, or at least pub-key")
+        raise TokenSpecInvalid("--auth-token: jwt requires priv-key or pub-key")
     return private, private.public_key() if public is None else public
 
 
@@ -153,7 +155,9 @@ def _loaded(data: bytes, name: str, family: str) -> Any:
     classes = _PRIVATE_CLASSES if name == "priv-key" else _PUBLIC_CLASSES
     if not isinstance(key, classes[family]):
         half = "private" if name == "priv-key" else "public"
-        raise TokenSpecInvalid(f"--auth-token: {name} contains no {half} {family} key as PEM")
+        raise TokenSpecInvalid(
+            f"--auth-token: {name} does not contain a {half} {family} key in PEM format"
+        )
     return key
 
 

@@ -1,7 +1,7 @@
-"""Caches the auth state, users and tokens, and reads them from the node when necessary.
+"""Caches the auth state, users and tokens, and loads them from the node on demand.
 
-Used by authenticator.py. The cache may be outdated, but the state machine refuses requests with an
-outdated auth revision. Then the data are read again. Many callers share one request.
+Used by authenticator.py. The cache may be stale, but the state machine rejects requests with an
+outdated auth revision, which triggers a reload. Concurrent callers share one request.
 """
 
 import asyncio
@@ -46,8 +46,8 @@ class KnownUser(NamedTuple):
 
 
 class KnownUsers:
-    """The cache, for one event loop. `state` is None until the first reply. `nobody` is the
-    identity of anonymous callers in this state."""
+    """The user cache of one event loop. `state` is None until the first reply. `nobody` is the
+    identity of anonymous callers in that state."""
 
     def __init__(self, link: NodeClient, *, is_strict: bool = False) -> None:
         """With `is_strict`, users need the same permissions as tokens."""
@@ -69,12 +69,13 @@ class KnownUsers:
         return UserIdentity(name, state.auth_revision, flags=flags)
 
     async def ask(self, name: str = "", level: ReadLevel = ReadLevel.LINEARIZABLE) -> Credentials:
-        """Reads the auth state and the credentials of the user `name`, if one is given.
+        """Reads the auth state, and the credentials of the user `name` if one is given.
 
-        The request is always sent after this call. A caller that was refused needs newer data than
-        a request that was already sent may return. Callers with the same question share one
-        request. LOCAL reads from the own node, which may be behind, but needs no leader. Raises
-        ApiError."""
+        This never joins a request that is already in flight, because a caller that was just refused
+        needs newer data than that request may return. Callers waiting for the same user share one
+        request. LOCAL reads from the local node, which may lag but needs no leader. Raises
+        ApiError.
+        """
         question = name, level
         task = self._waiting.get(question)
         if task is None:
@@ -134,14 +135,15 @@ class KnownToken(NamedTuple):
 
 
 class ClusterTokens:
-    """The cache of the tokens of `metastore token create` by their text, for one event loop.
+    """Caches the tokens from `metastore token create` by their text, for one event loop.
 
-    Such a token contains a private key. The gateway derives the public key, and names it in the
-    header of each request. The state machine then decides, also while etcd's auth is off. This
-    cache only keeps the requests of unknown tokens out of the log.
+    Such a token contains a private key. The gateway derives the public key and puts it in the
+    header of each request. The state machine then authorizes the request, even while etcd's auth is
+    disabled. The cache only keeps requests with unknown tokens out of the log.
 
-    A token also names the cluster's public key. At the client socket, the handshake fails if that
-    key is outdated. Here, this class refuses such a token."""
+    A token also contains the cluster's public key. On the client socket, the handshake fails if
+    that key is outdated. The gateway has no such handshake, so this class rejects the token.
+    """
 
     def __init__(self, link: NodeClient, known_users: KnownUsers) -> None:
         self._link = link
@@ -172,8 +174,8 @@ class ClusterTokens:
         return None if self._is_outdated(known.cluster_keys) else known.identity
 
     async def look_up(self, text: str, level: ReadLevel) -> KnownToken | None:
-        """Returns the token as it is after this call, or None if the cluster does not know it.
-        LOCAL accepts the state of the own node if the token exists there. Raises ApiError."""
+        """Returns the token's current state, or None if the cluster does not know the token. LOCAL
+        trusts the local node if the token exists there. Raises ApiError."""
         found = await self._known_users.ask(level=level)
         known = self._tokens.get(text)
         if known is not None and self._is_outdated(known.cluster_keys):

@@ -1,8 +1,8 @@
-"""Hashes and checks passwords with bcrypt, as etcd does, outside the event loop.
+"""Hashes and checks passwords with bcrypt, as etcd does, off the event loop.
 
-A check takes tens of milliseconds by design. So only a few checks run at the same time, on separate
-threads, and the queue has a limit. Passwords are neither stored nor logged. A check for an unknown
-user takes as long as a check of a wrong password.
+A check takes tens of milliseconds by design, so checks run on a small thread pool with a bounded
+queue. Passwords are never stored or logged. Checking an unknown user takes as long as checking a
+wrong password.
 """
 
 import asyncio
@@ -26,7 +26,7 @@ Result = TypeVar("Result")
 
 
 class Passwords:
-    """Runs the checks of one event loop. `close` lets the threads exit."""
+    """Runs the password checks for one event loop. `close` shuts down the threads."""
 
     def __init__(self, cost: int = BCRYPT_COST) -> None:
         self._cost = cost
@@ -47,9 +47,11 @@ class Passwords:
         return await self._run(work)
 
     async def is_right(self, password: str, hashed: bytes) -> bool:
-        """Returns whether the password matches the hash. `hashed` is b"" if the user does not exist
-        or has no password. Then the result is False, after the same time as any other check. Raises
-        ApiError if too many requests are waiting."""
+        """Returns whether the password matches the hash.
+
+        `hashed` is b"" if the user does not exist or has no password. The result is then False, but
+        takes as long as any other check. Raises ApiError if too many requests are waiting.
+        """
 
         def work() -> bool:
             try:

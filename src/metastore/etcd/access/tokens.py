@@ -1,9 +1,9 @@
-"""Tokens that identify the user of a call. Authenticate issues a token, and later calls contain it.
+"""Authentication tokens, which Authenticate issues and later calls present.
 
-The first module of access/ to read. A simple token contains the user, the revision of the user's
-password, and the time of issue. The secret of the cluster signs the token. So every gateway of the
-cluster can check the token, and no gateway has to store it. jwt_tokens.py has the second kind of
-token. No token contains the rights of its user, or shows whether the user still exists.
+Read this module first. A simple token contains the user name, the revision of the user's password
+and the time of issue. It is signed with the cluster secret, so any gateway can verify it without
+storing it. jwt_tokens.py implements the other kind of token. Neither kind contains the user's
+permissions or proves that the user still exists.
 """
 
 import base64
@@ -25,13 +25,15 @@ _PURPOSE = b"metastore simple token 1\0"
 
 
 class TokenSpecInvalid(ValueError):
-    """Raised if --auth-token cannot be used. The message contains the reason."""
+    """Raised if the value of --auth-token is invalid."""
 
 
 class Claims(NamedTuple):
-    """The contents of a token. The token belongs to `user` if the password of this user has the
-    revision `revision`, or an older one if `is_exact` is false. The token expires at `ends_s`, in
-    seconds since 1970, unless its use extends the time."""
+    """The contents of a token.
+
+    The token is valid for `user` if the user's password has the revision `revision`, or an older
+    revision if `is_exact` is false. It expires at `ends_s` (Unix time), unless use extends it.
+    """
 
     user: str
     revision: int
@@ -56,8 +58,8 @@ class TokenSubject(NamedTuple):
 
 
 class Tokens(Protocol):
-    """Issues and reads one kind of token. `secret` is the secret of the cluster. With b"", no token
-    can be issued, and no token is valid."""
+    """Issues and verifies one kind of token. `secret` is the cluster secret. If it is b"", no token
+    can be issued and none is valid."""
 
     ttl_s: float
     # If True, each use of a token extends its validity by a new `ttl_s`.
@@ -67,17 +69,17 @@ class Tokens(Protocol):
     outlives_auth: bool
 
     def issue(self, subject: TokenSubject, now_s: float) -> str:
-        """Returns a new token. `now_s` is in seconds since 1970. Raises ApiError."""
+        """Returns a new token. `now_s` is Unix time. Raises ApiError."""
         ...
 
     def read_or_none(self, token: str, secret: bytes) -> Claims | None:
-        """Returns the contents of a token, or None if the token was changed or is not from this
+        """Returns the token's claims, or None if it was tampered with or comes from another
         cluster."""
         ...
 
 
 class SimpleTokens:
-    """Tokens that clients cannot read. As in etcd, a token stays valid as long as it is used."""
+    """Opaque tokens. As in etcd, a token stays valid for as long as it is in use."""
 
     slides = True
     needs_secret = True

@@ -1,12 +1,12 @@
-"""The gRPC server of the gateway: decodes requests, calls the services and encodes responses.
+"""The gateway's gRPC server: decodes requests, calls the services and encodes responses.
 
-    server             serves the connections of the listener, with HTTP/2 from etcd/http2
-    call               one call, with single messages or with streams
-    web_request        passes a request that is not gRPC to the HTTP server
-    running            counts all running calls, and ends calls that must not continue
-    heads              the headers of a request, and the headers and trailers of a response
-    framing            separates, decompresses and decodes the messages of a request
-    standard_services  health and reflection, for tools
+    server             serves the listener's connections, using HTTP/2 from etcd/http2
+    call               one unary or streaming call
+    web_request        passes non-gRPC requests to the HTTP server
+    running            tracks running calls, and aborts them when necessary
+    heads              request headers, and response headers and trailers
+    framing            splits, decompresses and decodes request messages
+    standard_services  the health and reflection services
 
-This package uses the table of methods (metastore.etcd.calls), but not the services themselves.
+This package depends on the method table (metastore.etcd.calls), but not on the services.
 """

@@ -1,7 +1,7 @@
-"""One gRPC call, from its first byte to its status.
+"""One gRPC call, from its first byte to its final status.
 
-A service raises ApiError to fail a call. Any other exception is a bug in MetaStore: it is logged
-and ends only that call. The error texts are those of etcd.
+A service fails a call by raising ApiError. Any other exception is a bug in MetaStore, which is
+logged and fails only that call. The error texts match etcd's.
 """
 
 import asyncio
@@ -20,10 +20,10 @@ from metastore.etcd.grpc.running import RunningCalls
 from metastore.etcd.http2.frames import WINDOW_DEFAULT
 from metastore.etcd.metrics import Metrics
 
-FAILED = "etcdserver: internal error of the gateway; see its log"
+FAILED = "etcdserver: internal gateway error; see the gateway's log"
 NO_MESSAGE = "EOF"  # the text of etcd for a call that ends before its only message
 TOO_LATE = "context deadline exceeded"
-UNFINISHED = "metastore: the request did not arrive completely in time; send it again"
+UNFINISHED = "metastore: timed out waiting for the rest of the request; send it again"
 
 MESSAGES_AT_ONCE = 32  # of one stream, before other calls run
 
@@ -31,7 +31,7 @@ _log = logging.getLogger("metastore.etcd.grpc")
 
 
 class CallConnection(Protocol):
-    """The functions of a connection that a call uses."""
+    """The connection methods that a call uses."""
 
     def send(
         self, stream_id: int, *, headers: bytes = b"", data: bytes = b"", trailers: bytes = b""
@@ -48,8 +48,8 @@ class CallConnection(Protocol):
 
 
 class Call:
-    """A running call. The connection passes on what the client sends. The call ends once: with a
-    response, with `fail`, or when the client cancels it."""
+    """A running call, to which the connection delivers the client's data. A call finishes exactly
+    once: with a response, with `fail`, or when the client cancels it."""
 
     __slots__ = (
         "_began_s",
@@ -109,7 +109,7 @@ class Call:
         raise NotImplementedError
 
     def lacks_request(self) -> bool:
-        """Returns whether the call takes a single request, which has not arrived completely."""
+        """Returns whether the call expects a single request that has not fully arrived."""
         raise NotImplementedError
 
     def on_flushed(self) -> None:
@@ -123,7 +123,7 @@ class Call:
     # Endings
 
     def fail(self, fault: ApiError) -> None:
-        """Stops the call and sends the error to the client. Has no effect after the end."""
+        """Aborts the call and sends the error. Does nothing if the call has already finished."""
         if self._is_over:
             return
         log_refusal(fault, self._head.caller, self._head.method.path)
@@ -136,7 +136,7 @@ class Call:
         if isinstance(error, ApiError):
             self.fail(error)
         elif not self._is_over:
-            _log.error("a call failed", exc_info=error, extra={"method": self._head.method.path})
+            _log.error("call failed", exc_info=error, extra={"method": self._head.method.path})
             self.fail(ApiError(Status.INTERNAL, FAILED))
 
     def _on_too_late(self) -> None:

@@ -1,7 +1,7 @@
-"""Length-prefixed messages of gRPC: a flag for compression, the length, and the message.
+"""gRPC message framing: a compression flag, the length, and the message.
 
-Decompresses messages, but never beyond the size limit of a message. Malformed messages get the
-error texts of etcd's generated decoders, as far as clients can distinguish errors by them.
+Messages are never decompressed beyond the size limit. Malformed messages produce the same error
+texts as etcd's generated decoders, wherever clients could tell the difference.
 """
 
 import struct

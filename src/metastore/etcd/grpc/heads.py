@@ -1,4 +1,4 @@
-"""The header fields of gRPC.
+"""gRPC header fields.
 
 A request has a method, a caller, a deadline and an encoding. A response has a status.
 """

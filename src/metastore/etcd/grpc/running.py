@@ -1,6 +1,6 @@
-"""Counts the running calls of a server, and ends calls that must not continue.
+"""Tracks the running calls of a server, and aborts them when necessary.
 
-For one event loop.
+An instance belongs to one event loop.
 """
 
 import asyncio
@@ -27,8 +27,9 @@ class RunningCall(Protocol):
 class RunningCalls:
     """All running calls. `has_leader` is the last state that the node reported.
 
-    `request_bytes_max` limits all requests together. `message_bytes_max` returns the limit of one
-    message, which changes if the node is restarted with another setting."""
+    `request_bytes_max` limits their combined size. `message_bytes_max` returns the limit of one
+    message, which changes if the node is restarted with another setting.
+    """
 
     def __init__(self, request_bytes_max: int, message_bytes_max: Callable[[], int]) -> None:
         self.message_bytes_max = message_bytes_max
@@ -52,8 +53,8 @@ class RunningCalls:
         self._calls.add(call)
 
     def hold(self, call: RunningCall, size: int) -> None:
-        """Reserves memory for a request of `size` bytes. Raises ApiError if all requests together
-        are too large. Small requests are always accepted."""
+        """Accounts for a request of `size` bytes. Raises ApiError if that exceeds the memory limit
+        for all requests. Small requests are always accepted."""
         if size > REQUEST_BYTES_FREE and size > call.held_bytes:
             more = size - call.held_bytes
             if more > self._bytes_free:
@@ -70,7 +71,7 @@ class RunningCalls:
             self._idle.set()
 
     def set_leader(self, has_leader: bool) -> None:
-        """If there is no leader, ends the streams that require one."""
+        """Records the leader state. Without a leader, aborts the streams that require one."""
         self.has_leader = has_leader
         if not has_leader:
             for call in tuple(self._calls):
@@ -78,7 +79,7 @@ class RunningCalls:
                     call.fail(ApiError(Status.UNAVAILABLE, NO_LEADER))
 
     async def stop(self, grace_s: float) -> None:
-        """Refuses new calls, ends streams now and all other calls after `grace_s` seconds."""
+        """Refuses new calls. Aborts streams now, and other calls after `grace_s` seconds."""
         self._is_stopping = True
         self._end(streams_only=True)
         try:

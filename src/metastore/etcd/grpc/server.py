@@ -1,7 +1,7 @@
 """The gRPC server: serves the methods on any number of connections.
 
-The listener accepts the connections. For each HTTP/2 connection, it gets a protocol from this
-server.
+The listener accepts the connections. It gets a protocol object from this server for each HTTP/2
+connection.
 """
 
 import asyncio
@@ -40,8 +40,8 @@ _log = logging.getLogger("metastore.etcd.grpc")
 
 
 class GrpcConnection(asyncio.Protocol):
-    """Connects HTTP/2 with the calls of one client. Everything that they send in one turn of the
-    event loop is written at once. The future `closed` is done when the connection is closed."""
+    """Connects one client's HTTP/2 connection to its calls. Everything sent in one turn of the
+    event loop is written at once. The future `closed` completes when the connection closes."""
 
     def __init__(
         self,
@@ -114,13 +114,13 @@ class GrpcConnection(asyncio.Protocol):
             self._transport.resume_reading()
 
     def eof_received(self) -> bool:
-        """Ends the connection. A gRPC client never closes only its sending side. On an idle stream,
-        this is the only sign that the client has disconnected."""
+        """Closes the connection. gRPC clients never half-close, and on an idle stream this is the
+        only sign that the client has disconnected."""
         self._abandon_calls()
         return False
 
     def pause_writing(self) -> None:
-        """Stops reading while the client does not read, so that its responses cannot pile up."""
+        """Applies backpressure: stops reading until the client reads its responses."""
         self._writable.clear()
         self._transport.pause_reading()
 
@@ -223,7 +223,7 @@ class GrpcConnection(asyncio.Protocol):
 
     def _fail(self, event: Failed) -> None:
         _log.debug(
-            "a client broke a rule of HTTP/2",
+            "HTTP/2 protocol error from a client",
             extra={"address": self.peer.address, "reason": event.reason},
         )
         self._abandon_calls()
@@ -253,7 +253,7 @@ class GrpcConnection(asyncio.Protocol):
 
 
 class GrpcServer:
-    """For the event loop in which it is created."""
+    """The gRPC server. It belongs to the event loop in which it is created."""
 
     def __init__(
         self,
@@ -280,9 +280,11 @@ class GrpcServer:
         on_lost: Callable[[], None],
         make_http_protocol: Callable[[], asyncio.Protocol],
     ) -> asyncio.Protocol:
-        """Returns a protocol for a connection from `peer`. The protocol receives all bytes, from
-        the preface of HTTP/2 on. `on_lost` is called when the connection has ended. A protocol
-        of `make_http_protocol` serves each request that is not gRPC."""
+        """Returns a protocol for a connection from `peer`.
+
+        The protocol receives all bytes, starting with the HTTP/2 preface. `on_lost` is called when
+        the connection closes. Non-gRPC requests go to a protocol from `make_http_protocol`.
+        """
         connection = GrpcConnection(
             peer, self._methods, self._running, self._metrics, make_http_protocol, self._streams_max
         )
@@ -301,8 +303,8 @@ class GrpcServer:
         self._running.set_leader(has_leader)
 
     async def stop(self, grace_s: float) -> None:
-        """Sends GOAWAY to all clients. Streams end now with etcd's "server stopped", and other
-        calls within `grace_s`. The stop takes at most STOP_S longer."""
+        """Sends GOAWAY to all clients. Streams fail immediately with etcd's "server stopped", and
+        other calls get `grace_s` to finish. Stopping takes at most STOP_S longer than that."""
         self._health.set_serving(False)
         for connection in tuple(self._connections):
             connection.shut_down()

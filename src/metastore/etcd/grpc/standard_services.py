@@ -1,7 +1,8 @@
-"""The health and reflection services of gRPC, which tools use.
+"""The standard gRPC health and reflection services.
 
-Health is SERVING while the node has a leader, for the whole server and, unlike in etcd, for each
-service. Reflection has two versions with the same encoding. etcd does not offer it.
+Health is SERVING while the node has a leader. It is reported for the whole server and, unlike in
+etcd, for each service. Reflection, which etcd does not offer, has two versions with the same
+encoding.
 """
 
 import asyncio
@@ -20,7 +21,7 @@ NOT_FOUND = "Symbol not found."
 
 
 class HealthService:
-    """For one event loop."""
+    """Implements the gRPC health service, for one event loop."""
 
     def __init__(self, services: Iterable[str]) -> None:
         self._services = {"", HEALTH, *services}

@@ -1,8 +1,8 @@
-"""Passes a request that is not gRPC from its HTTP/2 stream to the HTTP server, and back.
+"""Passes a non-gRPC request from its HTTP/2 stream to the HTTP server, and the response back.
 
-A client that offers both protocols gets HTTP/2, because a proxy may need it for gRPC. So curl,
-Prometheus and browsers also send their requests over HTTP/2. The HTTP server knows only HTTP/1.1.
-For this server, each stream looks like a connection with a single request.
+A client that offers both protocols gets HTTP/2, because a proxy may need it for gRPC. As a result,
+curl, Prometheus and browsers also use HTTP/2. The HTTP server only speaks HTTP/1.1, so each stream
+is presented to it as a connection with a single request.
 """
 
 import asyncio
@@ -35,7 +35,7 @@ class WebConnection(CallConnection, Protocol):
 
 
 class WebRequest(asyncio.Transport):
-    """A call for its HTTP/2 connection, and a transport for the protocol of the HTTP server."""
+    """Acts as a call toward the HTTP/2 connection, and as a transport toward the HTTP server."""
 
     is_stream = requires_leader = False  # the HTTP server applies these rules itself
 
@@ -170,7 +170,7 @@ def _head_of(request: RequestHead) -> bytes:
 
 
 class ResponseReader:
-    """Takes apart one HTTP/1.1 response of the gateway's own HTTP server."""
+    """Parses one HTTP/1.1 response from the gateway's HTTP server."""
 
     def __init__(self, *, is_head: bool) -> None:
         self.is_complete = False

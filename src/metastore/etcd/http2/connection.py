@@ -1,8 +1,8 @@
-"""The server side of an HTTP/2 connection: turns bytes into events, and responses into bytes.
+"""The server side of an HTTP/2 connection: converts bytes to events, and responses to bytes.
 
-Uses all other modules of this folder. Checks every rule of RFC 9113 that a client can break, and
-slows down a client whose frames cause work without a request. A flood never ends the connection,
-because a client with many cancelled calls may also have watches there.
+Enforces every rule of RFC 9113 that a client can violate, and throttles a client whose frames cause
+work without making a request. A flood never closes the connection, because a client that cancels
+many calls may also have watches on it.
 """
 
 import struct
@@ -46,7 +46,7 @@ _SETTING = struct.Struct(">HI")
 
 
 class Opened(NamedTuple, Generic[T]):
-    """A request began. If `is_complete` is true, the request has no content."""
+    """A request has started. If `is_complete` is true, the request has no body."""
 
     stream_id: int
     request: T
@@ -54,7 +54,7 @@ class Opened(NamedTuple, Generic[T]):
 
 
 class DataReceived(NamedTuple):
-    """A part of the content of a request. The last part has `is_complete` and may be empty."""
+    """A part of a request body. The last part has `is_complete` set and may be empty."""
 
     stream_id: int
     data: bytes
@@ -68,13 +68,13 @@ class Abandoned(NamedTuple):
 
 
 class Flushed(NamedTuple):
-    """All data of a response has been sent, after some of the data had to wait."""
+    """All buffered data of a response has now been sent."""
 
     stream_id: int
 
 
 class Failed(NamedTuple):
-    """The client broke a rule of HTTP/2. The caller writes the output and closes the connection."""
+    """The client violated the protocol. The caller writes the output and closes the connection."""
 
     code: Http2Error
     reason: str
@@ -142,7 +142,7 @@ class ServerConnection(Generic[T]):
     @property
     def pause_s_or_none(self) -> float | None:
         """The seconds until more frames are processed, if the client has sent too many. The caller
-        must stop reading for this time, and then call `receive`, even without new bytes."""
+        must stop reading for that long and then call `receive`, even without new bytes."""
         return max(0.0, self._control_since + 1.0 - self._clock()) if self._is_throttled else None
 
     @property
@@ -183,8 +183,8 @@ class ServerConnection(Generic[T]):
         return self._sending.send(stream, headers, data, trailers)
 
     def make_room(self, stream_id: int, size: int) -> None:
-        """Allows the client to send at least `size` more bytes of this request. Without this call,
-        the client may send 65,535 bytes."""
+        """Widens the stream's receive window so that the client can send at least `size` more
+        bytes. The initial window is 65,535 bytes."""
         stream = self._streams.get(stream_id)
         if stream is not None and stream.is_receiving and stream.receive_window < size:
             more = max(size, WINDOW_DEFAULT) - stream.receive_window
@@ -210,14 +210,18 @@ class ServerConnection(Generic[T]):
             if not data.startswith(PREFACE):
                 if PREFACE.startswith(data):
                     return data
-                raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "this is not HTTP/2")
+                raise ConnectionFailed(
+                    Http2Error.PROTOCOL_ERROR, "invalid HTTP/2 connection preface"
+                )
             self._has_preface = True
             place = len(PREFACE)
         while end - place >= HEADER_BYTES and not self._is_throttled:
             high, low, kind, flags, stream_id = read_header(data, place)
             size = high << 16 | low
             if size > FRAME_BYTES_DEFAULT:
-                raise ConnectionFailed(Http2Error.FRAME_SIZE_ERROR, f"a frame of {size} bytes")
+                raise ConnectionFailed(
+                    Http2Error.FRAME_SIZE_ERROR, f"frame too large ({size} bytes)"
+                )
             start = place + HEADER_BYTES
             if start + size > end:
                 break
@@ -227,7 +231,9 @@ class ServerConnection(Generic[T]):
             if blocks.open_stream and (
                 kind != FrameType.CONTINUATION or stream_id != blocks.open_stream
             ):
-                raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "a frame between header fields")
+                raise ConnectionFailed(
+                    Http2Error.PROTOCOL_ERROR, "header block interrupted by another frame"
+                )
             if kind == FrameType.DATA:
                 self._on_data(flags, stream_id, payload)
             elif kind == FrameType.HEADERS:
@@ -273,7 +279,7 @@ class ServerConnection(Generic[T]):
             if len(payload) < 5:
                 raise ConnectionFailed(Http2Error.FRAME_SIZE_ERROR, "truncated priority")
             if _U32.unpack_from(payload)[0] & STREAM_ID_MAX == stream_id:
-                raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "a stream depends on itself")
+                raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "stream depends on itself")
             payload = payload[5:]
         if stream_id == 0:
             raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "HEADERS without a stream")
@@ -310,7 +316,7 @@ class ServerConnection(Generic[T]):
 
     def _open(self, stream_id: int, block: bytes, is_complete: bool) -> None:
         if not stream_id & 1:
-            raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "the stream id must be odd")
+            raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "stream ID must be odd")
         self._last_id = stream_id
         try:
             request = self._blocks.request_or_none(block)
@@ -354,11 +360,11 @@ class ServerConnection(Generic[T]):
         if len(payload) != 5:
             self._fail(stream_id, Http2Error.FRAME_SIZE_ERROR)
         elif _U32.unpack_from(payload)[0] & STREAM_ID_MAX == stream_id:
-            raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "a stream depends on itself")
+            raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "stream depends on itself")
 
     def _on_reset(self, _: int, stream_id: int, payload: bytes) -> None:
         if len(payload) != 4:
-            raise ConnectionFailed(Http2Error.FRAME_SIZE_ERROR, "a reset without a code")
+            raise ConnectionFailed(Http2Error.FRAME_SIZE_ERROR, "invalid RST_STREAM length")
         if stream_id == 0 or stream_id > self._last_id:
             raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, f"stream {stream_id} is not open")
         stream = self._streams.pop(stream_id, None)
@@ -387,7 +393,9 @@ class ServerConnection(Generic[T]):
                 self._sending.change_windows(value)
             elif name == Setting.MAX_FRAME_SIZE:
                 if not FRAME_BYTES_DEFAULT <= value <= FRAME_BYTES_MAX:
-                    raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, f"frames of {value} bytes")
+                    raise ConnectionFailed(
+                        Http2Error.PROTOCOL_ERROR, f"invalid MAX_FRAME_SIZE {value}"
+                    )
                 self._sending.frame_bytes_max = value
         # The ACK comes before any data that only the new windows allow.
         self._sending.output.append(encode_frame(FrameType.SETTINGS, FrameFlag.ACK, 0))
@@ -400,7 +408,7 @@ class ServerConnection(Generic[T]):
         if stream_id:
             raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "PING on a stream")
         if len(payload) != 8:
-            raise ConnectionFailed(Http2Error.FRAME_SIZE_ERROR, "a ping has 8 bytes")
+            raise ConnectionFailed(Http2Error.FRAME_SIZE_ERROR, "invalid PING length")
         if not flags & FrameFlag.ACK:
             self._sending.output.append(encode_frame(FrameType.PING, FrameFlag.ACK, 0, payload))
 
@@ -418,7 +426,9 @@ class ServerConnection(Generic[T]):
             if more == 0:
                 raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "WINDOW_UPDATE of 0 bytes")
             if self._sending.window > WINDOW_MAX:
-                raise ConnectionFailed(Http2Error.FLOW_CONTROL_ERROR, "a window is too large")
+                raise ConnectionFailed(
+                    Http2Error.FLOW_CONTROL_ERROR, "flow-control window too large"
+                )
         elif stream_id > self._last_id:
             raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, f"stream {stream_id} is not open")
         elif (stream := self._streams.get(stream_id)) is not None:

@@ -47,7 +47,7 @@ _STATIC_COUNT = len(_STATIC)
 
 
 class FieldsInvalid(ValueError):
-    """A block cannot be decoded. The dynamic tables of the two sides may differ from now on."""
+    """A header block cannot be decoded, so the two sides' dynamic tables may be out of sync."""
 
 
 class HpackDecoder:
@@ -74,7 +74,7 @@ class HpackDecoder:
                 field = self._at(index)
             elif first & 0xE0 == 0x20:
                 if fields:
-                    raise FieldsInvalid("the size of the table changes after a field")
+                    raise FieldsInvalid("dynamic table size update after a header field")
                 size, place = _integer(block, place, 0x1F)
                 self._resize(size)
                 continue
@@ -98,7 +98,7 @@ class HpackDecoder:
             return _STATIC[index - 1]
         if _STATIC_COUNT < index <= _STATIC_COUNT + len(self._table):
             return self._table[index - _STATIC_COUNT - 1]
-        raise FieldsInvalid(f"no field has the index {index}")
+        raise FieldsInvalid(f"invalid table index {index}")
 
     def _keep(self, field: Field) -> None:
         self.changes_count += 1
@@ -108,7 +108,7 @@ class HpackDecoder:
 
     def _resize(self, size: int) -> None:
         if size > TABLE_BYTES_DEFAULT:
-            raise FieldsInvalid(f"a table of {size} bytes exceeds the limit")
+            raise FieldsInvalid(f"table size {size} exceeds the limit")
         self.changes_count += 1
         self._table_bytes_max = size
         self._evict()
@@ -120,7 +120,7 @@ class HpackDecoder:
 
 
 def _integer(block: bytes, place: int, mask: int) -> tuple[int, int]:
-    """Returns the number and the place behind it. `mask` selects its bits in the first byte."""
+    """Returns the integer and the offset after it. `mask` selects its bits in the first byte."""
     value = block[place] & mask
     place += 1
     if value < mask:
@@ -133,17 +133,17 @@ def _integer(block: bytes, place: int, mask: int) -> tuple[int, int]:
         shift += 7
         if byte < 0x80:
             return value, place
-    raise FieldsInvalid("a number that is cut off or too large")
+    raise FieldsInvalid("integer is truncated or too large")
 
 
 def _string(block: bytes, place: int) -> tuple[bytes, int]:
     if place >= len(block):
-        raise FieldsInvalid("a string is missing")
+        raise FieldsInvalid("missing string")
     is_huffman = block[place] & 0x80
     size, place = _integer(block, place, 0x7F)
     end = place + size
     if end > len(block):
-        raise FieldsInvalid("a string is cut off")
+        raise FieldsInvalid("truncated string")
     if not is_huffman:
         return block[place:end], end
     try:

@@ -66,7 +66,7 @@ class Http2Error(IntEnum):
 
 
 class ConnectionFailed(Exception):
-    """The client broke a rule in a way that ends the connection."""
+    """A protocol violation by the client that closes the connection."""
 
     def __init__(self, code: Http2Error, reason: str) -> None:
         super().__init__(reason)
@@ -82,5 +82,5 @@ def encode_frame(kind: int, flags: int, stream_id: int, payload: bytes = b"") ->
 def unpadded(payload: bytes) -> bytes:
     """Returns the payload of a PADDED frame without the padding. Raises ConnectionFailed."""
     if not payload or payload[0] >= len(payload):
-        raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "more padding than frame")
+        raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "padding exceeds the frame length")
     return payload[1 : len(payload) - payload[0]]

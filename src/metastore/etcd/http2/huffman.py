@@ -91,7 +91,7 @@ def decode(data: bytes) -> bytes:
         node = step[0]
         symbols.append(step[1])
     if node not in _ENDS:
-        raise HuffmanInvalid("a string ends within a code")
+        raise HuffmanInvalid("string ends in the middle of a Huffman code")
     return b"".join(symbols)
 
 
@@ -103,6 +103,6 @@ def _step(start: int, byte: int) -> tuple[int, bytes]:
             symbols.append(~node)
             node = _ROOT
         elif node == _ROOT:
-            raise HuffmanInvalid("a code that stands for no symbol")
+            raise HuffmanInvalid("invalid Huffman code")
     found = _steps[start << 8 | byte] = (node, bytes(symbols))
     return found

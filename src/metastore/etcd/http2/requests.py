@@ -1,4 +1,4 @@
-"""Assembles the header fields of a request from its frames, and checks them (RFC 9113, 8)."""
+"""Assembles a request's header fields from its frames, and validates them (RFC 9113, 8)."""
 
 import re
 from collections.abc import Callable, Sequence
@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 
 class RequestMalformed(ValueError):
-    """The request breaks a rule. Its stream is reset, and the connection continues."""
+    """The request is malformed. Its stream is reset, and the connection stays open."""
 
 
 class RequestHead(NamedTuple):
@@ -40,16 +40,16 @@ def read_request(fields: Sequence[Field]) -> RequestHead:
     others: list[Field] = []
     for name, value in fields:
         if b"\0" in value or b"\n" in value or b"\r" in value:
-            raise RequestMalformed(f"the value of {name!r} has a line break or a null")
+            raise RequestMalformed(f"the value of {name!r} contains a line break or a null byte")
         if name[:1] == b":":
             if others or name in pseudo or name not in _PSEUDO:
-                raise RequestMalformed(f"the field {name!r} is unknown, repeated or too late")
+                raise RequestMalformed(f"the field {name!r} is unknown, repeated or out of order")
             pseudo[name] = value
             continue
         if not _NAME.fullmatch(name):
             raise RequestMalformed(f"{name!r} is not a valid field name")
         if name in FORBIDDEN_FIELDS or (name == b"te" and value != b"trailers"):
-            raise RequestMalformed(f"HTTP/2 has no field {name!r}")
+            raise RequestMalformed(f"the field {name!r} is not allowed in HTTP/2")
         others.append((name, value))
     if missing := [name for name in _REQUIRED if not pseudo.get(name)]:
         raise RequestMalformed(f"the field {missing[0]!r} is missing")

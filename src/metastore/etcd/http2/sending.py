@@ -1,4 +1,4 @@
-"""Sends the responses of a connection: frames, and the windows of the client (RFC 9113, 5.2).
+"""Sends a connection's responses as frames, subject to flow control (RFC 9113, 5.2).
 
 Used by connection.py.
 """
@@ -27,10 +27,9 @@ NO_TRAILERS = b"\x80"  # ends a response like trailers do; no valid block has th
 class Stream:
     """One request and its response, with flow control (RFC 9113, sections 5 and 6.9).
 
-    is_receiving: the client has not ended its request yet.
-    unsent: data that waits for the client's window, or None. `trailers` are sent after these data.
-    is_awaited: the event Flushed must follow when `unsent` is empty.
-    is_queued: the stream waits for its turn to use the connection's window.
+    is_receiving: the client has not ended its request yet. unsent: data that waits for the client's
+    window, or None. `trailers` are sent after these data. is_awaited: the event Flushed must follow
+    when `unsent` is empty. is_queued: the stream is queued for the connection's window.
     """
 
     __slots__ = (
@@ -146,22 +145,26 @@ class Sending:
     def change_windows(self, size: int) -> None:
         """Changes the windows of new streams and of all open streams. Raises ConnectionFailed."""
         if size > WINDOW_MAX:
-            raise ConnectionFailed(Http2Error.FLOW_CONTROL_ERROR, f"a window of {size} bytes")
+            raise ConnectionFailed(
+                Http2Error.FLOW_CONTROL_ERROR, f"invalid INITIAL_WINDOW_SIZE {size}"
+            )
         more, self.window_of_new = size - self.window_of_new, size
         for stream in self._streams.values():
             stream.send_window += more
             if stream.send_window > WINDOW_MAX:
-                raise ConnectionFailed(Http2Error.FLOW_CONTROL_ERROR, "a window is too large")
+                raise ConnectionFailed(
+                    Http2Error.FLOW_CONTROL_ERROR, "flow-control window too large"
+                )
             self.queue_up(stream)
 
     def queue_up(self, stream: Stream) -> None:
-        """Adds the stream to those that wait for the window of the connection, if necessary."""
+        """Queues the stream for the connection's window, if necessary."""
         if stream.unsent and stream.send_window > 0 and not stream.is_queued:
             stream.is_queued = True
             self._queue.append(stream)
 
     def send_queued(self) -> None:
-        """Sends one frame of each waiting stream in turn, as far as the windows allow."""
+        """Sends the queued streams' frames round-robin, as far as the windows allow."""
         while self._queue and self.window > 0:
             stream = self._queue.popleft()
             stream.is_queued = False

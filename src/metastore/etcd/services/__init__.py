@@ -1,10 +1,10 @@
-"""One module for each service of etcd: translates messages to operations of the node and back.
+"""One module per etcd service. Each translates messages to node operations and back.
 
-kv           KV; translation.py converts the messages, ranges.py reads long ranges in pages
+kv           KV; translation.py converts the messages, and ranges.py pages through long ranges
 watch/       Watch
-lease        Lease: also keeps leases alive
+lease        Lease, including keep-alives
 concurrency  Lock and Election
 auth         Auth: users, roles, permissions and tokens
 cluster      Cluster, with etcd's rules for membership changes
-maintenance  Maintenance: status, alarms and hashes; snapshot.py makes the snapshots
+maintenance  Maintenance: status, alarms and hashes; snapshot.py creates the snapshots
 """

@@ -1,8 +1,8 @@
 """etcd's Auth service: users, roles, permissions and tokens.
 
 The state machine decides what a user may do. This module hashes passwords, and returns a token for
-a correct password (access/). A hash from the client (`hashedPassword`) is ignored. etcd ignores it,
-too, and always hashes the password itself.
+a correct password (access/). As in etcd, a hash supplied by the client (`hashedPassword`) is
+ignored.
 """
 
 import secrets
@@ -40,7 +40,7 @@ from metastore.transport.protocol.operations import Returning
 from metastore.transport.protocol.results import StoreOk
 
 # etcd stores any number as the type, but such a permission would have no effect.
-PERMISSION_UNKNOWN = "metastore: unknown type of permission"
+PERMISSION_UNKNOWN = "metastore: unknown permission type"
 _PERMISSIONS = frozenset(map(int, Permission))
 _Found = TypeVar("_Found", bound=StoreOk)
 

@@ -1,11 +1,11 @@
-"""etcd's Cluster service: lists the members and their gateways, and changes the member list.
+"""etcd's Cluster service: lists the members and their gateways, and changes the membership.
 
-A member of etcd is a node here. Its id is the node id, and its first peer URL is the address of its
-peer socket. An added member is awaited until a node with its id starts. Until then it has no name
-and no client URLs. A new voter receives all data before it votes.
+An etcd member corresponds to a node. Its ID is the node ID, and its first peer URL is the address
+of the node's peer socket. An added member has no name and no client URLs until a node with its ID
+starts. A new voter receives all data before it votes.
 
-The leader has its own rules and makes the final decision. The rules here are checked first, so
-that a client gets the same error as from etcd's `strict-reconfig-check`. Without this check,
+The leader has its own rules and makes the final decision. The rules here are checked first, so that
+clients get the same errors as from etcd's `strict-reconfig-check`. If that check is disabled,
 changes are forced.
 """
 
@@ -78,7 +78,7 @@ def find_member(members: Sequence[MemberInfo], node_id: int) -> MemberInfo:
 def check_may_add(
     members: Sequence[MemberInfo], alive: Collection[int], *, is_learner: bool
 ) -> None:
-    """Raises ApiError if too few voters run for a new member."""
+    """Raises ApiError if too few voters are running to add a member."""
     voters = _voters(members)
     started = sum(map(_is_started, voters))
     # A cluster with one voter may always add a second one.
@@ -168,7 +168,7 @@ class ClusterService:
 
     async def member_list(self, request: Any, caller: Caller) -> Any:
         """Lists the members. The caller needs no permission. If the request is not linearizable,
-        the list is that of the gateway's own node."""
+        the list comes from the local node."""
         level = ReadLevel.LINEARIZABLE if request.linearizable else ReadLevel.LOCAL
         reply = await self._link.ask_as_gateway(ListMembers(), level=level)
         return rpc.MemberListResponse(header=self._link.header(), members=_messages(reply.members))

@@ -1,8 +1,8 @@
 """etcd's Lock and Election services, whose callers wait in a queue.
 
-The queue is the one of the client library (client/recipes/lock_queue.py). So its locks with
-`etcd_compatible`, clients of etcd, and callers of these services exclude each other. This module
-reads and changes the queue through NodeClient, as the user of the caller.
+The queue is the client library's (client/recipes/lock_queue.py), so mutual exclusion holds across
+that library's `etcd_compatible` locks, etcd clients and callers of these services. This module
+accesses the queue through NodeClient, as the caller's user.
 """
 
 import asyncio
@@ -119,7 +119,7 @@ class LinkWatch:
 
 
 class QueuePosition:
-    """One entry in a queue, attached to one lease."""
+    """One key in a lock's wait queue, attached to one lease."""
 
     def __init__(self, queue: LockQueue, lease_id: int) -> None:
         self.queue = queue
@@ -132,8 +132,8 @@ class QueuePosition:
         self.is_new = False  # whether `enter` created the entry
 
     async def enter(self, value: bytes) -> None:
-        """Adds the entry at the end of the queue, or takes over the entry that this lease already
-        has. Raises RequestRefused if the key exists but is not attached to this lease."""
+        """Adds the key at the end of the queue, or takes over the key that this lease already has.
+        Raises RequestRefused if the key exists but is not attached to this lease."""
         while not await self._add_or_take_over(value):
             continue  # the entry was deleted in between
 
@@ -146,7 +146,7 @@ class QueuePosition:
             return True
         result = done.results[0]
         if not isinstance(result, RangeResult) or not result.items:
-            raise WrongVersion("the node answered a transaction with the other branch")
+            raise WrongVersion("the node returned results for the wrong branch of a transaction")
         found = result.items[0]
         if not self.queue.is_participant(found):
             raise RequestRefused(
@@ -164,8 +164,8 @@ class QueuePosition:
         return done.succeeded
 
     async def entry_before(self) -> KeyValue | None:
-        """Returns the entry directly before this one, or None if this entry is the first. Raises
-        LeaseLost if this entry is gone."""
+        """Returns the key directly ahead of this one, or None if this key is first. Raises
+        LeaseLost if this key is gone."""
         view = await self.queue.read()
         self.seen_revision = view.revision
         before = view.before(self.key, self.revision, self.lease_id)
@@ -174,9 +174,9 @@ class QueuePosition:
 
 @dataclass(slots=True)
 class _Calls:
-    """The calls that use the same entry at the same time, because they have the same lease. For
-    example, a client repeats a call whose deadline has passed. The last call that gives up deletes
-    the entry, unless another one has succeeded."""
+    """Concurrent calls that share a queue key because they use the same lease, for example when a
+    client retries after a deadline. The last call to give up deletes the key, unless another call
+    has succeeded."""
 
     count: int = 0
     # The two revisions of the entry that was written last by a call that gave up.
@@ -199,9 +199,11 @@ class Waiters:
     async def wait_for_front(
         self, caller: Caller, name: bytes, lease: int, value: bytes
     ) -> QueuePosition:
-        """Returns the place of the caller when it is the first in the queue. If the call ends
-        earlier, the place is removed. Raises ApiError, and LeaseLost if the key or the lease is
-        gone."""
+        """Waits until the caller is first in the queue, and returns its position.
+
+        The caller leaves the queue if the call is cancelled. Raises ApiError, or LeaseLost if the
+        key or the lease is gone.
+        """
         if not lease:
             granted = await self._link.ask(caller, LeaseGrant(0, LEASE_TTL_S))
             lease = granted.lease
@@ -225,7 +227,7 @@ class Waiters:
         return place
 
     async def _wait_for_deletion(self, place: QueuePosition, previous: KeyValue) -> None:
-        """Returns when the entry `previous` or the caller's own entry may have been deleted."""
+        """Returns when the key `previous` or the caller's own key may have been deleted."""
         ranges = [(previous.key, b""), (place.key, b"")]
         try:
             async with LinkWatch(self._link, ranges, place.seen_revision + 1) as watch:
@@ -237,8 +239,8 @@ class Waiters:
     async def _leave(
         self, entering: "asyncio.Future[None]", place: QueuePosition, calls: _Calls
     ) -> None:
-        """Deletes the entry if no other call uses it. Keeps it if the lease was already first in
-        the queue before the calls, as in etcd."""
+        """Deletes the key unless another call uses it. As in etcd, keeps the key if the lease was
+        already first in the queue before the calls."""
         has_entered = entering.done()
         # After an error there is no entry, or it is deleted with the lease.
         with suppress(ApiError, errors.MetastoreError):
@@ -293,8 +295,8 @@ class LockService:
 
     async def lock(self, request: Any, caller: Caller) -> Any:
         """Returns when the lease holds the lock. Raises ApiError with the code Unknown, as etcd
-        does. If the lease ends while the call waits, the call fails immediately. etcd notices this
-        only at the front of the queue."""
+        does. If the lease expires during the wait, the call fails immediately, whereas etcd only
+        notices at the front of the queue."""
         with _etcd_errors():
             place = await self._waiters.wait_for_front(caller, request.name, request.lease, b"")
         return lock.LockResponse(header=self._link.header(place.seen_revision), key=place.key)
@@ -320,8 +322,8 @@ class ElectionService:
         self._waiters = Waiters(link)
 
     async def campaign(self, request: Any, caller: Caller) -> Any:
-        """Returns when the candidate is the leader. Fails if the lease of the candidate ends
-        earlier. In this case etcd would reply that the candidate leads."""
+        """Returns when the candidate is the leader. Fails if the candidate's lease expires first,
+        whereas etcd would report that the candidate leads."""
         name = request.name
         with _etcd_errors(NOT_LEADER):
             place = await self._waiters.wait_for_front(caller, name, request.lease, request.value)

@@ -1,7 +1,7 @@
 """etcd's KV service: reads, writes and transactions.
 
 A request becomes one operation of the node (translation.py). A long range becomes several
-operations (ranges.py). Reads are linearizable unless the request accepts old data.
+operations (ranges.py). Reads are linearizable unless the request allows stale data.
 """
 
 from collections.abc import AsyncIterator

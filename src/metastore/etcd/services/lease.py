@@ -1,7 +1,8 @@
 """etcd's Lease service: grants, renews, reads and revokes leases.
 
-A keep-alive is a write in the cluster. A thousand clients with one lease each must not cause a
-thousand requests, so the keep-alives of all streams share requests (shared_requests.py).
+A keep-alive is a write in the cluster. Keep-alives from all streams are batched
+(shared_requests.py), so that a thousand clients with one lease each do not cause a thousand
+requests.
 """
 
 import asyncio

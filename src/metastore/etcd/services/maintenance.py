@@ -1,7 +1,7 @@
 """etcd's Maintenance service: status with the real term and leader, alarms, hashes, snapshots.
 
-All numbers in a status come from the status socket of the node, which also replies without a
-leader. Defragmentation does nothing, because the engines release unused space automatically.
+All status values come from the node's status socket, which replies even without a leader.
+Defragmentation does nothing, because the engines release unused space automatically.
 """
 
 import re
@@ -43,8 +43,8 @@ _VERSION = re.compile(r"(0|[1-9]\d{0,18})(\.(0|[1-9]\d{0,18})){1,2}")
 
 
 class MaintenanceService:
-    """Implements `etcdserverpb.Maintenance`.
-    `moves_need_root` is for a cluster with a secret. etcd lets everybody move the leader."""
+    """Implements `etcdserverpb.Maintenance`. `moves_need_root` is set for a cluster with a secret;
+    etcd itself lets anyone move the leader."""
 
     def __init__(
         self, link: NodeClient, *, moves_need_root: bool = False, version: str = ETCD_VERSION
@@ -127,7 +127,7 @@ class MaintenanceService:
         )
 
     async def snapshot(self, request: Any, caller: Caller) -> AsyncIterator[Any]:
-        """Sends a bbolt file and its checksum in pieces."""
+        """Streams a bbolt file in chunks, followed by its checksum."""
         await self._check_admin(caller)
         user = log_snapshot(self._link, caller)
         async for message in self._snapshots.messages(user):
@@ -150,8 +150,8 @@ class MaintenanceService:
         return rpc.MoveLeaderResponse(header=self._link.header(status["store"]["revision"]))
 
     async def downgrade(self, request: Any, caller: Caller) -> Any:
-        """Checks a downgrade, but never performs one. VALIDATE accepts only the previous minor
-        version. The data are not in etcd's format, so a downgrade would have nothing to do."""
+        """Validates a downgrade, but never performs one, because the data is not in etcd's format.
+        VALIDATE accepts only the previous minor version."""
         if request.action == rpc.DowngradeRequest.CANCEL:
             raise ApiError(Status.FAILED_PRECONDITION, NO_DOWNGRADE)
         if request.action not in (rpc.DowngradeRequest.VALIDATE, rpc.DowngradeRequest.ENABLE):

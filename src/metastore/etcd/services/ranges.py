@@ -1,8 +1,8 @@
-"""Reads ranges of any size, although the replies of the node have a maximum size.
+"""Reads ranges of any size, even though the node's replies are limited in size.
 
 Used by kv.py. A range in key order is read in pages, all at the revision of the first page. Each
-page is a separate request, so a large range does not block the node or the gateway. A range that
-the node must sort or filter is requested as a whole. If the result is too large, the keys are read
+page is a separate request, so a large range blocks neither the node nor the gateway. A range that
+needs sorting or filtering is requested as a whole. If that result is too large, the keys are read
 in pages and sorted here.
 """
 

@@ -1,11 +1,11 @@
-"""The messages of one Maintenance.Snapshot call: a bbolt file in pieces, and its SHA-256.
+"""The messages of a Maintenance.Snapshot call: a bbolt file in chunks, and its SHA-256.
 
-As in etcd, the snapshot is that of the member which received the call, and the cluster needs no
-leader. If there is a leader, the snapshot contains everything that was acknowledged before the
-call. Backup and snapshot are temporary files, and only one piece at a time is in memory.
+As in etcd, the snapshot comes from the member that received the call, and no leader is needed. If
+there is a leader, the snapshot contains every write acknowledged before the call. The backup and
+the snapshot are temporary files, and only one chunk is in memory at a time.
 
-Only the code of the node may read a backup (docs/decisions/0017). So `metastore convert` makes the
-file, on another core and in its own memory, while the gateway continues to serve.
+Only the node's code may read a backup (docs/decisions/0017), so the file is created by
+`metastore convert`. That runs in a separate process while the gateway keeps serving.
 """
 
 import asyncio
@@ -56,7 +56,7 @@ async def convert(backup: Path, target: Path) -> None:
         raise
     if process.returncode:
         text = " ".join(error_output[-OUTPUT_BYTES_MAX:].decode(errors="replace").split())
-        raise ChildProcessError(text or f"the conversion ended with {process.returncode}")
+        raise ChildProcessError(text or f"the conversion exited with code {process.returncode}")
 
 
 class _ClientLeft(Exception):
@@ -80,9 +80,13 @@ class SnapshotFiles:
         except errors.PermissionDenied as error:
             raise ApiError(Status.PERMISSION_DENIED, str(error)) from None
         except errors.MetastoreError as error:
-            raise ApiError(Status.UNAVAILABLE, f"etcdserver: no snapshot: {error}") from None
+            raise ApiError(
+                Status.UNAVAILABLE, f"etcdserver: cannot create a snapshot: {error}"
+            ) from None
         except OSError as error:
-            raise ApiError(Status.UNKNOWN, f"etcdserver: no snapshot: {error}") from None
+            raise ApiError(
+                Status.UNKNOWN, f"etcdserver: cannot create a snapshot: {error}"
+            ) from None
 
     async def _make(self, user: str) -> BinaryIO:
         """Returns the open file of a new snapshot. The file has no name any more."""
@@ -133,7 +137,7 @@ async def _messages(descriptor: int) -> AsyncIterator[Any]:
         length = min(BLOB_BYTES, size_bytes - done)
         blob = await asyncio.to_thread(os.pread, descriptor, length, done)
         if len(blob) != length:
-            raise OSError("the snapshot became shorter")
+            raise OSError("the snapshot file was truncated")
         done += length
         yield _message(size_bytes - done, blob)
     yield _message(0, os.pread(descriptor, HASH_BYTES, size_bytes))

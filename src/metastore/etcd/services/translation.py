@@ -146,8 +146,8 @@ def to_txn(request: Any, limits: RequestLimits) -> Txn:
 
 
 def is_serializable(request: Any) -> bool:
-    """Returns whether a read-only transaction accepts old data. This is the case if all its reads
-    do."""
+    """Returns whether a read-only transaction allows stale data, which requires that all of its
+    reads do."""
     parts = (*request.success, *request.failure)
     return bool(parts) and all(part.request_range.serializable for part in parts)
 

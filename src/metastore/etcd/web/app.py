@@ -2,7 +2,7 @@
 
 The listener passes the connections to this server, each with its own protocol. An unknown path
 returns 404 with plain text, as in etcd. A service reports errors as ApiError. Every other exception
-is a bug: it is logged, and ends only its call.
+is a bug: it is logged, and fails only that call.
 """
 
 import asyncio
@@ -46,8 +46,8 @@ _log = logging.getLogger("metastore.etcd.web")
 
 
 def handler_of(method: Method, metrics: Metrics, running: RunningCalls) -> Page:
-    """Returns the handler of a method. The handler counts the call, limits its time, and always
-    returns a response, unless the client has left."""
+    """Returns the handler for a method. The handler counts the call, enforces its timeout, and
+    always returns a response unless the client has disconnected."""
     counts = metrics.of(method)
 
     async def handle(request: web.BaseRequest) -> web.StreamResponse:
@@ -86,7 +86,7 @@ def handler_of(method: Method, metrics: Metrics, running: RunningCalls) -> Page:
             if isinstance(error, ConnectionError) and outgoing.is_cut:
                 counts.end(Status.CANCELLED, began_s)
                 raise
-            _log.exception("a call failed", extra={"method": method.path})
+            _log.exception("call failed", extra={"method": method.path})
             fault = ApiError(Status.INTERNAL, FAILED)
         counts.end(fault.code, began_s)
         return await outgoing.refuse(fault, is_answered_once=isinstance(fault, BadRequest))

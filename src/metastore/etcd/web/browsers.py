@@ -1,8 +1,8 @@
-"""Decides which requests of web browsers are accepted.
+"""Decides which requests from web browsers are accepted.
 
-Any web page can send requests to a gateway that the browser reaches, for example on localhost. Such
-a page must neither read nor write keys. A browser names the page in the header `Origin`, and other
-clients do not send this header.
+Any web page can send requests to a gateway that the browser can reach, for example on localhost.
+Such a page must not be able to read or write keys. Browsers identify the page in the `Origin`
+header, which other clients do not send.
 """
 
 from collections.abc import Iterable, Mapping
@@ -14,18 +14,18 @@ from aiohttp import web
 
 from metastore.etcd.calls import ApiError, Status
 
-FOREIGN_PAGE = "metastore: requests of web pages from other origins are refused"
+FOREIGN_PAGE = "metastore: cross-origin requests from web pages are not allowed"
 UNSAFE_NAME = (
-    "metastore: over http, web pages may use only IP addresses, names without a dot, and the "
-    "advertised URLs of the gateways"
+    "metastore: over plain http, browsers must use an IP address, a host name without a dot, or "
+    "a gateway's advertised URL"
 )
 _LOOPBACK = ("localhost", "127.0.0.1", "::1")
 _PORTS = {"http": 80, "https": 443}
 
 
 class BrowserRules:
-    """The rules of one server. `gateways` contains the URLs of all gateways of the cluster, because
-    a page continues with another gateway if its own fails."""
+    """The origin rules of one server. `gateways` lists the URLs of all gateways in the cluster,
+    because the dashboard fails over to another gateway."""
 
     def __init__(self) -> None:
         self.gateways: frozenset[str] = frozenset()
@@ -66,7 +66,7 @@ def origin_of(url: str) -> str:
 
 
 def _is_safe(host: str) -> bool:
-    """Returns whether no stranger can own this name. Public domain names contain a dot."""
+    """Returns whether an attacker cannot own this name. Public domain names contain a dot."""
     if "." not in host or host.endswith(".localhost"):
         return True
     try:

@@ -1,6 +1,6 @@
-"""Version, health and metrics: pages for operators' tools, which show no keys or values.
+"""The version, health and metrics endpoints. They never expose keys or values.
 
-The responses are those of etcd 3.5.21. `/livez` and `/readyz` follow the conventions of Kubernetes.
+The responses match etcd 3.5.21. `/livez` and `/readyz` follow the Kubernetes conventions.
 """
 
 import asyncio

@@ -69,7 +69,7 @@ def http_server(serve: Callable[[web.BaseRequest], Awaitable[web.StreamResponse]
 
 
 def caller_of(request: web.BaseRequest) -> Caller:
-    """Returns the caller. A token of Authenticate has no word like `Bearer` before it."""
+    """Returns the caller. A token from Authenticate has no prefix such as `Bearer`."""
     headers = request.headers
     token = next((headers[name] for name in _TOKEN_HEADERS if name in headers), "")
     transport = request.transport  # None if the client has left

@@ -1,4 +1,4 @@
-"""Reads the time limit and the messages of one request, and no more of its body than necessary."""
+"""Reads the timeout and the messages of a request, consuming no more of the body than necessary."""
 
 import asyncio
 import codecs
@@ -28,7 +28,7 @@ _log = logging.getLogger("metastore.etcd.web")
 
 
 class BadRequest(ApiError):
-    """Raised for an invalid request, whose call never begins."""
+    """Raised for an invalid request, before its call starts."""
 
 
 class Incoming:
@@ -80,7 +80,7 @@ class Incoming:
                 yield self._decoded(value)
         except (JsonInvalid, RequestPayloadError) as error:
             # As in etcd, the call continues as if the client had sent its last message.
-            _log.debug("a stream of requests ended early", extra={"reason": str(error)})
+            _log.debug("request stream closed early", extra={"reason": str(error)})
 
     async def _values(self) -> AsyncIterator[Any]:
         stream = JsonStream()

@@ -1,9 +1,9 @@
-"""Converts messages to JSON and back, in the same way as etcd's gateway.
+"""Converts messages to and from JSON, in the same way as etcd's gateway.
 
-The JSON functions of the protobuf library are not suitable, and several times slower. These
-functions accept input that etcd refuses: base64 without padding, `1.0`. The same functions refuse
-input that etcd accepts: both spellings of a name, several fields of a oneof. The fields of each
-message type are looked up only once.
+The protobuf library's JSON functions are several times slower, and they behave differently. They
+accept input that etcd rejects (unpadded base64, `1.0`), and reject input that etcd accepts (both
+spellings of a name, several fields of a oneof). The fields of each message type are looked up only
+once.
 """
 
 import base64
@@ -151,7 +151,7 @@ class JsonStream:
         found = earlier + text[position : position + len(_NULL) - len(earlier)]
         if not _NULL.startswith(found):
             if found[0] in _STARTS:
-                raise JsonInvalid("json: a message is an object")
+                raise JsonInvalid("json: a message must be an object")
             raise JsonInvalid(f"invalid character {found[0]!r} looking for beginning of value")
         position += len(found) - len(earlier)
         self._take()

@@ -54,8 +54,8 @@ class Outgoing:
         return stream
 
     async def refuse(self, error: ApiError, *, is_answered_once: bool) -> web.StreamResponse:
-        """Returns the response for a call that failed. `is_answered_once` is true if the request
-        was refused before its stream could begin."""
+        """Returns the response for a failed call. `is_before_stream` is true if the request was
+        rejected before its stream started."""
         if self._stream is not None:
             await self._stream.write(last_line_of(error))
             return await self.finish()

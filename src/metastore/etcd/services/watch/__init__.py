@@ -1,6 +1,6 @@
-"""etcd's Watch service: one stream carries many watches.
+"""etcd's Watch service, in which one stream carries many watches.
 
-messages      converts events of the node to messages of etcd
-subscription  the position and the next responses of one watch, and the progress of a stream
-service       receives the requests of a stream, checks permissions, and serves its watches
+messages      converts node events to etcd messages
+subscription  the position and pending responses of one watch, and the progress of a stream
+service       receives a stream's requests, checks permissions, and serves its watches
 """

@@ -1,7 +1,7 @@
-"""Converts events of a node to messages of etcd's WatchResponse.
+"""Converts node events to etcd WatchResponse messages.
 
-Read before subscription.py. Many watches of one range get the same events one after the other.
-These events are encoded only once.
+Read this before subscription.py. When many watches on one range receive the same events, the events
+are encoded only once.
 """
 
 from collections.abc import Iterator, Sequence
@@ -24,11 +24,11 @@ DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream"
 
 
 def as_reason(error: ApiError) -> str:
-    """Returns an error as etcd writes it into a cancel_reason: as Go formats a gRPC error.
+    """Formats an error for a cancel_reason as etcd does, in Go's format for gRPC errors.
 
-    Raises the error if its code is Unavailable, because this error must end the whole stream.
-    Clients then connect again with all their watches. But clients never repeat a watch that was
-    canceled."""
+    An Unavailable error is raised instead, because it must fail the whole stream. Clients then
+    reconnect with all their watches, whereas they never retry a canceled watch.
+    """
     if error.code == Status.UNAVAILABLE:
         raise error
     return f"rpc error: code = {error.code.go_name} desc = {error.message}"

@@ -1,9 +1,10 @@
-"""etcd's Watch service: accepts the requests of a stream, and creates responses for its reader.
+"""etcd's Watch service: accepts a stream's requests and produces its responses.
 
-Read after subscription.py. If the reader is slow, events wait in the watchers. They use up the
-credit of the watches on the node, and BufferedBytes limits the memory for all watchers together.
-Responses to requests have the order of the requests. The events of a watch follow its `created`
-response, and never follow its `canceled` response. A watch needs no task and no timer of its own.
+Read this after subscription.py. If the client reads slowly, events are buffered in the watchers.
+That uses up the watches' credit on the node, which provides backpressure, and BufferedBytes limits
+the memory of all watchers together. Requests get their responses in order. A watch's events come
+after its `created` response and never after its `canceled` response. A watch needs no task or timer
+of its own.
 """
 
 import asyncio

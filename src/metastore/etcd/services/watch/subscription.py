@@ -1,8 +1,8 @@
-"""One watch of a client: its position, and its next responses.
+"""One client watch: its position and its pending responses.
 
-Read after messages.py. A watcher mainly consists of the next revision that it needs. So it
-can close its watch on the node at any time, drop the waiting events, and continue later.
-service.py decides when events are taken and sent.
+Read this after messages.py. A watcher's main state is the next revision that it needs, so it can
+close its watch on the node at any time, drop the buffered events, and resume later. service.py
+decides when events are sent.
 """
 
 import asyncio
@@ -94,10 +94,11 @@ class WatchSpec:
 
 
 class Subscription:
-    """A watch of one client. Calls `on_news(watcher)` when there may be something to send.
+    """One client watch. Calls `on_update(watcher)` when there may be something to send.
 
-    A watch without a start revision must not report events up to the revision that its client may
-    have seen. This also applies if the node that serves the watch is behind."""
+    A watch without a start revision must not report events at or before a revision that its client
+    may already have seen, even if the serving node is lagging.
+    """
 
     def __init__(
         self,
@@ -280,7 +281,7 @@ class Subscription:
 
 class ProgressRequests:
     """Requests progress reports for many watches, a few at a time. Each report is a separate
-    message. If the socket had no room for them, they would delay the events behind them."""
+    message, so reports beyond the socket's capacity would delay the events behind them."""
 
     def __init__(self, link: NodeClient) -> None:
         self._link = link
@@ -314,12 +315,16 @@ class ProgressRequests:
 
 
 class StreamProgress:
-    """The progress of one stream. `announced()` returns the watchers whose creation was reported to
-    the client. `answer(revision, count)` is called when `count` requests can be answered.
+    """Tracks the progress of one stream.
 
-    A response means that all events up to its revision have been sent. So every watcher must first
-    reach this revision, by its events or by a progress report of the node. Go's client resumes all
-    watches behind it, so it must not lie below the start of a watch, or below a sent event."""
+    `announced()` returns the watchers whose creation has been reported to the client.
+    `respond(revision, count)` is called when `count` progress requests can be answered.
+
+    A response promises that all events up to its revision have been sent, so every watcher must
+    first reach that revision, through events or a progress report from the node. The Go client
+    resumes all watches after that revision, so it must not be lower than the start of a watch or
+    than an event already sent.
+    """
 
     def __init__(
         self,
