@@ -192,7 +192,7 @@ def test_a_function_can_end_its_own_job(first: Client, second: Client, ending: s
     started = threading.Event()
     job = first.every(PERIOD_S, work, name="job")
     started.set()
-    eventually("the job has stopped", lambda: job_of(second).state == "stopped", limit_s=10)
+    eventually("the job has stopped", lambda: job_of(second).state == "stopped", timeout_s=10)
     assert job_of(second).last_run.outcome == "ok"
 
 

@@ -157,7 +157,7 @@ def write_and_watch(cluster: LocalCluster, client: Client, is_over: threading.Ev
     terms: set[int] = set()
     while not is_over.wait(0.05):
         client.put("other", "", timeout_s=WRITE_S_MAX[cluster.engine])
-        terms |= {status["term"] for status in cluster.statuses(limit_s=10).values()}
+        terms |= {status["term"] for status in cluster.statuses(timeout_s=10).values()}
     return terms
 
 
@@ -180,7 +180,7 @@ def test_no_request_of_a_token_causes_an_election_or_stops_other_writes(engine: 
                     with suppress(InvalidRequest, ResponseTooLarge):
                         guest.batch(operations, return_errors=True)
                     cluster.settle(60)
-                    terms = {status["term"] for status in cluster.statuses(limit_s=60).values()}
+                    terms = {status["term"] for status in cluster.statuses(timeout_s=60).values()}
                     assert terms == {term}, f"an election after {name}"
                     assert not watching.done(), f"{watching.exception()!r} after {name}"
             finally:
@@ -191,4 +191,4 @@ def test_no_request_of_a_token_causes_an_election_or_stops_other_writes(engine: 
                 guest.put(b"g/long/%d" % number + LARGE, b"")
             guest.delete("g/long/", prefix=True)
             cluster.settle(60)
-            assert {status["term"] for status in cluster.statuses(limit_s=60).values()} == {term}
+            assert {status["term"] for status in cluster.statuses(timeout_s=60).values()} == {term}

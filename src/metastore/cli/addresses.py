@@ -119,12 +119,12 @@ def _url_or_none(ctx: click.Context) -> Url | None:
     if source_of("endpoints") is source_of("secret_file") is ParameterSource.COMMANDLINE:
         return None
     try:
-        return None if _names_a_place(ctx) else url_of_environment_or_none()
+        return None if _names_a_store(ctx) else url_of_environment_or_none()
     except InvalidRequest as error:
         raise click.UsageError(str(error), ctx) from None
 
 
-def _names_a_place(ctx: click.Context) -> bool:
+def _names_a_store(ctx: click.Context) -> bool:
     options = global_options(ctx)
     return options.cluster is not None or options.folder is not None
 
@@ -133,7 +133,7 @@ def _is_ignored(ctx: click.Context, name: str) -> bool:
     """Returns whether a global option comes from a variable that does not apply. With --cluster,
     --dir or METASTORE_URL, the variable may belong to another cluster or user."""
     is_variable = ctx.find_root().get_parameter_source(name) is ParameterSource.ENVIRONMENT
-    return is_variable and (_names_a_place(ctx) or _url_or_none(ctx) is not None)
+    return is_variable and (_names_a_store(ctx) or _url_or_none(ctx) is not None)
 
 
 def find_endpoints(ctx: click.Context) -> list[str]:
@@ -213,11 +213,11 @@ def reach_folder(ctx: click.Context) -> ReachedFolder:
     return options.reached
 
 
-def _wait_until_ready(folder: Path, limit_s: float) -> None:
+def _wait_until_ready(folder: Path, timeout_s: float) -> None:
     """A node listens before it leads. Without this wait, a command would report its own start as a
     problem."""
-    deadline = time.monotonic() + limit_s
-    with Client(Target([folder_endpoint(folder)], None), timeout_s=limit_s) as client:
+    deadline = time.monotonic() + timeout_s
+    with Client(Target([folder_endpoint(folder)], None), timeout_s=timeout_s) as client:
         while time.monotonic() < deadline:
             details = [one.details for one in client.admin.status().values() if one.details]
             if details and not any(one["waits_for"] for one in details):

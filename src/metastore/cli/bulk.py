@@ -80,13 +80,13 @@ class Loader:
     """Stores batches through a client. `on_stored` is called for each acknowledged batch."""
 
     def __init__(
-        self, client: Client, on_stored: Callable[[LineBatch], None], limit_s: float
+        self, client: Client, on_stored: Callable[[LineBatch], None], timeout_s: float
     ) -> None:
         self.keys_count = 0
         self.batches_count = 0
         self.repeated_count = 0
         self._on_stored = on_stored
-        self._limit_s = limit_s
+        self._timeout_s = timeout_s
         self._stored_at = time.monotonic()
         self._under_way: deque[tuple[LineBatch, Future[list[BatchResult]]]] = deque()
         self._keys_under_way: set[bytes] = set()
@@ -96,7 +96,7 @@ class Loader:
         """Stores all batches.
 
         Raises LoadFailed for a line that can never be stored, after waiting for the batches in
-        flight. Raises Unavailable or OutcomeUnknown if nothing could be stored for `limit_s`
+        flight. Raises Unavailable or OutcomeUnknown if nothing could be stored for `timeout_s`
         seconds.
         """
         try:
@@ -151,7 +151,7 @@ class Loader:
         self._on_stored(batch)
 
     def _check_deadline(self, batch: LineBatch, error: MetastoreError) -> None:
-        if time.monotonic() - self._stored_at > self._limit_s:
+        if time.monotonic() - self._stored_at > self._timeout_s:
             text = f"lines {batch.first_line} to {batch.last_line}: {error}"
             raise type(error)(f"{text}; it is safe to run the same load again") from error
 

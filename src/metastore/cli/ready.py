@@ -41,23 +41,23 @@ def ready(ctx: click.Context, /, **flags: Any) -> None:
     respond.
     """
     address, security, node_id = _find_node(ctx, flags)
-    limit_s = global_options(ctx).timeout_s
-    answer = ask_statuses(zmq.Context.instance(), [address], limit_s, security)[address]
-    node_id = answer.get("node_id") or node_id  # the cluster can have given another one
+    timeout_s = global_options(ctx).timeout_s
+    reply = ask_statuses(zmq.Context.instance(), [address], timeout_s, security)[address]
+    node_id = reply.get("node_id") or node_id  # the cluster can have given another one
     name = f"node {node_id}" if node_id else "the node"
-    if "error" in answer:
-        fail(f"{name} at {address}: {answer['error']['message']}", ExitCode.UNAVAILABLE)
-    if answer.get("waits_for"):
-        fail(f"{name} is waiting for {answer['waits_for']}")
+    if "error" in reply:
+        fail(f"{name} at {address}: {reply['error']['message']}", ExitCode.UNAVAILABLE)
+    if reply.get("waits_for"):
+        fail(f"{name} is waiting for {reply['waits_for']}")
     # An alarm must not stop a rolling restart, which may be the repair: it raises the quota.
-    if why_unhealthy(answer, ALL_ALARMS):
-        for finding in judge_node(answer).findings:
+    if why_unhealthy(reply, ALL_ALARMS):
+        for finding in judge_node(reply).findings:
             warn(finding)
         ctx.exit(ExitCode.FAILED)
     # Only a warning for the cluster, but the clients of this gateway must find another one.
-    if trouble := [one for one in judge_node(answer).findings if _is_broken_gateway(one)]:
-        fail(trouble[0])
-    click.echo(f"{name} is ready; node {answer['leader_id']} is the leader")
+    if broken := [one for one in judge_node(reply).findings if _is_broken_gateway(one)]:
+        fail(broken[0])
+    click.echo(f"{name} is ready; node {reply['leader_id']} is the leader")
 
 
 def _is_broken_gateway(finding: Finding) -> bool:

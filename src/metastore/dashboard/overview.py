@@ -46,7 +46,7 @@ class Overview:
         reports that only for a gateway that it has started."""
         self._is_open = is_open
         self._link = link
-        self._places: dict[int, str] = {}  # status addresses by node id
+        self._addresses: dict[int, str] = {}  # status addresses by node id
         self._task: asyncio.Task[dict[str, Any]] | None = None
         self._read_at = 0.0
 
@@ -65,35 +65,35 @@ class Overview:
         """Returns the status addresses of the nodes that reply at present, by node id."""
         nodes = (await self.read())["nodes"]
         return {
-            node: at for node, at in self._places.items() if "state" in nodes.get(str(node), ())
+            node: at for node, at in self._addresses.items() if "state" in nodes.get(str(node), ())
         }
 
     async def _collect(self) -> dict[str, Any]:
         try:
-            if not self._places:
-                self._places = await self._first_places()
+            if not self._addresses:
+                self._addresses = await self._first_addresses()
             if self._link.status_address.startswith(IPC):  # a folder's node may have no address
-                self._places[self._link.node_id] = self._link.status_address
+                self._addresses[self._link.node_id] = self._link.status_address
             found, read_ms = await asyncio.gather(
-                self._link.statuses(self._places.values(), STATUS_TIMEOUT_S), self._measure_read()
+                self._link.statuses(self._addresses.values(), ANSWER_S), self._measure_read()
             )
         finally:
             self._read_at = clock.now()
-        answers = {node_id: found[address] for node_id, address in self._places.items()}
-        if self._is_open and self._link.node_id in answers:
-            answers[self._link.node_id]["open_gateway"] = True
-        members = _newest(answers.values()).get("members", ())
-        self._places = _places_of(answers.values()) or self._places
-        verdict = judge(answers)
-        return _as_json(verdict, answers, members) | {
+        replies = {node_id: found[address] for node_id, address in self._addresses.items()}
+        if self._is_open and self._link.node_id in replies:
+            replies[self._link.node_id]["open_gateway"] = True
+        members = _newest(replies.values()).get("members", ())
+        self._addresses = _addresses_of(replies.values()) or self._addresses
+        verdict = judge(replies)
+        return _as_json(verdict, replies, members) | {
             "served_by": str(self._link.node_id),
             "read_ms": read_ms,
         }
 
-    async def _first_places(self) -> dict[int, str]:
+    async def _first_addresses(self) -> dict[int, str]:
         """Returns the status addresses. The own node may have failed before the first page asks."""
         try:
-            return _places_of((await self._link.status(STATUS_TIMEOUT_S),))
+            return _addresses_of((await self._link.status(ANSWER_S),))
         except ApiError:
             if members := self._link.known_members():
                 return {member.node_id: member.status for member in members}
@@ -110,26 +110,26 @@ class Overview:
         return round((clock.now() - started) * 1000, 2)
 
 
-def _newest(answers: Iterable[Mapping[str, Any]]) -> Mapping[str, Any]:
-    return max(answers, key=lambda answer: int(answer.get("applied", -1)), default={})
+def _newest(replies: Iterable[Mapping[str, Any]]) -> Mapping[str, Any]:
+    return max(replies, key=lambda reply: int(reply.get("applied", -1)), default={})
 
 
-def _places_of(answers: Iterable[Mapping[str, Any]]) -> dict[int, str]:
-    members = _newest(answers).get("members", ())
+def _addresses_of(replies: Iterable[Mapping[str, Any]]) -> dict[int, str]:
+    members = _newest(replies).get("members", ())
     return {member["node_id"]: member["status"] for member in members}
 
 
 def _as_json(
-    verdict: Verdict, answers: Mapping[int, Mapping[str, Any]], members: Iterable[Mapping[str, Any]]
+    verdict: Verdict, replies: Mapping[int, Mapping[str, Any]], members: Iterable[Mapping[str, Any]]
 ) -> dict[str, Any]:
     nodes = {}
-    for node_id, answer in answers.items():
-        if "error" in answer:
-            nodes[str(node_id)] = {"error": str(answer["error"].get("message", ""))}
+    for node_id, reply in replies.items():
+        if "error" in reply:
+            nodes[str(node_id)] = {"error": str(reply["error"].get("message", ""))}
             continue
-        shown = {name: answer[name] for name in _SHOWN if name in answer}
-        shown["leader_id"] = str(answer["leader_id"] if has_leader(answer) else 0)
-        shown["disk_free_bytes"] = answer.get("counters", {}).get("disk.free_bytes")
+        shown = {name: reply[name] for name in _SHOWN if name in reply}
+        shown["leader_id"] = str(reply["leader_id"] if has_leader(reply) else 0)
+        shown["disk_free_bytes"] = reply.get("counters", {}).get("disk.free_bytes")
         nodes[str(node_id)] = shown
     return {
         "health": verdict.health.name.lower(),

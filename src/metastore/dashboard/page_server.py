@@ -32,8 +32,8 @@ from metastore.etcd.web.browsers import BrowserRules
 from metastore.etcd.web.http_server import (
     NOT_FOUND,
     WRONG_METHOD,
-    answer,
     caller_of,
+    json_response,
     plain,
     refusal,
 )
@@ -153,12 +153,14 @@ class PageServer:
         try:
             caller = caller_of(request)
             if (request.content_length or 0) <= SMALL_BODY_BYTES:
-                return answer(await reply(caller, await _read_json(request, SMALL_BODY_BYTES)))
+                return json_response(
+                    await reply(caller, await _read_json(request, SMALL_BODY_BYTES))
+                )
             # Only users may send large bodies, and one at a time. This limits the memory.
             await self._check_user(caller)
             bytes_max = limits.BODY_FACTOR * limits.message_bytes_max(self._link.limits)
             async with self._large_body_lock:
-                return answer(await reply(caller, await _read_json(request, bytes_max)))
+                return json_response(await reply(caller, await _read_json(request, bytes_max)))
         except ApiError as error:
             log_refusal(error, caller_of(request), request.path)
             return refusal(error)
@@ -176,9 +178,11 @@ class PageServer:
         await self._check_user(caller)
         async with self._history_lock:
             if clock.now() - self._history[0] >= HISTORY_FRESH_S:
-                places = await self._overview.replying()
-                found = await self._link.statuses(places.values(), HISTORY_S, "time_series")
-                replies = {node: found[at] for node, at in places.items() if "samples" in found[at]}
+                addresses = await self._overview.replying()
+                found = await self._link.statuses(addresses.values(), HISTORY_S, "time_series")
+                replies = {
+                    node: found[at] for node, at in addresses.items() if "samples" in found[at]
+                }
                 self._history = clock.now(), history.join(replies, clock.now())
         return self._history[1]
 

@@ -29,7 +29,9 @@ from metastore.client.process_bound import ForkAware, abandon
 from metastore.embedded import files, permissions
 
 START_S_MAX = 60.0  # a node with much data reads it first
-TURN_S_MAX = 2.0  # after this time, a process no longer waits for another one that starts the node
+START_LOCK_S_MAX = (
+    2.0  # after this time, a process no longer waits for another one that starts the node
+)
 FORK_S_MAX = 0.1  # that the first connection of a forked process waits for its link
 POLL_INTERVAL_S = 0.005  # between two attempts to connect during this wait
 ATTEMPTS_MAX = 20  # to reach a node, which can be stopping or be replaced at that moment
@@ -159,29 +161,29 @@ class Attachment(ForkAware):
             if (link := _connect_or_none(self._launcher, start)) is None:
                 continue
             with ExitStack() as undo:
-                answer = _ask_or_none(undo.enter_context(link), start, self._launcher.wait_s)
-                if answer is None:
+                reply = _ask_or_none(undo.enter_context(link), start, self._launcher.wait_s)
+                if reply is None:
                     continue
-                if start.version and not start.host and (host := _own_host(answer)):
+                if start.version and not start.host and (host := _own_host(reply)):
                     start = start._replace(host=host)  # the next answer is `outdated`
-                elif answer["kind"] == "ready":
-                    self._on_ready(link, answer)
+                elif reply["kind"] == "ready":
+                    self._on_ready(link, reply)
                     undo.pop_all()
                     return link
-                elif answer["kind"] == "outdated":
+                elif reply["kind"] == "outdated":
                     # After a deployment, many workers ask at once, and one successor is enough.
-                    if not (may_wait and _has_waited_for_turn(self.folder)):
-                        start = self._replace_node(start, answer["has_other_settings"])
+                    if not (may_wait and _has_waited_for_start(self.folder)):
+                        start = self._replace_node(start, reply["has_other_settings"])
                     may_wait = False
                 # The node may have failed only with the settings of another user.
-                elif answer.get("own_settings", start.own_settings) == start.own_settings:
-                    raise self._failed(answer)
+                elif reply.get("own_settings", start.own_settings) == start.own_settings:
+                    raise self._failed(reply)
         return None
 
     def _replace_node(self, start: files.Start, has_other_settings: bool) -> files.Start:
         """Starts a successor of the running node. Returns the start for the next attempt."""
         try:
-            with _turn(self.folder):
+            with _start_lock(self.folder):
                 if (failure := self._launcher.run(start, replaces=True)) is not None:
                     raise self._failed(failure)
         except MetastoreError as error:
@@ -194,12 +196,12 @@ class Attachment(ForkAware):
             return start._replace(version="", host="")
         return start
 
-    def _on_ready(self, link: socket.socket, answer: files.Message) -> None:
+    def _on_ready(self, link: socket.socket, reply: files.Message) -> None:
         link.settimeout(None)
         with self._lock:
-            self.address = answer["address"]
-            self.secret_file = files.secret_in(self.folder, answer["secret_file"])
-            self._start = self._start._replace(known=answer["settings"])
+            self.address = reply["address"]
+            self.secret_file = files.secret_in(self.folder, reply["secret_file"])
+            self._start = self._start._replace(known=reply["settings"])
             self._link, self._problem, self.is_refused = link, "", False
             self._has_tried.set()
             self._send_leases()
@@ -266,10 +268,10 @@ def _error_of(folder: Path, failure: files.Message) -> MetastoreError:
     return error(f"the node for {folder} cannot run: {failure['text']}")
 
 
-def _own_host(answer: files.Message) -> str:
+def _own_host(reply: files.Message) -> str:
     """Returns the host of the node's address if it leads to this container, but not to the node's.
     Otherwise returns "". A node with a wildcard in `listen` starts in any container."""
-    if not (host := str(answer.get("missing_host", ""))):
+    if not (host := str(reply.get("missing_host", ""))):
         return ""
     from metastore.node.settings.this_machine import is_this_machine  # rarely needed
 
@@ -289,10 +291,10 @@ def _ask_or_none(link: socket.socket, start: files.Start, wait_s: float) -> file
 def _connect_or_none(launcher: "Launcher", start: files.Start) -> socket.socket | None:
     """Returns a link to the node, and starts the node if necessary. Raises OSError, or the error
     of the start."""
-    folder, deadline = launcher.folder, time.monotonic() + TURN_S_MAX
+    folder, deadline = launcher.folder, time.monotonic() + START_LOCK_S_MAX
     while (link := files.connect_or_none(folder)) is None:
-        with _turn(folder) as has_turn:
-            if has_turn or time.monotonic() > deadline:
+        with _start_lock(folder) as is_locked:
+            if is_locked or time.monotonic() > deadline:
                 link = files.connect_or_none(folder)
                 if link is None and (failure := launcher.run(start)) is not None:
                     raise _error_of(folder, failure)
@@ -301,12 +303,12 @@ def _connect_or_none(launcher: "Launcher", start: files.Start) -> socket.socket 
     return link
 
 
-def _has_waited_for_turn(folder: Path) -> bool:
+def _has_waited_for_start(folder: Path) -> bool:
     """Waits while another process starts a node. Returns False if none was doing so."""
-    deadline, has_waited = time.monotonic() + TURN_S_MAX, False
+    deadline, has_waited = time.monotonic() + START_LOCK_S_MAX, False
     while time.monotonic() < deadline:
-        with _turn(folder) as has_turn:
-            if has_turn:
+        with _start_lock(folder) as is_locked:
+            if is_locked:
                 break
         has_waited = True
         time.sleep(POLL_INTERVAL_S)
@@ -314,17 +316,17 @@ def _has_waited_for_turn(folder: Path) -> bool:
 
 
 @contextmanager
-def _turn(folder: Path) -> Iterator[bool]:
+def _start_lock(folder: Path) -> Iterator[bool]:
     """Yields False while another process starts the node. This only saves work when many users
     lose their node at once: of several nodes, the lock of the folder would let one run."""
     with ExitStack() as stack:
-        has_turn = True
+        is_locked = True
         with suppress(OSError):  # the folder is new, or its file system has no locks
             descriptor = os.open(folder / files.LOG, os.O_RDONLY | permissions.UNTRUSTED_FLAGS)
             stack.callback(os.close, descriptor)
-            has_turn = file_locks.try_lock(descriptor)
+            is_locked = file_locks.try_lock(descriptor)
             stack.callback(file_locks.unlock, descriptor)
-        yield has_turn
+        yield is_locked
 
 
 class Launcher:

@@ -104,9 +104,9 @@ class Host:
     def _note_refusal(self, error: Exception) -> files.Message:
         """Records a refusal by the cluster, and forgets the settings that have led to it. Returns
         what the users must know of this."""
-        news: files.Message = {}
+        details: files.Message = {}
         if not self._control.is_started or not isinstance(error, (*FINAL_REFUSALS, JoinRefused)):
-            return news
+            return details
         with suppress(OSError):  # the cluster then refuses the next start, too
             if isinstance(error, FINAL_REFUSALS):
                 text = (
@@ -115,12 +115,12 @@ class Host:
                 )
                 refusal = {"settings": _only(_PLACING, self._given), "text": text}
                 Access.of(Path()).write(Path(files.REFUSAL), json.dumps(refusal, indent=2).encode())
-                news |= {"is_refused": True, "text": text}
+                details |= {"is_refused": True, "text": text}
             if self._last.former is not None and self._is_unaccepted():
                 forgotten = _only(_PLACING, self._given)
                 former = files.LastStart(self._last.former, "", "", [], None, forgotten)
                 files.write_last_start(Path(), former._replace(folder=str(self._folder)))
-        return news
+        return details
 
     def _run_node(self) -> None:
         self._config = _config_or_none(self._last, self._start)

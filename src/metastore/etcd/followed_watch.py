@@ -22,10 +22,10 @@ class FollowedWatch:
     batches arrive, and when the watch terminates without having been closed. It must not raise.
     """
 
-    def __init__(self, bridge: Bridge, stream: WatchState, on_news: Callable[[], None]) -> None:
+    def __init__(self, bridge: Bridge, stream: WatchState, on_update: Callable[[], None]) -> None:
         self._bridge = bridge
         self.stream = stream
-        self._on_news = on_news
+        self._on_update = on_update
         self._batches: deque[EventBatch] = deque()
         self._error: errors.MetastoreError | None = None
         self._read_count = 0  # batches that were taken, but whose credit was not returned yet
@@ -42,7 +42,7 @@ class FollowedWatch:
         return self.stream.accepted_revision
 
     @property
-    def trouble(self) -> ApiError:
+    def stale_reason(self) -> ApiError:
         """Why no node has accepted the watch: the nodes have too many watches, or none replies."""
         if self.stream.trouble.endswith(TOO_MANY_WATCHES):
             return ApiError(Status.RESOURCE_EXHAUSTED, TOO_MANY_WATCHES)
@@ -71,4 +71,4 @@ class FollowedWatch:
     def _take_in(self, batches: Sequence[EventBatch], error: errors.MetastoreError | None) -> None:
         self._batches.extend(batches)
         self._error = error or self._error
-        self._on_news()
+        self._on_update()

@@ -50,9 +50,9 @@ STALE_ATTEMPTS_MAX = 8  # of one call, while users and roles keep changing
 # The seconds before the first log line about an unreachable node. Normally a node recovers faster.
 FIRST_REPORT_S = 5.0
 LISTED_S = 5.0  # the time limit of `wait_until_listed`, as in etcd
-LISTED_PAUSE_S = 0.05
+LISTED_POLL_S = 0.05
 CATCH_UP_S = 1.0  # the time limit of `current_status`
-CATCH_UP_PAUSE_S = 0.02
+CATCH_UP_POLL_S = 0.02
 SHARED_MAX = 100  # users whose idle SharedRequests are kept
 POLL_INTERVAL_S = 1.0  # between two checks whether the own node is back
 _log = logging.getLogger("metastore.etcd")
@@ -139,7 +139,7 @@ class NodeClient:
                     (member["node_id"], member["client_urls"]) for member in members
                 ]:
                     return
-            await asyncio.sleep(LISTED_PAUSE_S)
+            await asyncio.sleep(LISTED_POLL_S)
         _log.warning("the member list does not include this gateway's URLs yet")
 
     @property
@@ -338,10 +338,10 @@ class NodeClient:
         Raises ApiError if no reply arrives."""
         address = address or self.status_address
         limit_s = self._timeout_s if timeout_s is None else timeout_s
-        answer = (await self.statuses((address,), limit_s))[address]
-        if "error" in answer:
+        reply = (await self.statuses((address,), limit_s))[address]
+        if "error" in reply:
             raise ApiError(Status.UNAVAILABLE, TIMED_OUT)
-        return answer
+        return reply
 
     async def current_status(self, timeout_s: float | None = None) -> dict[str, Any]:
         """Returns the local node's status once it has applied every write that the gateway has
@@ -354,7 +354,7 @@ class NodeClient:
             is_current = status["applied"] >= index and status["store"]["revision"] >= revision
             if is_current or not status["leader_id"] or clock.now() > give_up_at:
                 return status
-            await asyncio.sleep(CATCH_UP_PAUSE_S)
+            await asyncio.sleep(CATCH_UP_POLL_S)
 
     async def statuses(
         self, addresses: Iterable[str], timeout_s: float, method: str = "status"
@@ -386,7 +386,7 @@ class NodeClient:
         range_end: bytes,
         start_revision: int,
         flags: int,
-        on_news: Callable[[], None],
+        on_update: Callable[[], None],
     ) -> FollowedWatch:
         """Opens a watch that calls `on_update` when it has updates, so that no task has to wait on
         it. `flags` is a combination of WatchFlag values. Raises ApiError."""
@@ -394,7 +394,7 @@ class NodeClient:
             raise ApiError(Status.INVALID_ARGUMENT, TOO_LARGE)
         stream = WatchState(key, range_end, start_revision, flags)
         try:
-            return FollowedWatch(self._bridge, stream, on_news)
+            return FollowedWatch(self._bridge, stream, on_update)
         except errors.MetastoreError as error:
             raise translated(error) from None
 

@@ -86,8 +86,8 @@ async def _serve(settings: GatewaySettings, manager: ServiceManager) -> None:
             with suppress(OSError):  # the node has exited
                 os.write(settings.ready_fd, b"1")
         manager.notify(READY="1")
-        pause_s = manager.watchdog_s / WATCHDOG_SHARE or None
-        while not (await asyncio.wait((stop_wait,), timeout=pause_s))[0]:
+        interval_s = manager.watchdog_s / WATCHDOG_SHARE or None
+        while not (await asyncio.wait((stop_wait,), timeout=interval_s))[0]:
             manager.notify(WATCHDOG="1")
         manager.notify(STOPPING="1")
         _log.info("the gateway is stopping")

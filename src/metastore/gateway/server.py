@@ -37,7 +37,7 @@ REACH_S = 3600.0  # a node may take long to recover, and its gateway waits for i
 LEADER_POLL_S = 0.5
 # A node that does not reply within this time counts as a node without a leader. On a busy machine,
 # a second is not enough, and all watches of Kubernetes would end when it can least afford this.
-LEADER_ANSWER_S = 6.0
+LEADER_REPLY_S = 6.0
 LEADERLESS_S = 3.0  # as long as etcd waits
 
 _log = logging.getLogger("metastore.etcd")
@@ -135,7 +135,7 @@ async def _report_leader(
     led_at = time.monotonic()
     while True:
         try:
-            status = await link.status(LEADER_ANSWER_S)
+            status = await link.status(LEADER_REPLY_S)
             rules.learn(status.get("members", ()))
             has_leader = bool(status["leader_id"])
         except ApiError:

@@ -56,12 +56,12 @@ class Clock:
                 "a Clock would affect the jobs of a real store; use the pytest plugin, the "
                 "Django test runner, or a Redirection (docs/python/testing.md)"
             )
-        self._program = active.program
-        if self._program.frozen_s is not None:
+        self._application = active.application
+        if self._application.frozen_s is not None:
             raise ClientMisused("another Clock is in use; exit its `with` block first")
         with ExitStack() as stack:
             self._backend = stack.enter_context(Client(timeout_s=SILENCE_S_MAX))._make_backend()
-            stack.callback(setattr, self._program, "frozen_s", None)
+            stack.callback(setattr, self._application, "frozen_s", None)
             self._set(self._now_ms)
             CALL_OBSERVERS.append(self._on_call_end)
             stack.callback(CALL_OBSERVERS.remove, self._on_call_end)
@@ -127,7 +127,7 @@ class Clock:
 
     def _set(self, now_ms: int) -> None:
         self._now_ms = now_ms
-        self._program.frozen_s = (now_ms + 0.5) / 1000  # rounding down must give `now_ms` again
+        self._application.frozen_s = (now_ms + 0.5) / 1000  # rounding down must give `now_ms` again
 
     def _on_call_end(self, call: Call, failure: BaseException | None) -> None:
         if failure is not None and not call.was_interrupted:
@@ -141,16 +141,16 @@ class Clock:
         loop = None
         with suppress(RuntimeError):
             loop = asyncio.get_running_loop()
-        if loop is not None and any(one.loop is loop for one in self._program.dispatchers()):
+        if loop is not None and any(one.loop is loop for one in self._application.dispatchers()):
             raise ClientMisused(
                 "advance() would block the event loop that the runs need; use `await "
                 "asyncio.to_thread(clock.advance, …)`"
             )
-        with self._program.held_running():
+        with self._application.held_running():
             yield
 
     def _due_ticks(self, first_visit_ms: Callable[..., int]) -> Iterator[float]:
-        for one in self._program.dispatchers():
+        for one in self._application.dispatchers():
             if isinstance(one, Scheduler) and (due_ms := one.due_ms) > self._now_ms:
                 yield max(due_ms, first_visit_ms(one.schedule))
 
@@ -170,7 +170,7 @@ class Clock:
         count = -1
         while count != self._runs_count:
             count = self._runs_count
-            found = self._program.dispatchers()
+            found = self._application.dispatchers()
             for one in found:
                 one.refresh()
             self._wait_until_idle(found)

@@ -22,7 +22,7 @@ def redirect() -> Redirection:
     """Redirects this process to a test cluster. Raises ImproperlyConfigured if a real store is
     already open."""
     if "metastore.client.client" in sys.modules:
-        from metastore.testing.program import clients_of_other_stores
+        from metastore.testing.application import clients_of_other_stores
 
         if names := clients_of_other_stores(None):
             raise ImproperlyConfigured(

@@ -22,14 +22,14 @@ from metastore.client.connections.client_keys import read_security
 from metastore.client.members import MemberRole
 from metastore.testing.links import Wiring
 from metastore.testing.node_process import NodeFailed
-from metastore.testing.nodes import ROLES, Engine, Nodes, checked_settings, new_place
+from metastore.testing.nodes import ROLES, Engine, Nodes, allocate_ports, checked_settings
 from metastore.testing.ports import LOOPBACK
-from metastore.testing.waiting import LIMIT_S, eventually
+from metastore.testing.waiting import WAIT_S, eventually
 
 if TYPE_CHECKING:
     from metastore import aio
 
-ANSWER_S_MAX = 0.5
+REPLY_S_MAX = 0.5
 _HTTP_S_MAX = 2.0
 
 T = TypeVar("T")
@@ -109,7 +109,7 @@ class LocalCluster(Nodes):
         trace: TracebackType | None,
     ) -> None:
         if isinstance(error, Exception):
-            error.add_note(self.last_words())
+            error.add_note(self.log_tail())
         self.close()
 
     # Clients
@@ -117,7 +117,7 @@ class LocalCluster(Nodes):
     @property
     def endpoints(self) -> list[str]:
         """The addresses of all nodes, or of their links if partitions=True."""
-        return self._places_of_clients(())
+        return self._client_addresses(())
 
     def endpoint(self, node_id: int) -> str:
         """Returns the address of one node, or of its link.
@@ -127,7 +127,7 @@ class LocalCluster(Nodes):
         """
         self._check([node_id])
         ports = {} if self._wiring is None else self._wiring.shown_ports(node_id)
-        return self._places[node_id].node_address(ports)
+        return self._ports[node_id].node_address(ports)
 
     @property
     def etcd_endpoints(self) -> list[str]:
@@ -138,7 +138,7 @@ class LocalCluster(Nodes):
         """
         if not self._has_etcd:
             raise ValueError("this cluster has no gateways; create it with etcd=True")
-        return [self._places[node_id].etcd_url for node_id in self.node_ids]
+        return [self._ports[node_id].etcd_url for node_id in self.node_ids]
 
     def client(
         self,
@@ -154,7 +154,7 @@ class LocalCluster(Nodes):
         secret. The client is closed together with the cluster.
         """
         client = Client(
-            self._places_of_clients(node_ids),
+            self._client_addresses(node_ids),
             timeout_s=timeout_s,
             is_pinned=is_pinned,
             use_sessions=use_sessions,
@@ -173,73 +173,73 @@ class LocalCluster(Nodes):
     ) -> aio.Client:
         """Returns an asyncio client. Use it as `async with cluster.aio_client() as client`."""
         return aio.Client(
-            self._places_of_clients(node_ids),
+            self._client_addresses(node_ids),
             timeout_s=timeout_s,
             is_pinned=is_pinned,
             use_sessions=use_sessions,
             secret_file=secret_file or self.secret_file,
         )
 
-    def _places_of_clients(self, node_ids: Sequence[int]) -> list[str]:
+    def _client_addresses(self, node_ids: Sequence[int]) -> list[str]:
         return [self.endpoint(node_id) for node_id in node_ids or self.node_ids]
 
     # Statuses
 
-    def statuses(self, *node_ids: int, limit_s: float = ANSWER_S_MAX) -> Mapping[int, StatusReply]:
+    def statuses(self, *node_ids: int, timeout_s: float = REPLY_S_MAX) -> Mapping[int, StatusReply]:
         """Returns the statuses of the given nodes, or of all running nodes if none are given. Nodes
-        that do not reply within `limit_s` seconds are left out."""
+        that do not reply within `timeout_s` seconds are left out."""
         self._check(node_ids)
         nodes = {self.address(n, "status"): n for n in node_ids or self.running}
-        answers = ask_statuses(
-            zmq.Context.instance(), nodes, limit_s, read_security(self.secret_file)
+        replies = ask_statuses(
+            zmq.Context.instance(), nodes, timeout_s, read_security(self.secret_file)
         )
-        found = {n: decode_status(n, answers[place]).details for place, n in nodes.items()}
+        found = {n: decode_status(n, replies[address]).details for address, n in nodes.items()}
         return {n: reply for n, reply in found.items() if reply is not None}
 
-    def status(self, node_id: int, limit_s: float = 2.0) -> StatusReply:
+    def status(self, node_id: int, timeout_s: float = 2.0) -> StatusReply:
         """Returns the status of one node in the format of `metastore status -o json`.
 
         Raises:
             RuntimeError: The node is not running.
-            TimeoutError: The node does not reply within `limit_s` seconds, for example because it
+            TimeoutError: The node does not reply within `timeout_s` seconds, for example because it
                 is paused.
         """
         self._check([node_id])
         if node_id not in self.running:
             raise RuntimeError(f"node {node_id} is not running: it {self._end_of(node_id)}")
-        answers = self.statuses(node_id, limit_s=limit_s)
-        if node_id not in answers:
-            raise TimeoutError(f"node {node_id} did not reply within {limit_s:g} s")
-        return answers[node_id]
+        replies = self.statuses(node_id, timeout_s=timeout_s)
+        if node_id not in replies:
+            raise TimeoutError(f"node {node_id} did not reply within {timeout_s:g} s")
+        return replies[node_id]
 
-    def leader(self, limit_s: float = LIMIT_S) -> int:
+    def leader(self, timeout_s: float = WAIT_S) -> int:
         """Waits for a leader and returns its node ID.
 
         A leader counts only if a majority of the voters follows it and can still reach it.
 
         Raises:
-            TimeoutError: There is no such leader within `limit_s` seconds.
+            TimeoutError: There is no such leader within `timeout_s` seconds.
         """
-        return self.wait_for("a leader", self.leader_or_zero, limit_s)
+        return self.wait_for("a leader", self.leader_or_zero, timeout_s)
 
     def leader_or_zero(self) -> int:
         """Returns the current leader's ID, or 0 if there is none. Like `leader`, but does not
         wait."""
-        answers = self.statuses()
-        for node_id, answer in answers.items():
-            if answer["state"] == "leader" and self._leads(answer, answers):
+        replies = self.statuses()
+        for node_id, reply in replies.items():
+            if reply["state"] == "leader" and self._leads(reply, replies):
                 return node_id
         return 0
 
-    def _leads(self, leader: StatusReply, answers: Mapping[int, StatusReply]) -> bool:
+    def _leads(self, leader: StatusReply, replies: Mapping[int, StatusReply]) -> bool:
         """Returns whether a majority of the voters follows this leader. Followers behind a cut link
         do not count, because they report the old leader until their election timeout."""
         cut = self._wiring.cut_directions if self._wiring is not None else ()
         leader_id = leader["node_id"]
         following = {
             node_id
-            for node_id, answer in answers.items()
-            if (answer["leader_id"], answer["term"]) == (leader_id, leader["term"])
+            for node_id, reply in replies.items()
+            if (reply["leader_id"], reply["term"]) == (leader_id, leader["term"])
             and not {(leader_id, node_id), (node_id, leader_id)} & {*cut}
         }
         voters = set(leader["configuration"]["voters"])
@@ -256,7 +256,7 @@ class LocalCluster(Nodes):
     def serves_etcd(self, node_id: int) -> bool:
         """Returns whether the etcd gateway of the node reports that it is healthy."""
         connection = http.client.HTTPConnection(
-            LOOPBACK, self._places[node_id].ports["etcd"], timeout=_HTTP_S_MAX
+            LOOPBACK, self._ports[node_id].ports["etcd"], timeout=_HTTP_S_MAX
         )
         try:
             connection.request("GET", "/health")
@@ -268,33 +268,35 @@ class LocalCluster(Nodes):
 
     # Waiting
 
-    def wait_for(self, what: str, condition: Callable[[], T | None], limit_s: float = LIMIT_S) -> T:
+    def wait_for(
+        self, what: str, condition: Callable[[], T | None], timeout_s: float = WAIT_S
+    ) -> T:
         """Waits until the condition returns a true value, and returns this value.
 
         Raises:
-            TimeoutError: `limit_s` seconds have passed. The message contains `what` and the last
+            TimeoutError: `timeout_s` seconds have passed. The message contains `what` and the last
                 log lines of every node.
         """
         try:
-            return eventually(what, condition, limit_s)
+            return eventually(what, condition, timeout_s)
         except TimeoutError as error:
-            raise TimeoutError(f"{error}\n{self.last_words()}") from None
+            raise TimeoutError(f"{error}\n{self.log_tail()}") from None
 
-    def settle(self, limit_s: float = LIMIT_S) -> None:
+    def settle(self, timeout_s: float = WAIT_S) -> None:
         """Waits until all running nodes have applied every entry that the leader has committed.
 
         Raises:
-            TimeoutError: `limit_s` seconds have passed.
+            TimeoutError: `timeout_s` seconds have passed.
         """
 
         def all_applied() -> bool:
-            answers = self.statuses()
-            commit = max((answer["commit"] for answer in answers.values()), default=0)
-            return sorted(answers) == self.running and all(
-                answer["applied"] == commit for answer in answers.values()
+            replies = self.statuses()
+            commit = max((reply["commit"] for reply in replies.values()), default=0)
+            return sorted(replies) == self.running and all(
+                reply["applied"] == commit for reply in replies.values()
             )
 
-        self.wait_for("all nodes have applied the same entries", all_applied, limit_s)
+        self.wait_for("all nodes have applied the same entries", all_applied, timeout_s)
 
     # Start and stop
 
@@ -311,26 +313,26 @@ class LocalCluster(Nodes):
         self.launch(*chosen)
         self.wait_until_started(*chosen)
 
-    def wait_until_started(self, *node_ids: int, limit_s: float = START_S_MAX) -> None:
+    def wait_until_started(self, *node_ids: int, timeout_s: float = START_S_MAX) -> None:
         """Waits until launched nodes reply and their gateways are serving.
 
         Raises:
             NodeFailed: A node exited during startup.
-            TimeoutError: `limit_s` seconds have passed.
+            TimeoutError: `timeout_s` seconds have passed.
         """
         left = set(node_ids)
 
-        def all_answer() -> bool:
+        def all_reply() -> bool:
             left.difference_update(self.statuses(*left) if left else ())
             for node_id in sorted(left - set(self.running)):
-                raise NodeFailed(f"a node did not start: {self.last_words(node_id)}")
+                raise NodeFailed(f"a node did not start: {self.log_tail(node_id)}")
             return not left
 
-        self.wait_for(f"nodes {sorted(left)} have started", all_answer, limit_s)
+        self.wait_for(f"nodes {sorted(left)} have started", all_reply, timeout_s)
         if self._has_etcd:
             for node_id in node_ids:
                 served = partial(self.serves_etcd, node_id)
-                self.wait_for(f"the gateway of node {node_id} is serving", served, limit_s)
+                self.wait_for(f"the gateway of node {node_id} is serving", served, timeout_s)
 
     def stop(self, *node_ids: int) -> None:
         """Sends SIGTERM to the nodes, resumes paused ones, and returns when they have exited.
@@ -345,7 +347,7 @@ class LocalCluster(Nodes):
         codes = {node_id: self.wait_until_gone(node_id) for node_id in node_ids}
         failed = [node_id for node_id, code in codes.items() if code]
         if failed:
-            raise NodeFailed(f"a node did not stop cleanly: {self.last_words(*failed)}")
+            raise NodeFailed(f"a node did not stop cleanly: {self.log_tail(*failed)}")
 
     def restart(self, *node_ids: int) -> None:
         """Stops and starts the given nodes, or all nodes if none are given."""
@@ -403,7 +405,7 @@ class LocalCluster(Nodes):
         settings = checked_settings(settings or {})
         self._id_max += 1
         node_id = self._id_max  # ids of removed nodes are never used again
-        self._take(new_place(node_id, role, bootstraps=False, settings=settings))
+        self._take(allocate_ports(node_id, role, bootstraps=False, settings=settings))
         try:
             self.start(node_id)
             self.wait_for(f"node {node_id} is a {role}", lambda: self.has_role(node_id, role))

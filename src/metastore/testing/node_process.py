@@ -71,19 +71,19 @@ class NodeProcess:
             raise RuntimeError("the node is not running")
         self._child.send_signal(number)
 
-    def wait(self, limit_s: float) -> int:
+    def wait(self, timeout_s: float) -> int:
         """Waits for the process to exit, kills its remaining children, and returns its exit code.
 
         The code is negative if a signal killed the process, and later calls return the same code.
-        Raises TimeoutError after `limit_s` seconds, or RuntimeError if no process was started.
+        Raises TimeoutError after `timeout_s` seconds, or RuntimeError if no process was started.
         """
         child = self._child
         if child is not None:
             try:
-                child.wait(limit_s)
+                child.wait(timeout_s)
             except subprocess.TimeoutExpired:
                 raise TimeoutError(
-                    f"process {child.pid} is still running after {limit_s:g} s"
+                    f"process {child.pid} is still running after {timeout_s:g} s"
                 ) from None
             self._child = None
             end_group(child.pid)

@@ -77,7 +77,7 @@ class NodePorts:
         return f"http://{LOOPBACK}:{self.ports['etcd']}"
 
 
-def new_place(
+def allocate_ports(
     node_id: int,
     role: str = "voter",
     *,
@@ -93,8 +93,8 @@ def address_of(port: int) -> str:
 
 
 def address_settings(
-    place: NodePorts,
-    places: Mapping[int, NodePorts],
+    node_ports: NodePorts,
+    all_ports: Mapping[int, NodePorts],
     shown: Mapping[int, Mapping[str, int]],
     dials: Mapping[int, int],
 ) -> dict[str, object]:
@@ -104,17 +104,19 @@ def address_settings(
     processes must use instead of the node's own ports. `dials` maps node IDs to the link ports
     through which this node reaches the other nodes' peer sockets.
     """
-    addresses = {node_id: places[node_id].node_address(shown.get(node_id)) for node_id in places}
+    addresses = {
+        node_id: all_ports[node_id].node_address(shown.get(node_id)) for node_id in all_ports
+    }
     settings: dict[str, object] = {
-        "address": addresses[place.node_id],
-        "listen": place.node_address(),
+        "address": addresses[node_ports.node_id],
+        "listen": node_ports.node_address(),
         "dial": [f"{node_id}={address_of(port)}" for node_id, port in dials.items()],
     }
-    if place.bootstraps:
-        members = (f"{n}={address}" for n, address in addresses.items() if places[n].bootstraps)
+    if node_ports.bootstraps:
+        members = (f"{n}={address}" for n, address in addresses.items() if all_ports[n].bootstraps)
         return settings | {"members": ",".join(members)}
-    others = (address for n, address in addresses.items() if n != place.node_id)
-    return settings | {"join": ",".join(others), "role": place.role}
+    others = (address for n, address in addresses.items() if n != node_ports.node_id)
+    return settings | {"join": ",".join(others), "role": node_ports.role}
 
 
 def checked_settings(settings: Mapping[str, object]) -> dict[str, object]:
@@ -177,7 +179,7 @@ class Nodes:
         self._owner_pid = os.getpid()
         self._is_closed = False
         self._is_temporary = folder is None
-        self._places: dict[int, NodePorts] = {}
+        self._ports: dict[int, NodePorts] = {}
         self._processes: dict[int, NodeProcess] = {}
         self._wiring: Wiring | None = None
         self._clients: list[Client] = []
@@ -190,9 +192,9 @@ class Nodes:
             if self.secret_file is not None and not self.secret_file.exists():
                 create_secret_file(self.secret_file)
             for node_id in range(1, nodes + 1):
-                self._take(new_place(node_id))
+                self._take(allocate_ports(node_id))
             if partitions:
-                self._wiring = Wiring({n: p.ports for n, p in self._places.items()})
+                self._wiring = Wiring({n: p.ports for n, p in self._ports.items()})
         except BaseException:
             self.close()
             raise
@@ -230,7 +232,7 @@ class Nodes:
     @property
     def node_ids(self) -> list[int]:
         """The ids of all members, running or not."""
-        return sorted(self._places)
+        return sorted(self._ports)
 
     @property
     def running(self) -> list[int]:
@@ -245,7 +247,7 @@ class Nodes:
         """Returns the address of a socket of the node itself, not of a link. `name` is "peer",
         "client", "status" or "snapshot"."""
         self._check([node_id])
-        return self._places[node_id].address(name)
+        return self._ports[node_id].address(name)
 
     def pid(self, node_id: int) -> int:
         """Returns the process id of a node, or 0 if the node does not run."""
@@ -264,7 +266,7 @@ class Nodes:
         self._check([node_id])
         return self._processes[node_id].log(of_this_start=of_this_start)
 
-    def last_words(self, *node_ids: int) -> str:
+    def log_tail(self, *node_ids: int) -> str:
         """Returns the state and the last log lines of the given nodes, or of all nodes by
         default."""
         chosen = node_ids or self.node_ids
@@ -273,10 +275,10 @@ class Nodes:
     def command(self, node_id: int) -> list[str]:
         """Returns the command that starts a node."""
         self._check([node_id])
-        place, wiring = self._places[node_id], self._wiring
+        node_ports, wiring = self._ports[node_id], self._wiring
         addresses = address_settings(
-            place,
-            self._places,
+            node_ports,
+            self._ports,
             shown={} if wiring is None else {n: wiring.shown_ports(n) for n in wiring.node_ids},
             dials={} if wiring is None else wiring.dials(node_id),
         )
@@ -286,10 +288,10 @@ class Nodes:
             "engine": self.engine,
             "data_dir": self.data_dir(node_id),
             "secret_file": self.secret_file,
-            "etcd": place.etcd_url if self._has_etcd else None,
+            "etcd": node_ports.etcd_url if self._has_etcd else None,
             **addresses,
             **self.settings,
-            **place.settings,
+            **node_ports.settings,
         }
         return [*self.around(node_id), *node_command(settings), *self.options(node_id)]
 
@@ -339,14 +341,14 @@ class Nodes:
         for node_id in node_ids:
             self._processes[node_id].signal(number)
 
-    def wait_until_gone(self, node_id: int, limit_s: float = STOP_S_MAX) -> int:
+    def wait_until_gone(self, node_id: int, timeout_s: float = STOP_S_MAX) -> int:
         """Waits for a node to exit, and returns its exit code (negative if a signal killed it).
 
         Raises:
-            TimeoutError: `limit_s` seconds have passed.
+            TimeoutError: `timeout_s` seconds have passed.
         """
         self._check([node_id])
-        return self._processes[node_id].wait(limit_s)
+        return self._processes[node_id].wait(timeout_s)
 
     def close(self) -> None:
         """Closes the clients, kills the nodes and removes the temporary folder.
@@ -372,16 +374,18 @@ class Nodes:
         while self._clients:
             self._clients.pop().close()
 
-    def _take(self, place: NodePorts) -> None:
-        self._places[place.node_id] = place
-        self._processes[place.node_id] = NodeProcess(self.folder / f"node-{place.node_id}.log")
+    def _take(self, node_ports: NodePorts) -> None:
+        self._ports[node_ports.node_id] = node_ports
+        self._processes[node_ports.node_id] = NodeProcess(
+            self.folder / f"node-{node_ports.node_id}.log"
+        )
 
     def _drop(self, node_id: int) -> None:
         self._processes.pop(node_id).end()
-        self._places.pop(node_id).held.close()
+        self._ports.pop(node_id).held.close()
 
     def _check(self, node_ids: Sequence[int]) -> None:
-        check_node_ids(node_ids, self._places)
+        check_node_ids(node_ids, self._ports)
 
     def _end_of(self, node_id: int) -> str:
         return self._processes[node_id].exit_text

@@ -109,7 +109,7 @@ def aio_store(_metastore_checked_cluster: "LocalCluster") -> "aio.Client":
 @pytest.fixture
 def _metastore_checked_cluster(metastore_cluster: "LocalCluster") -> "LocalCluster":
     """Fails if the application under test uses a different store than the test."""
-    from metastore.testing.program import clients_of_other_stores
+    from metastore.testing.application import clients_of_other_stores
 
     if names := clients_of_other_stores(metastore_cluster):
         pytest.fail(
@@ -156,5 +156,5 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     outcome = yield
     cluster = getattr(item, "funcargs", {}).get("metastore_cluster")
     report = outcome.get_result()
-    if report.failed and cluster is not None and hasattr(cluster, "last_words"):
-        report.sections.append(("MetaStore nodes", cluster.last_words()))
+    if report.failed and cluster is not None and hasattr(cluster, "log_tail"):
+        report.sections.append(("MetaStore nodes", cluster.log_tail()))

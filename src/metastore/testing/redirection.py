@@ -20,8 +20,8 @@ from metastore.base import redirection
 
 if TYPE_CHECKING:
     from metastore import Client
+    from metastore.testing.application import Application
     from metastore.testing.local import LocalCluster
-    from metastore.testing.program import Program
     from metastore.testing.sharing import SharedClusters
 
 PREFIX = "METASTORE_"
@@ -39,9 +39,9 @@ class Redirection:
 
     def __init__(self, nodes: int = 1, *, engine: str = "memory") -> None:
         self._options: dict[str, Any] = {"nodes": nodes, "engine": engine}
-        self._lock = threading.RLock()  # any thread of the program can open a store
+        self._lock = threading.RLock()  # any thread of the application can open a store
         self._stack = ExitStack()
-        self._program: Program | None = None
+        self._application: Application | None = None
         self._clusters: SharedClusters | None = None
         self._main: LocalCluster | None = None
         self._probe: Client | None = None  # of the main cluster, which closes it at a reset
@@ -57,8 +57,8 @@ class Redirection:
         with self._stack, ExitStack() as stack:
             if self._clusters is not None:
                 stack.callback(self._clusters.close)
-            if self._program is not None:
-                self._program.close()
+            if self._application is not None:
+                self._application.close()
 
     @contextmanager
     def test(self) -> Iterator[None]:
@@ -66,13 +66,13 @@ class Redirection:
         if self._main is not None and (self._may_have_faults or self._has_keys(self._main)):
             self._probe, self._may_have_faults = None, False
             self._main = self._take(self._options)
-        if self._program is not None:
-            self._program.keep_all()
+        if self._application is not None:
+            self._application.keep_all()
         try:
             yield
         finally:
-            if self._program is not None:
-                self._program.end_test()
+            if self._application is not None:
+                self._application.end_test()
 
     @contextmanager
     def cluster(self, options: Mapping[str, Any], *, is_own: bool) -> Iterator["LocalCluster"]:
@@ -88,7 +88,7 @@ class Redirection:
                 cluster = self._take(options)
             stack.enter_context(self._activated())
             stack.callback(setattr, self, "_chosen", None)
-            stack.callback(self.program.end_test)  # while the cluster still runs
+            stack.callback(self.application.end_test)  # while the cluster still runs
             self._chosen = cluster
             self.url()  # for child processes
             yield cluster
@@ -97,21 +97,21 @@ class Redirection:
         """Gives a forked test worker its own main cluster."""
         inherited = self._main, self._clusters, self._probe
         self._main = self._clusters = self._probe = None
-        if self._program is not None and inherited[0] is not None:
+        if self._application is not None and inherited[0] is not None:
             from metastore.client.process_bound import abandon
 
             abandon(inherited)
-            self._program.move_to(self._main_cluster())
+            self._application.move_to(self._main_cluster())
             self.url()
 
     @property
-    def program(self) -> "Program":
+    def application(self) -> "Application":
         """The clients and jobs of the application under test."""
-        from metastore.testing.program import Program
+        from metastore.testing.application import Application
 
         with self._lock:
-            self._program = self._program or Program()
-            return self._program
+            self._application = self._application or Application()
+            return self._application
 
     # Called by the client
 
@@ -129,15 +129,15 @@ class Redirection:
     def adopt(self, client: Any) -> None:
         """Takes over a new client if it belongs to the test's cluster."""
         if (cluster := self._chosen or self._main) is not None:
-            self.program.adopt(client, cluster, _importer() if cluster is self._main else None)
+            self.application.adopt(client, cluster, _importer() if cluster is self._main else None)
 
     def holds(self, dispatcher: Any) -> bool:
         """Returns True for a job or consumer that is declared at import time."""
-        return _importer() is not None and self.program.hold(dispatcher)
+        return _importer() is not None and self.application.hold(dispatcher)
 
     def frozen_s(self) -> float | None:
         """Returns the time of the Clock, if the test has one."""
-        return None if self._program is None else self._program.frozen_s
+        return None if self._application is None else self._application.frozen_s
 
     @contextmanager
     def _activated(self) -> Iterator[None]:

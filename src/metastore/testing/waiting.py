@@ -4,17 +4,17 @@ import time
 from collections.abc import Callable
 from typing import TypeVar
 
-LIMIT_S = 30.0
+WAIT_S = 30.0
 # The pauses grow with the wait, because a condition takes processor time from the nodes.
-_PAUSE_S_MIN, _PAUSE_S_MAX = 0.02, 0.1
+_BACKOFF_S_MIN, _BACKOFF_S_MAX = 0.02, 0.1
 
 T = TypeVar("T")
 
 
-def eventually(what: str, condition: Callable[[], T | None], limit_s: float = LIMIT_S) -> T:
+def eventually(what: str, condition: Callable[[], T | None], timeout_s: float = WAIT_S) -> T:
     """Waits until the condition returns a true value, and returns that value.
 
-    Exceptions from the condition propagate. Raises TimeoutError after `limit_s` seconds, with
+    Exceptions from the condition propagate. Raises TimeoutError after `timeout_s` seconds, with
     `what` in the message.
     """
     began_s = time.monotonic()
@@ -23,6 +23,6 @@ def eventually(what: str, condition: Callable[[], T | None], limit_s: float = LI
         if value:
             return value
         waited_s = time.monotonic() - began_s
-        if waited_s >= limit_s:
-            raise TimeoutError(f"timed out after {limit_s:g} s waiting for: {what}")
-        time.sleep(min(_PAUSE_S_MIN + waited_s / 5, _PAUSE_S_MAX))
+        if waited_s >= timeout_s:
+            raise TimeoutError(f"timed out after {timeout_s:g} s waiting for: {what}")
+        time.sleep(min(_BACKOFF_S_MIN + waited_s / 5, _BACKOFF_S_MAX))

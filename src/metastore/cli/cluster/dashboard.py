@@ -49,14 +49,14 @@ def dashboard(ctx: click.Context, port: int, opens: bool) -> None:
 def _find_node(ctx: click.Context) -> tuple[str, str]:
     """Returns the client address and the status address of a node that replies. Raises
     Unavailable."""
-    limit_s = given_timeout(ctx) or STATUS_TIMEOUT_S
+    timeout_s = given_timeout(ctx) or ANSWER_S
     with open_client(ctx) as client:
         nodes = [node for node in client.admin.known_nodes() if node.client]
     nodes.sort(key=lambda node: folder_or_none(node.client) is None)  # a folder's own node first
     addresses = [node.status for node in nodes]
-    answers = ask_statuses(zmq.Context.instance(), addresses, limit_s, find_security(ctx))
+    replies = ask_statuses(zmq.Context.instance(), addresses, timeout_s, find_security(ctx))
     for node in nodes:
-        if "error" not in answers[node.status]:
+        if "error" not in replies[node.status]:
             return node.client, node.status
     raise Unavailable(
         f"no reply from the status sockets at {', '.join(addresses)}; see `metastore status`"

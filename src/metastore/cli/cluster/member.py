@@ -223,9 +223,9 @@ def update(ctx: click.Context, node_id: int, address: str | None, priority: int 
     if priority is None and address is None:
         raise click.UsageError("nothing to update; specify --address or --priority", ctx)
     with open_client(ctx) as opened:
-        limit_s = given_timeout(ctx)
+        timeout_s = given_timeout(ctx)
         members = opened.admin.member_update(
-            node_id, address=address, priority=priority, timeout_s=limit_s
+            node_id, address=address, priority=priority, timeout_s=timeout_s
         )
     updated = _find(members, node_id)
     name = f" ({updated.name})" if updated.name else ""

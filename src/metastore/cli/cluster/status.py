@@ -60,7 +60,7 @@ class ClusterView:
 
     time: datetime
     addresses: dict[int, str]
-    answers: dict[int, dict[str, Any]]
+    replies: dict[int, dict[str, Any]]
     verdict: Verdict
     endpoint: str | None = None
 
@@ -73,16 +73,16 @@ def view_cluster(ctx: click.Context, previous: ClusterView | None = None) -> Clu
             known, endpoint = _find_nodes(ctx)
         else:
             known, endpoint = previous.addresses, previous.endpoint
-        addresses, answers = _ask(ctx, known)
+        addresses, replies = _ask(ctx, known)
     except Unavailable as error:
         advice = f"tried {', '.join(find_endpoints(ctx))}{folder_hint(ctx)}"
         finding = Finding(ERROR, str(error), advice, rule="no_reply")
         return ClusterView(datetime.now(UTC), {}, {}, Verdict.of([finding]))
     now = datetime.now(UTC)
-    return ClusterView(now, addresses, answers, judge(answers, now), endpoint)
+    return ClusterView(now, addresses, replies, judge(replies, now), endpoint)
 
 
-def limit_s(ctx: click.Context) -> float:
+def reply_timeout_s(ctx: click.Context) -> float:
     """Returns how long to wait for a node's reply, in seconds."""
     return given_timeout(ctx) or ANSWER_S
 
@@ -98,7 +98,7 @@ def _find_nodes(ctx: click.Context) -> tuple[dict[int, str], str | None]:
     if not all(text.startswith(("http://", "https://")) for text in endpoints):
         try:
             with open_client(ctx) as client:
-                nodes = client.admin.known_nodes(timeout_s=limit_s(ctx))
+                nodes = client.admin.known_nodes(timeout_s=reply_timeout_s(ctx))
             return {node.node_id: node.status for node in nodes}, None
         except Unavailable as native_error:
             if not global_options(ctx).endpoints:
@@ -106,7 +106,7 @@ def _find_nodes(ctx: click.Context) -> tuple[dict[int, str], str | None]:
             error = native_error
     from metastore.client.cluster.etcd_urls import find_by_urls  # loads ssl and http
 
-    if found := find_by_urls(endpoints, limit_s(ctx), find_security(ctx)):
+    if found := find_by_urls(endpoints, reply_timeout_s(ctx), find_security(ctx)):
         endpoint = address_for_client(found[0].client)
         return {one.node_id: one.status for one in found}, endpoint
     raise error
@@ -118,36 +118,38 @@ def _ask(
     """Returns the status addresses and the replies by node id. Also asks the members that are
     missing in `addresses`."""
 
-    def ask(places: Mapping[int, str]) -> dict[int, dict[str, Any]]:
+    def ask(sockets: Mapping[int, str]) -> dict[int, dict[str, Any]]:
         context: zmq.Context[Any] = zmq.Context.instance()
         security = find_security(ctx)
         refused_s = given_timeout(ctx) or REFUSED_S
-        found = ask_statuses(context, places.values(), limit_s(ctx), security, refused_s=refused_s)
-        return {node_id: found[address] for node_id, address in places.items()}
+        found = ask_statuses(
+            context, sockets.values(), reply_timeout_s(ctx), security, refused_s=refused_s
+        )
+        return {node_id: found[address] for node_id, address in sockets.items()}
 
-    answers = ask(addresses)
-    members = _status_addresses(answers.values())
+    replies = ask(addresses)
+    members = _status_addresses(replies.values())
     if not members:
-        return addresses, answers
+        return addresses, replies
     # A restored member has no address in the member list until it registers.
     members = {node_id: found or addresses.get(node_id, "") for node_id, found in members.items()}
     # A file or a node that lags behind may contain wrong members or addresses.
     corrected = {
         node_id: address
         for node_id, address in members.items()
-        if addresses.get(node_id) != address and "error" in answers.get(node_id, {"error": {}})
+        if addresses.get(node_id) != address and "error" in replies.get(node_id, {"error": {}})
     }
-    addresses, answers = {**addresses, **corrected}, answers | ask(corrected)
+    addresses, replies = {**addresses, **corrected}, replies | ask(corrected)
     return (
         {node_id: addresses[node_id] for node_id in members},
-        {node_id: answers[node_id] for node_id in members},
+        {node_id: replies[node_id] for node_id in members},
     )
 
 
-def _status_addresses(answers: Iterable[dict[str, Any]]) -> dict[int, str]:
+def _status_addresses(replies: Iterable[dict[str, Any]]) -> dict[int, str]:
     """Returns the status addresses by node id, according to the node with the highest applied
     index."""
-    newest = max(answers, key=lambda answer: int(answer.get("applied", -1)), default={})
+    newest = max(replies, key=lambda reply: int(reply.get("applied", -1)), default={})
     return {int(member["node_id"]): str(member["status"]) for member in newest.get("members", ())}
 
 
@@ -239,18 +241,18 @@ def _document(view: ClusterView) -> dict[str, Any]:
         "health": view.verdict.health.name.lower(),
         "verdict": view.verdict.summary,
         "findings": [finding.as_dict() for finding in view.verdict.findings],
-        "nodes": dict(sorted(view.answers.items())),
+        "nodes": dict(sorted(view.replies.items())),
     }
 
 
 def _table(view: ClusterView) -> "Table":
     rows = []
-    members = _members(view.answers.values())
+    members = _members(view.replies.values())
     for node_id, socket in sorted(view.addresses.items()):
-        answer = view.answers[node_id]
-        if "error" in answer:
-            answer = {"node_id": node_id, "state": str(answer["error"].get("code", "error"))}
-        cells = (answer.get(field, "-") for field in FIELDS)
+        reply = view.replies[node_id]
+        if "error" in reply:
+            reply = {"node_id": node_id, "state": str(reply["error"].get("code", "error"))}
+        cells = (reply.get(field, "-") for field in FIELDS)
         member = members.get(node_id, {})
         # A restored member has no address until it registers. Its status socket may be known.
         address = NodeAddress(*(str(member.get(name)) for name in NodeAddress._fields))
@@ -259,8 +261,8 @@ def _table(view: ClusterView) -> "Table":
     return make_table(COLUMNS, rows, numbers=("node", "term", "leader", "applied", "commit"))
 
 
-def _members(answers: Iterable[dict[str, Any]]) -> dict[int, dict[str, Any]]:
+def _members(replies: Iterable[dict[str, Any]]) -> dict[int, dict[str, Any]]:
     """Returns the members by node id, including those that do not reply. If the lists differ, the
     node with the highest applied index decides."""
-    ordered = sorted(answers, key=lambda answer: int(answer.get("applied", -1)))
-    return {int(m["node_id"]): m for answer in ordered for m in answer.get("members") or ()}
+    ordered = sorted(replies, key=lambda reply: int(reply.get("applied", -1)))
+    return {int(m["node_id"]): m for reply in ordered for m in reply.get("members") or ()}

@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from metastore.cli.addresses import open_client
-from metastore.cli.cluster.status import EXIT_CODES, limit_s, view_cluster
+from metastore.cli.cluster.status import EXIT_CODES, reply_timeout_s, view_cluster
 from metastore.cli.doctor.before_start import check_start
 from metastore.cli.doctor.data_directory import check_backups, check_directory
 from metastore.cli.options import UnlistedOption
@@ -90,13 +90,13 @@ def _check_cluster(ctx: click.Context) -> tuple[str, list[Finding]]:
     """Returns what was checked, and the findings of `metastore status`. Also reads the certificates
     of gateways that run without a node, because no status contains them."""
     view = view_cluster(ctx)
-    for node_id, status in view.answers.items():
+    for node_id, status in view.replies.items():
         ends = status.setdefault("process", {}).setdefault("certificates", {})
         for member in status.get("members", ()):
             if member["node_id"] == node_id and "etcd_cert_file" not in ends:
-                served = served_ends(member["client_urls"].split(","), limit_s(ctx))
+                served = served_ends(member["client_urls"].split(","), reply_timeout_s(ctx))
                 ends |= {url: end.timestamp() for url, end in served.items()}
-    verdict = judge(view.answers, view.time) if view.answers else view.verdict
+    verdict = judge(view.replies, view.time) if view.replies else view.verdict
     findings = list(verdict.findings)
     if verdict.health is not Health.UNAVAILABLE:
         findings += _check_activity(ctx, view.endpoint)

@@ -67,9 +67,9 @@ def filesystem_of(folder: Path) -> str:
         return ""
     found, kind = "", ""
     for mount in mounts:
-        place = mount.mountpoint
-        if folder.resolve().is_relative_to(place) and len(place) >= len(found):
-            found, kind = place, mount.fstype
+        mount_point = mount.mountpoint
+        if folder.resolve().is_relative_to(mount_point) and len(mount_point) >= len(found):
+            found, kind = mount_point, mount.fstype
     return kind
 
 

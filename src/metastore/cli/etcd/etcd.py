@@ -122,15 +122,15 @@ def _ask_the_cluster(layout: MemberLayout, secret_file: str | None) -> MemberIds
         raise click.UsageError(
             "--initial-cluster-state existing: --initial-cluster lists no other member"
         )
-    endpoints = [str(place.addresses) for place in layout.others]
+    endpoints = [str(peer.addresses) for peer in layout.others]
     try:
         with Client(endpoints, timeout_s=ASK_S, secret_file=secret_file) as client:
             client.admin.known_nodes()  # waits for a member that is still starting
             # Without a secret, only the status sockets show the members that were added.
-            answers = client.admin.status(timeout_s=STATUS_S).values()
+            replies = client.admin.status(timeout_s=STATUS_S).values()
     except Unavailable as error:
         raise click.UsageError(f"no member of --initial-cluster responded: {error}") from None
-    newest = max(answers, key=lambda answer: (not answer.error, answer.applied)).details
+    newest = max(replies, key=lambda reply: (not reply.error, reply.applied)).details
     if newest is None:
         raise click.UsageError("no member of --initial-cluster responded at its peer port + 6000")
     peer = layout.own.address("peer")

@@ -62,13 +62,13 @@ class MemberLayout:
 
     @property
     def others(self) -> Sequence[PeerHostPort]:
-        return [place for name, place in self.members.items() if name != self.name]
+        return [peer for name, peer in self.members.items() if name != self.name]
 
     def node_id(self, name: str) -> int:
         """Returns the ID of an initial member. It lies between 2^53 and 2^63, and is as random as
         etcd's member IDs."""
-        place = self.members[name]
-        text = f"{self.token}/{name}/{place.host}:{place.port}"
+        peer = self.members[name]
+        text = f"{self.token}/{name}/{peer.host}:{peer.port}"
         number = int.from_bytes(hashlib.blake2b(text.encode(), digest_size=8).digest(), "big")
         return number >> 2 | 1 << 61
 
@@ -80,14 +80,14 @@ class MemberLayout:
     def initial_members(self, own_id: int) -> tuple[str, ...]:
         """Returns the items of `--members`. A member keeps its id when its peer URL changes."""
         ids = {name: self.node_id(name) for name in self.members} | {self.name: own_id}
-        return tuple(f"{ids[name]}={place.addresses}" for name, place in self.members.items())
+        return tuple(f"{ids[name]}={peer.addresses}" for name, peer in self.members.items())
 
 
 def layout_of(flags: EtcdFlags, *, has_data: bool = False) -> MemberLayout:
     """Derives the layout of a member from the flags. Raises click.UsageError if the flags are
     inconsistent. As in etcd, --initial-cluster may be out of date if the member has data."""
     name, urls = flags["name"], _advertised_peer_urls(flags)
-    advertised = _places("initial-advertise-peer-urls", urls)
+    advertised = _parse_peers("initial-advertise-peer-urls", urls)
     alone = ",".join(f"{name}={url}" for url in urls.split(","))
     text = flags["initial-cluster"]
     if text in ("", DEFAULT_CLUSTER):  # as in etcd, the default depends on the other flags
@@ -110,7 +110,7 @@ def layout_of(flags: EtcdFlags, *, has_data: bool = False) -> MemberLayout:
             f"--initial-cluster lists {name}=http://{members[name].host}:{members[name].port}, "
             "but that URL is missing from --initial-advertise-peer-urls"
         )
-    if len(members) > 1 and not all(place.port for place in members.values()):
+    if len(members) > 1 and not all(peer.port for peer in members.values()):
         raise click.UsageError("--initial-cluster: port 0 is only allowed for a single node")
     state = flags["initial-cluster-state"]
     if state not in ("new", "existing"):
@@ -121,33 +121,33 @@ def layout_of(flags: EtcdFlags, *, has_data: bool = False) -> MemberLayout:
         flags["initial-cluster-token"],
         members,
         members[name],
-        _listen_place(flags, members[name]),
+        _listen_address(flags, members[name]),
         state == "new",
         ",".join(part.partition("=")[2] for part in text.split(",") if part.startswith(f"{name}=")),
     )
 
 
-def _listen_place(flags: EtcdFlags, own: PeerHostPort) -> PeerHostPort:
+def _listen_address(flags: EtcdFlags, own: PeerHostPort) -> PeerHostPort:
     """Returns the one of --listen-peer-urls that serves the advertised address, because a node
     binds only one. A host name or NAT can hide which one that is, so the most similar one wins."""
 
-    def distance(place: PeerHostPort) -> tuple[bool, ...]:
-        address = Address(*place)
+    def distance(peer: PeerHostPort) -> tuple[bool, ...]:
+        address = Address(*peer)
         return (
             not address.is_wildcard and address.is_loopback != Address(*own).is_loopback,
-            place.port != own.port,
-            place.host != own.host,
-            (":" in place.host) != (":" in own.host),
+            peer.port != own.port,
+            peer.host != own.host,
+            (":" in peer.host) != (":" in own.host),
             not address.is_wildcard,
         )
 
     urls = flags["listen-peer-urls"].split(",")
-    by_place = {_place("listen-peer-urls", url): url for url in urls}
-    chosen = min(by_place, key=distance)
+    by_address = {_parse_peer("listen-peer-urls", url): url for url in urls}
+    chosen = min(by_address, key=distance)
     flags.remarks += (
-        f"--listen-peer-urls {url} has no effect: a node listens only at {by_place[chosen]}"
-        for place, url in by_place.items()
-        if place != chosen
+        f"--listen-peer-urls {url} has no effect: a node listens only at {by_address[chosen]}"
+        for peer, url in by_address.items()
+        if peer != chosen
     )
     return chosen
 
@@ -185,8 +185,8 @@ def _advertised_peer_urls(flags: EtcdFlags) -> str:
     flag, listen = "initial-advertise-peer-urls", flags["listen-peer-urls"]
     if flag in flags.given or "listen-peer-urls" not in flags.given:
         return flags[flag]
-    places = _places("listen-peer-urls", listen)
-    return flags[flag] if Address(*places[0]).is_wildcard else listen
+    peers = _parse_peers("listen-peer-urls", listen)
+    return flags[flag] if Address(*peers[0]).is_wildcard else listen
 
 
 def _parse_cluster(text: str, flags: EtcdFlags) -> dict[str, PeerHostPort]:
@@ -195,20 +195,20 @@ def _parse_cluster(text: str, flags: EtcdFlags) -> dict[str, PeerHostPort]:
         name, equals, url = part.partition("=")
         if not equals or not name:
             raise click.UsageError(f"--initial-cluster {part!r}: expected NAME=URL")
-        place = _place("initial-cluster", url)
+        peer = _parse_peer("initial-cluster", url)
         if name in members:
             flags.remarks.append(
                 f"{name} has several peer URLs; nodes connect only to the first one"
             )
-        members.setdefault(name, place)
+        members.setdefault(name, peer)
     return members
 
 
-def _places(flag: str, urls: str) -> Sequence[PeerHostPort]:
-    return [_place(flag, url) for url in urls.split(",")]
+def _parse_peers(flag: str, urls: str) -> Sequence[PeerHostPort]:
+    return [_parse_peer(flag, url) for url in urls.split(",")]
 
 
-def _place(flag: str, url: str) -> PeerHostPort:
+def _parse_peer(flag: str, url: str) -> PeerHostPort:
     try:
         parts = urlsplit(url)
         host, port = parts.hostname, parts.port
@@ -237,7 +237,7 @@ def node_settings(
     if layout.is_new and layout.own.port:
         settings["members"] = layout.initial_members(node_id)
     elif not layout.is_new:
-        settings["join"] = [str(place.addresses) for place in layout.others]
+        settings["join"] = [str(peer.addresses) for peer in layout.others]
     return (
         settings | _gateway_settings(flags) | _limits(flags) | _bounded(flags) | _intervals(flags)
     )

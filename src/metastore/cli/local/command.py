@@ -26,17 +26,17 @@ LEADER_SECONDS_MAX = 30.0
 REMOVED = 7  # exit code of a node that was removed from the cluster
 _POLL_SECONDS = 0.1
 _ASK_SECONDS = 0.5
-_ANSWER_SECONDS = 5.0
+_REPLY_SECONDS = 5.0
 
 
 def _lists(node: NodeLayout, urls: Collection[str], security: ClientSecurity | None) -> bool:
     """Returns whether the gateway responds, and its node's member list contains all `urls`."""
     try:
-        urlopen(f"{node.etcd}/version", timeout=_ANSWER_SECONDS).close()
+        urlopen(f"{node.etcd}/version", timeout=_REPLY_SECONDS).close()
     except (OSError, HTTPException):
         return False
-    (answer,) = status.ask_all([node.status], "status", _ANSWER_SECONDS, security)
-    return set(urls) <= {member["client_urls"] for member in answer.get("members", ())}
+    (reply,) = status.ask_all([node.status], "status", _REPLY_SECONDS, security)
+    return set(urls) <= {member["client_urls"] for member in reply.get("members", ())}
 
 
 class LaunchFailed(Exception):

@@ -357,10 +357,10 @@ def _note(data_dir: Path, action: str, **fields: str) -> None:
 def _running_members(plan: Any) -> list[int]:
     """Prints how each of the other members answers. Returns the node ids of members with which the
     cluster may still run."""
-    answers = liveness.ask(plan.others, plan.identity.cluster_id, liveness.TIMEOUT_S)
-    for node_id, address, sign in answers:
+    replies = liveness.ask(plan.others, plan.identity.cluster_id, liveness.TIMEOUT_S)
+    for node_id, address, sign in replies:
         click.echo(f"node {node_id} ({address}) {sign.value}")
-    return liveness.still_running(answers, len(plan.before.voter_ids))
+    return liveness.still_running(replies, len(plan.before.voter_ids))
 
 
 def _is_confirmed() -> bool:

@@ -141,7 +141,7 @@ class Authenticator:
             return (await self.confirm_token(caller.token, level)).identity
         if caller.token:
             return await self._looked_up(caller.token, level)
-        if self._is_stranger(caller):
+        if self._is_unauthenticated(caller):
             # After etcd's own error, clients that have a password log in.
             if (await self.known_users.ask(level=ReadLevel.LOCAL)).state.is_enabled:
                 raise Refused(Status.INVALID_ARGUMENT, USER_EMPTY)
@@ -153,11 +153,11 @@ class Authenticator:
         """Returns the caller's identity, or None if `identity_of` has to query the cluster."""
         if token := caller.token:
             return self._cluster_tokens.remembered_or_none(token) or self._remembered_or_none(token)
-        if self.known_users.state is None or self._is_stranger(caller):
+        if self.known_users.state is None or self._is_unauthenticated(caller):
             return None
         return self._without_token(caller)
 
-    def _is_stranger(self, caller: Caller) -> bool:
+    def _is_unauthenticated(self, caller: Caller) -> bool:
         return self.needs_credential and not caller.has_certificate
 
     def _without_token(self, caller: Caller) -> UserIdentity:

@@ -40,7 +40,7 @@ class CallConnection(Protocol):
         event loop."""
         ...
 
-    def make_room(self, stream_id: int, size: int) -> None: ...
+    def widen_window(self, stream_id: int, size: int) -> None: ...
 
     async def until_writable(self) -> None: ...
 
@@ -212,7 +212,7 @@ class UnaryCall(Call):
             return messages[0]
         if reader.missing_bytes:
             self._running.hold(self, reader.expected_bytes)
-            self._connection.make_room(self._id, reader.missing_bytes)
+            self._connection.widen_window(self._id, reader.missing_bytes)
         return None
 
     def _serve(self, message: bytes) -> None:
@@ -282,9 +282,9 @@ class StreamCall(Call):
                 raise ApiError(Status.UNKNOWN, NO_MESSAGE)
             if not self._method.takes_stream and (missing := self._reader.missing_bytes):
                 self._running.hold(self, self._reader.expected_bytes)
-                self._connection.make_room(self._id, missing)
+                self._connection.widen_window(self._id, missing)
             elif not self._messages:
-                self._make_room_for_next()
+                self._widen_window_for_next()
         except ApiError as fault:
             self.fail(fault)
 
@@ -337,16 +337,16 @@ class StreamCall(Call):
                 yield request
             if self._is_complete:
                 return
-            self._make_room_for_next()
+            self._widen_window_for_next()
             self._arrived = asyncio.get_running_loop().create_future()
             await self._arrived
 
-    def _make_room_for_next(self) -> None:
+    def _widen_window_for_next(self) -> None:
         """Lets the client send more of a stream. While the service has unread messages, the client
         must wait."""
         if self._method.takes_stream and not self._is_complete:
             size = max(self._reader.missing_bytes, WINDOW_DEFAULT // 2)
-            self._connection.make_room(self._id, size)
+            self._connection.widen_window(self._id, size)
 
     def _wake_reader(self) -> None:
         if self._arrived is not None and not self._arrived.done():

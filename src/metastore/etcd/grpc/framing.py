@@ -76,20 +76,20 @@ class MessageReader:
             data = b"".join(self._parts)
             self._parts = []
         messages = []
-        place, end, needed = 0, len(data), _PREFIX_BYTES
-        while end - place >= _PREFIX_BYTES:
-            flag, size = _PREFIX.unpack_from(data, place)
+        offset, end, needed = 0, len(data), _PREFIX_BYTES
+        while end - offset >= _PREFIX_BYTES:
+            flag, size = _PREFIX.unpack_from(data, offset)
             if size > self._bytes_max:
                 raise too_large(size, self._bytes_max)
             needed = _PREFIX_BYTES + size
-            if place + needed > end:
+            if offset + needed > end:
                 break
-            message = data[place + _PREFIX_BYTES : place + needed]
+            message = data[offset + _PREFIX_BYTES : offset + needed]
             messages.append(self._unpacked(message) if flag else message)
-            place += needed
+            offset += needed
             needed = _PREFIX_BYTES
-        if place < end:
-            self._parts, self._size, self._needed = [data[place:]], end - place, needed
+        if offset < end:
+            self._parts, self._size, self._needed = [data[offset:]], end - offset, needed
         return messages
 
     def _unpacked(self, message: bytes) -> bytes:

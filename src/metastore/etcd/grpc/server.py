@@ -99,9 +99,9 @@ class GrpcConnection(asyncio.Protocol):
             self._check = self._loop.call_later(limits.UNFINISHED_S, self._end_unfinished, set())
         if self._http.has_output or self._is_shutting_down:
             self._write_soon()
-        if self._throttle is None and (pause_s := self._http.pause_s_or_none) is not None:
+        if self._throttle is None and (throttle_s := self._http.throttle_s_or_none) is not None:
             self._transport.pause_reading()  # so that a flood waits at the client
-            self._throttle = self._loop.call_later(pause_s, self._end_throttle)
+            self._throttle = self._loop.call_later(throttle_s, self._end_throttle)
 
     def _end_throttle(self) -> None:
         self._throttle = None
@@ -145,9 +145,9 @@ class GrpcConnection(asyncio.Protocol):
         self._unwritten_bytes += len(data)
         return self._http.send(stream_id, headers=headers, data=data, trailers=trailers)
 
-    def make_room(self, stream_id: int, size: int) -> None:
+    def widen_window(self, stream_id: int, size: int) -> None:
         self._write_soon()
-        self._http.make_room(stream_id, size)
+        self._http.widen_window(stream_id, size)
 
     def reset(self, stream_id: int, code: Http2Error) -> None:
         self._write_soon()

@@ -67,17 +67,17 @@ class Reflection:
         self, requests: AsyncIterator[Any], caller: Caller
     ) -> AsyncIterator[Any]:
         async for request in requests:
-            answer = reflection.ServerReflectionResponse(valid_host=request.host)
+            response = reflection.ServerReflectionResponse(valid_host=request.host)
             # Copy the encoded bytes, because the request may have the class of the other version.
-            answer.original_request.MergeFromString(request.SerializeToString())
-            self._answer(request, answer)
-            yield answer
+            response.original_request.MergeFromString(request.SerializeToString())
+            self._fill(request, response)
+            yield response
 
-    def _answer(self, request: Any, answer: Any) -> None:
+    def _fill(self, request: Any, response: Any) -> None:
         kind = request.WhichOneof("message_request")
         if kind == "list_services":
             for name in self._services:
-                answer.list_services_response.service.add().name = name
+                response.list_services_response.service.add().name = name
             return
         try:
             if kind == "file_by_filename":
@@ -86,19 +86,19 @@ class Reflection:
                 file = pool.FindFileContainingSymbol(request.file_containing_symbol)
             elif kind == "all_extension_numbers_of_type":
                 name = request.all_extension_numbers_of_type
-                answer.all_extension_numbers_response.base_type_name = pool.FindMessageTypeByName(
+                response.all_extension_numbers_response.base_type_name = pool.FindMessageTypeByName(
                     name
                 ).full_name
                 return
             else:  # no message of the gateway has extensions
                 raise KeyError(kind)
         except KeyError:
-            answer.error_response.error_code = Status.NOT_FOUND
-            answer.error_response.error_message = NOT_FOUND
+            response.error_response.error_code = Status.NOT_FOUND
+            response.error_response.error_message = NOT_FOUND
             return
         files: dict[str, bytes] = {}
         _collect(file, files)
-        answer.file_descriptor_response.file_descriptor_proto.extend(files.values())
+        response.file_descriptor_response.file_descriptor_proto.extend(files.values())
 
 
 def _collect(file: Any, files: dict[str, bytes]) -> None:

@@ -149,7 +149,7 @@ class WebRequest(asyncio.Transport):
 
     def resume_reading(self) -> None:
         self._is_reading = True
-        self._connection.make_room(self._id, WINDOW_DEFAULT // 2)
+        self._connection.widen_window(self._id, WINDOW_DEFAULT // 2)
 
     def get_protocol(self) -> Any:
         return self

@@ -125,7 +125,7 @@ class ServerConnection(Generic[T]):
                 _SETTING.pack(Setting.MAX_CONCURRENT_STREAMS, streams_max)
                 + _SETTING.pack(Setting.MAX_HEADER_LIST_SIZE, fields_bytes_max),
             ),
-            # The windows of single streams limit the client, see `make_room`.
+            # The windows of single streams limit the client, see `widen_window`.
             _window_update(0, WINDOW_MAX - WINDOW_DEFAULT),
         )
 
@@ -140,7 +140,7 @@ class ServerConnection(Generic[T]):
         return self._has_settings or self._last_id > 0
 
     @property
-    def pause_s_or_none(self) -> float | None:
+    def throttle_s_or_none(self) -> float | None:
         """The seconds until more frames are processed, if the client has sent too many. The caller
         must stop reading for that long and then call `receive`, even without new bytes."""
         return max(0.0, self._control_since + 1.0 - self._clock()) if self._is_throttled else None
@@ -182,7 +182,7 @@ class ServerConnection(Generic[T]):
             return True
         return self._sending.send(stream, headers, data, trailers)
 
-    def make_room(self, stream_id: int, size: int) -> None:
+    def widen_window(self, stream_id: int, size: int) -> None:
         """Widens the stream's receive window so that the client can send at least `size` more
         bytes. The initial window is 65,535 bytes."""
         stream = self._streams.get(stream_id)
@@ -205,7 +205,7 @@ class ServerConnection(Generic[T]):
 
     def _read(self, data: bytes) -> bytes:
         """Returns the bytes that must wait: an incomplete frame, or the rest of a flood."""
-        place, end, blocks = 0, len(data), self._blocks
+        offset, end, blocks = 0, len(data), self._blocks
         if not self._has_preface:
             if not data.startswith(PREFACE):
                 if PREFACE.startswith(data):
@@ -214,19 +214,19 @@ class ServerConnection(Generic[T]):
                     Http2Error.PROTOCOL_ERROR, "invalid HTTP/2 connection preface"
                 )
             self._has_preface = True
-            place = len(PREFACE)
-        while end - place >= HEADER_BYTES and not self._is_throttled:
-            high, low, kind, flags, stream_id = read_header(data, place)
+            offset = len(PREFACE)
+        while end - offset >= HEADER_BYTES and not self._is_throttled:
+            high, low, kind, flags, stream_id = read_header(data, offset)
             size = high << 16 | low
             if size > FRAME_BYTES_DEFAULT:
                 raise ConnectionFailed(
                     Http2Error.FRAME_SIZE_ERROR, f"frame too large ({size} bytes)"
                 )
-            start = place + HEADER_BYTES
+            start = offset + HEADER_BYTES
             if start + size > end:
                 break
-            place = start + size
-            payload = data[start:place]
+            offset = start + size
+            payload = data[start:offset]
             stream_id &= STREAM_ID_MAX
             if blocks.open_stream and (
                 kind != FrameType.CONTINUATION or stream_id != blocks.open_stream
@@ -247,7 +247,7 @@ class ServerConnection(Generic[T]):
                 handler = _HANDLERS.get(kind)
                 if handler is not None:
                     handler(self, flags, stream_id, payload)
-        return data[place:]
+        return data[offset:]
 
     def _on_data(self, flags: int, stream_id: int, payload: bytes) -> None:
         size = len(payload)

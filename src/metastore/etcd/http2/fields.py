@@ -66,26 +66,26 @@ class HpackDecoder:
         """Returns the fields, or None if they are larger than `fields_bytes_max`. Updates the
         dynamic table in both cases. Raises FieldsInvalid."""
         fields: list[Field] = []
-        place, left, end = 0, fields_bytes_max, len(block)
-        while place < end:
-            first = block[place]
+        offset, left, end = 0, fields_bytes_max, len(block)
+        while offset < end:
+            first = block[offset]
             if first & 0x80:
-                index, place = _integer(block, place, 0x7F)
+                index, offset = _integer(block, offset, 0x7F)
                 field = self._at(index)
             elif first & 0xE0 == 0x20:
                 if fields:
                     raise FieldsInvalid("dynamic table size update after a header field")
-                size, place = _integer(block, place, 0x1F)
+                size, offset = _integer(block, offset, 0x1F)
                 self._resize(size)
                 continue
             else:
                 is_kept = first & 0x40
-                index, place = _integer(block, place, 0x3F if is_kept else 0x0F)
+                index, offset = _integer(block, offset, 0x3F if is_kept else 0x0F)
                 if index:
                     name = self._at(index)[0]
                 else:
-                    name, place = _string(block, place)
-                value, place = _string(block, place)
+                    name, offset = _string(block, offset)
+                value, offset = _string(block, offset)
                 field = (name, value)
                 if is_kept:
                     self._keep(field)
@@ -119,35 +119,35 @@ class HpackDecoder:
             self._table_bytes -= len(name) + len(value) + FIELD_OVERHEAD_BYTES
 
 
-def _integer(block: bytes, place: int, mask: int) -> tuple[int, int]:
+def _integer(block: bytes, offset: int, mask: int) -> tuple[int, int]:
     """Returns the integer and the offset after it. `mask` selects its bits in the first byte."""
-    value = block[place] & mask
-    place += 1
+    value = block[offset] & mask
+    offset += 1
     if value < mask:
-        return value, place
+        return value, offset
     shift = 0
-    while place < len(block) and value <= _INTEGER_MAX:
-        byte = block[place]
-        place += 1
+    while offset < len(block) and value <= _INTEGER_MAX:
+        byte = block[offset]
+        offset += 1
         value += (byte & 0x7F) << shift
         shift += 7
         if byte < 0x80:
-            return value, place
+            return value, offset
     raise FieldsInvalid("integer is truncated or too large")
 
 
-def _string(block: bytes, place: int) -> tuple[bytes, int]:
-    if place >= len(block):
+def _string(block: bytes, offset: int) -> tuple[bytes, int]:
+    if offset >= len(block):
         raise FieldsInvalid("missing string")
-    is_huffman = block[place] & 0x80
-    size, place = _integer(block, place, 0x7F)
-    end = place + size
+    is_huffman = block[offset] & 0x80
+    size, offset = _integer(block, offset, 0x7F)
+    end = offset + size
     if end > len(block):
         raise FieldsInvalid("truncated string")
     if not is_huffman:
-        return block[place:end], end
+        return block[offset:end], end
     try:
-        return decode_huffman(block[place:end]), end
+        return decode_huffman(block[offset:end]), end
     except HuffmanInvalid as error:
         raise FieldsInvalid(str(error)) from None
 

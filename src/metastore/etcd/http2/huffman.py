@@ -53,8 +53,8 @@ def _tree() -> list[list[int]]:
     tree = [[0, 0]]
     for symbol, code, length in _codes():
         node = 0
-        for place in reversed(range(1, length)):
-            bit = code >> place & 1
+        for shift in reversed(range(1, length)):
+            bit = code >> shift & 1
             if not tree[node][bit]:
                 tree[node][bit] = len(tree)
                 tree.append([0, 0])
@@ -97,8 +97,8 @@ def decode(data: bytes) -> bytes:
 
 def _step(start: int, byte: int) -> tuple[int, bytes]:
     node, symbols = start, bytearray()
-    for place in reversed(range(8)):
-        node = _TREE[node][byte >> place & 1]
+    for shift in reversed(range(8)):
+        node = _TREE[node][byte >> shift & 1]
         if node < 0:
             symbols.append(~node)
             node = _ROOT

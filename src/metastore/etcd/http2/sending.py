@@ -199,9 +199,9 @@ class Sending:
             )
             return
         self.output.append(encode_frame(FrameType.HEADERS, flags, stream_id, block[:size]))
-        for place in range(size, len(block), size):
-            ends = FrameFlag.END_HEADERS if place + size >= len(block) else 0
-            part = block[place : place + size]
+        for offset in range(size, len(block), size):
+            ends = FrameFlag.END_HEADERS if offset + size >= len(block) else 0
+            part = block[offset : offset + size]
             self.output.append(encode_frame(FrameType.CONTINUATION, ends, stream_id, part))
 
     def _finish(self, stream: Stream, trailers: bytes) -> None:

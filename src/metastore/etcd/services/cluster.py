@@ -89,7 +89,7 @@ def check_may_add(
         raise ApiError(Status.UNAVAILABLE, UNHEALTHY)
 
 
-def check_places(
+def check_urls_unused(
     members: Sequence[MemberInfo], urls: Collection[HttpUrl], *, is_new_learner: bool = False
 ) -> None:
     """Raises ApiError if a member already uses one of these URLs.
@@ -180,15 +180,15 @@ class ClusterService:
         # As in etcd, dangerous changes are checked before invalid ones.
         if not self._is_forced:
             check_may_add(reply.members, await self._alive(reply), is_learner=request.isLearner)
-        check_places(reply.members, urls, is_new_learner=request.isLearner)
+        check_urls_unused(reply.members, urls, is_new_learner=request.isLearner)
         learners = len(reply.members) - len(_voters(reply.members))
         if request.isLearner and learners >= self._learners_max:
             raise ApiError(Status.FAILED_PRECONDITION, TOO_MANY_LEARNERS)
-        place = PeerHostPort(urls[0].host, urls[0].port)
+        peer = PeerHostPort(urls[0].host, urls[0].port)
         role = Role.LEARNER if request.isLearner else Role.VOTER
         node_id = random.SystemRandom().randint(NODE_ID_MIN, NODE_ID_MAX)
-        change = Announcement(node_id, role, *place.addresses, 0, _listed(request))
-        new_members = await self._change(caller, change, peer=place.address("peer"))
+        change = Announcement(node_id, role, *peer.addresses, 0, _listed(request))
+        new_members = await self._change(caller, change, peer=peer.address("peer"))
         return rpc.MemberAddResponse(
             header=self._link.header(),
             member=_member(find_member(new_members, node_id)),
@@ -210,12 +210,12 @@ class ClusterService:
         updated = find_member(reply.members, request.ID)
         urls = parse_peer_urls(request.peerURLs)
         others = [member for member in reply.members if member.node_id != updated.node_id]
-        check_places(others, urls)
+        check_urls_unused(others, urls)
         peer = str(urls[0].address)
         # The other sockets move, too, if the member has the port distances of `metastore etcd`.
-        place, moved = PeerHostPort(urls[0].host, urls[0].port), ("", "", "")
+        host_port, moved = PeerHostPort(urls[0].host, urls[0].port), ("", "", "")
         if has_distances((updated.peer, updated.client, updated.status, updated.snapshot)):
-            moved = place.addresses[1:]
+            moved = host_port.addresses[1:]
         change = MemberUpdate(updated.node_id, peer, *moved, None, _listed(request))
         new_members = await self._change(caller, change, peer=peer)
         return rpc.MemberUpdateResponse(header=self._link.header(), members=_messages(new_members))
@@ -246,8 +246,8 @@ class ClusterService:
     async def _alive(self, reply: MembersOk) -> Sequence[int]:
         """Returns the nodes from which the leader has recently received messages. Only the leader
         receives messages from all nodes."""
-        places = {member.node_id: member.status for member in reply.members}
-        status = await self._link.status(STATUS_S_MAX, places.get(reply.leader_id, ""))
+        addresses = {member.node_id: member.status for member in reply.members}
+        status = await self._link.status(STATUS_S_MAX, addresses.get(reply.leader_id, ""))
         alive: Sequence[int] = status["alive"]
         return alive
 

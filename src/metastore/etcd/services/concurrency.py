@@ -86,10 +86,10 @@ class LinkWatch:
         self, link: NodeClient, ranges: Sequence[tuple[bytes, bytes]], start_revision: int
     ) -> None:
         self._link = link
-        self._news = asyncio.Event()
+        self._updated = asyncio.Event()
         self._unread: deque[WatchEvent] = deque()
         self._watches = [
-            link.follow_watch(key, range_end, start_revision, WatchFlag.CURRENT, self._news.set)
+            link.follow_watch(key, range_end, start_revision, WatchFlag.CURRENT, self._updated.set)
             for key, range_end in ranges
         ]
 
@@ -97,7 +97,7 @@ class LinkWatch:
         """Waits for the next change and returns it. `timeout_s` is ignored. Raises Compacted or
         ApiError."""
         while not self._unread:
-            self._news.clear()
+            self._updated.clear()
             for watch in self._watches:
                 while watch.waiting:
                     self._unread.extend(watch.take().events)
@@ -106,7 +106,7 @@ class LinkWatch:
                 if watch.error is not None:
                     raise watch.error
             if not self._unread:
-                await self._news.wait()
+                await self._updated.wait()
         kv, _ = self._unread.popleft()
         item = KeyValue(*kv)
         return Event("put" if item.version else "delete", item, None)
@@ -163,7 +163,7 @@ class QueuePosition:
             self.revision = 0
         return done.succeeded
 
-    async def entry_before(self) -> KeyValue | None:
+    async def predecessor(self) -> KeyValue | None:
         """Returns the key directly ahead of this one, or None if this key is first. Raises
         LeaseLost if this key is gone."""
         view = await self.queue.read()
@@ -207,37 +207,37 @@ class Waiters:
         if not lease:
             granted = await self._link.ask(caller, LeaseGrant(0, LEASE_TTL_S))
             lease = granted.lease
-        place = QueuePosition(LockQueue(LinkBackend(self._link, caller), name), lease)
-        calls = self._calls.setdefault(place.key, _Calls())
+        position = QueuePosition(LockQueue(LinkBackend(self._link, caller), name), lease)
+        calls = self._calls.setdefault(position.key, _Calls())
         calls.count += 1
-        entering = asyncio.ensure_future(place.enter(value))
+        entering = asyncio.ensure_future(position.enter(value))
         try:
             await asyncio.shield(entering)
-            calls.entered = place.revision
-            while (previous := await place.entry_before()) is not None:
+            calls.entered = position.revision
+            while (previous := await position.predecessor()) is not None:
                 calls.has_waited = True
-                await self._wait_for_deletion(place, previous)
+                await self._wait_for_deletion(position, previous)
         except BaseException:
-            leaving = asyncio.ensure_future(self._leave(entering, place, calls))
+            leaving = asyncio.ensure_future(self._leave(entering, position, calls))
             self._leaving.add(leaving)
             leaving.add_done_callback(self._leaving.discard)
             raise
-        calls.won = place.revision
-        self._end(place, calls)
-        return place
+        calls.won = position.revision
+        self._end(position, calls)
+        return position
 
-    async def _wait_for_deletion(self, place: QueuePosition, previous: KeyValue) -> None:
+    async def _wait_for_deletion(self, position: QueuePosition, previous: KeyValue) -> None:
         """Returns when the key `previous` or the caller's own key may have been deleted."""
-        ranges = [(previous.key, b""), (place.key, b"")]
+        ranges = [(previous.key, b""), (position.key, b"")]
         try:
-            async with LinkWatch(self._link, ranges, place.seen_revision + 1) as watch:
-                while place.queue.is_participant((await watch.get()).item):
+            async with LinkWatch(self._link, ranges, position.seen_revision + 1) as watch:
+                while position.queue.is_entry((await watch.get()).item):
                     continue  # only the value has changed
         except errors.Compacted:
             return
 
     async def _leave(
-        self, entering: "asyncio.Future[None]", place: QueuePosition, calls: _Calls
+        self, entering: "asyncio.Future[None]", position: QueuePosition, calls: _Calls
     ) -> None:
         """Deletes the key unless another call uses it. As in etcd, keeps the key if the lease was
         already first in the queue before the calls."""
@@ -245,29 +245,29 @@ class Waiters:
         # After an error there is no entry, or it is deleted with the lease.
         with suppress(ApiError, errors.MetastoreError):
             await entering
-            if place.is_new:
-                calls.entered = place.revision
-            if not has_entered and place.revision != calls.entered:
+            if position.is_new:
+                calls.entered = position.revision
+            if not has_entered and position.revision != calls.entered:
                 # The client had already given up this call when the node found the entry. So the
                 # entry belongs to a later call of the client through another gateway.
-                self._end(place, calls)
+                self._end(position, calls)
                 return
-            if place.mod_revision >= calls.mod_revision:
-                calls.mod_revision = place.mod_revision
-                calls.create_revision = place.revision
-            if place.is_new or await place.entry_before() is not None:
+            if position.mod_revision >= calls.mod_revision:
+                calls.mod_revision = position.mod_revision
+                calls.create_revision = position.revision
+            if position.is_new or await position.predecessor() is not None:
                 calls.has_waited = True
         if calls.count == 1 and calls.has_waited and calls.won != calls.create_revision:
             # A call through another gateway may have changed the entry.
-            is_latest = mod_revision(place.key) == calls.mod_revision
+            is_latest = mod_revision(position.key) == calls.mod_revision
             with suppress(ApiError, errors.MetastoreError):
-                await place.queue.backend.txn(is_latest, [ops.delete(place.key)])
-        self._end(place, calls)
+                await position.queue.backend.txn(is_latest, [ops.delete(position.key)])
+        self._end(position, calls)
 
-    def _end(self, place: QueuePosition, calls: _Calls) -> None:
+    def _end(self, position: QueuePosition, calls: _Calls) -> None:
         calls.count -= 1
         if not calls.count:
-            del self._calls[place.key]
+            del self._calls[position.key]
 
 
 @contextmanager
@@ -298,8 +298,8 @@ class LockService:
         does. If the lease expires during the wait, the call fails immediately, whereas etcd only
         notices at the front of the queue."""
         with _etcd_errors():
-            place = await self._waiters.wait_for_front(caller, request.name, request.lease, b"")
-        return lock.LockResponse(header=self._link.header(place.seen_revision), key=place.key)
+            position = await self._waiters.wait_for_front(caller, request.name, request.lease, b"")
+        return lock.LockResponse(header=self._link.header(position.seen_revision), key=position.key)
 
     async def unlock(self, request: Any, caller: Caller) -> Any:
         """Deletes the key, even if it belongs to another client, as etcd does."""
@@ -326,11 +326,13 @@ class ElectionService:
         whereas etcd would report that the candidate leads."""
         name = request.name
         with _etcd_errors(NOT_LEADER):
-            place = await self._waiters.wait_for_front(caller, name, request.lease, request.value)
+            position = await self._waiters.wait_for_front(
+                caller, name, request.lease, request.value
+            )
         leader = election.LeaderKey(
-            name=name, key=place.key, rev=place.revision, lease=place.lease_id
+            name=name, key=position.key, rev=position.revision, lease=position.lease_id
         )
-        header = self._link.header(place.entered_revision)
+        header = self._link.header(position.entered_revision)
         return election.CampaignResponse(header=header, leader=leader)
 
     async def proclaim(self, request: Any, caller: Caller) -> Any:

@@ -28,7 +28,7 @@ from metastore.transport.protocol.operations import (
 from metastore.transport.protocol.results import GrantOk, KeepAliveOk, Ok
 from metastore.transport.protocol.schema import LEASE_EXISTS
 
-UNANSWERED_MAX = 1024  # keep-alives of one stream; the stream reads no more until some are answered
+PENDING_MAX = 1024  # keep-alives of one stream; the stream reads no more until some are answered
 RENEWALS_TOGETHER_MAX = 1000  # in one request
 # As large as etcd's, so JSON must store them as text.
 CHOSEN_MIN, CHOSEN_MAX = 1 << 53, (1 << 63) - 1
@@ -128,7 +128,7 @@ class _Renewing:
         self._renewals = renewals
         self._caller = caller
         self._has_cluster_token = token_or_none(caller.token) is not None
-        self._room = asyncio.Semaphore(UNANSWERED_MAX)
+        self._capacity = asyncio.Semaphore(PENDING_MAX)
         # None or an error marks the end.
         self._under_way: asyncio.Queue[Any] = asyncio.Queue()
 
@@ -136,7 +136,7 @@ class _Renewing:
         end: BaseException | None = None
         try:
             async for request in requests:
-                await self._room.acquire()
+                await self._capacity.acquire()
                 self._under_way.put_nowait((request.ID, await self._renew(request.ID)))
         except Exception as error:  # the responses end with the same error
             end = error
@@ -166,7 +166,7 @@ class _Renewing:
                 break
             lease, future = renewal
             yield lease, await future
-            self._room.release()
+            self._capacity.release()
         if renewal is not None:
             raise renewal
 

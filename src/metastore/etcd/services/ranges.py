@@ -54,7 +54,7 @@ async def pages(
     key, revision, flags = operation.key, operation.revision, operation.flags
     left = operation.limit if operation.limit > 0 else _UNLIMITED
     page_limit = min(left, first_keys)
-    answered_revision = count = 0
+    first_revision = count = 0
     while True:
         try:
             part = await ask(Range(key, operation.range_end, page_limit, revision, flags))
@@ -63,12 +63,12 @@ async def pages(
                 raise
             page_limit = max(1, page_limit // 8)
             continue
-        if not answered_revision:
-            answered_revision, count = part.revision, part.count
+        if not first_revision:
+            first_revision, count = part.revision, part.count
             flags |= Flag.NO_COUNT  # counting would read the whole range for every page
             revision = revision if revision > 0 else part.revision
         left -= len(part.rows)
-        yield RangeOk(answered_revision, part.rows, part.more, count)
+        yield RangeOk(first_revision, part.rows, part.more, count)
         if not part.more or not left:
             return
         key = part.rows[-1][KEY] + b"\0"  # the smallest key after the last one

@@ -26,9 +26,9 @@ class Follower:
 
     def __init__(self, link: NodeClient, key: bytes = b"k") -> None:
         self.news_count = 0
-        self.watch: FollowedWatch = link.follow_watch(key, b"", 0, 0, self._on_news)
+        self.watch: FollowedWatch = link.follow_watch(key, b"", 0, 0, self._on_update)
 
-    def _on_news(self) -> None:
+    def _on_update(self) -> None:
         self.news_count += 1
 
     @property
@@ -53,14 +53,14 @@ async def test_a_watch_without_a_reply_and_a_refused_watch_have_different_errors
     cluster[1].answers_watches = False
     watch = Follower(link).watch
     await eventually(lambda: bool(frames(cluster, envelope.WatchRequest)))
-    assert (watch.trouble.code, watch.trouble.message) == (
+    assert (watch.stale_reason.code, watch.stale_reason.message) == (
         Status.UNAVAILABLE,
         failures.TIMED_OUT,
     )
     request_id = frames(cluster, envelope.WatchRequest)[0].request_id
     cluster[1].push(envelope.Canceled(request_id, 0, watch_service.TOO_MANY).encode())
-    await eventually(lambda: watch.trouble.code is Status.RESOURCE_EXHAUSTED)
-    assert watch.trouble.message == failures.TOO_MANY_WATCHES
+    await eventually(lambda: watch.stale_reason.code is Status.RESOURCE_EXHAUSTED)
+    assert watch.stale_reason.message == failures.TOO_MANY_WATCHES
 
 
 async def test_a_watch_grants_new_credit_after_half_of_its_buffer_was_read(

@@ -89,7 +89,7 @@ def handler_of(method: Method, metrics: Metrics, running: RunningCalls) -> Page:
             _log.exception("call failed", extra={"method": method.path})
             fault = ApiError(Status.INTERNAL, FAILED)
         counts.end(fault.code, began_s)
-        return await outgoing.refuse(fault, is_answered_once=isinstance(fault, BadRequest))
+        return await outgoing.refuse(fault, is_before_stream=isinstance(fault, BadRequest))
 
     return handle
 

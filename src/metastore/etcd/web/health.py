@@ -14,7 +14,7 @@ from metastore.etcd.calls import ApiError
 from metastore.etcd.limits import CHECK_S
 from metastore.etcd.metrics import Metrics
 from metastore.etcd.node_client import NodeClient
-from metastore.etcd.web.http_server import HEADERS, answer, json_bytes, plain
+from metastore.etcd.web.http_server import HEADERS, json_bytes, json_response, plain
 from metastore.health.statuses import is_on
 from metastore.health.verdict import ALL_ALARMS, why_not_alive, why_unhealthy
 from metastore.metrics.node_metrics import CONTENT_TYPE
@@ -55,7 +55,9 @@ class HealthPages:
 
     async def version(self, request: web.BaseRequest) -> web.StreamResponse:
         version = self._metrics.version
-        response = answer({"etcdserver": version, "etcdcluster": cluster_version_of(version)})
+        response = json_response(
+            {"etcdserver": version, "etcdcluster": cluster_version_of(version)}
+        )
         response.headers[STATUS_HEADER] = self._link.status_address
         return response
 

@@ -11,8 +11,8 @@ from metastore.etcd.metrics import Metrics
 from metastore.etcd.web.http_server import (
     HEADERS,
     JSON,
-    answer,
     json_bytes,
+    json_response,
     last_line_of,
     refusal,
     refusal_line,
@@ -38,7 +38,7 @@ class Outgoing:
     def reply(self, message: Any) -> web.StreamResponse:
         """Returns the only message of a call as a response."""
         self._metrics.sent_bytes += message.ByteSize()
-        return answer(to_json(message))
+        return json_response(to_json(message))
 
     async def send(self, message: Any) -> None:
         """Sends one message of a stream immediately, because the client may wait for the first one
@@ -53,13 +53,13 @@ class Outgoing:
         await stream.write_eof()
         return stream
 
-    async def refuse(self, error: ApiError, *, is_answered_once: bool) -> web.StreamResponse:
+    async def refuse(self, error: ApiError, *, is_before_stream: bool) -> web.StreamResponse:
         """Returns the response for a failed call. `is_before_stream` is true if the request was
         rejected before its stream started."""
         if self._stream is not None:
             await self._stream.write(last_line_of(error))
             return await self.finish()
-        return refusal(error, of_stream=self._is_stream and not is_answered_once)
+        return refusal(error, of_stream=self._is_stream and not is_before_stream)
 
     async def _send_line(self, line: bytes) -> None:
         await (await self._opened_stream()).write(line)
@@ -100,9 +100,9 @@ class WebSocket(Outgoing):
         await self._socket.close()
         return self._socket
 
-    async def refuse(self, error: ApiError, *, is_answered_once: bool) -> web.StreamResponse:
+    async def refuse(self, error: ApiError, *, is_before_stream: bool) -> web.StreamResponse:
         await self._open()
-        await self._send_line(refusal_line(error) if is_answered_once else last_line_of(error))
+        await self._send_line(refusal_line(error) if is_before_stream else last_line_of(error))
         return await self.finish()
 
     @property

@@ -82,7 +82,7 @@ def test_a_paused_node_can_be_stopped_and_exits_without_an_error(cluster: LocalC
     cluster.pause(follower)
     assert cluster.is_paused(follower)
     with pytest.raises(TimeoutError, match=f"node {follower} does not answer"):
-        cluster.status(follower, limit_s=0.1)
+        cluster.status(follower, timeout_s=0.1)
     cluster.stop(follower)
     assert cluster.wait_until_gone(follower) == 0
     assert "node stopped" in cluster.logs(follower, of_this_start=True)

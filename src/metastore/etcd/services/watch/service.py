@@ -36,7 +36,7 @@ from metastore.etcd.services.watch.subscription import (
 from metastore.transport.protocol.auth_ops import Need
 from metastore.transport.protocol.envelope import ReadLevel
 
-ANSWERS_MAX = 1024  # responses to requests that wait for the reader or for the node
+RESPONSES_MAX = 1024  # responses to requests that wait for the reader or for the node
 # Each stream may hold this much, even while all streams together hold too much.
 HELD_BYTES_FREE = 256 << 10
 
@@ -55,7 +55,7 @@ class WatchStream:
         self._watchers: dict[int, Subscription] = {}
         self._next_id = 0
         # Responses, and watchers whose creation must be reported.
-        self._answers: deque[Any] = deque()
+        self._queued: deque[Any] = deque()
         self._pieces: deque[Any] = deque()  # the remaining responses from the last watcher
         # Watchers with news, in the order of their turns.
         self._ready: dict[Subscription, None] = {}
@@ -64,22 +64,24 @@ class WatchStream:
         # The watcher of `_suspended` that was opened again last.
         self._resuming: Subscription | None = None
         self._failure: Exception | None = None
-        self._news = asyncio.Event()
-        self._room = asyncio.Event()
+        self._updated = asyncio.Event()
+        self._capacity = asyncio.Event()
         self._is_reader_waiting = False
         self._held = BufferedBytes(shared.held)
         self._opening_timer: asyncio.TimerHandle | None = None
         self._notice_timer: asyncio.TimerHandle | None = None
         self._reports = ProgressRequests(link)
-        self._progress = StreamProgress(link, self._reports, self._announced, self._answer_progress)
+        self._progress = StreamProgress(
+            link, self._reports, self._announced, self._respond_with_progress
+        )
 
     # Requests
 
-    async def has_room(self) -> None:
+    async def wait_for_capacity(self) -> None:
         """Waits until the stream can accept another request."""
-        while len(self._answers) >= ANSWERS_MAX:
-            self._room.clear()
-            await self._room.wait()
+        while len(self._queued) >= RESPONSES_MAX:
+            self._capacity.clear()
+            await self._capacity.wait()
 
     def create(self, request: Any, denial: str = "") -> None:
         """Handles a WatchCreateRequest. `denial` is the reason if the caller may not watch the
@@ -89,17 +91,17 @@ class WatchStream:
         denial = denial or (EMPTY_RANGE if spec.is_empty else "")
         denial = denial or (DUPLICATE_ID if watch_id in self._watchers else "")
         if denial:
-            self._answer(refusal(self._link, denial))
+            self._respond(refusal(self._link, denial))
             return
         try:
-            watcher = Subscription(self._link, watch_id, spec, self._held, self._on_news)
+            watcher = Subscription(self._link, watch_id, spec, self._held, self._on_update)
         except ApiError as error:
-            self._answer(refusal(self._link, as_reason(error)))
+            self._respond(refusal(self._link, as_reason(error)))
             return
         if not request.watch_id:
             self._next_id = watch_id + 1
         self._watchers[watch_id] = watcher
-        self._answer(watcher)
+        self._respond(watcher)
         if self._opening_timer is None:
             self._opening_timer = self._loop.call_later(self._shared.opening_s_max, self._give_up)
         if spec.wants_notices and self._notice_timer is None:
@@ -111,25 +113,25 @@ class WatchStream:
         if watcher is not None:
             self._end([watcher])
             header = self._link.header(self._link.revision)
-            self._answer(rpc.WatchResponse(header=header, watch_id=watch_id, canceled=True))
+            self._respond(rpc.WatchResponse(header=header, watch_id=watch_id, canceled=True))
 
     def ask_progress(self) -> None:
         """Requests a progress response, which is sent after all earlier responses."""
-        self._answer(self._progress)
+        self._respond(self._progress)
 
     def fail(self, failure: Exception) -> None:
         """Ends the stream with this error, immediately."""
         self._failure = self._failure or failure
-        self._news.set()
+        self._updated.set()
 
     def _free_id(self) -> int:
         while self._next_id in self._watchers:
             self._next_id += 1
         return self._next_id
 
-    def _answer(self, answer: Any) -> None:
-        self._answers.append(answer)
-        self._news.set()
+    def _respond(self, queued: Any) -> None:
+        self._queued.append(queued)
+        self._updated.set()
 
     # Responses
 
@@ -137,7 +139,7 @@ class WatchStream:
         """Yields responses until the stream fails, and then raises the error. An Unavailable error
         of one watch ends the whole stream."""
         while self._failure is None:
-            self._news.clear()
+            self._updated.clear()
             response = self._next_or_none()
             if self._failure is not None:
                 break
@@ -148,7 +150,7 @@ class WatchStream:
                 yield response
             else:
                 self._is_reader_waiting = True
-                await self._news.wait()
+                await self._updated.wait()
                 self._is_reader_waiting = False
         raise self._failure
 
@@ -158,25 +160,25 @@ class WatchStream:
                 self._resume()
             if self._pieces:
                 return self._pieces.popleft()
-            answer = self._next_answer_or_none()
-            if answer is not None or not self._ready:
-                return answer
+            queued = self._next_queued_or_none()
+            if queued is not None or not self._ready:
+                return queued
             watcher = next(iter(self._ready))
             del self._ready[watcher]
             self._take(watcher)
         return None
 
-    def _next_answer_or_none(self) -> Any | None:
-        while self._answers:
-            answer = self._answers[0]
-            if isinstance(answer, Subscription) and not answer.is_settled:
+    def _next_queued_or_none(self) -> Any | None:
+        while self._queued:
+            queued = self._queued[0]
+            if isinstance(queued, Subscription) and not queued.is_settled:
                 return None
-            self._answers.popleft()
-            self._room.set()
-            if isinstance(answer, Subscription):
-                return self._announcement(answer)
-            if answer is not self._progress:
-                return answer
+            self._queued.popleft()
+            self._capacity.set()
+            if isinstance(queued, Subscription):
+                return self._announcement(queued)
+            if queued is not self._progress:
+                return queued
             self._progress.ask()
         return self._pieces.popleft() if self._pieces else None
 
@@ -187,7 +189,7 @@ class WatchStream:
         if watcher.refusal:
             return refusal(self._link, watcher.refusal)
         watcher.is_announced = True
-        if watcher.has_news:
+        if watcher.has_updates:
             self._ready[watcher] = None
         header = self._link.header(watcher.created_revision or self._link.revision)
         return rpc.WatchResponse(header=header, watch_id=watcher.watch_id, created=True)
@@ -202,7 +204,7 @@ class WatchStream:
         self._progress.on_moved(watcher, is_report)
         if watcher.error is not None:
             self._end_with_error(watcher, watcher.error)
-        elif watcher.has_news:
+        elif watcher.has_updates:
             self._ready[watcher] = None  # behind the other watchers
 
     def _end_with_error(self, watcher: Subscription, error: ApiError) -> None:
@@ -218,18 +220,18 @@ class WatchStream:
         self._pieces.append(last)
         self._end([watcher])
 
-    def _answer_progress(self, revision: int, count: int) -> None:
-        answer = rpc.WatchResponse(header=self._link.header(revision), watch_id=INVALID_WATCH_ID)
-        self._pieces.extend([answer] * count)
-        self._news.set()
+    def _respond_with_progress(self, revision: int, count: int) -> None:
+        queued = rpc.WatchResponse(header=self._link.header(revision), watch_id=INVALID_WATCH_ID)
+        self._pieces.extend([queued] * count)
+        self._updated.set()
 
     # Watchers
 
     def _announced(self) -> Iterable[Subscription]:
         return (w for w in self._watchers.values() if w.is_announced and not w.has_ended)
 
-    def _on_news(self, watcher: Subscription) -> None:
-        if watcher.is_announced and watcher.has_news:
+    def _on_update(self, watcher: Subscription) -> None:
+        if watcher.is_announced and watcher.has_updates:
             self._ready[watcher] = None
         elif watcher is self._resuming:
             # A node has accepted the reopened watch. Perhaps the watch has missed no events. Then
@@ -239,7 +241,7 @@ class WatchStream:
         if is_slow and self._shared.held.bytes > self._shared.held_bytes_max:
             self._suspend(watcher)
         self._is_reader_waiting = False  # the reader will continue now
-        self._news.set()
+        self._updated.set()
 
     def _suspend(self, watcher: Subscription) -> None:
         """Closes the watch on the node to save memory. The watcher keeps its position. The watch is
@@ -252,7 +254,7 @@ class WatchStream:
         if watch is not None:
             self._link.close_watches([watch])
         self._reports.on_report(watcher)
-        if not watcher.has_news:
+        if not watcher.has_updates:
             self._ready.pop(watcher, None)
         if self._resuming is watcher:
             self._resuming = None
@@ -260,7 +262,7 @@ class WatchStream:
 
     def _resume(self) -> None:
         """Opens one closed watcher again. Only one at a time, because its events need memory."""
-        closed = (w for w in self._suspended if w not in self._ready and not w.has_news)
+        closed = (w for w in self._suspended if w not in self._ready and not w.has_updates)
         watcher = next(closed, None)
         if watcher is None:
             return
@@ -289,7 +291,7 @@ class WatchStream:
         """Refuses watches that no node has accepted in time."""
         self._opening_timer = None
         limit = self._loop.time() - self._shared.opening_s_max
-        for watcher in [answer for answer in self._answers if isinstance(answer, Subscription)]:
+        for watcher in [queued for queued in self._queued if isinstance(queued, Subscription)]:
             watch = watcher.node_watch
             if watch is None or watcher.is_settled:
                 continue
@@ -297,11 +299,11 @@ class WatchStream:
                 self._opening_timer = self._loop.call_later(watcher.asked_at - limit, self._give_up)
                 break
             try:
-                self._refuse(watcher, watch.trouble)
+                self._refuse(watcher, watch.stale_reason)
             except ApiError as error:
                 self.fail(error)
                 break
-        self._news.set()
+        self._updated.set()
 
     def _refuse(self, watcher: Subscription, error: ApiError) -> None:
         watcher.refusal = as_reason(error)
@@ -384,7 +386,7 @@ class WatchStreamService:
         try:
             while True:
                 request = await requested.get()
-                await stream.has_room()
+                await stream.wait_for_capacity()
                 if request.kind == "create_request":
                     stream.create(request.body, await request.denial(caller))
                 elif request.kind == "cancel_request":

@@ -106,7 +106,7 @@ class Subscription:
         watch_id: int,
         spec: WatchSpec,
         held: BufferedBytes,
-        on_news: Callable[["Subscription"], None],
+        on_update: Callable[["Subscription"], None],
     ) -> None:
         self.watch_id = watch_id
         self.spec = spec
@@ -125,7 +125,7 @@ class Subscription:
         self._sizes: deque[int] = deque()  # of the waiting batches, in bytes
         # The first batch of a closed watch on the node; taken before all others.
         self._kept_batch: EventBatch | None = None
-        self._report_news = on_news
+        self._report_update = on_update
         self.node_watch: FollowedWatch | None = None
         self._compacted: WatchCompacted | None = None
         # The own node may not have applied a compaction that this gateway has already confirmed.
@@ -140,7 +140,7 @@ class Subscription:
         """Opens a watch on the node at the current position. Raises ApiError."""
         spec = self.spec
         self.node_watch = self._link.follow_watch(
-            spec.key, spec.range_end, self.next_revision, spec.flags, self._on_news
+            spec.key, spec.range_end, self.next_revision, spec.flags, self._on_update
         )
 
     @property
@@ -153,7 +153,7 @@ class Subscription:
         return sum(self._sizes)
 
     @property
-    def has_news(self) -> bool:
+    def has_updates(self) -> bool:
         watch = self.node_watch
         has_more = watch is not None and bool(watch.waiting)
         return has_more or self.error is not None or self._kept_batch is not None
@@ -198,7 +198,7 @@ class Subscription:
         self._held.add(-self._sizes.popleft())
         revision = max(batch.revision, self.created_revision)
         self.next_revision = max(self.next_revision, batch.revision + 1)
-        events = self._news_of(batch.events)
+        events = self._unsent_of(batch.events)
         if events:
             self.is_quiet, self.sent_revision = False, batch.revision
             if len(events) > ENCODED_AT_ONCE:
@@ -226,7 +226,7 @@ class Subscription:
             return watch.take()
         return kept
 
-    def _news_of(self, events: Sequence[WatchEvent]) -> Sequence[WatchEvent]:
+    def _unsent_of(self, events: Sequence[WatchEvent]) -> Sequence[WatchEvent]:
         # If the node is behind, a watch without a start revision gets events that its client may
         # have seen already.
         created_revision = self.created_revision
@@ -262,7 +262,7 @@ class Subscription:
         self._link.fill_header(response.header, revision)
         return response
 
-    def _on_news(self) -> None:
+    def _on_update(self) -> None:
         watch = self.node_watch
         if watch is None:
             return  # called while the watch is being opened
@@ -276,7 +276,7 @@ class Subscription:
             size = messages.events_bytes(batch.events)
             self._sizes.append(size)
             self._held.add(size)
-        self._report_news(self)
+        self._report_update(self)
 
 
 class ProgressRequests:
@@ -331,12 +331,12 @@ class StreamProgress:
         link: NodeClient,
         reports: ProgressRequests,
         announced: Callable[[], Iterable[Subscription]],
-        answer: Callable[[int, int], None],
+        respond: Callable[[int, int], None],
     ) -> None:
         self._link = link
         self._reports = reports
         self._announced = announced
-        self._answer = answer
+        self._respond = respond
         self._next_round_count = 0  # requests for the next round
         self._round_count = 0  # requests of the current round; 0: no round is running
         self._revision = 0  # the revision that all watchers must reach
@@ -391,7 +391,7 @@ class StreamProgress:
         lowest = max((max(w.first_revision - 1, w.sent_revision) for w in watchers), default=0)
         existing = (max(w.created_revision, w.sent_revision) for w in watchers)
         if lowest <= self._revision:
-            self._answer(self._revision, self._round_count)
+            self._respond(self._revision, self._round_count)
         elif lowest <= max(self._link.revision, *existing):
             self._wait_for(lowest)  # a watch was created, or has sent events, during the round
             return

@@ -316,14 +316,14 @@ def test_a_shutdown_finishes_open_streams_and_ignores_new_ones() -> None:
 def test_a_flood_of_useless_frames_must_wait(frame: bytes) -> None:
     connection = greeted()
     connection.receive(OPEN + frame * (CONTROL_FRAMES_PER_S - 10))
-    assert connection.pause_s_or_none is None
+    assert connection.throttle_s_or_none is None
     request = encode_frame(FrameType.HEADERS, END_HEADERS, 3, BLOCK)
     assert opened(connection.receive(frame * 20 + request)) == []
     connection._clock.now = 0.75  # type: ignore[attr-defined]
-    assert (connection.receive(b""), connection.pause_s_or_none) == ([], 0.25)
+    assert (connection.receive(b""), connection.throttle_s_or_none) == ([], 0.25)
     connection._clock.now = 1.0  # type: ignore[attr-defined]
     assert opened(connection.receive(b"")) == [3]
-    assert connection.pause_s_or_none is None
+    assert connection.throttle_s_or_none is None
 
 
 def test_pings_below_the_rate_limit_do_not_wait() -> None:
@@ -332,7 +332,7 @@ def test_pings_below_the_rate_limit_do_not_wait() -> None:
     for second in range(5):
         connection._clock.now = 2.0 * second  # type: ignore[attr-defined]
         assert connection.receive(ping * (CONTROL_FRAMES_PER_S // 2)) == []
-        assert connection.pause_s_or_none is None
+        assert connection.throttle_s_or_none is None
 
 
 def test_rapid_resets_are_only_slowed_down() -> None:
@@ -345,7 +345,7 @@ def test_rapid_resets_are_only_slowed_down() -> None:
             for i in ids
         )
     )
-    assert connection.pause_s_or_none == 1.0
+    assert connection.throttle_s_or_none == 1.0
     connection._clock.now = 1.0  # type: ignore[attr-defined]
     assert opened([*events, *connection.receive(b"")]) == list(ids)
 

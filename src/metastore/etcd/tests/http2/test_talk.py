@@ -42,7 +42,7 @@ def test_a_client_sends_a_long_request_only_as_the_server_extends_the_window() -
         size = min(talk.client.local_flow_control_window(stream_id), 16_384, len(data) - sent)
         if not size:
             assert len(talk.received(stream_id)) == sent
-            talk.server.make_room(stream_id, 100_000)
+            talk.server.widen_window(stream_id, 100_000)
             talk.carry()
             continue
         talk.client.send_data(stream_id, data[sent : sent + size])

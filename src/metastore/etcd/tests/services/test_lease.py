@@ -102,7 +102,7 @@ async def test_an_error_in_the_request_stream_is_raised_after_the_pending_replie
 async def test_a_stream_reads_only_a_limited_number_of_unanswered_keep_alives(
     link: EngineLink, service: LeaseService, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(lease_module, "UNANSWERED_MAX", 5)
+    monkeypatch.setattr(lease_module, "PENDING_MAX", 5)
     read_count = 0
 
     async def requests() -> AsyncIterator[Any]:

@@ -25,14 +25,14 @@ class LinkedWatch:
     """Replaces FollowedWatch."""
 
     def __init__(
-        self, key: bytes, range_end: bytes, start: int, flags: int, on_news: Callable[[], None]
+        self, key: bytes, range_end: bytes, start: int, flags: int, on_update: Callable[[], None]
     ) -> None:
         self.key, self.range_end, self.start, self.flags = key, range_end, start, flags
         self.waiting: deque[EventBatch] = deque()
         self.is_accepted = self.is_closed = False
         self.accepted_revision = 0
-        self.trouble: ApiError | None = None
-        self._on_news = on_news
+        self.stale_reason: ApiError | None = None
+        self._on_update = on_update
         self._error: ApiError | None = None
 
     @property
@@ -64,7 +64,7 @@ class LinkedWatch:
 
     def _notify(self) -> None:
         if not self.is_closed:
-            self._on_news()
+            self._on_update()
 
 
 class WatchLink:
@@ -82,7 +82,7 @@ class WatchLink:
         self.reports_asked: list[list[LinkedWatch]] = []
         self.checks_count = 0
         self.follow_error: ApiError | None = None
-        self.trouble = ApiError(Status.UNAVAILABLE, TIMED_OUT)  # if no node accepts a watch
+        self.stale_reason = ApiError(Status.UNAVAILABLE, TIMED_OUT)  # if no node accepts a watch
 
     def header(self, revision: int = 0) -> Any:
         return rpc.ResponseHeader(member_id=7, revision=revision)
@@ -94,7 +94,7 @@ class WatchLink:
         if self.follow_error is not None:
             raise self.follow_error
         self.watches.append(LinkedWatch(*arguments))
-        self.watches[-1].trouble = self.trouble
+        self.watches[-1].stale_reason = self.stale_reason
         return self.watches[-1]
 
     def ask_progress(self, watches: Iterable[LinkedWatch]) -> None:

@@ -163,7 +163,7 @@ async def test_a_watch_above_the_limit_of_the_nodes_is_refused_without_ending_th
     reader: Reader,
 ) -> None:
     reader.resources.opening_s_max = 0.005
-    reader.link.trouble = ApiError(Status.RESOURCE_EXHAUSTED, "too many")
+    reader.link.stale_reason = ApiError(Status.RESOURCE_EXHAUSTED, "too many")
     reader.create(watch_id=7)
     refused = await reader.next()
     assert (refused.watch_id, refused.created, refused.canceled) == (-1, True, True)
@@ -274,7 +274,7 @@ async def test_a_stream_stops_reading_requests_while_its_client_reads_no_respons
     reader: Reader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise a client that sends requests but reads no responses could fill the memory."""
-    monkeypatch.setattr(service, "ANSWERS_MAX", 3)
+    monkeypatch.setattr(service, "RESPONSES_MAX", 3)
     monkeypatch.setattr(service, "REQUESTS_MAX", 2)
     await reader.created()
     for _ in range(20):

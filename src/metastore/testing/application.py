@@ -19,7 +19,7 @@ CLOSE_S = 5.0  # for a run of a job that ignores the end of its test
 AnyClient = Client | aio.Client
 
 
-class Program:
+class Application:
     """Tracks the application's clients. A client is closed with its test, unless it predates the
     test or was opened at import time."""
 
