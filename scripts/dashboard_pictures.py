@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Kills the leader of a real cluster, and saves pictures of the dashboard. Needs Chromium.
+"""Kills the leader of a real cluster, and takes screenshots of the dashboard. Requires Chromium.
 
-python3 scripts/dashboard_pictures.py               writes the pictures of docs/operations
-python3 scripts/dashboard_pictures.py --all DIR     writes every screen at two widths, for a review
+python3 scripts/dashboard_pictures.py               updates the screenshots in docs/operations
+python3 scripts/dashboard_pictures.py --all DIR     saves every screen at two widths, for review
 """
 
 import argparse
@@ -50,14 +50,16 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--all", type=Path, metavar="DIR", help="the folder for all screens")
+    parser.add_argument("--all", type=Path, metavar="DIR", help="save all screens in this folder")
     folder = parser.parse_args().all
     environment.enter(extras=("dev",))
     from integration.support.browser import CHROMIUM, running_browser
     from metastore.testing import LocalCluster
 
     if CHROMIUM is None:
-        parser.error("there is no Chromium; install it, for example with `apt install chromium`")
+        parser.error(
+            "Chromium is not installed; install it, for example with `apt install chromium`"
+        )
     cluster = LocalCluster(etcd=True, settings={"cluster_name": "shop-production", **TIMEOUTS})
     with cluster, running_browser() as browser, contextlib.ExitStack() as stack:
         pages = {

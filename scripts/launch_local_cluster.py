@@ -6,8 +6,8 @@
     python3 scripts/launch_local_cluster.py --stop [--data-dir DIR]
     python3 scripts/launch_local_cluster.py --start NODE_ID [--data-dir DIR]
 
-Needs only Python 3.11 with venv. The script creates the environment .venv, and then runs the
-command `metastore local` with the same options. `.venv/bin/metastore local --help` explains them.
+Requires only Python 3.11 with venv. The script creates the .venv environment, and then runs
+`metastore local` with the same options. See `.venv/bin/metastore local --help` for details.
 """
 
 import sys

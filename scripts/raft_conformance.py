@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Runs datadriven Raft files against the core: raft_conformance.py FILE_OR_FOLDER...
 
-Each file is an interaction, quorum or confchange file. Its commands determine the kind. The script
-prints the first difference of each failed file and ends with `N passed, N failed`. Exit code 0: all
-files passed; 1: a file failed or could not be read; 2: wrong arguments.
+Each file is an interaction, quorum or confchange test, as determined by its commands. The script
+prints the first difference in each failing file, followed by `N passed, N failed`. Exit codes: 0
+all files passed; 1 a file failed or could not be read; 2 usage error.
 """
 
 import argparse

@@ -6,9 +6,9 @@
     python3 scripts/run_tests.py --all     everything that CI runs; about 15 minutes
     python3 scripts/run_tests.py --long    also the long tests, coverage, mutations and 2,000 seeds
 
-The times are for two processors. Further arguments go to pytest. Without a tier, they select from
-all tests and skip the other checks. Requires only Python 3.11 with venv. The exit code is 0 if
-every step passed.
+The times are for two CPUs. Any other arguments are passed to pytest; without a tier option, they
+select from all tests, and the other checks are skipped. Requires only Python 3.11 with venv. The
+exit code is 0 if every step passed.
 """
 
 import argparse
@@ -23,9 +23,13 @@ def main() -> int:
         allow_abbrev=False,
     )
     tier = parser.add_mutually_exclusive_group()
-    tier.add_argument("--all", action="store_true", help="the default and the extended tests")
-    tier.add_argument("--extended", action="store_true", help="only what --all adds to the default")
-    tier.add_argument("--long", action="store_true", help="all tests, all mutations, 2,000 seeds")
+    tier.add_argument("--all", action="store_true", help="run the default and extended tiers")
+    tier.add_argument(
+        "--extended", action="store_true", help="run only what --all adds to the default tier"
+    )
+    tier.add_argument(
+        "--long", action="store_true", help="run all tests, all mutations and 2,000 simulator seeds"
+    )
     options, arguments = parser.parse_known_args()
     is_default = not (options.all or options.extended or options.long or arguments)
     environment.enter(extras=("test" if is_default else "dev",))

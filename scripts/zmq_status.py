@@ -4,11 +4,11 @@
     python3 scripts/zmq_status.py HOST[:PORT] [ADDRESS ...] [--json] [--watch]
                                   [--secret-file PATH]
 
-An address names a node, as in `--members`. Its status socket is at PORT + 2.
+Each address is a node's address, as in `--members`. The node's status socket is at PORT + 2.
 
-A cluster with a secret needs the secret file, or a token in METASTORE_URL.
-The verdict is that of `metastore status` for these nodes. Exit code 1: an operator must act, for
-example because a node did not reply within two seconds; 2: wrong arguments.
+If the cluster has a secret, pass the secret file or set METASTORE_URL to a token URL. The verdict
+is the same as `metastore status` would give for these nodes. Exit codes: 0 healthy; 1 something
+needs attention, such as a node that did not reply within two seconds; 2 usage error.
 """
 
 import argparse
@@ -28,15 +28,15 @@ WATCH_SECONDS = 1.0
 def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description="Show the RaftStatus of nodes.")
     parser.add_argument("addresses", nargs="+", metavar="ADDRESS", help="HOST or HOST:PORT")
-    parser.add_argument("--json", action="store_true", help="one JSON object per node and line")
+    parser.add_argument("--json", action="store_true", help="print one line of JSON per node")
     parser.add_argument("--watch", action="store_true", help="repeat every second, until Ctrl-C")
     parser.add_argument(
-        "--full", action="store_true", help="the whole status of each node (with --json)"
+        "--full", action="store_true", help="print each node's full status (with --json)"
     )
     parser.add_argument(
         "--secret-file",
         metavar="PATH",
-        help="the secret of the cluster [default: the token in METASTORE_URL, or "
+        help="the cluster's secret file [default: the token in METASTORE_URL, or "
         "METASTORE_SECRET_FILE]",
     )
     options = parser.parse_args()

@@ -1,7 +1,7 @@
-"""`metastore lock` runs a command while a lock is held, and `elect` takes part in an election.
+"""`metastore lock` runs a command while holding a lock, and `elect` takes part in an election.
 
-metastore/client/recipes/lock.py describes what a lock cannot guarantee. Therefore the command
-receives the fencing token, and the resources that it changes should check the token.
+metastore/client/recipes/lock.py describes what a lock cannot guarantee. That is why the command
+receives the fencing token, which the resources that it changes should check.
 """
 
 import os
@@ -50,18 +50,18 @@ ttl_option = click.option(
     default=TTL_S,
     show_default=True,
     metavar="SECONDS",
-    help="Time until another client can get the lock after a crash of this process.",
+    help="How long after a crash of this process another client can acquire the lock.",
 )
 namespace_option = click.option(
     "--namespace",
     metavar="PREFIX",
     default="",
-    help="The namespace of NAME, such as shop/, if your programs use one.",
+    help="The namespace of NAME, such as shop/, if your application uses one.",
 )
 etcd_option = click.option(
     "--etcd-compatible",
     is_flag=True,
-    help="Keep the keys below NAME/, where etcd clients look for them.",
+    help="Store the keys under NAME/, where etcd clients expect them.",
 )
 
 
@@ -74,7 +74,7 @@ etcd_option = click.option(
     "wait_s",
     type=click.FloatRange(min=0),
     metavar="SECONDS",
-    help="Exit with 75 if the lock is not free within this time.  [default: no limit]",
+    help="Exit with 75 if the lock cannot be acquired within this time.  [default: no limit]",
 )
 @namespace_option
 @etcd_option
@@ -90,15 +90,16 @@ def lock(
     etcd_compatible: bool,
     output: str,
 ) -> None:
-    """Run COMMAND while the lock NAME is held, and exit with its code. Write -- before COMMAND.
+    """Run COMMAND while holding the lock NAME, and exit with its exit code. Put -- before COMMAND.
 
     \b
     metastore lock --wait 60 nightly -- ./backup.sh
 
-    COMMAND finds METASTORE_LOCK_KEY and METASTORE_FENCING_TOKEN in its environment. If the lock
-    cannot be renewed, COMMAND receives SIGTERM a quarter of the TTL before the lock is lost, and
-    SIGKILL when it is lost. The exit code is then 75. COMMAND is also stopped if this process is
-    killed. Without a COMMAND, the lock is held until Ctrl-C; its key and token are printed.
+    COMMAND gets METASTORE_LOCK_KEY and METASTORE_FENCING_TOKEN in its environment. If the lock
+    cannot be renewed, COMMAND receives SIGTERM a quarter of the TTL before the lock expires, and
+    SIGKILL when it does; the exit code is then 75. COMMAND is also stopped if this process is
+    killed. Without a COMMAND, the lock's key and token are printed, and the lock is held until you
+    press Ctrl-C.
 
     If the lease is revoked, COMMAND receives SIGTERM immediately and SIGKILL 5 seconds later. These
     signals also reach its descendants, except for daemons that have detached, so run servers in the
@@ -207,7 +208,7 @@ def _passing_on_signals() -> "Iterator[_Relay]":
 def _stop(process: "subprocess.Popen[bytes]", remaining_s: float) -> None:
     """Stops the command. `remaining_s` is the time in seconds until another client may get the
     lock. If it is 0.0, another client may already have the lock."""
-    state = "cannot be renewed" if remaining_s else "is lost"
+    state = "cannot be renewed" if remaining_s else "was lost"
     warn(f"the lock {state}; stopping the command")
     stop_tree(tree_of(process.pid), remaining_s or STOP_S_MAX)
     process.wait()
@@ -216,7 +217,11 @@ def _stop(process: "subprocess.Popen[bytes]", remaining_s: float) -> None:
 @click.command()
 @click.argument("name")
 @click.argument("value", required=False)
-@click.option("--listen", is_flag=True, help="Print the key and the value of every new leader.")
+@click.option(
+    "--listen",
+    is_flag=True,
+    help="Observe the election: print the key and value of each new leader.",
+)
 @ttl_option
 @namespace_option
 @etcd_option
@@ -232,17 +237,18 @@ def elect(
     etcd_compatible: bool,
     output: str,
 ) -> None:
-    """Become a candidate in the election NAME with VALUE. Once elected, print the key and the
-    fencing token, and lead until Ctrl-C.
+    """Campaign in the election NAME with the value VALUE.
+
+    Once elected, print the key and the fencing token, and remain the leader until you press Ctrl-C.
 
     \b
     metastore elect scheduler host-a
     metastore elect --listen scheduler
 
-    Exits with 1 if the leadership is lost.
+    Exits with 1 if leadership is lost.
     """
     if (value is None) != listen:
-        raise click.UsageError("give the VALUE of a candidate, or --listen", ctx)
+        raise click.UsageError("specify a VALUE to campaign with, or --listen", ctx)
     with interrupted_by_sigterm(), open_client(ctx) as client:
         election = client.namespace(os.fsencode(namespace)).election(
             _name_of(name),

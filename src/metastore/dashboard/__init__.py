@@ -1,12 +1,12 @@
-"""The dashboard: a page that shows the cluster and its keys in a browser.
+"""The dashboard: a web page that shows the cluster, its jobs, locks and keys.
 
-page_server  serves the files of the page, and answers its requests about the cluster
+page_server  serves the page's files and its API
 overview     collects the state of all nodes, once for all open pages
-history      joins the records that the nodes keep about the last hour
-contents     reads folders, and reads and changes keys, as the user
-activity     reads jobs, queues, locks and leases as the user
+time_series  merges the nodes' measurements of the last hour
+contents     lists folders, and reads and changes keys, as the signed-in user
+activity     reads jobs, queues, locks and leases, as the signed-in user
 standalone   serves the page without a gateway, for `metastore dashboard`
 page/        HTML, CSS and JavaScript; main.js lists the modules
 
-The page sends all requests to page_server, except the login. The package needs no extra.
+The page sends all requests except the login to page_server. The package needs no extras.
 """

@@ -1,8 +1,8 @@
-"""The jobs, queues, locks and leases of programs, for the page.
+"""The jobs, queues, locks and leases of applications, prepared for the page.
 
-client/activity/ reads them. This module selects the rows, and converts them for JSON. Each list
-becomes its `count` and its first `rows`. Times become ages in seconds, so the clock of the browser
-can differ.
+client/activity/ reads them; this module selects the rows and converts them to JSON values. Each
+list becomes its `count` and its first `rows`. Times become ages in seconds, so the browser's clock
+does not have to be accurate.
 """
 
 import asyncio
@@ -36,7 +36,7 @@ Row = TypeVar("Row", JobInfo, QueueInfo)
 
 
 class NamespaceSearches:
-    """The recent results of the search for namespaces, which reads many keys in a large store."""
+    """Caches namespace searches, which read many keys in a large store."""
 
     def __init__(self) -> None:
         self._found: dict[tuple[str, str, bytes], tuple[Namespaces, float]] = {}  # with their end

@@ -1,7 +1,7 @@
-"""The contents of the store for the page: a folder, one key, and the change of a key.
+"""The store's contents for the page: lists a folder, and reads or changes a key.
 
-Keys and values are in base64. Ids and revisions are strings, because JavaScript rounds integers
-above 2^53.
+Keys and values are base64-encoded. IDs and revisions are strings, because JavaScript rounds
+integers above 2^53.
 """
 
 import asyncio
@@ -63,8 +63,8 @@ class UserCalls:
         self.is_current = True  # whether the reads see all writes from before the request
 
     async def allow_local_reads(self) -> None:
-        """Checks that the caller is a user. A page needs many reads, also while there is no leader.
-        So the own node serves them, unless it is behind the leader."""
+        """Checks that the caller is a user, and lets the local node serve the reads unless it is
+        behind the leader. A page needs many reads, even while there is no leader."""
         newest = None
         try:
             async with asyncio.timeout(LEADER_S):
@@ -160,8 +160,8 @@ async def _rows(reads: UserCalls, rows: Sequence[KeyValue | bytes]) -> list[dict
 
 
 async def read_key(reads: UserCalls, key: bytes, revision: int) -> dict[str, Any]:
-    """Returns a key as it was at a revision, of which 0 is the newest. `item` is None if the key
-    did not exist."""
+    """Returns a key as of a revision, where 0 means the latest. `item` is None if the key did not
+    exist."""
     found = await reads.range(key, b"", revision=revision)
     return {"item": _item(found[0]) if found else None, "may_write": await reads.may_write(key)}
 
@@ -170,7 +170,7 @@ async def change_key(
     calls: UserCalls, key: bytes, revision: int, value: bytes | None
 ) -> dict[str, Any]:
     """Writes a key, or deletes it if `value` is None, but only if it still has this revision. The
-    revision of a missing key is 0. If nothing was changed, `item` is the present one, or None."""
+    revision of a missing key is 0. If nothing was changed, `item` is the current item, or None."""
     # Without its lease, the key of a lock or a worker would stay after its process has ended.
     change = ops.delete(key) if value is None else ops.put(key, value, ignore_lease=revision > 0)
     attempt = ops.txn(mod_revision(key) == revision, [change], [ops.get(key)])

@@ -1,7 +1,8 @@
-"""Joins the records that the nodes keep about the last hour (metrics/time_series.py).
+"""Merges the nodes' time series of the last hour (metrics/time_series.py).
 
-The result contains ages in seconds instead of times, so the clock of the browser can differ. A node
-that restarts loses its records. Those of the other nodes still show what happened to it.
+The result contains ages in seconds instead of times, so the browser's clock does not have to be
+accurate. A node loses its records when it restarts, but the other nodes' records still show what
+happened to it.
 """
 
 from bisect import bisect_right

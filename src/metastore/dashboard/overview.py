@@ -1,6 +1,6 @@
 """Collects the state of all nodes for the page, once for all open pages.
 
-The status sockets of the nodes reply even without a leader. Nothing is read unless a page asks.
+The nodes' status sockets reply even without a leader. Nothing is read unless a page requests it.
 """
 
 import asyncio
@@ -42,8 +42,8 @@ class Overview:
     """The latest overview, for one event loop."""
 
     def __init__(self, link: NodeClient, *, is_open: bool = False) -> None:
-        """`is_open` means that this gateway serves anonymous callers in spite of a secret. A node
-        reports that only for a gateway that it has started."""
+        """`is_open` means that this gateway allows anonymous callers despite a secret. A node
+        reports that only for a gateway that it started itself."""
         self._is_open = is_open
         self._link = link
         self._addresses: dict[int, str] = {}  # status addresses by node id

@@ -1,7 +1,7 @@
-"""Serves the files of the page, and answers its requests about the cluster.
+"""Serves the page's files and its API.
 
-The page sends all requests for data with POST. A browser adds the origin of the page to such
-requests, and web/browsers.py checks it.
+The page uses POST for all data requests. Browsers add the page's origin to such requests, and
+web/browsers.py checks it.
 """
 
 import asyncio
@@ -100,8 +100,8 @@ class PageFiles:
     def response(
         self, name: str, request: web.BaseRequest, gateways: Iterable[str]
     ) -> web.Response | None:
-        """Returns the file, or None if there is no such file. `gateways` are the URLs that the
-        page may use beside the one that serves it."""
+        """Returns the file, or None if there is no such file. `gateways` are the URLs that the page
+        may use in addition to the one that serves it."""
         file = self._files.get(name or INDEX)
         if file is None:
             return None
@@ -212,7 +212,7 @@ class PageServer:
         return {}
 
     async def _act_on_queue(self, caller: Caller, body: Any) -> dict[str, Any]:
-        """Requeues or discards the dead letter `id`. Without an id, it affects all of them."""
+        """Requeues or discards the dead letter `id`, or all dead letters if there is no `id`."""
         queue = _bytes_in(body, "namespace"), _bytes_in(body, "name")
         is_requeued = _choice_in(body, "action", ("requeue", "discard")) == "requeue"
         ids = [_number_in(body, "id", end=MESSAGE_ID_END)] if "id" in body else None
@@ -249,10 +249,11 @@ class PageServer:
         return {"leader_id": str(result.leader_id)}
 
     async def _check_user(self, caller: Caller) -> None:
-        """Raises ApiError if the caller must be a user, and is none.
+        """Raises ApiError if authentication is required and the caller is not a user.
 
-        The own node answers, so the page also works without a leader. A node that is behind may
-        still answer by the users of a moment ago."""
+        The local node decides, so the page also works without a leader. A lagging node may use
+        slightly outdated users.
+        """
         if self._link.access is not None:
             await self._link.ask(caller, ANY_USER, level=ReadLevel.LOCAL)
 
@@ -266,7 +267,8 @@ class PageServer:
         return True
 
     async def _check_admin(self, caller: Caller) -> None:
-        """Raises ApiError if the caller is no administrator. Only administrators may list users."""
+        """Raises ApiError if the caller is not an administrator. Only administrators may list
+        users."""
         await self._link.ask(caller, ListUsers())
 
 
@@ -274,13 +276,17 @@ def _bytes_in(body: Any, name: str) -> bytes:
     try:
         return b64decode(body.get(name, ""), validate=True)
     except (AttributeError, TypeError, ValueError):
-        raise ApiError(Status.INVALID_ARGUMENT, f"metastore: {name} must be in base64") from None
+        raise ApiError(
+            Status.INVALID_ARGUMENT, f"metastore: {name} must be base64-encoded"
+        ) from None
 
 
 def _number_in(body: Any, name: str, default: str = "", *, end: int = 1 << 64) -> int:
     text = body.get(name, default) if isinstance(body, dict) else None
     if not (isinstance(text, str) and re.fullmatch("[0-9]{1,20}", text) and int(text) < end):
-        raise ApiError(Status.INVALID_ARGUMENT, f"metastore: {name} must be a number in quotes")
+        raise ApiError(
+            Status.INVALID_ARGUMENT, f"metastore: {name} must be an integer encoded as a string"
+        )
     return int(text)
 
 
@@ -299,5 +305,5 @@ async def _read_json(request: web.BaseRequest, bytes_max: int) -> Any:
     except web.HTTPRequestEntityTooLarge:
         text = f"metastore: the body exceeds {bytes_max} bytes"
     except (ValueError, RecursionError, TimeoutError, web.RequestPayloadError):
-        text = "metastore: the body must be complete JSON"
+        text = "metastore: the body is not valid JSON"
     raise ApiError(Status.INVALID_ARGUMENT, text)

@@ -1,7 +1,7 @@
 """Serves the page without a gateway, for `metastore dashboard`.
 
-The page has the permissions of the client that started the command. So every request for data needs
-the secret that is part of the printed address. Other users of the machine do not have it.
+The page has the permissions of the client that started the command. Every data request therefore
+needs the secret in the printed URL, which other users of the machine do not have.
 """
 
 import hmac
@@ -20,7 +20,7 @@ from metastore.etcd.node_client import NodeClient
 from metastore.etcd.web.browsers import BrowserRules
 from metastore.etcd.web.http_server import caller_of, http_server, refusal
 
-NO_SECRET = "metastore: open the complete address that `metastore dashboard` has printed"
+NO_SECRET = "metastore: open the full URL that `metastore dashboard` printed"
 HOST = "127.0.0.1"
 CONNECTIONS_MAX = 100
 REACH_S = 5.0
@@ -30,10 +30,12 @@ REACH_S = 5.0
 async def serving_page(
     node: tuple[str, str], *, port: int, security: ClientSecurity | None
 ) -> AsyncIterator[str]:
-    """Serves the page on the loopback interface, and yields its address. `node` contains the client
-    address and the status address of a running node, from which the others are found.
+    """Serves the page on the loopback interface, and yields its URL.
 
-    Raises OSError if the port cannot be used, and ApiError if the node was not reached."""
+    `node` is the client address and status address of a running node, from which the other nodes
+    are discovered. Raises OSError if the port cannot be used, and ApiError if the node is
+    unreachable.
+    """
     secret = secrets.token_urlsafe(24)
     async with AsyncExitStack() as stack:
         link = NodeClient(*node, security=security)

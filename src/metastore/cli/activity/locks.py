@@ -18,21 +18,22 @@ from metastore.client.errors import PermissionDenied
 @output_option
 @click.pass_context
 def locks(ctx: click.Context, prefix: str, output: str) -> None:
-    """Show the holders and the waiters of all locks, semaphores, elections and barriers, or of
-    those whose name starts with PREFIX. The name includes the namespace.
+    """List the holders and waiters of all locks, semaphores, elections and barriers.
+
+    With PREFIX, list only those whose name starts with it. The name includes the namespace.
 
     \b
     metastore locks
     metastore locks invoice/ -o json
 
-    The leader of an election is shown with the time at which it became a candidate. Exits with 1
-    if the holder of a lock has kept others waiting for more than a minute.
+    An election's leader is shown with the time at which it became a candidate. Exits with 1 if a
+    lock holder has kept others waiting for more than a minute.
     """
     with open_client(ctx) as client:
         try:
             found = read_locks(client, os.fsencode(prefix))
         except PermissionDenied as error:
-            raise PermissionDenied(f"{error}; give a PREFIX that it may read") from None
+            raise PermissionDenied(f"{error}; specify a PREFIX that you can read") from None
     if output != TABLE:
         write_document(plain(found), output)
     else:
@@ -43,6 +44,8 @@ def locks(ctx: click.Context, prefix: str, output: str) -> None:
             for state, group in (("holds", lock.holders), ("waits", lock.waiters))
             for one in group
         ]
-        write_rows(("name", "kind", "state", "process", "since", "token"), rows, "no lock is held")
+        write_rows(
+            ("name", "kind", "state", "process", "since", "token"), rows, "no locks are held"
+        )
     now = datetime.now(UTC)
     report_findings(ctx, [finding for lock in found for finding in judge_lock(lock, now)])

@@ -38,7 +38,7 @@ HOUR_S = 3600
     default=25.0,
     show_default=True,
     metavar="HOURS",
-    help="The maximum age of the newest backup.",
+    help="Maximum age of the newest backup.",
 )
 @output_option
 @click.pass_context
@@ -51,8 +51,10 @@ def doctor(
     output: str,
     **flags: Any,
 ) -> None:
-    """Find problems, and show what to do: in a running cluster with its jobs, queues and locks, in
-    the settings of a node before its start, or in the data directory of a stopped node.
+    """Diagnose problems, and suggest fixes.
+
+    This checks a running cluster with its jobs, queues and locks, a node's settings before it
+    starts, or a stopped node's data directory.
 
     \b
     metastore doctor                            # the running cluster
@@ -60,16 +62,16 @@ def doctor(
     metastore doctor /var/lib/metastore         # a data directory
     metastore doctor --backups /srv/backups     # the cluster and its backups
 
-    With any option of `metastore serve`, the command checks these settings. It then also checks the
-    ports, the addresses, the keys, the certificate, the disk and the limits of this machine. Run it
-    as the user that runs the node.
+    If you pass any option of `metastore serve`, the command checks those settings, along with the
+    ports, addresses, keys, certificate, disk and resource limits of this machine. Run it as the
+    user that runs the node.
 
-    Exit codes: 0 there is nothing to do; 1 something needs attention; 3 no client can write, the
-    node cannot start, or the data are damaged.
+    Exit codes: 0 no problems; 1 something needs attention; 3 no client can write, the node cannot
+    start, or the data is damaged.
     """
     if given_flags(flags):
         if directory is not None:
-            ctx.fail("give either DATA_DIR or the options of `metastore serve`")
+            ctx.fail("specify either DATA_DIR or the options of `metastore serve`, not both")
         subject, found = "the settings of the node", [*check_start(flags, os.environ)]
     elif directory is not None:
         subject, found = directory, [*check_directory(Path(directory))]

@@ -66,8 +66,8 @@ def while_read() -> Iterator[None]:
 
 
 def hold(held: Contender, line: bytes) -> None:
-    """Prints the line, which shows other programs that the lock or leadership is held. Then waits
-    until the process is interrupted. Raises LeaseLost after a loss."""
+    """Prints the line that tells other processes that the lock or leadership is held, and waits
+    until interrupted. Raises LeaseLost if it is lost."""
     never = threading.Event()
     # The block includes the printing, because a reader of the line may interrupt this process at
     # once.
