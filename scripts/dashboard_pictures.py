@@ -133,7 +133,7 @@ def run_worker(endpoints: list[str], host: str) -> None:
     def sync_stock() -> None:
         if store.get("stock/fail"):
             work(0.5)
-            raise ConnectionError("the warehouse does not answer")
+            raise ConnectionError("the warehouse is not responding")
         work(0.2)
 
     def send_mail(message: Any) -> None:
@@ -158,7 +158,7 @@ def run_worker(endpoints: list[str], host: str) -> None:
 
 
 def start_workers(cluster: Any, stack: contextlib.ExitStack) -> None:
-    """Starts two workers, and requests runs of their jobs until each has a history."""
+    """Starts two workers, and requests runs of their jobs until each has recent runs."""
     from metastore.testing.waiting import eventually
 
     def run(name: str, count: int) -> None:
@@ -206,10 +206,10 @@ def screens(cluster: Any, pages: list[Any], stack: contextlib.ExitStack) -> Iter
     first = cluster.leader()
     serving, last = cluster.others(first)
     yield show("activity", "jobs", "2 jobs and 1 queue need attention.")
-    yield show("failures", "jobs?open=_jobs/every/sync_stock", "The last failures")
-    yield show("dead-messages", "jobs?open=_queues/mails/%23", "550 mailbox")
+    yield show("failures", "jobs?open=_jobs/every/sync_stock", "Recent failures")
+    yield show("dead-letters", "jobs?open=_queues/mails/%23", "550 mailbox")
     yield show("locks", "locks", "invoices/2041")
-    yield show("healthy", "cluster", "All 3 nodes run.")
+    yield show("healthy", "cluster", "All 3 nodes are up.")
     yield show("folders", "keys", "users/")
     yield show("many-keys", "keys?prefix=users/", "00099")
     yield show("long-key", f"keys?prefix=config/&key={LONG_KEY}", "Revision")
@@ -220,7 +220,7 @@ def screens(cluster: Any, pages: list[Any], stack: contextlib.ExitStack) -> Iter
     with cluster.client() as client:
         client.put("config/features", '{"search": false}')
     yield show("conflict", features, "Nothing was saved", button="Save")
-    show("", "cluster", "All 3 nodes run.")
+    show("", "cluster", "All 3 nodes are up.")
     cluster.kill(first)
     pages[0].wait_for_timeout(1000 * PLOTTED_S)
     yield show("failover", "cluster", "Writes continue")
@@ -231,9 +231,9 @@ def screens(cluster: Any, pages: list[Any], stack: contextlib.ExitStack) -> Iter
     cluster.kill(serving)
     for page in pages:
         page.click("#show-cluster")
-        page.locator("#cluster-notice").filter(has_text="no answer").wait_for()
+        page.locator("#cluster-notice").filter(has_text="not responding").wait_for()
     pages[0].wait_for_timeout(SHOWN_MS)
-    yield "no-answer"
+    yield "no-response"
 
 
 if __name__ == "__main__":

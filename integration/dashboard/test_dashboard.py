@@ -314,7 +314,7 @@ def test_with_users_each_request_needs_a_token_and_only_root_transfers_the_leade
 
         other = str(next(n for n in cluster.node_ids if n != cluster.leader()))
         move = {"node_id": other}
-        for path in ("overview", "history", "folder", "jobs", "locks", "session", "transfer"):
+        for path in ("overview", "time_series", "folder", "jobs", "locks", "session", "transfer"):
             assert ask(url, f"/dashboard/api/{path}", move)[0] == 400  # the user name is empty
             assert ask(url, f"/dashboard/api/{path}", move, Authorization="forged")[0] == 401
         ann, root = ({"Authorization": token(name)} for name in ("ann", "root"))

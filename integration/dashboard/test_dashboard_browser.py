@@ -86,25 +86,25 @@ def test_the_page_names_the_new_leader_although_the_node_that_served_it_was_kill
 ) -> None:
     old = cluster.leader()
     page = open_page(cluster.etcd_endpoints[old - 1])
-    headline(page, f"^All 3 nodes run. Node {old} leads.$")
+    headline(page, f"^All 3 nodes are up. Node {old} is the leader.$")
     api.expect(page.locator("h1")).to_have_text("shop")
     cluster.kill(old)
     headline(page, f"^Node [1-3] has taken over from node {old}. Writes continue.$")
     api.expect(page.locator("#findings")).to_contain_text(f"ode {old}")
     api.expect(page).to_have_title("Needs attention – shop – MetaStore")
-    api.expect(page.get_by_role("row", name=f"Node {old}")).to_contain_text("values of")
+    api.expect(page.get_by_role("row", name=f"Node {old}")).to_contain_text("last seen")
     # A page that is opened after the failure shows it, too.
     later = open_page(cluster.etcd_endpoints[cluster.others(old)[0] - 1], "cluster?minutes=5")
-    api.expect(later.locator("#events")).to_contain_text(f"has taken over from node {old}")
-    api.expect(later.locator("#events")).to_contain_text(f"Node {old} does not answer")
+    api.expect(later.locator("#events")).to_contain_text(f"took over from node {old}")
+    api.expect(later.locator("#events")).to_contain_text(f"Node {old} stopped responding")
     api.expect(later.locator("#timeline .silent").first).to_be_visible()
     api.expect(later.locator("#timeline .axis text").first).to_have_text(re.compile(r"\d\d:\d\d"))
     api.expect(later.locator("#size_bytes strong")).to_contain_text("B")
     later.locator("#size_bytes .plot").hover()
-    api.expect(later.locator("#size_bytes figcaption")).to_contain_text("store at ")
+    api.expect(later.locator("#size_bytes figcaption")).to_contain_text("size at ")
     api.expect(later.locator("#spans [aria-current]")).to_have_text("5 min")
     cluster.start(old)
-    headline(page, "^All 3 nodes run.")
+    headline(page, "^All 3 nodes are up.")
 
 
 def test_without_a_majority_keys_are_dimmed_and_without_any_node_everything(
@@ -114,18 +114,18 @@ def test_without_a_majority_keys_are_dimmed_and_without_any_node_everything(
         client.put("kept", "value")
     last = cluster.leader()
     page = open_page(cluster.etcd_endpoints[last - 1], "keys?key=kept")
-    api.expect(page.locator("#entry:not(.stale) pre")).to_have_text("value")
+    api.expect(page.locator("#key:not(.stale) pre")).to_have_text("value")
     cluster.kill(*cluster.others(last))
     api.expect(page.locator("#keys-notice")).to_contain_text("may be outdated")
-    api.expect(page.locator("#entry.stale pre")).to_have_text("value")
+    api.expect(page.locator("#key.stale pre")).to_have_text("value")
     page.get_by_role("link", name="Unavailable").click()
-    headline(page, "^There is no leader. Writes wait.$")
+    headline(page, "^There is no leader. Writes are blocked.$")
     cluster.kill(last)
-    api.expect(page.locator("#cluster-notice")).to_contain_text("no answer")
+    api.expect(page.locator("#cluster-notice")).to_contain_text("not responding")
     api.expect(page.locator("#present")).to_have_css("filter", "grayscale(1)")
-    api.expect(page.locator("#badge")).to_have_text("Not current")
+    api.expect(page.locator("#badge")).to_have_text("Out of date")
     cluster.start(*cluster.node_ids)
-    headline(page, "^All 3 nodes run.")
+    headline(page, "^All 3 nodes are up.")
     api.expect(page.locator("#cluster .stale")).to_have_count(0)
 
 
@@ -144,11 +144,11 @@ def test_the_tone_of_the_headline_is_the_verdict_of_the_cluster(
     }"""
     page = open_page(cluster.etcd_endpoints[0])
     for health, states, text in [
-        ("healthy", "L", "good: The only node runs. Node 1 leads."),
-        ("degraded", "LFFa", "warn: All 3 nodes run. Node 1 leads."),
-        ("degraded", "LFF--", "warn: Nodes 4 and 5 do not answer. Writes continue."),
-        ("unavailable", "LFF", "bad: Node 1 leads, but writes do not succeed."),
-        ("unavailable", "F--", "bad: There is no leader. Writes wait."),
+        ("healthy", "L", "good: The only node is up. Node 1 is the leader."),
+        ("degraded", "LFFa", "warn: All 3 nodes are up. Node 1 is the leader."),
+        ("degraded", "LFF--", "warn: Nodes 4 and 5 are not responding. Writes continue."),
+        ("unavailable", "LFF", "bad: Node 1 is the leader, but writes are failing."),
+        ("unavailable", "F--", "bad: There is no leader. Writes are blocked."),
     ]:
         assert page.evaluate(describe, [health, states]) == text
 
@@ -170,7 +170,25 @@ def test_the_picture_shows_that_a_node_has_no_leader_while_the_others_have_one(
         new Picture(box).show(modelOf(overview, null, 0));
         return [...box.querySelectorAll(".state")].map((text) => text.textContent);
     }"""
-    assert open_page(cluster.etcd_endpoints[0]).evaluate(draw) == ["leader", "follows", "no leader"]
+    assert open_page(cluster.etcd_endpoints[0]).evaluate(draw) == [
+        "leader",
+        "follower",
+        "no leader",
+    ]
+
+
+def test_a_node_is_named_after_its_host_if_that_identifies_it(
+    one_node: LocalCluster, open_page: Open
+) -> None:
+    names = """async hosts => {
+        const { modelOf } = await import("/dashboard/model.js");
+        const member = (host, at) => ({ node_id: `${at + 1}`, peer: `tcp://${host}:7001` });
+        const model = modelOf({ nodes: {}, members: hosts.map(member) }, null, 0);
+        return hosts.map((_, at) => model.nameOf(`${at + 1}`));
+    }"""
+    hosts = ["db1.example.org", "10.0.0.2", "[::1]", "shared", "shared"]
+    found = open_page(one_node.etcd_endpoints[0]).evaluate(names, hosts)
+    assert found == ["db1", "Node 2", "Node 3", "Node 4", "Node 5"]
 
 
 def test_an_administrator_transfers_the_leadership_after_a_confirmation(
@@ -184,8 +202,8 @@ def test_an_administrator_transfers_the_leadership_after_a_confirmation(
     page.get_by_role("button", name="Cancel").click()
     assert cluster.leader() == old
     button.click()
-    page.get_by_role("button", name="Transfer the leadership").click()
-    headline(page, f"^All 3 nodes run. Node {new} leads.$")
+    page.get_by_role("button", name="Transfer leadership").click()
+    headline(page, f"^All 3 nodes are up. Node {new} is the leader.$")
 
 
 def test_keys_are_in_folders_follow_changes_and_are_never_html(
@@ -203,19 +221,19 @@ def test_keys_are_in_folders_follow_changes_and_are_never_html(
         assert rows.first.bounding_box()["height"] < 50
         client.put(b"page/\xff", bytes(range(64)))
         rows.filter(has_text="\\xff").get_by_role("link").click()
-        dump = page.locator("#entry pre")
+        dump = page.locator("#key pre")
         api.expect(dump).to_contain_text("0038  38 39")
         assert dump.bounding_box()["height"] < 8 * 20 + 40  # no line wraps
         page.go_back()
         rows.first.get_by_role("link").click()
         page.reload()  # the address alone leads to the key
-        api.expect(page.locator("#entry > .value pre")).to_have_text(SCRIPT)
+        api.expect(page.locator("#key > .value pre")).to_have_text(SCRIPT)
         page.get_by_role("button", name="Show earlier versions").click()
-        api.expect(page.locator("#entry .versions pre")).to_have_text("first")
+        api.expect(page.locator("#key .versions pre")).to_have_text("first")
         assert page.locator("main img, main script").count() == 0
         assert page.evaluate("document.documentElement.scrollWidth") <= 360
         client.delete(key)
-        api.expect(page.locator("#entry")).to_contain_text("was deleted")
+        api.expect(page.locator("#key")).to_contain_text("was deleted")
 
 
 def test_an_edit_replaces_only_the_value_that_the_user_has_seen(
@@ -228,7 +246,7 @@ def test_an_edit_replaces_only_the_value_that_the_user_has_seen(
         client.put("edit/a", '{"9":[],"1":12345678901234567890,"s":"\\", {"}', ttl_s=600)
         lease = client.get("edit/a").lease
         page = open_page(cluster.etcd_endpoints[0], "keys?prefix=edit/&key=edit/a")
-        value, alert = page.locator("#entry > .value pre"), page.locator("#entry [role=alert]")
+        value, alert = page.locator("#key > .value pre"), page.locator("#key [role=alert]")
         formatted = '{\n  "9": [],\n  "1": 12345678901234567890,\n  "s": "\\", {"\n}'
         assert value.text_content() == formatted
         press("Edit")
@@ -238,7 +256,7 @@ def test_an_edit_replaces_only_the_value_that_the_user_has_seen(
         api.expect(alert).to_contain_text("no longer valid JSON")
         press("Save")
         api.expect(alert).to_contain_text("changed in the meantime")
-        api.expect(page.locator("#entry pre")).to_have_text("theirs")
+        api.expect(page.locator("#key pre")).to_have_text("theirs")
         assert client.get("edit/a").text == "theirs"
         press("Replace this value")
         api.expect(value).to_have_text("mine")
@@ -260,14 +278,14 @@ def test_an_edit_replaces_only_the_value_that_the_user_has_seen(
         page.get_by_label("Key", exact=True).fill("edit/a")
         page.get_by_label("Value").fill("new")
         press("Save")
-        api.expect(alert).to_contain_text("the key exists")
+        api.expect(alert).to_contain_text("already exists")
         page.get_by_label("Key", exact=True).fill("edit/\\xff")
         press("Save")
         api.expect(value).to_have_text("new")
         assert client.get(b"edit/\xff").text == "new"
         press("Delete")
         press("Delete the key")
-        api.expect(page.locator("#entry")).to_contain_text("was deleted")
+        api.expect(page.locator("#key")).to_contain_text("was deleted")
         assert [item.key for item in client.range("edit/", prefix=True)] == [b"edit/a"]
 
 
@@ -289,6 +307,9 @@ def test_the_locks_have_their_holders_and_waiters(cluster: LocalCluster, open_pa
                 shows(page, "leaders", "^shop/chief$", PROCESS, "–")
                 shows(page, "leases", "of 10.min left", PROCESS, "shop/")
             assert page.locator("main b").count() == 0
+            api.expect(page.locator("#list-of-leases table")).to_be_hidden()
+            page.locator("#list-of-leases summary").first.click()
+            api.expect(page.locator("#list-of-leases table")).to_be_visible()
 
 
 def test_a_lock_that_blocks_others_is_reported_beside_the_health(
@@ -380,8 +401,9 @@ def test_dead_letters_are_requeued_at_once_and_discarded_after_a_confirmation(
             mails.take().fail(SCRIPT)
         mails.put("later", delay_s=3600)
         page = open_page(cluster.etcd_endpoints[0], "jobs?prefix=post/")
-        shows(page, "queues", "^post/mails", "–", "^0", "^1$", "^0$", "^4$", "")
-        page.get_by_role("link", name="has 4 dead letters").click()
+        shows(page, "queues", "^post/mails.*attention", "–", "^0", "^1$", "^0$", "^4$", "")
+        api.expect(page.get_by_role("link", name="1 queue needs attention")).to_be_visible()
+        page.get_by_role("link", name="has 4 dead messages").click()
         api.expect(page.locator(".message .failure").first).to_contain_text(SCRIPT)
         assert page.locator("main img, main script").count() == 0
         press("second 17", "Discard")
@@ -400,7 +422,7 @@ def test_dead_letters_are_requeued_at_once_and_discarded_after_a_confirmation(
 
 def test_a_hidden_page_sends_no_requests(cluster: LocalCluster, open_page: Open) -> None:
     page = open_page(cluster.etcd_endpoints[0])
-    headline(page, "^All 3 nodes run.")
+    headline(page, "^All 3 nodes are up.")
     page.evaluate(HIDE, True)
     page.wait_for_timeout(500)  # for a request that was already sent
     requests: list[str] = []
@@ -429,12 +451,12 @@ def test_with_users_the_page_shows_nothing_before_the_login_and_alarms_after_it(
         api.expect(page.get_by_role("alert")).to_contain_text("invalid user ID or password")
         page.get_by_label("Password").fill("secret")
         page.get_by_role("button", name="Sign in").click()
-        headline(page, "^The only node runs. Node 1 leads.$")
+        headline(page, "^The only node is up. Node 1 is the leader.$")
         stored = "[localStorage.length, sessionStorage.length, document.cookie]"
         assert page.evaluate(stored) == [0, 0, ""]
         token = post(url, "/v3/auth/authenticate", user)["token"]
         post(url, "/v3/kv/put", {"key": "YQ==", "value": "A" * 300_000}, token)
-        headline(page, "^Node 1 leads, but writes do not succeed.$")
+        headline(page, "^Node 1 is the leader, but writes are failing.$")
         api.expect(page.locator("#events")).to_contain_text("The alarm NOSPACE was raised")
 
 
@@ -447,13 +469,13 @@ def test_with_a_secret_the_page_has_the_permissions_of_a_token(open_page: Open) 
         headline(page, "^Sign in to see the cluster.$")
         page.get_by_label("Password or token").fill(token)
         page.get_by_role("button", name="Sign in").click()
-        headline(page, "^The only node runs. Node 1 leads.$")
+        headline(page, "^The only node is up. Node 1 is the leader.$")
         page.get_by_role("link", name="Keys").click()
-        api.expect(page.locator("#list")).to_contain_text("You may not read these keys")
+        api.expect(page.locator("#list")).to_contain_text("permission to read")
         page.get_by_role("link", name="a/").click()
         page.locator("#rows a").click()
-        api.expect(page.locator("#entry pre")).to_have_text("value")
+        api.expect(page.locator("#key pre")).to_have_text("value")
         assert page.get_by_role("button", name="Edit").count() == 0
         cluster.client().admin.token_revoke("ann")
         headline(page, "^Sign in to see the cluster.$")
-        api.expect(page.locator("#entry pre")).to_be_hidden()
+        api.expect(page.locator("#key pre")).to_be_hidden()

@@ -91,14 +91,14 @@ async def read_jobs(
         return dict(_plain(info) | more)
 
     async def list_of(shown: Sequence[Row], count: int, subject: str) -> dict[str, Any]:
-        troubled = {key for key, finding in found if finding.subject == subject}
+        affected = {key for key, finding in found if finding.subject == subject}
         rows = await asyncio.gather(*map(row_of, shown))
-        return {"count": count, "troubled_count": len(troubled), "rows": rows}
+        return {"count": count, "problem_count": len(affected), "rows": rows}
 
     return {
         "jobs": await list_of(jobs, len(activity.jobs), "job"),
         "queues": await list_of(queues, len(activity.queues), "queue"),
-        "locks": {"troubled_count": sum(one.subject == "lock" for one in activity.findings)},
+        "locks": {"problem_count": sum(one.subject == "lock" for one in activity.findings)},
         "has_next_page": max(len(activity.jobs), len(activity.queues)) > (page + 1) * ROWS_MAX,
         "findings": {
             "count": len(found),

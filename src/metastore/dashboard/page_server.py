@@ -20,7 +20,7 @@ from metastore.base import clock
 from metastore.client.activity.dead_letters import MESSAGE_ID_END, end_dead_letters
 from metastore.client.activity.job_control import JobControl
 from metastore.client.errors import MetastoreError
-from metastore.dashboard import activity, contents, history
+from metastore.dashboard import activity, contents, time_series
 from metastore.dashboard.contents import ANY_USER, UserCalls
 from metastore.dashboard.overview import Overview
 from metastore.etcd import limits
@@ -37,6 +37,7 @@ from metastore.etcd.web.http_server import (
     plain,
     refusal,
 )
+from metastore.transport.addresses import folder_or_none
 from metastore.transport.protocol.auth_ops import ListUsers
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.member_ops import MoveLeader
@@ -65,8 +66,8 @@ _HEADERS = {
 
 PATH = "/dashboard"
 TRANSFER_S = 15.0
-HISTORY_S = 3.0  # the wait for the records of the nodes
-HISTORY_FRESH_S = 1.0  # pages that ask within this time get the same records
+SERIES_S = 3.0  # the wait for the records of the nodes
+SERIES_FRESH_S = 1.0  # pages that ask within this time get the same records
 SMALL_BODY_BYTES = 64 << 10
 _JOB_ACTIONS = {
     "run_now": JobControl.run_now,
@@ -90,12 +91,12 @@ class PageFiles:
 
     def __init__(self) -> None:
         self._files: dict[str, _File] = {}
-        for entry in files(__package__).joinpath("page").iterdir():
-            content_type = _TYPES.get(entry.name[entry.name.rfind(".") :])
+        for file in files(__package__).joinpath("page").iterdir():
+            content_type = _TYPES.get(file.name[file.name.rfind(".") :])
             if content_type is not None:
-                body = entry.read_bytes()
+                body = file.read_bytes()
                 tag = f'"{hashlib.sha256(body).hexdigest()[:32]}"'
-                self._files[entry.name] = _File(body, content_type, tag)
+                self._files[file.name] = _File(body, content_type, tag)
 
     def response(
         self, name: str, request: web.BaseRequest, gateways: Iterable[str]
@@ -121,12 +122,12 @@ class PageServer:
         self._rules = rules
         self._files = PageFiles()
         self._overview = Overview(link, is_open=is_open)
-        self._history: tuple[float, dict[str, Any]] = (-HISTORY_FRESH_S, {})  # with its time
-        self._history_lock = asyncio.Lock()
+        self._series: tuple[float, dict[str, Any]] = (-SERIES_FRESH_S, {})  # with its time
+        self._series_lock = asyncio.Lock()
         self._searches = activity.NamespaceSearches()
         self._large_body_lock = asyncio.Lock()
         self._replies: dict[str, Reply] = {
-            "api/history": self._read_history,
+            "api/time_series": self._read_time_series,
             "api/folder": self._read_folder,
             "api/key": self._read_key,
             "api/change": self._change_key,
@@ -169,22 +170,24 @@ class PageServer:
 
     async def _read_overview(self, caller: Caller, _: Any) -> dict[str, Any]:
         await self._check_user(caller)
+        folder = folder_or_none(self._link.client_address)
         return await self._overview.read() | {
+            "folder": folder and folder.name,
             "gateways": sorted(self._rules.gateways),
             "cluster_id": f"{self._link.cluster_id:x}",
         }
 
-    async def _read_history(self, caller: Caller, _: Any) -> dict[str, Any]:
+    async def _read_time_series(self, caller: Caller, _: Any) -> dict[str, Any]:
         await self._check_user(caller)
-        async with self._history_lock:
-            if clock.now() - self._history[0] >= HISTORY_FRESH_S:
+        async with self._series_lock:
+            if clock.now() - self._series[0] >= SERIES_FRESH_S:
                 addresses = await self._overview.replying()
-                found = await self._link.statuses(addresses.values(), HISTORY_S, "time_series")
+                found = await self._link.statuses(addresses.values(), SERIES_S, "time_series")
                 replies = {
                     node: found[at] for node, at in addresses.items() if "samples" in found[at]
                 }
-                self._history = clock.now(), history.join(replies, clock.now())
-        return self._history[1]
+                self._series = clock.now(), time_series.join(replies, clock.now())
+        return self._series[1]
 
     async def _read_folder(self, caller: Caller, body: Any) -> dict[str, Any]:
         prefix, start = _bytes_in(body, "prefix"), _bytes_in(body, "start")

@@ -99,7 +99,7 @@ def jobs(
         def handle(prefix: bytes, rest: bytes) -> Job:
             return (client.namespace(prefix) if prefix else client).job(rest, kind=kind)
 
-        job = find_or_none(namespace, name, lambda *place: handle(*place).info())
+        job = find_or_none(namespace, name, lambda *parts: handle(*parts).info())
         if job is None:
             fail(f"there is no job {namespace + name!r}; `metastore jobs` lists the jobs")
         if actions:
@@ -184,7 +184,7 @@ def _show_one(job: JobInfo) -> None:
             "runs": f"{job.runs_count}, of which {job.failures_count} failed",
         }
     )
-    # The history lacks the current run, an interrupted one that no process has stored, and `once`.
+    # The recent runs lack the current run, an interrupted one that no process has stored, and `once`.
     newest = [run for run in (job.current_run, job.last_run) if run]
     runs = newest + [run for run in job.runs if all(run.number != one.number for one in newest)]
     if runs:

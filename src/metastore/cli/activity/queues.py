@@ -39,7 +39,7 @@ CHARACTERS_SHOWN = 60  # of a body or a reason in a table
     "--requeue",
     metavar="ID",
     multiple=True,
-    help="Give this dead letter of NAME new attempts, or `all` of them. Repeatable.",
+    help="Requeue this dead letter of NAME, or `all` of them. Repeatable.",
 )
 @click.option(
     "--discard",
@@ -53,7 +53,7 @@ CHARACTERS_SHOWN = 60  # of a body or a reason in a table
     default=20,
     show_default=True,
     metavar="COUNT",
-    help="The most messages of each kind to show for NAME.",
+    help="Maximum number of messages of each kind to show for NAME.",
 )
 @output_option
 @click.pass_context
@@ -67,8 +67,10 @@ def queues(
     limit: int,
     output: str,
 ) -> None:
-    """Show the queues, and what is wrong with them. With NAME, show the consumers and the taken and
-    failed messages of one queue, or act on its dead letters.
+    """List the queues, and report any problems.
+
+    With NAME, show that queue's consumers and its taken and failed messages, or requeue or discard
+    its dead letters.
 
     \b
     metastore queues
@@ -76,24 +78,24 @@ def queues(
     metastore queues mails --requeue all
     metastore queues mails --discard 1207
 
-    A message is ready (it waits for a worker), delayed (it is not due yet, or waits for a retry),
-    taken, or dead (it has used up its attempts).
+    A message is ready (waiting for a worker), delayed (not due yet, or waiting for a retry), taken
+    (being processed), or a dead letter (out of attempts).
 
-    Exit codes: 0 all is well, or the action is done; 1 a queue has dead letters, a message that
-    has been ready for 15 minutes or a consumer that hangs, or there is no such queue or message.
+    Exit codes: 0 no problems, or the action succeeded; 1 a queue has dead letters, a message that
+    has been ready for 15 minutes or a hanging consumer, or there is no such queue or message.
     """
     if requeue and discard:
-        ctx.fail("give either --requeue or --discard")
+        ctx.fail("--requeue and --discard are mutually exclusive")
     if name is None and (requeue or discard):
-        ctx.fail("give the NAME of a queue")
+        ctx.fail("specify the NAME of a queue")
     with open_client(ctx) as client:
         requests = client._make_backend()
         if name is None:
             _show_all(ctx, requests, namespace, output)
             return
-        queue = find_or_none(namespace, name, lambda *place: _read_or_none(requests, *place))
+        queue = find_or_none(namespace, name, lambda *parts: _read_or_none(requests, *parts))
         if queue is None:
-            fail(f"no queue {namespace + name!r} has a message or a consumer")
+            fail(f"the queue {namespace + name!r} has no messages and no consumers")
         if requeue or discard:
             _end_dead(requests, queue, requeue or discard, output, is_requeued=bool(requeue))
             return
@@ -126,7 +128,7 @@ def _end_dead(
     else:
         write_document({done: count}, output)
     if ids is not None and count < len(ids):
-        fail(f"{len(ids) - count} of the given ids belonged to no dead letter")
+        fail(f"{len(ids) - count} of the given IDs did not match a dead letter")
 
 
 def _show_all(ctx: click.Context, requests: Requests, namespace: str, output: str) -> None:
@@ -142,7 +144,7 @@ def _show_all(ctx: click.Context, requests: Requests, namespace: str, output: st
             )
             for queue in activity.queues
         ]
-        write_rows(columns, rows, "no queue with a message or a consumer was found")
+        write_rows(columns, rows, "no queues with messages or consumers found")
     else:
         document = plain(activity)
         del document["jobs"]
@@ -167,9 +169,9 @@ def _show_one(queue: QueueInfo) -> None:
     write_rows(("consumer", "function", "concurrency", "since"), rows)
     _show_taken(queue.taken_messages)
     _show_messages("to be retried", queue.retried_messages)
-    _show_messages("dead letter", queue.dead_letters)
-    if (hidden := queue.dead_letter_count - len(queue.dead_letters)) > 0:
-        click.echo(f"and {hidden} more; --limit shows them")
+    _show_messages("dead letter", queue.dead_messages)
+    if (hidden := queue.dead_count - len(queue.dead_messages)) > 0:
+        click.echo(f"and {hidden} more; use --limit to show them")
     shown = set()  # many messages fail in the same way
     for message in (*queue.dead_letters, *queue.retried_messages, *queue.taken_messages):
         text = next((one.traceback for one in reversed(message.failures) if one.traceback), "")

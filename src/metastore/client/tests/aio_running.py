@@ -5,7 +5,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from metastore import aio
-from metastore.testing.waiting import WAIT_S
+from metastore.testing import waiting
 
 WAIT_S = 10.0  # for an event that must happen; a passing test never waits that long
 
@@ -24,6 +24,6 @@ def run(
 
 async def eventually(condition: Callable[[], bool]) -> None:
     """Waits for the condition while the event loop runs. `testing.waiting` would block the loop."""
-    async with asyncio.timeout(WAIT_S):
+    async with asyncio.timeout(waiting.WAIT_S):
         while not condition():
             await asyncio.sleep(0.001)

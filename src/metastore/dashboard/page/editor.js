@@ -84,7 +84,7 @@ export class Editor {
     const text = this.#value.value;
     const bytes = this.#isHex ? fromHexOrNull(text) : toBytes(text);
     if (bytes === null)
-      return setText(this.#error, "Write two digits for each byte, such as 0a ff.");
+      return setText(this.#error, "Enter two hex digits per byte, such as 0a ff.");
     if (this.#wasJson && indentedJsonOrNull(text) === null && this.#warned !== text) {
       this.#warned = text;
       return setText(
@@ -114,11 +114,11 @@ export class Editor {
 
   /** Shows the present value. The user has then seen it, and the next attempt replaces it. */
   #showConflict(present) {
-    const fate = this.#seen ? `was ${present ? "changed" : "deleted"} in the meantime` : "exists";
+    const fate = this.#seen ? `was ${present ? "changed" : "deleted"} in the meantime` : "already exists";
     this.#seen = present;
     setText(this.#error, `Nothing was saved, because the key ${fate}.`);
     setText(this.#save, present ? "Replace this value" : "Create the key again");
-    const title = present && `The value now, at revision ${number(present.mod_revision)}`;
+    const title = present && `Current value, at revision ${number(present.mod_revision)}`;
     const shown = present ? [el("h3", {}, title), valueOf(fromBase64(present.value))] : [];
     this.#present.replaceChildren(...shown);
   }

@@ -3,13 +3,13 @@
 import { sentence } from "./format.js";
 import { secret } from "./route.js";
 
-const ANSWER_MS = 20_000; // the activity of a large store needs many reads
+const REPLY_MS = 20_000; // the activity of a large store needs many reads
 const WRITE_MS = 15_000;
-const UNKNOWN = "the cluster did not answer, so the change may or may not have been made";
+const UNKNOWN = "the cluster did not respond, so the change may or may not have been made";
 const UNAVAILABLE = 503; // HTTP; the gateway does not reach its node
 const PERMISSION_DENIED = 7;
 const UNAUTHENTICATED = 16;
-const NO_ANSWER = 14; // gRPC's UNAVAILABLE
+const NO_REPLY = 14; // gRPC's UNAVAILABLE
 const NO_USER = "etcdserver: user name is empty";
 
 /** A gateway has refused a request. `code` is the gRPC status code. */
@@ -20,7 +20,7 @@ export class Refused extends Error {
   }
 
   get isTemporary() {
-    return this.code === NO_ANSWER;
+    return this.code === NO_REPLY;
   }
 
   get isDenied() {
@@ -37,7 +37,7 @@ export class Refused extends Error {
 export const reasonOf = (error) =>
   sentence(error.message.replace(/^(metastore|etcdserver): (mvcc: )?/, ""));
 
-/** No gateway answers. */
+/** No gateway responds. */
 export class Unreachable extends Error {}
 
 export class Gateways {
@@ -45,7 +45,7 @@ export class Gateways {
   #token = secret;
   #urls = [location.origin];
 
-  /** The gateway that answers at present. */
+  /** The gateway currently in use. */
   get current() {
     return this.#urls[0];
   }
@@ -64,20 +64,20 @@ export class Gateways {
   /** Sends a request only once, because it may have been applied although its reply was lost. */
   async write(path, body) {
     try {
-      return await this.ask(path, body, { limitMs: WRITE_MS, isWrite: true });
+      return await this.ask(path, body, { timeoutMs: WRITE_MS, isWrite: true });
     } catch (error) {
       throw error instanceof Refused && !error.isTemporary ? error : new Error(UNKNOWN);
     }
   }
 
   /** Returns the reply to one request. Throws Refused or Unreachable. */
-  async ask(path, body = {}, { limitMs = ANSWER_MS, isWrite = false } = {}) {
+  async ask(path, body = {}, { timeoutMs = REPLY_MS, isWrite = false } = {}) {
     let refusal = null;
     for (let tries = isWrite ? 1 : this.#urls.length; tries > 0; tries--) {
       const url = this.#urls[0];
       let response, reply;
       try {
-        response = await this.#post(url, path, body, AbortSignal.timeout(limitMs));
+        response = await this.#post(url, path, body, AbortSignal.timeout(timeoutMs));
         reply = await response.json();
         if (response.status === UNAVAILABLE) {
           refusal = new Refused(reply.code, reply.message);
@@ -91,7 +91,7 @@ export class Gateways {
       if (!response.ok) throw new Refused(reply.code, reply.message);
       return reply;
     }
-    throw refusal ?? new Unreachable("no gateway answers");
+    throw refusal ?? new Unreachable("no gateway is responding");
   }
 
   #post(url, path, body, signal) {

@@ -1,18 +1,18 @@
-// One job: its state, a strip of its last runs, and the tracebacks of its last failures.
+// One job: its state, a strip of its recent runs, and the tracebacks of its last failures.
 
 import { el, facts, oneLine, svg } from "./dom.js";
 import { brief, counted, number } from "./format.js";
 import { actionButton, age, failure, line, lines, none, note, processOf } from "./rows.js";
 
-export const JOB_HEADINGS = ["Name", "State", "Last runs", "Last result", ""];
+export const JOB_HEADINGS = ["Name", "State", "Recent runs", "Last result", ""];
 
-// The strip, in pixels. It has a place for each stored run, and one for the current run.
-const [PLACES, STEP, BAR_WIDTH, BAR_HEIGHT_MIN, BAR_HEIGHT_MAX] = [21, 9, 6, 3, 26];
+// The strip, in pixels. It has a slot for each stored run, and one for the current run.
+const [SLOTS, STEP, BAR_WIDTH, BAR_HEIGHT_MIN, BAR_HEIGHT_MAX] = [21, 9, 6, 3, 26];
 const HEIGHT = BAR_HEIGHT_MAX + 12;
 const BASE = HEIGHT - 6; // below it, a dot marks each failure for those who cannot see its colour
 
 // The words for the rules of the findings. The first one that applies is shown.
-const TROUBLES = {
+const PROBLEMS = {
   job_hanging: ["hanging", "warn"],
   job_without_process: ["no process", "warn"],
   job_overdue: ["overdue", "warn"],
@@ -39,17 +39,17 @@ export function jobRow(job, { title, href, isOpen }) {
 
 function stateOf(job) {
   const { state, rules, leader, current_run: run, next_tick: dueS } = job;
-  const rule = Object.keys(TROUBLES).find((one) => rules.includes(one));
-  const [word, tone] = TROUBLES[rule] ?? [state, state === "running" ? "good" : ""];
+  const rule = Object.keys(PROBLEMS).find((one) => rules.includes(one));
+  const [word, tone] = PROBLEMS[rule] ?? [state, state === "running" ? "good" : ""];
   let plan = "";
   if (run)
-    plan = `${word === state || rule === "job_hanging" ? "" : "runs "}for ${age(run.started)}`;
+    plan = `${word === state || rule === "job_hanging" ? "" : "running "}for ${age(run.started)}`;
   else if (leader && dueS !== null)
-    plan = dueS < 1 ? `next in ${age(-dueS)}` : `due for ${age(dueS)}`;
+    plan = dueS < 1 ? `next in ${age(-dueS)}` : `overdue by ${age(dueS)}`;
   const remarks = [
     leader && processOf(leader),
     job.is_paused && state !== "paused" && "paused",
-    job.is_requested && "a run is requested",
+    job.is_requested && "run requested",
   ];
   const badge = el("span", { class: `state ${tone}` }, word);
   return [line(badge, note(plan)), note(remarks.filter(Boolean).join(", "))];
@@ -66,9 +66,9 @@ function resultOf({ outcome, started, duration_s, error }, href) {
 function stripOf({ runs: { rows: ended }, current_run: current, rules }) {
   const runs = current ? [current, ...ended.filter((run) => run.number !== current.number)] : ended;
   const longestS = Math.max(0.001, ...ended.map((run) => run.duration_s ?? 0));
-  const place = (_, at) => {
+  const slot = (_, at) => {
     const run = runs[at];
-    const x = (PLACES - 1 - at) * STEP;
+    const x = (SLOTS - 1 - at) * STEP;
     const bar = (height) => svg("rect", { x, y: BASE - height, width: BAR_WIDTH, height, rx: 1 });
     if (!run) return svg("g", { class: "unused" }, bar(1));
     const seconds = run === current ? Math.max(0, run.started) : run.duration_s;
@@ -76,7 +76,7 @@ function stripOf({ runs: { rows: ended }, current_run: current, rules }) {
     const height = Math.min(BASE, Math.max(BAR_HEIGHT_MIN, (BAR_HEIGHT_MAX * seconds) / longestS));
     const isLate = run === current && rules.includes("job_hanging");
     const took = seconds === null ? "" : `, ${brief(seconds)}`;
-    const text = `Run ${run.number}: ${run.outcome}${took}, began ${age(run.started)} ago`;
+    const text = `Run ${run.number}: ${run.outcome}${took}, started ${age(run.started)} ago`;
     return svg(
       "g",
       { "data-outcome": isLate ? "hanging" : run.outcome },
@@ -88,11 +88,11 @@ function stripOf({ runs: { rows: ended }, current_run: current, rules }) {
   };
   const good = ended.filter((run) => run.outcome === "ok").length;
   const label = `${good} of ${counted(ended.length, "run")} ok, the longest took ${brief(longestS)}`;
-  const size = { width: PLACES * STEP, height: HEIGHT };
+  const size = { width: SLOTS * STEP, height: HEIGHT };
   return svg(
     "svg",
     { class: "strip", role: "img", "aria-label": ended.length ? label : "no runs", ...size },
-    Array.from({ length: PLACES }, place),
+    Array.from({ length: SLOTS }, slot),
   );
 }
 
@@ -100,7 +100,7 @@ function detailsOf(job) {
   const values = {
     Function: el("span", { class: "text" }, job.function || "–"),
     Runs: `${number(job.runs_count)}, of which ${number(job.failures_count)} failed`,
-    "Waiting to take over": lines(job.waiters, (one) => line(oneLine(processOf(one)))),
+    "Standby processes": lines(job.waiters, (one) => line(oneLine(processOf(one)))),
   };
   const failed = (run, at) => {
     const where = `run ${number(run.number)}, ${age(run.started)} ago on ${processOf(run)}`;
@@ -109,6 +109,6 @@ function detailsOf(job) {
   const { rows } = job.failures;
   return [
     el("dl", { class: "facts" }, facts(values)),
-    rows.length > 0 && [el("h3", {}, "The last failures"), rows.map(failed)],
+    rows.length > 0 && [el("h3", {}, "Recent failures"), rows.map(failed)],
   ];
 }

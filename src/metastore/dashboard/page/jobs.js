@@ -1,4 +1,4 @@
-// The view "Jobs": the findings, the jobs and the queues of programs, and the actions on them.
+// The view "Jobs": the findings, the jobs and the queues of applications, and the actions on them.
 // The page does not judge them. The findings are those of `metastore jobs` and `metastore queues`.
 
 import { confirmed } from "./dialogs.js";
@@ -12,14 +12,14 @@ import { QUEUE_HEADINGS, queueRow } from "./queue_row.js";
 import { addressOf, followInput, route } from "./route.js";
 import { lines, linkTo, section } from "./rows.js";
 
-const HIDDEN_PAUSE_MS = 10_000; // while another view is shown, only the badge needs the replies
+const HIDDEN_INTERVAL_MS = 10_000; // while another view is shown, only the badge needs the replies
 
 const isShown = () => route().view === "jobs";
 
 export class Jobs {
   #gateways;
   #poll;
-  #place = { prefix: "" }; // the parameters of the view when it was last shown
+  #parameters = { prefix: "" }; // the parameters of the view when it was last shown
   #isStarted = false;
   #isRevealed = true; // whether the opened row was scrolled into view
 
@@ -30,12 +30,12 @@ export class Jobs {
       element: $("jobs-lists"),
       notice: $("jobs-notice"),
       read: () => {
-        const { prefix, page = "0", open = "" } = this.#place;
+        const { prefix, page = "0", open = "" } = this.#parameters;
         const body = { prefix: keyBase64(prefix), page, opened: keyBase64(open) };
         return gateways.ask("/dashboard/api/jobs", body);
       },
       show: (reply) => {
-        update($("jobs-lists"), viewOf(reply, this.#place));
+        update($("jobs-lists"), viewOf(reply, this.#parameters));
         onProblems(problemsOf(reply));
         if (!this.#isRevealed)
           $("jobs").querySelector(".opened")?.scrollIntoView({ block: "nearest" });
@@ -45,7 +45,7 @@ export class Jobs {
         update($("jobs-lists"), error.isDenied && denial("jobs", session.prefixes));
         onProblems("");
       },
-      pauseMsMin: () => (isShown() ? 0 : HIDDEN_PAUSE_MS),
+      intervalMsMin: () => (isShown() ? 0 : HIDDEN_INTERVAL_MS),
       onMark: (isStale) => $("problems").classList.toggle("stale", isStale),
     });
     followInput($("namespace"), "jobs");
@@ -55,8 +55,8 @@ export class Jobs {
   /** Unlike the other views, this one also runs while it is not shown. */
   start() {
     if (isShown()) {
-      this.#isRevealed = route().open === this.#place.open;
-      this.#place = route();
+      this.#isRevealed = route().open === this.#parameters.open;
+      this.#parameters = route();
       if (document.activeElement !== $("namespace")) $("namespace").value = route().prefix;
     }
     setText($("jobs-error"), "");
@@ -87,11 +87,11 @@ export class Jobs {
 /** Returns the confirmation for an action that loses something, or undefined. */
 function questionOf({ action, namespace, name, kind, id }) {
   const shown = keyText(namespace) + keyText(name);
-  const again = kind === "once" ? " The job will run again when a program calls it." : "";
+  const again = kind === "once" ? " The job will run again when an application calls it." : "";
   return {
     remove: {
       title: `Remove the job ${shown}?`,
-      text: `Its record and its last runs are deleted.${again}`,
+      text: `This deletes its record and its recent runs.${again}`,
       action: "Remove the job",
     },
     discard: {
@@ -99,8 +99,8 @@ function questionOf({ action, namespace, name, kind, id }) {
         ? `Discard the message ${id} of ${shown}?`
         : `Discard all dead letters of ${shown}?`,
       text: id
-        ? "The message is deleted, and cannot be restored."
-        : "They cannot be restored. This includes the dead letters that the page does not show.",
+        ? "This permanently deletes the message."
+        : "This permanently deletes them, including any that are not shown here.",
       action: id ? "Discard the message" : "Discard the messages",
     },
   }[action];
@@ -114,17 +114,17 @@ function subjects({ jobs, queues, locks }, count) {
 
 function problemsOf(reply) {
   const { jobs, queues, locks } = reply;
-  const count = jobs.troubled_count + queues.troubled_count + locks.troubled_count;
+  const count = jobs.problem_count + queues.problem_count + locks.problem_count;
   if (!count) return "";
-  return `${subjects(reply, "troubled_count")} ${count === 1 ? "needs" : "need"} attention`;
+  return `${subjects(reply, "problem_count")} ${count === 1 ? "needs" : "need"} attention`;
 }
 
-function viewOf(reply, place) {
+function viewOf(reply, parameters) {
   const { jobs, queues, findings, omissions, has_next_page } = reply;
-  const at = (changes) => addressOf({ ...place, view: "jobs", ...changes });
+  const at = (changes) => addressOf({ ...parameters, view: "jobs", ...changes });
   const rowsBy = (rowOf) => (row) => {
     const [key, name] = [keyText(row.key), keyText(row.namespace) + keyText(row.name)];
-    const isOpen = key === place.open;
+    const isOpen = key === parameters.open;
     const href = at({ open: isOpen ? "" : key });
     const title = linkTo(href, name);
     title.setAttribute("aria-expanded", isOpen);
@@ -138,7 +138,7 @@ function viewOf(reply, place) {
     const link = el("a", { href }, sentence(text));
     return el("p", { class: "finding" }, link, " ", el("small", {}, sentence(advice)));
   };
-  const page = Number(place.page ?? 0);
+  const page = Number(parameters.page ?? 0);
   const pageLink = (text, to) =>
     el("a", { class: "plain", href: at({ page: to, open: "" }) }, text);
   return [
@@ -163,11 +163,11 @@ function viewOf(reply, place) {
 function storyOf(reply) {
   const [problems, all] = [problemsOf(reply), subjects(reply, "count")];
   const headline =
-    problems || (all ? `No problem was found in ${all}` : "There are no jobs or queues");
+    problems || (all ? `No problems in ${all}` : "There are no jobs or queues");
   const tone = problems ? "warn" : all && !reply.omissions.length ? "good" : "";
   const detail = all
     ? ""
-    : "They appear when a program calls every(), once() or consume(), or adds a message.";
+    : "They appear when an application calls every(), once() or consume(), or adds a message.";
   return el(
     "div",
     { class: `story ${tone}`, role: "status" },

@@ -1,7 +1,7 @@
-// The view "Keys": the keys and the subfolders of one folder. entry.js shows the selected key.
+// The view "Keys": the keys and the subfolders of one folder. key_details.js shows one key.
 
 import { $, el, oneLine, setText, update } from "./dom.js";
-import { Entry } from "./entry.js";
+import { KeyDetails } from "./key_details.js";
 import { counted, keyBase64, keyText, number } from "./format.js";
 import { Poll } from "./poll.js";
 import { addressOf, folderOf, followInput, route } from "./route.js";
@@ -11,24 +11,24 @@ const at = (parameters) => addressOf({ view: "keys", ...parameters });
 /** Returns the explanation for a user who may not read a prefix, with links to those allowed. */
 export function denial(view, prefixes) {
   const link = (prefix) => el("a", { href: addressOf({ view, prefix }) }, oneLine(prefix));
-  const advice = prefixes.length ? "Your roles may read:" : "Enter a prefix that you may read.";
+  const advice = prefixes.length ? "You can read these prefixes:" : "Enter a prefix that you can read.";
   return el(
     "div",
     { class: "denial" },
-    `You may not read these keys. ${advice}`,
+    `You do not have permission to read these keys. ${advice}`,
     prefixes.map(link),
   );
 }
 
 export class Keys {
   #poll;
-  #entry;
+  #details;
   #listed = null; // the prefix and the start of the rows that are shown
   #reply = null;
 
   /** `session.prefixes` are the prefixes that the user may read. */
   constructor(gateways, session) {
-    this.#entry = new Entry(gateways, () => this.start());
+    this.#details = new KeyDetails(gateways, () => this.start());
     this.#poll = new Poll({
       element: $("list"),
       notice: $("keys-notice"),
@@ -53,18 +53,18 @@ export class Keys {
     update($("path"), pathOf(prefix));
     $("create").href = at({ prefix, start, create: "1" });
     $("back").href = at({ prefix, start });
-    $("browser").classList.toggle("has-entry", Boolean(key || create));
+    $("browser").classList.toggle("has-key", Boolean(key || create));
     const listed = at({ prefix, start });
     if (listed !== this.#listed) this.#clear();
     else if (this.#reply) this.#show(this.#reply);
     this.#listed = listed;
     this.#poll.start();
-    this.#entry.start();
+    this.#details.start();
   }
 
   stop() {
     this.#poll.stop();
-    this.#entry.stop();
+    this.#details.stop();
   }
 
   #clear() {

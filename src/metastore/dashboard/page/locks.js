@@ -1,4 +1,4 @@
-// The view "Locks": the locks, leaders and leases of programs.
+// The view "Locks": the locks, leaders and leases of applications.
 
 import { $, el, oneLine, update } from "./dom.js";
 import { duration, keyBase64, keyText, number, sentence } from "./format.js";
@@ -40,7 +40,7 @@ function listsOf({ findings, locks, leaders, leases, searched_keys }) {
     el("div", { id: "locks-findings" }, findings.count > 0 && lines(findings, finding)),
     section("Locks", locks, ["Name", "Held by", "Waiting"], lockRow),
     section("Leaders", leaders, ["Election", "Leader", "Waiting"], lockRow),
-    section("Leases", leases, ["Lease", "Held by", "Keys"], leaseRow),
+    section("Leases", leases, ["Lease", "Held by", "Keys"], leaseRow, { isCollapsed: true }),
   ];
 }
 
@@ -51,14 +51,14 @@ const participant = (one) => line(who(one), one.since !== null && note(`for ${ag
 
 function lockRow({ namespace, name, kind, prefix, holders, waiters }) {
   const text = keyText(namespace) + keyText(name);
-  const kinds = { semaphore: "semaphore", barrier: "barrier", etcd: "of an etcd client" };
+  const kinds = { semaphore: "semaphore", barrier: "barrier", etcd: "etcd client" };
   const folder = addressOf({ view: "keys", prefix: keyText(prefix) });
   const title = [linkTo(folder, text), Object.hasOwn(kinds, kind) && note(kinds[kind])];
   return { cells: [title, lines(holders, participant), lines(waiters, participant)] };
 }
 
 function leaseRow(lease) {
-  // The entry of a lock ends with the id of its lease, and with a label that is shown above.
+  // The key of a lock ends with the id of its lease, and with a label that is shown above.
   const keyLink = (key) =>
     linkTo(addressOfKey(key), key.replace(new RegExp(`/${lease.lease}(-[^/]*)?$`), "/…"));
   const left = `${duration(lease.ttl_s)} of ${duration(lease.granted_ttl_s)} left`;

@@ -3,8 +3,8 @@
 // main                      this module
 // route, gateway, poll      the addresses of the views, requests, and their repetition
 // model, story              who leads and who is missing; the verdict and the findings in words
-// picture, nodes, history   the other parts of the view "Cluster"
-// keys, entry, value, editor   the view "Keys"
+// picture, nodes, time_series        the other parts of the view "Cluster"
+// keys, key_details, value, editor   the view "Keys"
 // jobs, job_row, queue_row  the view "Jobs"
 // locks, rows               the view "Locks", and the tables of both views
 // dialogs, dom, format      dialogs, elements, numbers and bytes
@@ -13,7 +13,6 @@ import { askUser, confirmed } from "./dialogs.js";
 import { $, setText } from "./dom.js";
 import { keyText } from "./format.js";
 import { Gateways, reasonOf } from "./gateway.js";
-import { History } from "./history.js";
 import { Jobs } from "./jobs.js";
 import { Keys } from "./keys.js";
 import { Locks } from "./locks.js";
@@ -23,17 +22,18 @@ import { Picture } from "./picture.js";
 import { Poll } from "./poll.js";
 import { addressOf, route, secret } from "./route.js";
 import { describe, showFindings, showStory, within } from "./story.js";
+import { TimeSeries } from "./time_series.js";
 
 const OVERVIEW_MS = 1000;
-const HISTORY_MS = 5000;
-const ANSWER_MS = 5000; // then the page continues with another gateway
+const SERIES_MS = 5000;
+const REPLY_MS = 5000; // then the page continues with another gateway
 const TRANSFER_MS = 20_000;
 
 const gateways = new Gateways();
-const session = { isAdmin: null, prefixes: [], isStranger: false }; // null: not known yet
+const session = { isAdmin: null, prefixes: [], isSignedOut: false }; // null: not known yet
 const picture = new Picture($("picture"));
 const nodes = new Nodes(confirmTransfer);
-const history = new History();
+const series = new TimeSeries();
 let model = null;
 let clusterName = "";
 const warnings = { cluster: "", jobs: "" }; // for the tab of the browser
@@ -41,21 +41,21 @@ const warnings = { cluster: "", jobs: "" }; // for the tab of the browser
 const overviews = new Poll({
   element: $("present"),
   notice: $("cluster-notice"),
-  read: () => gateways.ask("/dashboard/api/overview", {}, { limitMs: ANSWER_MS }),
+  read: () => gateways.ask("/dashboard/api/overview", {}, { timeoutMs: REPLY_MS }),
   show: showOverview,
   refused: (error) => showVerdict({ tone: "", verdict: "No access", headline: reasonOf(error) }),
-  pauseMs: () => OVERVIEW_MS,
+  intervalMs: () => OVERVIEW_MS,
   onMark: (isStale) => {
     $("data").classList.toggle("stale", isStale);
-    if (isStale) showVerdict({ tone: "", verdict: "Not current" });
+    if (isStale) showVerdict({ tone: "", verdict: "Out of date" });
   },
 });
 const views = {
   cluster: new Poll({
     element: $("past"),
-    read: () => gateways.ask("/dashboard/api/history"),
-    show: (reply) => model && history.show(reply, model),
-    pauseMs: () => HISTORY_MS,
+    read: () => gateways.ask("/dashboard/api/time_series"),
+    show: (reply) => model && series.show(reply, model),
+    intervalMs: () => SERIES_MS,
   }),
   keys: new Keys(gateways, session),
   jobs: new Jobs(gateways, session, showProblems),
@@ -70,8 +70,10 @@ function showOverview(overview) {
   model = modelOf(overview, before, Date.now());
   const named = Object.values(overview.nodes).find((node) => node.cluster_name);
   clusterName =
-    named?.cluster_name ?? (clusterName || `Cluster ${overview.cluster_id.slice(0, 8)}`);
-  const story = describe(overview.health, model, history.lostLeader(model));
+    named?.cluster_name ??
+    (clusterName || overview.folder || `Cluster ${overview.cluster_id.slice(0, 8)}`);
+  $("cluster").classList.toggle("single", model.isSingle);
+  const story = describe(overview.health, model, series.lostLeader(model));
   showStory(story);
   showVerdict(story);
   showFindings(overview.findings, model);
@@ -79,7 +81,7 @@ function showOverview(overview) {
   nodes.show(model, session.isAdmin);
   showFacts(model, overview.cluster_id);
   $("cluster").classList.remove("empty");
-  setText($("source"), secret ? "" : `Seen from ${within(model.nameOf(overview.served_by))}`);
+  setText($("source"), secret ? "" : `Served by ${within(model.nameOf(overview.served_by))}`);
   if (!before && route().view === "cluster") views.cluster.start();
   if (session.isAdmin === null && model.leader) askPermissions();
 }
@@ -87,7 +89,8 @@ function showOverview(overview) {
 /** Shows the name and the verdict above all views, and in the tab of the browser. */
 function showVerdict({ tone, verdict, headline }) {
   $("badge").className = `badge ${tone}`;
-  setText($("badge"), tone ? `Cluster ${verdict.toLowerCase()}` : verdict);
+  const subject = model?.isSingle ? "Store" : "Cluster";
+  setText($("badge"), tone ? `${subject} ${verdict.toLowerCase()}` : verdict);
   setText($("name"), clusterName || "MetaStore");
   if (headline && !tone) showStory({ tone, verdict, headline, detail: "" });
   showTitle({ cluster: tone !== "good" && verdict });
@@ -107,10 +110,10 @@ function showTitle(changes) {
 function confirmTransfer(node) {
   confirmed({
     title: `Make ${within(node.name)} the leader?`,
-    text: "The present leader hands over its role. Writes wait for a moment, and no data is lost.",
-    action: "Transfer the leadership",
+    text: "Writes pause briefly while the current leader hands over. No data is lost.",
+    action: "Transfer leadership",
     perform: () =>
-      gateways.ask("/dashboard/api/transfer", { node_id: node.id }, { limitMs: TRANSFER_MS }),
+      gateways.ask("/dashboard/api/transfer", { node_id: node.id }, { timeoutMs: TRANSFER_MS }),
   });
 }
 
@@ -126,15 +129,15 @@ async function askPermissions() {
   }
 }
 
-Poll.onStranger = () => {
+Poll.onSignedOut = () => {
   if ($("login").open) return;
-  session.isStranger = true;
+  session.isSignedOut = true;
   showProblems("");
   showView();
   showVerdict({ tone: "", verdict: "Signed out", headline: "Sign in to see the cluster." });
   askUser(async (user, password) => {
     await gateways.signIn(user, password);
-    Object.assign(session, { isAdmin: null, isStranger: false });
+    Object.assign(session, { isAdmin: null, isSignedOut: false });
     $("sign-out").hidden = false;
     resume();
   });
@@ -145,8 +148,8 @@ $("sign-out").addEventListener("click", () => location.reload());
 
 /** Nothing is asked while the page is hidden. */
 function showView() {
-  const isActive = !document.hidden && !session.isStranger;
-  document.body.classList.toggle("signed-out", session.isStranger);
+  const isActive = !document.hidden && !session.isSignedOut;
+  document.body.classList.toggle("signed-out", session.isSignedOut);
   if (!isActive) overviews.stop();
   for (const [name, view] of Object.entries(views)) {
     const isShown = name === route().view;
@@ -156,11 +159,11 @@ function showView() {
     if (isActive && (isShown || view === views.jobs)) view.start();
     else view.stop();
   }
-  history.draw();
+  series.draw();
 }
 
 function resume() {
-  if (!session.isStranger && !document.hidden) overviews.start();
+  if (!session.isSignedOut && !document.hidden) overviews.start();
   showView();
 }
 

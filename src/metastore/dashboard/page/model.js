@@ -2,57 +2,60 @@
 
 // One late reply is no failure. The leader is the exception, because its loss matters at once.
 const MISSES = 2;
-// A leader that answers its followers, but not this page.
+// A leader that replies to its followers, but not to this page.
 const SILENT_LEADER_MS = 5000;
 
 /** Returns the state of the cluster. `before` is the previous state, or null. `now` is in ms. */
 export function modelOf(overview, before, now) {
-  const { nodes: answers, members } = overview;
-  const leading = Object.entries(answers)
-    .filter(([, answer]) => answer.state === "leader")
+  const { nodes: replies, members } = overview;
+  const leading = Object.entries(replies)
+    .filter(([, reply]) => reply.state === "leader")
     .sort(([, one], [, other]) => other.term - one.term);
   let leader = leading[0]?.[0] ?? null;
   let silentSince = null;
   if (leader === null) {
-    const named = Object.values(answers).find((answer) => answer.leader_id > 0)?.leader_id;
-    if (named && overview.read_ms !== null && answers[named]?.error !== undefined) {
+    const named = Object.values(replies).find((reply) => reply.leader_id > 0)?.leader_id;
+    if (named && overview.read_ms !== null && replies[named]?.error !== undefined) {
       silentSince = before?.silentSince ?? now;
       if (now - silentSince >= SILENT_LEADER_MS) leader = named;
     }
   }
-  const newest = Math.max(0, ...Object.values(answers).map((answer) => answer.commit ?? 0));
+  const newest = Math.max(0, ...Object.values(replies).map((reply) => reply.commit ?? 0));
+  const context = { before, leader, newest, now, members };
   const nodes = members
-    .map((member) => nodeOf(member, answers[member.node_id], { before, leader, newest, now }))
+    .map((member) => nodeOf(member, replies[member.node_id], context))
     .sort((one, other) => one.name.localeCompare(other.name, "en", { numeric: true }));
   return {
     nodes,
     leader,
     silentSince,
+    // A folder on one machine has no replication, so the page hides the details of Raft.
+    isSingle: Boolean(overview.folder) && nodes.length === 1,
     at: now,
     /** Returns the name of a node, which may have been removed since. */
     nameOf: (id) => nodes.find((node) => node.id === id)?.name ?? `Node ${id}`,
   };
 }
 
-function nodeOf(member, answer = {}, { before, leader, newest, now }) {
+function nodeOf(member, reply = {}, { before, leader, newest, now, members }) {
   const id = member.node_id;
   const previous = before?.nodes.find((node) => node.id === id);
-  const misses = answer.state === undefined ? (previous?.misses ?? 0) + 1 : 0;
+  const misses = reply.state === undefined ? (previous?.misses ?? 0) + 1 : 0;
   const isLate = misses > 0 && misses < MISSES && previous !== undefined;
   const isAwaited = member.state === "awaited"; // added, but never started
   const isMissing =
     misses > 0 && !isAwaited && !(isLate && !previous.isMissing && before.leader !== id);
   // A late node keeps its last values.
-  const shown = misses && !isMissing ? (previous?.answer ?? {}) : answer;
+  const shown = misses && !isMissing ? (previous?.reply ?? {}) : reply;
   return {
     id,
     misses,
     isMissing,
     isAwaited,
-    answer: shown,
-    last: misses ? previous?.last : { answer, at: now }, // its last answer to this page
+    reply: shown,
+    last: misses ? previous?.last : { reply, at: now }, // its last reply to this page
     member,
-    name: nameOf(member),
+    name: nameOf(member, members),
     isLeader: id === leader,
     votes: member.state === "member" && member.role !== "learner",
     follows: !isMissing && id !== leader && shown.leader_id === leader ? leader : null,
@@ -60,6 +63,19 @@ function nodeOf(member, answer = {}, { before, leader, newest, now }) {
   };
 }
 
-/** Nodes of `metastore etcd` have long ids, which nobody wants to read. */
-const nameOf = (member) =>
-  member.node_id.length > 6 && member.name ? member.name : `Node ${member.node_id}`;
+/** Nodes of `metastore etcd` have long IDs, which nobody wants to read. */
+export const hasLongId = (member) => member.node_id.length > 6;
+
+/** Returns the first label of the member's host name, or "" if it only has an IP address. */
+function hostOf({ peer }) {
+  const label = /^tcp:\/\/([\w-]+)[.:]/.exec(peer)?.[1] ?? "";
+  return /^(\d+|localhost)$/.test(label) ? "" : label;
+}
+
+/** Returns etcd's name for the member, or its host name if that is unique, or else "Node 1". */
+function nameOf(member, members) {
+  if (hasLongId(member) && member.name) return member.name;
+  const host = hostOf(member);
+  const isUnique = members.filter((other) => hostOf(other) === host).length === 1;
+  return host && isUnique ? host : `Node ${member.node_id}`;
+}

@@ -2,6 +2,7 @@
 
 import { $, el, facts, setText, update } from "./dom.js";
 import { duration, number, short, size, time } from "./format.js";
+import { hasLongId } from "./model.js";
 
 const HEADINGS = [
   "Node",
@@ -36,8 +37,8 @@ export class Nodes {
       let row = this.#rows.get(node.id);
       if (!row) this.#rows.set(node.id, (row = new Row(() => this.#transfer(row.node))));
       row.show(node, model, isAdmin);
-      const place = body.children[model.nodes.indexOf(node)] ?? null;
-      if (place !== row.element) body.insertBefore(row.element, place); // a move ends the focus
+      const next = body.children[model.nodes.indexOf(node)] ?? null;
+      if (next !== row.element) body.insertBefore(row.element, next); // a move ends the focus
     }
   }
 }
@@ -51,8 +52,8 @@ class Row {
     });
     this.cells[0].scope = "row";
     this.title = el("span");
-    this.place = el("small");
-    this.cells[0].append(this.title, this.place);
+    this.about = el("small");
+    this.cells[0].append(this.title, this.about);
     this.button = el("button", { class: "plain", onclick: transfer }, "Make leader");
     this.cells[8].append(this.button);
     this.element = el("tr", { role: "row" }, this.cells);
@@ -61,22 +62,24 @@ class Row {
   show(node, model, isAdmin) {
     this.node = node;
     const { member, last } = node;
-    const isKnown = node.answer.state !== undefined && !node.isMissing;
-    const answer = last?.answer ?? {};
+    const isKnown = node.reply.state !== undefined && !node.isMissing;
+    const reply = last?.reply ?? {};
     this.element.className = node.isMissing ? "missing" : node.isLeader ? "leader" : "";
-    const about = [member.peer.replace(/^tcp:\/\//, "")];
-    if (isKnown) about.push(`version ${answer.version}`, `up ${duration(answer.uptime_s)}`);
-    else if (last) about.push(`values of ${time(last.at)}`);
+    // Commands and findings refer to a node by its ID.
+    const id = !hasLongId(member) && node.name !== `Node ${node.id}` && `node ${node.id}`;
+    const about = [id, member.peer.replace(/^tcp:\/\//, "")].filter(Boolean);
+    if (isKnown) about.push(`version ${reply.version}`, `up ${duration(reply.uptime_s)}`);
+    else if (last) about.push(`last seen ${time(last.at)}`);
     setText(this.title, node.name);
-    setText(this.place, about.join(", "));
+    setText(this.about, about.join(", "));
     const values = [
       roleOf(node, model),
-      number(answer.term),
-      number(answer.commit),
-      number(answer.applied),
+      number(reply.term),
+      number(reply.commit),
+      number(reply.applied),
       isKnown ? number(node.behind) : "–",
-      answer.sync_latency_ms?.count ? `${short(answer.sync_latency_ms.p99)} ms` : "–",
-      size(answer.disk_free_bytes),
+      reply.sync_latency_ms?.count ? `${short(reply.sync_latency_ms.p99)} ms` : "–",
+      size(reply.disk_free_bytes),
     ];
     values.forEach((value, index) => setText(this.cells[index + 1], value));
     const isPossible = model.leader && !node.isLeader && isKnown && node.votes;
@@ -87,36 +90,36 @@ class Row {
 
 function roleOf(node, model) {
   if (node.isLeader) return "Leader";
-  if (node.isMissing) return "No answer";
+  if (node.isMissing) return "Not responding";
   if (node.member.state !== "member")
-    return { joining: "Joins", awaited: "Awaited" }[node.member.state] ?? "Leaves";
+    return { joining: "Joining", awaited: "Not started" }[node.member.state] ?? "Leaving";
   if (node.member.role === "learner") return "Learner";
   return node.follows ? "Follower" : "No leader";
 }
 
 /** Shows sizes and counts of the store. */
 export function showFacts(model, clusterId) {
-  const running = model.nodes.filter((node) => !node.isMissing && node.answer.store);
+  const running = model.nodes.filter((node) => !node.isMissing && node.reply.store);
   $("facts").classList.toggle("stale", !running.length);
   if (!running.length) return;
   const newest = running.reduce((one, other) =>
-    other.answer.applied > one.answer.applied ? other : one,
+    other.reply.applied > one.reply.applied ? other : one,
   );
-  const { store, engine, durability, encrypted } = newest.answer;
-  const watches = running.reduce((sum, node) => sum + node.answer.store.watches, 0);
-  const isOpen = running.some((node) => node.answer.open_gateway);
+  const { store, engine, durability, encrypted } = newest.reply;
+  const watches = running.reduce((sum, node) => sum + node.reply.store.watches, 0);
+  const isOpen = running.some((node) => node.reply.open_gateway);
   const quota = store.quota_bytes ? ` of ${size(store.quota_bytes)}` : "";
   const values = {
     Keys: number(store.key_count),
     Size: size(store.size_bytes) + quota,
     Revision: number(store.revision),
-    "History since revision": number(store.compacted_revision || 1),
+    "Oldest revision": number(store.compacted_revision || 1),
     Leases: number(store.leases),
     Watches: number(watches),
     Engine: engine,
     "Sync to disk": durability,
-    Encryption: encrypted ? (isOpen ? "on, but a gateway is open" : "on") : "off",
-    "Cluster id": clusterId,
+    Encryption: encrypted ? (isOpen ? "on, but a gateway allows anonymous access" : "on") : "off",
+    "Cluster ID": clusterId,
   };
   update($("facts"), facts(values));
 }

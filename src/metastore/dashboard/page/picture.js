@@ -1,6 +1,7 @@
 // Draws the nodes, and a line from the leader to each node that follows it.
 
 import { svg } from "./dom.js";
+import { hasLongId } from "./model.js";
 
 const RADIUS = 27;
 const LABEL_HEIGHT = 42;
@@ -26,7 +27,7 @@ export class Picture {
     if (shape !== this.#shape) this.#build(model.nodes, width);
     this.#shape = shape;
     const at = new Map(model.nodes.map((node) => [node.id, this.#parts.get(node.id).at]));
-    const commit = Math.max(0, ...model.nodes.map((node) => node.answer.commit ?? 0));
+    const commit = Math.max(0, ...model.nodes.map((node) => node.reply.commit ?? 0));
     const moves = commit > this.#commit && this.#commit > 0 && !calm.matches;
     this.#commit = commit;
     for (const node of model.nodes) {
@@ -45,16 +46,17 @@ export class Picture {
 
   #build(nodes, width) {
     const height = nodes.length === 1 ? 130 : nodes.length === 2 ? 150 : 250;
-    const places = nodes.map((_, index) => placeOf(index, nodes.length, width, height));
+    const positions = nodes.map((_, index) => positionOf(index, nodes.length, width, height));
     this.#parts.clear();
     const lines = svg("g");
     const groups = svg("g");
     nodes.forEach((node, index) => {
-      const at = places[index];
+      const at = positions[index];
       const line = svg("line", { class: "link cut" });
       const dot = svg("circle", { class: "entry-dot", r: 4 });
       const state = svg("text", { x: at.x, y: at.y + RADIUS + 34, class: "state" });
-      const number = /\d{1,3}$/.exec(node.name)?.[0] ?? node.name.slice(0, 3);
+      const short = /\d{1,3}$/.exec(node.name)?.[0] ?? node.name.slice(0, 3);
+      const number = hasLongId(node.member) ? short : node.id.slice(-3);
       const group = svg(
         "g",
         {},
@@ -73,7 +75,7 @@ export class Picture {
   }
 }
 
-function placeOf(index, count, width, height) {
+function positionOf(index, count, width, height) {
   const middle = { x: width / 2, y: (height - LABEL_HEIGHT) / 2 + 2 };
   if (count === 1) return middle;
   const angle = count === 2 ? Math.PI * (1 + index) : -(2 * Math.PI * index) / count - Math.PI / 2;
@@ -99,12 +101,12 @@ function between(from, to) {
 }
 
 function send(dot, from, to) {
-  const place = ({ x, y }) => `translate(${x}px, ${y}px)`;
+  const translate = ({ x, y }) => `translate(${x}px, ${y}px)`;
   dot.animate(
     [
-      { transform: place(from), opacity: 1 },
-      { transform: place(to), opacity: 1, offset: 0.9 },
-      { transform: place(to), opacity: 0 },
+      { transform: translate(from), opacity: 1 },
+      { transform: translate(to), opacity: 1, offset: 0.9 },
+      { transform: translate(to), opacity: 0 },
     ],
     { duration: 700, easing: "ease-in-out" },
   );
@@ -118,9 +120,9 @@ function kindOf(node, model) {
 
 function stateOf(node, model) {
   if (node.isLeader) return "leader";
-  if (node.isMissing) return "no answer";
+  if (node.isMissing) return "not responding";
   if (node.member.state !== "member") return node.member.state;
-  if (!model.leader) return "waits";
+  if (!model.leader) return "waiting";
   if (!node.follows) return "no leader";
-  return node.member.role === "voter" ? "follows" : node.member.role;
+  return node.member.role === "voter" ? "follower" : node.member.role;
 }

@@ -5,13 +5,13 @@ import { time } from "./format.js";
 import { Refused, reasonOf } from "./gateway.js";
 
 const LATE_MS = 4000; // after the time at which the next reply was due
-const PAUSE_MS_MAX = 30_000;
-// The pause is this many times as long as the request, so that a page cannot overload a large store.
-const PAUSE_FACTOR = 10;
+const INTERVAL_MS_MAX = 30_000;
+// The interval is this many times as long as the request, so that a page cannot overload a large store.
+const INTERVAL_FACTOR = 10;
 
 export class Poll {
   /** Is called if the user must sign in. */
-  static onStranger = () => {};
+  static onSignedOut = () => {};
 
   #options;
   #run = 0; // replies to the requests of an earlier run are dropped
@@ -20,8 +20,8 @@ export class Poll {
 
   /** `read()` returns a reply, and `show(reply)` shows it in `element`. `refused(error)` removes the
    * data after a lasting refusal. `notice` is the element that explains why data are dimmed.
-   * `pauseMs()` replaces the pause that depends on the duration of the request, and
-   * `pauseMsMin()` is a lower limit for it. */
+   * `intervalMs()` replaces the interval that depends on the duration of the request, and
+   * `intervalMsMin()` is a lower limit for it. */
   constructor(options) {
     this.#options = options;
   }
@@ -39,9 +39,9 @@ export class Poll {
   }
 
   async #ask(run) {
-    const { read, show, pauseMs, pauseMsMin } = this.#options;
+    const { read, show, intervalMs, intervalMsMin } = this.#options;
     const began = Date.now();
-    const late = setTimeout(() => this.#dim("The cluster is slow to answer."), LATE_MS);
+    const late = setTimeout(() => this.#dim("The cluster is responding slowly."), LATE_MS);
     this.#timers = [late];
     const { reply, error } = await read().then(
       (reply) => ({ reply }),
@@ -49,15 +49,15 @@ export class Poll {
     );
     clearTimeout(late);
     if (run !== this.#run) return;
-    if (error?.needsLogin) return Poll.onStranger();
+    if (error?.needsLogin) return Poll.onSignedOut();
     const tookMs = reply && reply.is_current !== false ? Date.now() - began : 0;
-    const leastMs = Math.max(2000, pauseMsMin?.() ?? 0);
-    const restMs = Math.min(PAUSE_MS_MAX, Math.max(leastMs, PAUSE_FACTOR * tookMs));
-    this.#timers = [setTimeout(() => this.#ask(run), pauseMs?.(reply) ?? restMs)];
+    const leastMs = Math.max(2000, intervalMsMin?.() ?? 0);
+    const restMs = Math.min(INTERVAL_MS_MAX, Math.max(leastMs, INTERVAL_FACTOR * tookMs));
+    this.#timers = [setTimeout(() => this.#ask(run), intervalMs?.(reply) ?? restMs)];
     if (error) return this.#fail(error);
     this.#shownAt = Date.now();
     const isOld = reply.is_current === false;
-    this.#mark(isOld, isOld ? "No leader confirms these data. They may be outdated." : "");
+    this.#mark(isOld, isOld ? "There is no leader, so this data may be outdated." : "");
     show(reply);
   }
 
@@ -67,14 +67,14 @@ export class Poll {
       this.#mark(false, error.isDenied ? "" : reasonOf(error));
       this.#options.refused?.(error);
     } else {
-      this.#dim("This page gets no answer from the cluster, and tries again.");
+      this.#dim("The cluster is not responding; retrying.");
     }
   }
 
   #dim(reason) {
     this.#mark(
       true,
-      this.#shownAt ? `${reason} The data are from ${time(this.#shownAt)}.` : reason,
+      this.#shownAt ? `${reason} Last updated at ${time(this.#shownAt)}.` : reason,
     );
   }
 

@@ -18,8 +18,9 @@ export function queueRow(queue, { title, href, isOpen }) {
     actionButton("Discard dead", "discard", queue),
   ];
   const called = consumers.rows[0]?.function ?? "";
+  const mark = queue.rules.length > 0 && el("span", { class: "state warn" }, "needs attention");
   const cells = [
-    [title, el("small", { title: called }, called.replace(/^.*[.:]/, ""))],
+    [title, el("small", { title: called }, called.replace(/^.*[.:]/, "")), mark],
     consumers.count ? lines(consumers, consumer) : none(),
     [count(queue.ready_count), waitedS >= 1 && note(`oldest ${age(waitedS)}`, isOld && "warn")],
     count(queue.delayed_count),
@@ -33,7 +34,7 @@ export function queueRow(queue, { title, href, isOpen }) {
 function detailsOf(queue) {
   const { dead_letters: dead, retried_messages: retried, taken_messages: taken } = queue;
   if (!dead.count && !retried.count && !taken.count) {
-    return note("No message is taken, and none of the first ones has failed.");
+    return note("No messages are being processed, and none at the front of the queue has failed.");
   }
   const buttons = ({ id }) => [
     actionButton("Requeue", "requeue", queue, id),
@@ -41,11 +42,11 @@ function detailsOf(queue) {
   ];
   const part = queue.dead_letter_count > dead.count ? `, the first ${dead.count}` : "";
   return [
-    taken.count > 0 && el("h3", {}, "Taken messages, the oldest first"),
+    taken.count > 0 && el("h3", {}, "Taken messages, oldest first"),
     taken.rows.map((one) => messageOf(one, [])),
     dead.count > 0 && el("h3", {}, `Dead letters${part}`),
     dead.rows.map((one) => messageOf(one, buttons(one))),
-    retried.count > 0 && el("h3", {}, "Messages that will be tried again"),
+    retried.count > 0 && el("h3", {}, "Messages waiting for a retry"),
     retried.rows.map((one) => messageOf(one, [])),
   ];
 }
@@ -66,7 +67,7 @@ function messageOf(message, buttons) {
     el(
       "div",
       {},
-      line(text, note(`id ${id}, ${counted(attempts, "attempt")}${holder}`)),
+      line(text, note(`ID ${id}, ${counted(attempts, "attempt")}${holder}`)),
       failures.count > 0 && lines(failures, failed),
     ),
     el("div", { class: "buttons" }, buttons),

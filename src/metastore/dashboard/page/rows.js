@@ -5,8 +5,9 @@ import { duration, number } from "./format.js";
 
 const LINES_OPEN = 3; // of a list in a cell; the others are folded
 
-/** Returns a titled table. `rowOf(row)` returns {cells}, and for an opened row also `details`. */
-export function section(title, { count, rows }, headings, rowOf) {
+/** Returns a titled table. `rowOf(row)` returns {cells}, and for an opened row also `details`.
+ * With `isCollapsed`, the table appears only when the user selects the title. */
+export function section(title, { count, rows }, headings, rowOf, { isCollapsed = false } = {}) {
   const cell = (content, at) =>
     at
       ? el("td", { role: "cell", "data-label": headings[at] }, content)
@@ -22,11 +23,12 @@ export function section(title, { count, rows }, headings, rowOf) {
     );
   const head = el("thead", {}, el("tr", { role: "row" }, headings.map(heading)));
   const total = count > rows.length ? `${rows.length} of ${number(count)}` : number(count);
+  const caption = el("h2", {}, title, " ", el("small", {}, count ? total : "none"));
+  const table = rows.length > 0 && el("table", { role: "table" }, head, rows.map(rowOf).map(group));
   return el(
     "section",
     { id: `list-of-${title.toLowerCase()}`, "aria-label": title },
-    el("h2", {}, title, " ", el("small", {}, count ? total : "none")),
-    rows.length > 0 && el("table", { role: "table" }, head, rows.map(rowOf).map(group)),
+    isCollapsed && table ? el("details", {}, el("summary", {}, caption), table) : [caption, table],
   );
 }
 

@@ -6,14 +6,14 @@ import { list, sentence } from "./format.js";
 const TONES = { healthy: "good", degraded: "warn", unavailable: "bad" };
 const VERDICTS = { good: "Healthy", warn: "Needs attention", bad: "Unavailable" };
 
-/** Returns "Node 1", "Nodes 1 and 2", or the names of nodes with long ids. */
+/** Returns "Node 1", "Nodes 1 and 2", or host names such as "db1 and db2". */
 function names(nodes) {
   const all = nodes.map((node) => node.name);
   if (all.length < 2 || !all.every((name) => name.startsWith("Node "))) return list(all);
   return `Nodes ${list(all.map((name) => name.slice(5)))}`;
 }
 
-export const within = (name) => name.replace(/^Node/, "node");
+export const within = (name) => name.replace(/^Node /, "node ");
 
 /** Returns {tone, verdict, headline, detail}. `health` is the verdict of the overview, and
  * `formerId` is a missing node that has led, or null. */
@@ -22,20 +22,23 @@ export function describe(health, model, formerId) {
   const nodes = model.nodes.filter((node) => !node.isAwaited);
   const missing = nodes.filter((node) => node.isMissing && !node.isLeader);
   const leader = nodes.find((node) => node.isLeader);
-  const absence = `${names(missing)} ${missing.length === 1 ? "does" : "do"} not answer.`;
+  const absence = `${names(missing)} ${missing.length === 1 ? "is" : "are"} not responding.`;
   const former = missing.find((node) => node.id === formerId);
   let [headline, detail] = ["", missing.length ? absence : ""];
-  if (!leader) {
-    headline = `There is no leader.${tone === "bad" ? " Writes wait." : ""}`;
+  if (model.isSingle) {
+    const state = tone === "bad" ? "running, but writes are failing" : "running";
+    [headline, detail] = [`The store is ${missing.length ? "not responding" : state}.`, ""];
+  } else if (!leader) {
+    headline = `There is no leader.${tone === "bad" ? " Writes are blocked." : ""}`;
   } else if (tone === "bad") {
-    headline = `${leader.name} leads, but writes do not succeed.`;
+    headline = `${leader.name} is the leader, but writes are failing.`;
   } else if (former) {
     headline = `${leader.name} has taken over from ${within(former.name)}. Writes continue.`;
   } else if (missing.length) {
-    [headline, detail] = [`${absence} Writes continue.`, `${leader.name} leads.`];
+    [headline, detail] = [`${absence} Writes continue.`, `${leader.name} is the leader.`];
   } else {
-    const all = nodes.length === 1 ? "The only node runs" : `All ${nodes.length} nodes run`;
-    headline = `${all}. ${leader.name} leads.`;
+    const all = nodes.length === 1 ? "The only node is up" : `All ${nodes.length} nodes are up`;
+    headline = `${all}. ${leader.name} is the leader.`;
   }
   return { tone, verdict: VERDICTS[tone], headline, detail };
 }

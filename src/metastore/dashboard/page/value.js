@@ -10,7 +10,7 @@ export function valueOf(bytes) {
   if (!bytes.length) return el("p", { class: "quiet" }, "The value is empty.");
   const text = textOrNull(bytes);
   const json = text && indentedJsonOrNull(text);
-  const width = $("entry").clientWidth < WIDE_PIXELS ? 8 : 16;
+  const width = $("key").clientWidth < WIDE_PIXELS ? 8 : 16;
   const block = el("pre", { tabindex: 0, class: text === null && "hex" });
   let [isRaw, limit] = [false, SHOWN_MAX];
   const draw = () => {

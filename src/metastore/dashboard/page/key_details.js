@@ -15,7 +15,7 @@ const TITLE_LETTERS_MAX = 80;
 const quiet = (text) => el("p", { class: "quiet" }, text);
 const button = (text, onclick) => el("button", { class: "plain", onclick }, text);
 
-export class Entry {
+export class KeyDetails {
   #gateways;
   #refresh;
   #poll;
@@ -28,7 +28,7 @@ export class Entry {
     this.#gateways = gateways;
     this.#refresh = refresh;
     this.#poll = new Poll({
-      element: $("entry"),
+      element: $("key"),
       read: () => this.#read(this.#key, "0"),
       show: (reply) => this.#show(reply),
       refused: (error) => {
@@ -46,7 +46,7 @@ export class Entry {
       return this.#poll.start();
     }
     this.stop();
-    $("entry").classList.remove("stale");
+    $("key").classList.remove("stale");
     if (create) this.#create(prefix);
     else this.#replace(quiet("Select a key to see its value and its earlier versions."));
   }
@@ -60,7 +60,7 @@ export class Entry {
   }
 
   #replace(...children) {
-    $("entry").replaceChildren(...children.filter(Boolean));
+    $("key").replaceChildren(...children.filter(Boolean));
   }
 
   #create(prefix) {
@@ -149,7 +149,7 @@ export class Entry {
       }
       more.disabled = false;
     });
-    return el("section", { class: "history", "aria-label": "Earlier versions" }, list, end, more);
+    return el("section", { class: "earlier", "aria-label": "Earlier versions" }, list, end, more);
   }
 }
 
@@ -162,6 +162,6 @@ function shortened(key) {
 function titleOf(key) {
   const title = el("h2", { class: "name" }, shortened(key));
   if (title.textContent === key) return title;
-  const whole = el("details", {}, el("summary", {}, "The whole key"), el("pre", {}, key));
+  const whole = el("details", {}, el("summary", {}, "Full key"), el("pre", {}, key));
   return el("div", {}, title, whole);
 }

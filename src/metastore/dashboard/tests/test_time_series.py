@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from metastore.dashboard.history import join
+from metastore.dashboard.time_series import join
 from metastore.metrics.time_series import Sample
 
 VOTERS = [1, 2, 3]

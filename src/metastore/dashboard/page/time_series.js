@@ -1,7 +1,7 @@
 // The last hour, from the records of the nodes: who led, plots of the load, and what happened.
 
 import { $, el, setText, svg, update } from "./dom.js";
-import { brief, list, short, size, time } from "./format.js";
+import { brief, counted, list, short, size, time } from "./format.js";
 import { addressOf, route } from "./route.js";
 import { within } from "./story.js";
 
@@ -11,29 +11,25 @@ const TICKS_S = [15, 30, 60, 120, 300, 600, 900, 1200, 1800];
 const TICK_PIXELS = 80;
 const START_S = 30; // the nodes of a new cluster do not start at the same moment
 const EVENTS_MAX = 200;
+const EVENTS_OPEN = 8; // the older ones are collapsed
 const BRIEF_S = 0.5; // a transfer of the leadership has no leader for a moment
 
 const stopsWrites = ({ kind }) => kind === "leaderless" || kind === "stalled";
 const withUnit = (unit) => (value) => `${short(value)}${unit}`;
 const PLOTS = [
-  { name: "changes_per_s", title: "Changes of keys", text: withUnit(" per s"), least: 10 },
+  { name: "changes_per_s", title: "Key changes", text: withUnit(" per s"), least: 10 },
   { name: "requests_per_s", title: "Requests", text: withUnit(" per s"), least: 10 },
-  { name: "size_bytes", title: "Size of the store", text: size, least: 1024, base: 1024 },
-  { name: "request_ms", title: "Time for a request", text: withUnit(" ms"), least: 5 },
-  { name: "sync_ms", title: "Time for a disk sync", text: withUnit(" ms"), least: 5 },
-  {
-    name: "lag_entries",
-    title: "Largest lag of a follower",
-    text: withUnit(" entries"),
-    least: 10,
-  },
+  { name: "size_bytes", title: "Store size", text: size, least: 1024, base: 1024 },
+  { name: "request_ms", title: "Request latency", text: withUnit(" ms"), least: 5 },
+  { name: "sync_ms", title: "Disk sync latency", text: withUnit(" ms"), least: 5 },
+  { name: "lag_entries", title: "Largest follower lag", text: withUnit(" entries"), least: 10 },
 ];
 
-export class History {
+export class TimeSeries {
   #reply = null;
   #at = 0; // when the reply arrived
   #model = null;
-  #pointed = null; // the place of the pointer in a plot, from 0 to 1
+  #pointed = null; // the position of the pointer in a plot, from 0 to 1
 
   constructor() {
     const point = (event) => {
@@ -58,7 +54,13 @@ export class History {
     const items = eventsOf(reply, model).map(([ageS, text, tone]) =>
       el("li", { class: tone }, el("time", {}, time(this.#at - 1000 * ageS)), el("span", {}, text)),
     );
-    update($("events"), items.length ? items : el("li", {}, "Nothing during the last hour."));
+    const older = items.splice(EVENTS_OPEN);
+    const summary = el("summary", {}, counted(older.length, "older event"));
+    update(
+      $("events"),
+      el("ol", {}, items.length ? items : el("li", {}, "No events in the last hour.")),
+      older.length > 0 && el("details", {}, summary, el("ol", {}, older)),
+    );
     this.draw();
   }
 
@@ -79,7 +81,7 @@ export class History {
       ({ id, isAwaited }) => !isAwaited && !(uptimes[id] > shownS - START_S),
     );
     const names = list(lost.map(({ name }) => within(name)));
-    setText($("gaps"), names && `The plots lack measurements of ${names}.`);
+    setText($("gaps"), names && `Some measurements from ${names} are missing.`);
     update($("timeline"), this.#bands(scale));
     update(
       $("plots"),
@@ -122,7 +124,7 @@ export class History {
         "p",
         { class: "values" },
         el("strong", {}, value == null ? "–" : text(value)),
-        el("small", { title: "The upper end of the plot" }, text(top)),
+        el("small", { title: "Maximum of the axis" }, text(top)),
       ),
       svg(
         "svg",
@@ -136,7 +138,7 @@ export class History {
   }
 }
 
-/** Converts ages to places on the time axis, in percent. */
+/** Converts ages to positions on the time axis, in percent. */
 class Scale {
   constructor(nowMs, spanS) {
     this.nowMs = nowMs;
@@ -168,9 +170,9 @@ class Scale {
       const percent = this.x(ageS);
       const x = `${percent}%`;
       const label = time(Math.round(this.nowMs - 1000 * ageS)).slice(0, stepS < 60 ? 8 : 5);
-      const hasRoom = (Math.min(percent, 100 - percent) * pixels) / 100 > 3.5 * label.length;
+      const fitsLabel = (Math.min(percent, 100 - percent) * pixels) / 100 > 3.5 * label.length;
       marks.push(svg("line", { x1: x, x2: x, y1: 0, y2: 4 }));
-      if (hasRoom) marks.push(svg("text", { x, y: 16 }, label));
+      if (fitsLabel) marks.push(svg("text", { x, y: 16 }, label));
     }
     return svg("svg", { class: "axis", "aria-hidden": "true" }, marks);
   }
@@ -182,10 +184,10 @@ function paths(points, scale, top) {
   points.forEach(({ value, ageS }, at) => {
     if (value === null) return;
     const x = scale.x(ageS);
-    const place = `${x} ${(99 - (98 * value) / top).toFixed(1)}`;
+    const position = `${x} ${(99 - (98 * value) / top).toFixed(1)}`;
     const [isFirst, isLast] = [-1, 1].map((step) => points[at + step]?.value == null);
-    line += `${isFirst ? `M${place}` : ""}L${place}`;
-    area += `${isFirst ? `M${x} 100` : ""}L${place}${isLast ? `L${x} 100Z` : ""}`;
+    line += `${isFirst ? `M${position}` : ""}L${position}`;
+    area += `${isFirst ? `M${x} 100` : ""}L${position}${isLast ? `L${x} 100Z` : ""}`;
   });
   return { line, area };
 }
@@ -197,35 +199,36 @@ function niceTop(value, base = 1000) {
 }
 
 /** Returns [age in seconds, sentence, tone] for each change, the newest first. */
-function eventsOf({ periods, uptimes_s, known_s }, { nameOf }) {
-  const events = Object.entries(uptimes_s).map(([id, s]) => [s, `${nameOf(id)} has started.`]);
+function eventsOf({ periods, uptimes_s, known_s }, { nameOf, isSingle }) {
+  const started = ([id, s]) => [s, `${isSingle ? "The store" : nameOf(id)} started.`];
+  const events = Object.entries(uptimes_s).map(started);
   let leader = null;
   for (const { kind, subject, term, begin_age_s: begin, end_age_s: end } of periods) {
     const [name, lastedS] = [nameOf(subject), begin - end];
     const lasted = brief(lastedS);
     if (kind === "leader") {
       const from = leader && leader !== subject ? within(nameOf(leader)) : null;
-      const text = from ? `has taken over from ${from}` : "leads";
-      events.push([begin, `${name} ${text}, in term ${term}.`]);
+      const text = from ? `took over from ${from}` : "became the leader";
+      if (!isSingle) events.push([begin, `${name} ${text} in term ${term}.`]);
       leader = subject;
     } else if (kind === "leaderless") {
       if (end === null) events.push([begin, "The cluster has no leader.", "bad"]);
       else if (leader && lastedS >= BRIEF_S)
         events.push([begin, `The cluster had no leader for ${lasted}.`, "warn"]);
     } else if (kind === "alone") {
-      const doubt = "Too few nodes have a record of this time to show whether writes succeeded.";
-      if (end === null) events.push([begin, `${name} has lost the leader. ${doubt}`, "bad"]);
+      const doubt = "Too few nodes have records from then to tell whether writes succeeded.";
+      if (end === null) events.push([begin, `${name} lost contact with the leader. ${doubt}`, "bad"]);
       else if (leader && lastedS >= BRIEF_S)
         events.push([begin, `${name} had no leader for ${lasted}. ${doubt}`, "warn"]);
     } else if (kind === "stalled") {
-      events.push([begin, "Writes wait, although there is a leader.", "bad"]);
-      if (end !== null) events.push([end, `This stall has ended, after at least ${lasted}.`]);
+      events.push([begin, "Writes stalled.", "bad"]);
+      if (end !== null) events.push([end, `Writes resumed after at least ${lasted}.`]);
     } else if (kind === "silent") {
-      events.push([begin, `${name} does not answer the other nodes.`, "warn"]);
-      if (end !== null) events.push([end, `${name} answers again, after ${lasted}.`]);
+      events.push([begin, `${name} stopped responding to the other nodes.`, "warn"]);
+      if (end !== null) events.push([end, `${name} responded again after ${lasted}.`]);
     } else {
       events.push([begin, `The alarm ${subject} was raised. Writes are refused.`, "bad"]);
-      if (end !== null) events.push([end, `The alarm ${subject} has ended, after ${lasted}.`]);
+      if (end !== null) events.push([end, `The alarm ${subject} was cleared after ${lasted}.`]);
     }
   }
   const recent = events.filter(([ageS]) => ageS <= known_s).reverse();
