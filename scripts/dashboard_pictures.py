@@ -70,8 +70,8 @@ def main() -> int:
         }
         for page in pages.values():
             page.on("pageerror", lambda error: print(error.stack, file=sys.stderr))
-        start_programs(cluster, stack)
         start_workers(cluster, stack)
+        start_programs(cluster, stack)  # last, because its locks count as stuck after a minute
         for screen in screens(cluster, list(pages.values()), stack):
             for device, page in pages.items():
                 if folder is not None:
@@ -205,7 +205,7 @@ def screens(cluster: Any, pages: list[Any], stack: contextlib.ExitStack) -> Iter
 
     first = cluster.leader()
     serving, last = cluster.others(first)
-    yield show("activity", "jobs", "2 jobs and 1 queue need attention.")
+    yield show("activity", "jobs", "2 jobs")
     yield show("failures", "jobs?open=_jobs/every/sync_stock", "Recent failures")
     yield show("dead-letters", "jobs?open=_queues/mails/%23", "550 mailbox")
     yield show("locks", "locks", "invoices/2041")

@@ -28,7 +28,7 @@ def test_commands_reach_the_node_and_start_it_if_necessary(
         store.put("key", "value")
     assert "has stopped" in programs.command("stop").stdout
     assert not nodes_below(programs.root)
-    assert "does not run" in programs.command("stop").stdout
+    assert "not running" in programs.command("stop").stdout
     assert programs.command("inspect", "--verify").returncode == 0
     monkeypatch.setenv("METASTORE_URL", "metastore://192.0.2.1")
     status = programs.command("status")
@@ -129,4 +129,6 @@ def test_the_dashboard_opens_on_the_jobs_and_needs_the_credential_in_its_url(
     with urllib.request.urlopen(
         urllib.request.Request(overview, b"{}", {"Authorization": secret})
     ) as reply:
-        assert json.load(reply)["nodes"]["1"]["state"] == "leader"
+        shown = json.load(reply)
+    assert shown["nodes"]["1"]["state"] == "leader"
+    assert shown["folder"] == programs.folder.name

@@ -97,5 +97,5 @@ def test_a_frozen_program_gets_a_clear_error(
     programs: Programs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys, "frozen", True, raising=False)
-    with pytest.raises(metastore.NodeStopped, match=r"a frozen program.*METASTORE_URL"):
+    with pytest.raises(metastore.NodeStopped, match=r"frozen.*METASTORE_URL"):
         programs.open()

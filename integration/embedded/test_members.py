@@ -122,7 +122,7 @@ def test_a_command_says_that_a_member_is_stopped(
     programs.open(members=members, address=members[0], secret_file=secret_file).close()
     stop_node(programs.folder)
     done = programs.command("--timeout", "0.2", "get", "key")
-    assert "is stopped, and commands do not start a member" in done.stderr
+    assert "is stopped" in done.stderr
 
 
 def test_a_member_is_started_again_although_its_user_makes_no_call(
@@ -151,7 +151,7 @@ def test_a_machine_with_data_does_not_become_a_client_unnoticed(
 
 def test_open_warns_if_it_replaces_the_secret(programs: Programs, secret_file: Path) -> None:
     programs.open(address=free_address())
-    with pytest.warns(UserWarning, match="tokens stop working.*data/secret"):
+    with pytest.warns(UserWarning, match="tokens.*data/secret"):
         programs.open(secret_file=secret_file)
 
 

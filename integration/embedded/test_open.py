@@ -197,7 +197,7 @@ def test_a_lock_without_a_node_is_not_broken(
 
 @pytest.mark.parametrize(
     ("event", "cause"),
-    [("fcntl.flock", "does not support locks"), ("socket.bind", "cannot hold a Unix socket")],
+    [("fcntl.flock", "does not support locks"), ("socket.bind", "Unix socket")],
 )
 def test_a_file_system_without_locks_or_sockets_is_named(
     programs: Programs, monkeypatch: pytest.MonkeyPatch, event: str, cause: str

@@ -339,6 +339,6 @@ def test_the_new_owner_reaches_the_node_of_root_after_chown(volume: Volume) -> N
 def test_root_that_cannot_change_its_user_is_an_ordinary_user(volume: Volume) -> None:
     root = volume.start(["setpriv", "--bounding-set=-all", "--inh-caps=-all", *volume.interpreter])
     volume.set_access(ANN, TEAM, 0o777)
-    assert "does not share it" in root.run(OPEN)
+    assert "is not shared" in root.run(OPEN)
     volume.set_access(ANN, 0, 0o2770)
     assert root.run(OPEN) == "accepted"

@@ -262,7 +262,7 @@ def test_invalid_etcd_flags_are_refused_before_the_data_directory_is_created(
     etcds.place("a")
     etcds.start("a", "--initial-cluster-state", "existing")
     assert etcds.processes.pop("a").wait(20) == 2
-    assert "names no other member" in etcds.log("a")
+    assert "no other member" in etcds.log("a")
     assert not (etcds.folder / "a").exists()
 
 
@@ -293,7 +293,7 @@ def test_the_gateway_of_a_node_and_a_separate_gateway_both_work_with_a_node_that
         assert is_healthy(url)
         keyring.let_in("web", write="a")
         token = keyring.url("web")
-        assert "needs a token" in post(url, "/v3/kv/put", {"key": "YQ=="})["message"]
+        assert "requires a token" in post(url, "/v3/kv/put", {"key": "YQ=="})["message"]
         post(url, "/v3/kv/put", {"key": "YQ==", "value": "MQ=="}, token)
         (found,) = post(cluster.urls[1], "/v3/kv/range", {"key": "YQ=="}, token)["kvs"]
         assert found["value"] == "MQ=="

@@ -39,7 +39,7 @@ def rows_of(node: LocalCluster, *arguments: str, code: int = 0) -> list[list[str
 
 
 def test_an_empty_store_has_no_locks_and_no_jobs(node: LocalCluster) -> None:
-    assert output_of(node, "locks") == "metastore: no lock is held\n"
+    assert output_of(node, "locks") == "metastore: no locks are held\n"
     assert output_of(node, "jobs") == "metastore: there are no jobs\n"
     assert json.loads(output_of(node, "jobs", "-o", "json"))["jobs"] == []
 
@@ -173,6 +173,6 @@ def test_a_token_sees_the_locks_and_the_jobs_below_its_prefix() -> None:
                 ("jobs", "--namespace", "shop/migration"),
             ):
                 refused = CliRunner().invoke(cli, [command], env=environment)
-                assert (refused.exit_code, "that it may read" in refused.output) == (1, True)
+                assert (refused.exit_code, "you can read" in refused.output) == (1, True)
                 shown = CliRunner().invoke(cli, [command, option, "shop/"], env=environment).output
                 assert [line.split()[0] for line in shown.splitlines()[1:]] == [name]

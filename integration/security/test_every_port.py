@@ -55,7 +55,7 @@ KEY, NAME = b64("a/hidden-key"), b64("a/line")
 ALL = {"stranger", "impostor", "reader", "tenant"}
 USERS, READER, NOBODY = {"reader", "tenant"}, {"reader"}, set[str]()
 AS_IN_ETCD = ALL - {"impostor"}
-DENIALS = ("permission denied", "user name is empty", "needs a token", "invalid auth token")
+DENIALS = ("permission denied", "user name is empty", "requires a token", "invalid auth token")
 
 
 class Rule(NamedTuple):

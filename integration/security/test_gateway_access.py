@@ -254,7 +254,9 @@ def test_a_trusted_certificate_has_all_rights_until_auth_is_enabled(tmp_path: Pa
                 https.request("POST", f"/v3/{path}", json.dumps(body))
                 return json.load(https.getresponse())
 
-        assert "needs a token" in post(etcds.clients["a"], "/v3/kv/put", {"key": "YQ=="})["message"]
+        assert (
+            "requires a token" in post(etcds.clients["a"], "/v3/kv/put", {"key": "YQ=="})["message"]
+        )
         pems = (path.read_bytes() for path in (authority.file, client[1], client[0]))
         with grpc.secure_channel(host, grpc.ssl_channel_credentials(*pems)) as channel:
             call = channel.stream_stream(

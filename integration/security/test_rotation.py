@@ -103,7 +103,7 @@ def test_a_url_of_the_rotation_works_at_once_and_an_older_one_until_the_end(
         shutil.copy(own_copy, ring.file)
         eventually("the node has both", lambda: len(details(cluster, 1).get("secrets", ())) == 2)
         old.put("jobs/1", "during the rotation")
-        assert "ends with the rotation" in run("token", "list")
+        assert "expires with the rotation" in run("token", "list")
         run("secret", "finish", own_copy)
         shutil.copy(own_copy, ring.file)
         eventually("it has finished", lambda: len(details(cluster, 1).get("secrets", ())) == 1)
@@ -115,7 +115,7 @@ def test_a_url_of_the_rotation_works_at_once_and_an_older_one_until_the_end(
 
         first, second = json.loads(run("token", "list", "-o", "json"))
         assert (first["read"], first["write"]) == (["config/*", "jobs/*"], ["jobs/*"])
-        assert (first["state"], second["state"]) == ("ended by a rotation", "valid")
+        assert (first["state"], second["state"]) == ("expired by a rotation", "valid")
         run("token", "revoke", "web", str(first["id"]))
         _, row = run("token", "list").splitlines()
         assert row.split() == ["web", str(second["id"]), "config/*", "jobs/*", "jobs/*", "valid"]

@@ -118,7 +118,7 @@ def test_doctor_checks_a_machine(mac: Mac) -> None:
     settings = mac.folder / "settings.toml"
     settings.write_text('data_dir = "new"\nconnections_max = 1000000\n')
     output = mac.run(*METASTORE, "doctor", "--config", settings, codes=(0, 1))
-    assert "a process may open" in output
+    assert "open file limit" in output
 
 
 def test_a_watch_ends_with_its_reader_but_not_because_its_output_is_a_device(

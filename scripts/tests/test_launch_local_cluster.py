@@ -74,8 +74,8 @@ def test_the_launcher_lists_its_nodes_reports_a_killed_node_and_stops_on_ctrl_c(
             laid = recorded(directory)
             assert all(node.address in message for node in laid.nodes)
             os.kill(laid.node(2).pid, signal.SIGKILL)
-            obituary = read_until(launcher, "Start it again")
-            assert "node 2 was ended by signal 9" in obituary
+            obituary = read_until(launcher, "To restart it")
+            assert "node 2 was killed by signal 9" in obituary
             launcher.send_signal(signal.SIGINT)
             read_until(launcher, "Stopping")
             assert launcher.wait() == 0

@@ -87,9 +87,9 @@ def test_the_settings_of_the_gateway_are_passed_as_command_line_options() -> Non
 @pytest.mark.parametrize(
     ("given", "message"),
     [
-        ("--listen=http://10.0.0.1:1", "give --insecure"),
-        ("--listen-metrics=https://127.0.0.1:1", "needs --cert-file"),
-        ("--client-cert-auth", "needs --trusted-ca-file"),
+        ("--listen=http://10.0.0.1:1", "pass --insecure"),
+        ("--listen-metrics=https://127.0.0.1:1", "requires --cert-file"),
+        ("--client-cert-auth", "requires --trusted-ca-file"),
         ("--bcrypt-cost=99", "--bcrypt-cost: expected"),
     ],
 )

@@ -184,7 +184,7 @@ def _show_one(job: JobInfo) -> None:
             "runs": f"{job.runs_count}, of which {job.failures_count} failed",
         }
     )
-    # The recent runs lack the current run, an interrupted one that no process has stored, and `once`.
+    # `runs` lacks the current run, an interrupted run that no process has stored, and `once`.
     newest = [run for run in (job.current_run, job.last_run) if run]
     runs = newest + [run for run in job.runs if all(run.number != one.number for one in newest)]
     if runs:

@@ -40,15 +40,15 @@ def test_input_lines_are_parsed_as_one_transaction() -> None:
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        ("if value a", "line 1: 'value a' is not a condition; write 'value KEY = TEXT'"),
+        ("if value a", "line 1: 'value a' is not a condition"),
         ("if value a ~ b", "is not a condition"),
         ("if size a = 1", "is not a condition"),
-        ("\nif version a = x", "line 2: 'x' is not a number; a version is compared with one"),
-        ("if lease a = xyz", "'xyz' is not a lease id"),
-        ("then put a", "is not an operation; write 'put KEY VALUE"),
-        ("then put a b --lease -1", "'-1' is not a lease id"),
+        ("\nif version a = x", "line 2: 'x' is not a number"),
+        ("if lease a = xyz", "'xyz' is not a lease ID"),
+        ("then put a", "is not an operation"),
+        ("then put a b --lease -1", "'-1' is not a lease ID"),
         ("then put a 'b", "cannot be split into words: No closing quotation"),
-        ("when value a = 1", "line 1: begins with 'when'; lines begin with if, then or else"),
+        ("when value a = 1", "line 1: expected if, then or else"),
     ],
 )
 def test_an_invalid_txn_line_is_refused_with_the_reason(text: str, words: str) -> None:

@@ -46,7 +46,7 @@ def test_put_get_and_del(run: Run) -> None:
 def test_get_and_del_exit_with_1_if_the_key_does_not_exist(run: Run) -> None:
     found = run("get", "a")
     assert (found.exit_code, found.stdout) == (1, "")
-    assert "nothing is stored under 'a'" in found.stderr
+    assert "'a' not found" in found.stderr
     assert run("del", "a").exit_code == 1
 
 
@@ -91,8 +91,8 @@ def test_status_without_any_answer_prints_all_addresses_and_a_verdict(
     found = run("--endpoints", f"{unused_address},{others}", "--timeout", "0.2", "status")
     assert found.exit_code == 3
     problem, verdict = found.stdout.splitlines()
-    assert f"asked at {unused_address}, tcp://127.0.0.1:1, tcp://127.0.0.1:2" in problem
-    assert verdict.startswith("unavailable: no node replied")
+    assert f"tried {unused_address}, tcp://127.0.0.1:1, tcp://127.0.0.1:2" in problem
+    assert verdict.startswith("unavailable: no node answered")
 
 
 def test_put_exits_with_4_if_the_outcome_is_unknown(run: Run, cluster: Any) -> None:
@@ -248,7 +248,7 @@ def test_load_exits_with_4_if_the_outcome_stays_unknown(run: Run, cluster: Any) 
     cluster.leader.default_act = "outcome_unknown"
     found = run("--timeout", "0.3", "load", "-", "--retry-for", "0", input=lines_of([(b"a", b"1")]))
     assert found.exit_code == 4
-    assert "repeating is safe" in found.stderr
+    assert "safe to run" in found.stderr
 
 
 def test_load_limits_the_size_of_a_batch_in_bytes() -> None:

@@ -61,17 +61,17 @@ def errors_of(process: "subprocess.Popen[bytes]") -> bytes:
 @pytest.mark.parametrize(
     ("arguments", "words"),
     [
-        (("put", "a"), "give a VALUE"),
-        (("put", "a", "1", "--ignore-value"), "give a VALUE"),
-        (("put", "a", "1", "--lease", "1", "--ignore-lease"), "exclude each other"),
-        (("put", "a", "1", "--lease", "x"), "'x' is not a lease id"),
-        (("del", "a", "--prefix", "--range-end", "b"), "exclude each other"),
-        (("txn", "--if", "value a = 1"), "does nothing"),
+        (("put", "a"), "specify a VALUE"),
+        (("put", "a", "1", "--ignore-value"), "specify a VALUE"),
+        (("put", "a", "1", "--lease", "1", "--ignore-lease"), "mutually exclusive"),
+        (("put", "a", "1", "--lease", "x"), "'x' is not a lease ID"),
+        (("del", "a", "--prefix", "--range-end", "b"), "mutually exclusive"),
+        (("txn", "--if", "value a = 1"), "is empty"),
         (("txn", "--then", "jump"), "'jump' is not an operation"),
-        (("elect", "chief"), "give the VALUE"),
-        (("elect", "chief", "a", "--listen"), "give the VALUE"),
-        (("lease", "ttl", "x"), "is not a lease id"),
-        (("--timeout", "nan", "get", "a"), "is not a number of seconds"),
+        (("elect", "chief"), "specify a VALUE"),
+        (("elect", "chief", "a", "--listen"), "specify a VALUE"),
+        (("lease", "ttl", "x"), "is not a lease ID"),
+        (("--timeout", "nan", "get", "a"), "number of seconds"),
         (("--endpoints", "no where", "get", "a"), "no where"),
         (("compact", "0"), "0 is not in the range"),
     ],
@@ -201,7 +201,7 @@ def test_the_command_is_stopped_when_the_lock_is_lost(run: Run, cluster: Any) ->
         run("del", "_locks/jobs/", "--prefix")
         errors = errors_of(process)
     assert process.returncode == 75
-    assert b"the lock is lost; stopping the command" in errors
+    assert b"was lost; stopping the command" in errors
     assert b"was deleted" in errors
 
 

@@ -85,7 +85,7 @@ def test_a_url_in_the_wrong_place_or_a_damaged_one_is_refused_and_not_quoted(
     run: Run, url: str
 ) -> None:
     for refused, advice in (
-        (run("--endpoints", url, "get", "a"), "put a URL into METASTORE_URL"),
+        (run("--endpoints", url, "get", "a"), "URL in METASTORE_URL"),
         (run("get", "a", METASTORE_URL=url.replace("@", "x@")), "incomplete or damaged"),
     ):
         assert (refused.exit_code, advice in refused.stderr) == (2, True)

@@ -79,7 +79,7 @@ def test_the_lease_commands_use_hexadecimal_ids(run: Run, cluster: Any) -> None:
     )
     assert run("lease", "grant", "60").stdout == "5f\n"
     short = run("lease", "grant", "1", "--id", "ff")
-    assert (short.stdout, short.stderr) == ("ff\n", "metastore: granted with 2 s\n")
+    assert (short.stdout, short.stderr) == ("ff\n", "metastore: granted with a TTL of 2 s\n")
     assert run("lease", "list").stdout == "5f\nff\n"
     assert run("lease", "ttl", "5f", "--keys").stdout == "5f 42 of 60\na\nb\n"
     assert run("lease", "keep-alive", "5f", "--once").stdout == "5f 60\n"

@@ -87,7 +87,7 @@ function stripOf({ runs: { rows: ended }, current_run: current, rules }) {
     );
   };
   const good = ended.filter((run) => run.outcome === "ok").length;
-  const label = `${good} of ${counted(ended.length, "run")} ok, the longest took ${brief(longestS)}`;
+  const label = `${good} of ${counted(ended.length, "run")} ok, longest ${brief(longestS)}`;
   const size = { width: SLOTS * STEP, height: HEIGHT };
   return svg(
     "svg",

@@ -6,7 +6,7 @@ import { Refused, reasonOf } from "./gateway.js";
 
 const LATE_MS = 4000; // after the time at which the next reply was due
 const INTERVAL_MS_MAX = 30_000;
-// The interval is this many times as long as the request, so that a page cannot overload a large store.
+// The interval is a multiple of the request's duration, so a page cannot overload a large store.
 const INTERVAL_FACTOR = 10;
 
 export class Poll {

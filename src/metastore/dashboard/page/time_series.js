@@ -217,7 +217,7 @@ function eventsOf({ periods, uptimes_s, known_s }, { nameOf, isSingle }) {
         events.push([begin, `The cluster had no leader for ${lasted}.`, "warn"]);
     } else if (kind === "alone") {
       const doubt = "Too few nodes have records from then to tell whether writes succeeded.";
-      if (end === null) events.push([begin, `${name} lost contact with the leader. ${doubt}`, "bad"]);
+      if (end === null) events.push([begin, `${name} lost the leader. ${doubt}`, "bad"]);
       else if (leader && lastedS >= BRIEF_S)
         events.push([begin, `${name} had no leader for ${lasted}. ${doubt}`, "warn"]);
     } else if (kind === "stalled") {

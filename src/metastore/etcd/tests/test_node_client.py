@@ -66,7 +66,7 @@ async def test_a_start_that_waits_for_the_node_logs_why(
         cluster[1].answers_greetings = False
         with pytest.raises(ApiError):
             await link.start(0.05)
-        reports = [record for record in caplog.records if "not served" in record.message]
+        reports = [record for record in caplog.records if "cannot serve" in record.message]
         assert len(reports) == 2, "after 0.01 and 0.03 s"
         assert vars(reports[0])["node"] == link.client_address
 
@@ -96,7 +96,7 @@ async def test_a_gateway_waits_only_a_limited_time_until_its_urls_are_listed(
 ) -> None:
     monkeypatch.setattr(link_module, "LISTED_S", 0.05)
     await link.wait_until_listed("http://a:1")
-    assert "does not have the URLs" in caplog.text
+    assert "gateway's URLs" in caplog.text
 
 
 async def test_response_headers_contain_the_own_node_id_and_the_newest_term() -> None:

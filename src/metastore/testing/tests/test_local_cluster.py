@@ -81,7 +81,7 @@ def test_a_paused_node_can_be_stopped_and_exits_without_an_error(cluster: LocalC
     follower = cluster.others(cluster.leader())[0]
     cluster.pause(follower)
     assert cluster.is_paused(follower)
-    with pytest.raises(TimeoutError, match=f"node {follower} does not answer"):
+    with pytest.raises(TimeoutError, match=f"node {follower} did not reply"):
         cluster.status(follower, timeout_s=0.1)
     cluster.stop(follower)
     assert cluster.wait_until_gone(follower) == 0
@@ -176,15 +176,19 @@ def test_invalid_calls_raise_errors_that_explain_the_mistake(cluster: LocalClust
         lambda: cluster.add_node(),
         lambda: cluster.etcd_endpoints,
     ):
-        with pytest.raises(ValueError, match=r"no node|two sides|to itself|no links|etcd=True"):
+        with pytest.raises(
+            ValueError, match=r"no node|two sides|to itself|partitions=True|etcd=True"
+        ):
             wrong()
     cluster.kill(1)
     for vain in (lambda: cluster.kill(1), lambda: cluster.pause(1), lambda: cluster.status(1)):
-        with pytest.raises(RuntimeError, match=r"node 1 does not run: it was ended by signal 9"):
+        with pytest.raises(RuntimeError, match=r"node 1 is not running: it was killed by signal 9"):
             vain()
     with pytest.raises(RuntimeError, match="is already running"):
         cluster.launch(2)
-    with pytest.raises(TimeoutError, match=r"in vain: nothing(.*\n)+node 3 runs as process"):
+    with pytest.raises(
+        TimeoutError, match=r"waiting for: nothing(.*\n)+node 3 is running as process"
+    ):
         cluster.wait_for("nothing", lambda: False, 0.0)
 
 
@@ -209,7 +213,7 @@ def test_invalid_cluster_options_are_refused_before_a_node_starts(
 @pytest.mark.extended
 def test_a_failed_start_raises_an_error_with_the_log_of_the_node() -> None:
     cluster = LocalCluster(1, settings={"quota_bytes": "much"})
-    with pytest.raises(NodeFailed, match=r"ended with exit code 2(.*\n)+.*quota_bytes = 'much'"):
+    with pytest.raises(NodeFailed, match=r"exited with code 2(.*\n)+.*quota_bytes = 'much'"):
         cluster.__enter__()
     assert not cluster.folder.exists()
     with pytest.raises(RuntimeError, match="closed"):
@@ -265,7 +269,7 @@ def test_nodes_can_be_added_and_removed_and_an_error_contains_the_state_of_the_n
     with pytest.raises(ZeroDivisionError) as failed:
         grow_and_shrink()
     (note,) = failed.value.__notes__
-    assert [line for line in note.splitlines() if line.startswith("node 3 runs as process")]
+    assert [line for line in note.splitlines() if line.startswith("node 3 is running as process")]
 
 
 PROGRAM = """

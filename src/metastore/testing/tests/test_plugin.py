@@ -58,8 +58,8 @@ def test_tests_share_a_cluster_that_is_reset_before_each_test(tmp_path: Path) ->
     done = run(tmp_path, SHARED, "--metastore-nodes", "2")
     assert "2 passed" in done.stdout, done.stdout
     assert "1 failed" in done.stdout
-    assert "nodes of MetaStore" in done.stdout
-    assert "node 1 runs as process" in done.stdout
+    assert "MetaStore nodes" in done.stdout
+    assert "node 1 is running as process" in done.stdout
 
 
 REDIRECTED = """
@@ -223,8 +223,8 @@ def test_an_invalid_marker_is_reported_and_tests_without_a_cluster_do_not_import
 ) -> None:
     done = run(tmp_path, WRONG, "-p", "no:xdist")
     assert "1 passed, 3 errors" in done.stdout, done.stdout
-    assert "marker metastore: there is no option 'node'; there are nodes, engine" in done.stdout
-    assert "marker metastore: only options with names" in done.stdout
+    assert "marker metastore: unknown option 'node'" in done.stdout
+    assert "only keyword arguments" in done.stdout
     assert "engine = 'disk': expected one of memory, rocksdb" in done.stdout
 
 

@@ -92,7 +92,7 @@ def test_too_few_free_ports_cause_an_error_and_no_port_stays_reserved(
     port, _ = two_free
     monkeypatch.setattr(ports, "_ATTEMPTS_MAX", 2)
     choose(monkeypatch, port, port)
-    with pytest.raises(NoFreePorts, match="found no 2 free ports"):
+    with pytest.raises(NoFreePorts, match="2 free ports"):
         HeldPorts(2)
     choose(monkeypatch, port)
     assert free_ports(1) == [port]

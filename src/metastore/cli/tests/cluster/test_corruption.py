@@ -199,7 +199,7 @@ def test_the_check_command_reports_equal_replicas(cluster: Any, run: Run) -> Non
     assert shown.stdout.splitlines() == [
         f"node 1  agrees     {ONE.hex()}",
         f"node 2  agrees     {ONE.hex()}",
-        "the replicas that answered have the same data as of index 40",
+        "the replicas that responded have the same data as of index 40",
     ]
     assert shown.stderr == ""
 
@@ -212,10 +212,10 @@ def test_the_check_command_names_differing_replicas_and_how_to_replace_them(
     assert shown.exit_code == 1
     assert shown.stdout.splitlines()[2] == "node 3  differs"
     assert shown.stderr.splitlines() == [
-        "metastore: node 2: differs from the majority; it serves no clients any more: stop it, and "
-        "start it with an empty data_dir",
-        "metastore: node 3: cannot read its data; it serves no clients any more: "
-        "stop it, and start it with an empty data_dir",
+        "metastore: node 2 differs from the majority and no longer serves clients; stop it, and "
+        "restart it with an empty data_dir",
+        "metastore: node 3 cannot read its data and no longer serves clients; "
+        "stop it, and restart it with an empty data_dir",
     ]
 
 
@@ -253,9 +253,9 @@ def test_the_check_command_clears_alarms_and_lets_quarantined_replicas_serve_aga
 ) -> None:
     alarmed(cluster, int(Alarm.CORRUPT), int(Alarm.NOSPACE), quarantined=((3, 33),))
     assert run("check", "--disarm").stdout.splitlines() == [
-        "the alarm CORRUPT is cleared",
-        "the alarm NOSPACE is cleared",
+        "cleared the alarm CORRUPT",
+        "cleared the alarm NOSPACE",
         "node 3 may serve clients again, unless the next check finds a difference",
     ]
     alarmed(cluster)
-    assert run("check", "--disarm").stdout == "there is no alarm\n"
+    assert run("check", "--disarm").stdout == "there are no alarms\n"

@@ -64,7 +64,7 @@ def test_member_list_shows_every_member_and_the_next_steps(cluster: Any, run: Ru
     assert [note.split(";")[0] for note in notes] == [
         "metastore: node 3 is catching up, and will then become a voter",
         "metastore: node 4 has not joined yet",
-        "metastore: node 6 votes until the current membership change is complete",
+        "metastore: node 6 remains a voter until the current membership change is complete",
         "metastore: node 7 has not joined yet",
     ]
     # The addresses to join do not include absent nodes.
@@ -130,7 +130,7 @@ def test_member_add_prints_the_command_that_starts_the_node(cluster: Any, run: R
 
 def test_member_promote_prints_the_voters(cluster: Any, run: Run) -> None:
     cluster.infos = [info(1), info(2), info(3, "learner"), info(4, state="awaited")]
-    assert run("member", "promote", "2").stdout == "node 2 votes; voters now: 1, 2\n"
+    assert run("member", "promote", "2").stdout == "node 2 is now a voter; voters now: 1, 2\n"
     assert run("member", "promote", "2", "--force").exit_code == 0
     assert changes_of(cluster) == [((Promote(2),), False), ((Promote(2),), True)]
 
@@ -158,7 +158,7 @@ def test_member_update_prints_the_new_settings(cluster: Any, run: Run) -> None:
 def test_transfer_prints_the_new_leader(make_cluster: Any, run: Run) -> None:
     cluster = make_cluster(3, leader_id=1)
     endpoints = ("--endpoints", cluster[1].address)
-    assert run(*endpoints, "transfer", "3").stdout == "node 3 leads\n"
+    assert run(*endpoints, "transfer", "3").stdout == "node 3 is the leader\n"
     assert run(*endpoints, "transfer").stdout == "node 1 leads\n"
     assert [op for op in cluster.applied if type(op) is MoveLeader] == [
         MoveLeader(3),
@@ -177,7 +177,7 @@ def test_a_refused_member_command_exits_with_1_and_prints_the_reason(
 def test_member_update_reports_that_the_node_is_no_longer_a_member(cluster: Any, run: Run) -> None:
     gone = run("member", "update", "7", "--priority", "1")
     assert gone.exit_code == 1
-    assert "node 7 is no longer a member" in gone.stderr
+    assert "node 7 was removed" in gone.stderr
 
 
 @pytest.mark.parametrize(

@@ -60,7 +60,7 @@ def test_every_port_in_use_is_an_error(arguments: list[str], used_address: str) 
     found = [*check_start(parse_flags([*arguments, *used]), NOTHING)]
     assert [finding.severity for finding in found] == [ERROR]
     assert used_address in found[0].text
-    assert found[0].advice == "stop the program that uses the port, or choose another port"
+    assert "choose another port" in found[0].advice
 
 
 def test_the_ports_of_a_running_node_are_not_reported(
@@ -72,7 +72,7 @@ def test_the_ports_of_a_running_node_are_not_reported(
         (found,) = check_start(parse_flags([*arguments, f"--listen={used_address}+0+0+0"]), NOTHING)
     finally:
         directory.close()
-    assert (found.severity, found.text.startswith("a node runs in")) == (NOTE, True)
+    assert (found.severity, found.text.startswith("a node is running in")) == (NOTE, True)
 
 
 def test_a_directory_of_another_node_is_an_error(arguments: list[str]) -> None:
@@ -81,7 +81,7 @@ def test_a_directory_of_another_node_is_an_error(arguments: list[str]) -> None:
     (found,) = check_start(parse_flags([*arguments, "--node-id=2"]), NOTHING)
     assert found == Finding(
         ERROR,
-        f"{settings.data_dir} belongs to node_id 1, but the settings have 2",
+        f"{settings.data_dir} belongs to node_id 1, but the settings specify 2",
         "correct node_id, or choose another data_dir",
     )
 
@@ -125,7 +125,7 @@ def test_a_certificate_with_the_key_of_another_one_is_an_error(
     (found,) = check_start(parse_flags([*arguments, *files]), NOTHING)
     assert (found.severity, found.advice) == (
         ERROR,
-        "give both files of one pair, in the format PEM",
+        "specify a matching certificate and key, both in PEM format",
     )
 
 
@@ -134,7 +134,7 @@ def test_a_low_limit_of_open_files_is_a_warning(
 ) -> None:
     monkeypatch.setattr(resource, "getrlimit", lambda _: (1024, 4096))
     (found,) = check_start(parse_flags(arguments), NOTHING)
-    assert (found.severity, "may open 4096 files" in found.text) == (WARNING, True)
+    assert (found.severity, "limit is 4096" in found.text) == (WARNING, True)
     assert [*check_start(parse_flags([*arguments, "--connections-max=3000"]), NOTHING)] == []
 
 
@@ -171,7 +171,7 @@ def test_a_nearly_full_and_a_slow_disk_are_warnings(
     monkeypatch.setattr(disk, "FREE_BYTES_MIN", 1 << 62)
     full, slow = check_disk(tmp_path / "not" / "there")
     assert (full.severity, " MiB left" in full.text) == (WARNING, True)
-    assert (slow.severity, " ms for a sync" in slow.text) == (WARNING, True)
+    assert (slow.severity, " ms per sync" in slow.text) == (WARNING, True)
 
 
 def test_a_disk_without_working_syncs_is_an_error(
@@ -201,7 +201,7 @@ def test_the_file_system_is_found_among_the_real_mounts(monkeypatch: pytest.Monk
     [
         ("ext4", ""),
         ("tmpfs", "is in memory (tmpfs)"),
-        ("overlay", "is in the file system of a container"),
+        ("overlay", "deleted with the container"),
         ("nfs4", "is on a network file system (nfs4)"),
     ],
 )

@@ -81,9 +81,9 @@ def test_errors_come_first_and_each_finding_has_its_advice(run: Run, tmp_path: P
     assert done.exit_code == 3
     assert done.stdout.splitlines() == [
         f"error    {tmp_path}/nothing could not be checked: {tmp_path}/nothing is not a directory",
-        "         name the data_dir of a node, and run the command as its user",
+        "         specify a node's data_dir, and run the command as the node's user",
         "warning  there is no backup in backups",
-        "         make one with `metastore backup FILE`",
+        "         create one with `metastore backup FILE`",
         f"{tmp_path}/nothing: 1 error, 1 warning",
     ]
 
@@ -125,7 +125,7 @@ def test_neither_a_zeroed_start_nor_a_wrong_date_hides_damage(run: Run, tmp_path
     os.utime(folder / "monday", (time.time() + 1e7,) * 2)
     (folder / "tuesday").write_bytes(bytes(4096) + b"the rest")
     done = run("doctor", "--backups", str(folder))
-    assert f"{folder}/monday has a date in the future" in done.stdout
+    assert f"{folder}/monday is dated in the future" in done.stdout
     assert f"the newest backup, {folder}/tuesday, is damaged" in done.stdout
 
 

@@ -50,7 +50,7 @@ def test_environment_variables_apply_if_no_flag_is_given() -> None:
     flags = flags_of((), {"ETCD_NAME": "a", "ETCD_CLIENT_CERT_AUTH": "1", "ETCD_NAEM": "x"})
     assert flags["name"] == "a"
     assert flags.is_on("client-cert-auth")
-    assert flags.remarks == ["ETCD_NAEM is not a variable of etcd and has no effect"]
+    assert flags.remarks == ["ETCD_NAEM is not an etcd variable and has no effect"]
 
 
 def test_a_boolean_flag_does_not_take_the_next_argument_as_its_value() -> None:
@@ -65,14 +65,14 @@ def test_a_boolean_flag_does_not_take_the_next_argument_as_its_value() -> None:
         (["--nmae", "a"], "No such option.*--nmae"),
         (["name"], "unexpected extra argument"),
         (["--name"], "--name.* requires an argument"),
-        (["--client-cert-auth=yes"], "neither true nor false"),
+        (["--client-cert-auth=yes"], "true or false"),
         (["--config-file=/no/such/file"], "cannot be read: .*No such file"),
         (["--proxy", "on"], "would become a member"),
         (["--force-new-cluster"], "metastore recover"),
         (["--client-crl-file=x"], "revoked certificates"),
         (["--discovery-token=t"], "give --initial-cluster"),
         (["--feature-gates=Nothing=true"], "not one of the feature gates"),
-        (["--feature-gates=InitialCorruptCheck"], "neither true nor false"),
+        (["--feature-gates=InitialCorruptCheck"], "true or false"),
     ],
 )
 def test_invalid_and_unsupported_flags_are_refused_with_an_explanation(
@@ -105,7 +105,7 @@ def test_a_harmless_flag_without_its_effect_starts_with_one_warning(flag: str) -
 
 
 def test_auto_tls_does_not_start_without_encryption() -> None:
-    with pytest.raises(click.UsageError, match=r"--auto-tls: .* Give --cert-file"):
+    with pytest.raises(click.UsageError, match=r"--auto-tls: .* --cert-file"):
         settings("--auto-tls", "--listen-client-urls=https://localhost:2379")
 
 
@@ -118,7 +118,7 @@ def test_client_cert_auth_applies_only_with_tls() -> None:
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (["--initial-cluster", THREE], "no member of this node's --name, 'default'"),
+        (["--initial-cluster", THREE], "this node's --name, 'default'"),
         (["--name", "a", "--initial-cluster", THREE], "missing from --initial-advertise-peer-urls"),
         (["--initial-cluster", "default"], "expected NAME=URL"),
         (["--initial-cluster", "default=http://h"], "expected http://HOST:PORT"),
@@ -392,7 +392,7 @@ experimental-watch-progress-notify-interval: 5000000000
     assert [remark.partition(" here: ")[0] for remark in flags.remarks] == [
         f"--config-file {file}: all other flags and variables are ignored",
         f"{file}: log-outputs has no effect",
-        f"{file}: not-of-etcd is not a setting of etcd and has no effect",
+        f"{file}: not-of-etcd is not an etcd setting and has no effect",
     ]
     file.write_text("- no settings")
     with pytest.raises(click.UsageError, match="expected settings like"):

@@ -51,7 +51,7 @@ def test_a_base_port_in_use_is_refused_with_its_number() -> None:
         taken.bind((HOST, 0))
         taken.listen()
         port = taken.getsockname()[1]
-        with pytest.raises(LayoutFailed, match=f"port {port} is taken"):
+        with pytest.raises(LayoutFailed, match=f"port {port} is already in use"):
             layout.consecutive_ports(port, 1)
 
 
@@ -120,8 +120,8 @@ def test_a_secret_is_not_added_to_a_cluster_that_has_none(tmp_path: Path) -> Non
 @pytest.mark.parametrize(
     ("arguments", "code", "problem"),
     [
-        (". --stop --detach", 2, "use only one of"),
-        (". --base-port 65535", 2, "do not fit"),
+        (". --stop --detach", 2, "mutually exclusive"),
+        (". --base-port 65535", 2, "too high"),
         (". --stop", 2, "no cluster.json"),
         ("file", 2, "file is not a directory"),
         ("file/cluster", 74, "file/cluster"),

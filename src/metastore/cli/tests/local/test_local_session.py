@@ -63,7 +63,7 @@ def test_a_node_that_exits_at_start_is_reported_with_the_end_of_its_log(make: Ma
     session = make("dies")
     session.start(session.layout.nodes)
     session.children[2].wait()
-    with pytest.raises(LaunchFailed, match=r"node 2 ended with exit code 1.*(\n.*)*its reasons"):
+    with pytest.raises(LaunchFailed, match=r"node 2 exited with code 1.*(\n.*)*its reasons"):
         session.wait_until_served()
 
 
@@ -76,13 +76,13 @@ def test_removed_members_are_deleted_from_cluster_json(
     recorded = layout.read(tmp_path)
     assert recorded is not None
     assert [node.node_id for node in recorded.nodes] == [1]
-    assert "left out from now on" in capsys.readouterr().out
+    assert "removed from the cluster" in capsys.readouterr().out
 
 
 def test_a_launch_without_a_leader_fails_after_the_timeout(make: Make) -> None:
     session = make("leaderless")
     session.start(session.layout.nodes)
-    with pytest.raises(LaunchFailed, match="agreed on no leader"):
+    with pytest.raises(LaunchFailed, match="not agree on a leader"):
         session.wait_until_served(seconds=0.0)
 
 
@@ -106,7 +106,7 @@ def test_killed_nodes_are_reported_with_the_command_that_restarts_them(
         child.wait()
     session.watch()  # returns because no node is running
     message = capsys.readouterr().out
-    assert "node 3 was ended by signal 9" in message
+    assert "node 3 was killed by signal 9" in message
     assert f"--data-dir {session.directory} --start 3" in message
 
 

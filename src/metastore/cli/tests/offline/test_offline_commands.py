@@ -198,7 +198,7 @@ def test_verify_and_inspect_exit_with_1_for_wrong_data_and_with_3_for_data_in_us
 def test_inspect_refuses_options_that_would_have_no_effect(backup: Path, tmp_path: Path) -> None:
     assert run("inspect", backup, "--keys").exit_code == 2
     assert run("inspect", tmp_path, "--verify", "--from", 3).exit_code == 2
-    assert "need --verify" in run("inspect", tmp_path, "--node-id", 1).stderr
+    assert "require --verify" in run("inspect", tmp_path, "--node-id", 1).stderr
 
 
 def test_recover_reports_a_recovered_node_even_if_a_later_step_fails(

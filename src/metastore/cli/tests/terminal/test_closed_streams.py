@@ -41,7 +41,7 @@ def test_put_stores_nothing_if_the_standard_input_is_closed(cluster: Any) -> Non
 def test_a_secret_to_a_closed_standard_output_is_refused(cluster: Any) -> None:
     done = run(cluster, ">&-", "secret", "create", "-")
     assert done.returncode == 2
-    assert "the standard output is closed" in done.stderr
+    assert "standard output is closed" in done.stderr
 
 
 @pytest.mark.parametrize(

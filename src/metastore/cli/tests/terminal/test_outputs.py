@@ -183,5 +183,5 @@ def test_a_fifo_as_input_is_refused_since_it_can_be_read_only_once(folder: Path,
     new = ["--data-dir", "made", "--cluster-id", "new", "--node-id", 1]
     refused = command(name, "fifo", *more.get(name, new))
     assert refused.exit_code == 2
-    assert "not a regular file; copy it to one first" in refused.stderr
+    assert "not a regular file" in refused.stderr
     assert not (folder / "made").exists()

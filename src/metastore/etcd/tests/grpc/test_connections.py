@@ -168,7 +168,7 @@ async def test_a_client_that_violates_http2_receives_the_reason_and_is_disconnec
     async with connected() as (server, (reader, writer)):
         writer.write(encode_frame(FrameType.PING, 0, 0, b"short"))
         answer = await reader.read()
-        assert answer.endswith(b"a ping has 8 bytes")
+        assert answer.endswith(b"PING length")
         await until(lambda: len(server._connections) == 0)
 
 
@@ -193,5 +193,5 @@ async def test_a_call_whose_request_stays_unfinished_ends_but_an_idle_stream_doe
     async with connected() as (server, (reader, writer)):
         unfinished = call(PUT, b"", 3)[: -len(framed(b"")) - 9]  # without its DATA frame
         writer.write(call(WATCHING, b"", ends=False) + unfinished)
-        await reader.readuntil(b"did not arrive completely")
+        await reader.readuntil(b"rest of the request")
         assert len(server._running._calls) == 1

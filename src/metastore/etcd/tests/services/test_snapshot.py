@@ -209,5 +209,5 @@ def test_a_conversion_that_fails_without_output_is_reported_with_its_exit_code(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshot, "COMMAND", ("-c", "raise SystemExit(9)"))
-    with pytest.raises(OSError, match="ended with 9"):
+    with pytest.raises(OSError, match="code 9"):
         asyncio.run(convert(tmp_path / "backup", tmp_path / "snapshot"))

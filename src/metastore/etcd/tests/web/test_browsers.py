@@ -24,7 +24,7 @@ async def test_a_page_of_another_origin_cannot_write(
     headers = {"Origin": origin, "Content_Type": content_type}
     answer = await one.ask(PUT, KEY, **headers)
     assert answer.status == 403
-    assert "other origins" in answer.value["message"]
+    assert "cross-origin" in answer.value["message"]
     assert (await one.ask(PUT, b"", "OPTIONS", **headers)).status == 403
     assert one.fakes.seen == []
 

@@ -105,7 +105,7 @@ async def test_an_unfinished_message_is_refused_after_a_time_but_an_idle_stream_
         slow = await one.connect()
         slow.begin(path)
         slow.piece("{")
-        assert b"did not arrive completely" in (await slow.answer()).body
+        assert b"rest of the request" in (await slow.answer()).body
         await slow.close()
     idle.piece(CREATE)
     assert await idle.chunk() == {"result": {"watch_id": "2", **CREATED}}
