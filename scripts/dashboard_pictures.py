@@ -27,7 +27,7 @@ GUIDE = environment.ROOT / "docs" / "operations"
 # Width and height in pixels, and the colour scheme.
 DEVICES = {"desktop": (1100, 760, "light"), "phone": (390, 760, "dark")}
 # The screens that the guide shows, with their height in pixels.
-IN_THE_GUIDE = {"failover": 1530, "keys": 660, "activity": 930}
+IN_THE_GUIDE = {"failover": 1610, "keys": 660, "activity": 1000}
 PLOTTED_S = 25  # before and after the failure; the plots get a value every five seconds
 TIMEOUTS = {"heartbeat_ms": 100, "election_timeout_ms": 1000}  # the defaults of a real node
 SHOWN_MS = 1_000

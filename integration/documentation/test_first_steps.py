@@ -77,7 +77,7 @@ def watch_a_failover(shell: Shell, address: "re.Match[str] | None") -> None:
         headline = page.locator("#headline")
         headline.filter(has_text="All 3 nodes are up.").wait_for(timeout=WAIT_MS)
         nodes = json.loads((shell.folder / "cluster" / "cluster.json").read_text())["nodes"]
-        leader = int(re.findall(r"Node (\d) leads", headline.inner_text())[0])
+        leader = int(re.findall(r"Node (\d) is the leader", headline.inner_text())[0])
         os.kill(next(node["pid"] for node in nodes if node["node_id"] == leader), signal.SIGKILL)
         headline.filter(has_text="has taken over").wait_for(timeout=WAIT_MS)
     shell.run("metastore", "local", "--data-dir", "cluster", "--start", str(leader))

@@ -56,7 +56,7 @@ def test_the_timeout_limits_the_wait_for_a_paused_node(programs: Programs) -> No
     (node := node_of(programs.folder)).suspend()
     done = programs.command("--timeout", "0.5", "status")
     node.resume()
-    assert "did not answer within 0.5 s" in done.stderr
+    assert "did not respond within 0.5 s" in done.stderr
 
 
 def test_stop_names_the_processes_that_start_the_node_again(programs: Programs) -> None:

@@ -297,7 +297,7 @@ def test_the_node_writes_through_no_link_of_another_user(volume: Volume) -> None
         plant(volume, name, victim)
     assert open_as_root() == "accepted"
     plant(volume, f"{files.DATA}/identity.new", victim)
-    assert f"'identity.new', a symbolic link or special file of user {BOB}" in open_as_root()
+    assert f"'identity.new', a symbolic link or special file owned by user {BOB}" in open_as_root()
     (volume.path / files.DATA / "identity.new").unlink()
     (volume.path / files.OLD_LOG).hardlink_to(victim)
     assert open_as_root() == "accepted"

@@ -60,7 +60,7 @@ def test_a_node_that_the_leader_does_not_hear_is_not_ready(tmp_path: Path) -> No
             reported = ready(cluster, 3)
             assert (reported.returncode, reported.stderr) == (
                 1,
-                "metastore: node 3 waits for replication to catch up\n",
+                "metastore: node 3 is waiting for replication to catch up\n",
             )
             for link in from_node_3.values():
                 link.heal()

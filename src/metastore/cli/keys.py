@@ -140,8 +140,7 @@ def get(
     raw: bool,
     level: Level,
 ) -> None:
-    """Print the value of KEY. For several keys, print one key and value per line, separated by a
-    tab.
+    """Print the value of KEY. For several keys, print a key, a tab and a value per line.
 
     \b
     metastore get jobs/17
