@@ -4,6 +4,7 @@ import json
 import os
 import urllib.error
 import urllib.request
+from typing import Any
 
 import pytest
 from click.testing import CliRunner
@@ -125,10 +126,14 @@ def test_the_dashboard_opens_on_the_jobs_and_needs_the_credential_in_its_url(
     with pytest.raises(urllib.error.HTTPError):
         urllib.request.urlopen("/".join(url.split("/")[:3]) + "/dashboard/api/overview")
     secret = url.partition("#")[2].removesuffix("/jobs")
-    overview = "/".join(url.split("/")[:3]) + "/dashboard/api/overview"
-    with urllib.request.urlopen(
-        urllib.request.Request(overview, b"{}", {"Authorization": secret})
-    ) as reply:
-        shown = json.load(reply)
+
+    def read(name: str) -> Any:
+        path = "/".join(url.split("/")[:3]) + f"/dashboard/api/{name}"
+        request = urllib.request.Request(path, b"{}", {"Authorization": secret})
+        with urllib.request.urlopen(request) as reply:
+            return json.load(reply)
+
+    shown = read("overview")
     assert shown["nodes"]["1"]["state"] == "leader"
     assert shown["folder"] == programs.folder.name
+    assert "1" in read("time_series")["uptimes_s"]

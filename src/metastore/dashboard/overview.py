@@ -71,9 +71,7 @@ class Overview:
     async def _collect(self) -> dict[str, Any]:
         try:
             if not self._addresses:
-                self._addresses = await self._first_addresses()
-            if self._link.status_address.startswith(IPC):  # a folder's node may have no address
-                self._addresses[self._link.node_id] = self._link.status_address
+                self._addresses = self._with_local(await self._first_addresses())
             found, read_ms = await asyncio.gather(
                 self._link.statuses(self._addresses.values(), ANSWER_S), self._measure_read()
             )
@@ -83,12 +81,17 @@ class Overview:
         if self._is_open and self._link.node_id in replies:
             replies[self._link.node_id]["open_gateway"] = True
         members = _newest(replies.values()).get("members", ())
-        self._addresses = _addresses_of(replies.values()) or self._addresses
+        self._addresses = self._with_local(_addresses_of(replies.values()) or self._addresses)
         verdict = judge(replies)
         return _as_json(verdict, replies, members) | {
             "served_by": str(self._link.node_id),
             "read_ms": read_ms,
         }
+
+    def _with_local(self, addresses: dict[int, str]) -> dict[int, str]:
+        """Adds the local socket of a folder's node, which may have no network address."""
+        local = self._link.status_address
+        return addresses | {self._link.node_id: local} if local.startswith(IPC) else addresses
 
     async def _first_addresses(self) -> dict[int, str]:
         """Returns the status addresses. The own node may have failed before the first page asks."""
