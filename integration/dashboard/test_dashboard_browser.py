@@ -323,6 +323,7 @@ def test_a_lock_that_blocks_others_is_reported_beside_the_health(
         api.expect(page.locator("#locks-findings")).to_contain_text("has been held by web-1:7")
         api.expect(page.locator("#locks-findings")).to_contain_text("End that process")
         shows(page, "locks", "^shop/invoice$", "web-1:7", "web-2:7")
+        client.delete("shop/_locks/", prefix=True)  # other tests share this node
 
 
 def test_a_failing_job_is_reported_beside_the_health_and_can_be_run_paused_and_removed(

@@ -159,7 +159,7 @@ def test_transfer_prints_the_new_leader(make_cluster: Any, run: Run) -> None:
     cluster = make_cluster(3, leader_id=1)
     endpoints = ("--endpoints", cluster[1].address)
     assert run(*endpoints, "transfer", "3").stdout == "node 3 is the leader\n"
-    assert run(*endpoints, "transfer").stdout == "node 1 leads\n"
+    assert run(*endpoints, "transfer").stdout == "node 1 is the leader\n"
     assert [op for op in cluster.applied if type(op) is MoveLeader] == [
         MoveLeader(3),
         MoveLeader(0),
