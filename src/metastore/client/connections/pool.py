@@ -289,12 +289,20 @@ class ConnectionPool:
         if failure.code == ErrorCode.WRONG_CLUSTER:
             self._on_other_cluster(connection, refusal_error(failure.code, text))
         elif failure.code in (ErrorCode.WRONG_VERSION, ErrorCode.PERMISSION_DENIED):
-            self.discovery.refusal = refusal_error(failure.code, text)
+            self.on_refused(connection, refusal_error(failure.code, text))
         elif not connection.is_ready:
             # The handshake succeeded, but the node refuses this client for now. It has too many
             # clients, or cannot confirm the client's token.
             connection.refusal = failure.message or failure.code
             connection.is_broken = True
+
+    def on_refused(self, connection: Connection, error: MetastoreError) -> None:
+        """Handles a node's permanent refusal of this client. It ends all calls, unless it comes
+        from a new connection while another node serves the client."""
+        if connection.is_ready or not self._is_served_beside(connection):
+            self.discovery.refusal = error
+        else:
+            connection.refusal, connection.is_broken = str(error), True
 
     def _on_other_cluster(self, connection: Connection, error: MetastoreError) -> None:
         """Processes the reply of a node that belongs to another cluster. If a cluster restored from
@@ -308,13 +316,14 @@ class ConnectionPool:
             for other in self.connections.values()
             if other is not connection
         )
-        if self.discovery.is_given_member(connection.endpoint) and not is_old_cluster_alive:
+        was_member = self.discovery.is_given_member(connection.endpoint)
+        if was_member and not is_old_cluster_alive:
             self.discovery.forget_cluster()
             self.on_cluster_replaced(connection)
             self.send_hello(connection, now)
-        elif connection.endpoint in self.discovery.given:
+        elif connection.endpoint in self.discovery.given and not was_member:
             self.discovery.refusal = error
-        else:  # an address reported by a node, which leads to another cluster from this machine
+        else:  # a member's machine was reused, or its address leads elsewhere from this machine
             connection.refusal = str(error)
             connection.is_broken = True
 

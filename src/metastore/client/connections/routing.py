@@ -432,7 +432,7 @@ class Router:
                 call.fail(too_large(len(frame)) if call.is_read else unread)
             return
         if error.code == ErrorCode.WRONG_VERSION:
-            self.discovery.refusal = WrongVersion(f"{connection.address}: {error}")
+            self.nodes.on_refused(connection, WrongVersion(f"{connection.address}: {error}"))
         doubt = "" if connection.is_ready else "; check the node's port"
         self._drop(connection, f"sent an invalid reply ({error}){doubt}", now)
 

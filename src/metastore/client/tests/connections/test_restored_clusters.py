@@ -6,6 +6,7 @@ import pytest
 
 from metastore import Client, Compacted, OutcomeUnknown
 from metastore.client.tests.scripted_watches import put, send_events, watches
+from metastore.transport.protocol.envelope import Error
 from metastore.transport.protocol.operations import Put, SessionOpen
 
 
@@ -100,3 +101,18 @@ def test_a_client_with_several_endpoints_continues_after_repeated_restores(
             restore(cluster)
             read_until_found(client, cluster)
             client.put("a", "2")
+
+
+@pytest.mark.parametrize("code", ["wrong_cluster", "wrong_version", "permission_denied"])
+def test_a_follower_that_is_replaced_by_a_foreign_node_does_not_stop_the_client(
+    make_cluster: Any, code: str
+) -> None:
+    cluster = make_cluster(2, leader_id=1)
+    with Client([node.address for node in cluster.nodes]) as client:
+        client.put("a", "1")
+        pool, endpoint = client._driver._router.nodes, cluster[2].client_address
+        pool.forget(pool.connections[endpoint], "replaced", 0.0)
+        connection = pool.connection_or_none(endpoint, client._driver.now())
+        assert connection is not None
+        pool.on_hello_failed(connection, Error(1, code, "go away"))
+        client.put("a", "2")
