@@ -51,6 +51,14 @@ def test_the_blocks_of_threads_end_their_own_acquisitions_through_an_exit_stack(
     assert not newer.is_held  # the only open block can end in another thread
 
 
+def test_two_exit_stacks_of_one_thread_release_their_own_acquisitions(store: LocalCluster) -> None:
+    shared = store.client().semaphore("two stacks", 3)
+    with ExitStack() as first, ExitStack() as second:
+        held = [stack.enter_context(shared) for stack in (first, second, first)]
+        first.close()
+        assert [one.is_held for one in held] == [False, True, False]
+
+
 def test_a_block_that_cannot_be_identified_releases_nothing(store: LocalCluster) -> None:
     shared = store.client().semaphore("unknown", 2)
     with ThreadPoolExecutor(1) as pool:

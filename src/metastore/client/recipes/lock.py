@@ -110,17 +110,22 @@ class BaseLock(ProcessBound, Generic[Held]):
         A `with` statement calls both methods from one frame, and the blocks of a frame end in
         reverse order. This also holds for a generator that moves between threads, as the
         dependencies of FastAPI do. Wrappers such as ExitStack call the two methods from different
-        frames, so their blocks are identified by the thread or task.
+        frames, so their blocks are identified by the wrapper object. As a last resort, the block is
+        the only one of this thread or task, or of the lock.
         """
         blocks, caller = self._blocks.copy(), self._caller()
         own = [one for one in blocks if one.frame is frame]
-        own = own or [one for one in blocks if one.caller == caller]
-        if not own and len(blocks) != 1:
+        if not own and (wrapper := frame.f_locals.get("self")) is not None:
+            own = [one for one in blocks if one.frame.f_locals.get("self") is wrapper]
+        if own:
+            return own[-1]
+        candidates = [one for one in blocks if one.caller == caller] or blocks
+        if len(candidates) != 1:
             raise ClientMisused(
-                f"this thread or task has not entered {self!r}, which has {len(blocks)} open "
-                "blocks; use acquire() and release(), or a new object for each block"
+                f"cannot tell which block ends, because {self!r} has {len(blocks)} open blocks; "
+                "use acquire() and release(), or a new lock object for each block"
             )
-        return (own or blocks)[-1]
+        return candidates[0]
 
     def _caller(self) -> object:
         return self._client._make_backend().caller()
