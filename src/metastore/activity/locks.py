@@ -51,7 +51,11 @@ class LockInfo:
 def locks_among(items: Iterable[Item]) -> list[LockInfo]:
     """Returns the locks whose participant keys are among these keys, sorted by name."""
     found = (_lock_info(*one) for one in participants_by_name(items).items())
-    return sorted(found, key=lambda lock: (lock.namespace + lock.name, lock.prefix))
+    return sorted(found, key=_order)
+
+
+def _order(lock: LockInfo) -> tuple[bytes, bytes]:
+    return lock.namespace + lock.name, lock.prefix
 
 
 async def read_locks_below(
@@ -59,7 +63,11 @@ async def read_locks_below(
 ) -> tuple[list[LockInfo], int, bool]:
     """Returns (locks among the first `keys_max` keys, number of keys read, whether more exist)."""
     items, has_more = await read_prefix(reader, prefix, keys_max)
-    locks = locks_among(items)
+    locks = []
+    for path, participants in participants_by_name(items).items():
+        await reader.pause()
+        locks.append(_lock_info(path, participants))
+    locks.sort(key=_order)
     if has_more and items:  # the holder of a lock that was read only in part may be missing
         locks = [lock for lock in locks if not items[-1].key.startswith(lock.prefix)]
     return locks, len(items), has_more
@@ -72,8 +80,9 @@ def _lock_info(path: bytes, participants: Sequence[Item]) -> LockInfo:
         limit = 0
     namespace, name = b"", path
     # The lookbehind keeps the name of an etcd-compatible lock such as "app_locks/a" intact.
+    # It comes last, because a pattern that starts with a literal is searched much faster.
     reserved = PREFIX_OF_KIND.get(kind)
-    if reserved and (found := re.search(rb"(?<![A-Za-z0-9])" + reserved, path)):
+    if reserved and (found := re.search(rb"%s(?<![A-Za-z0-9]%s)" % (reserved, reserved), path)):
         namespace, name = path[: found.start()], path[found.end() :]
     everyone = tuple(map(participant_of, participants))
     return LockInfo(namespace, name, kind, path + b"/", everyone[:limit], everyone[limit:])

@@ -42,7 +42,7 @@ def label_or_none(key: bytes) -> Label | None:
     if (found := _LABEL.search(key, max(0, len(key) - _LABEL_BYTES_MAX))) is None:
         return None
     role, capacity, host, pid, since_ms = (part.decode(errors="replace") for part in found.groups())
-    return Label(role, int(capacity or 1), host, int(pid), int(since_ms))
+    return Label(role, int(capacity or 1), _NOT_IN_HOST.sub("_", host), int(pid), int(since_ms))
 
 
 def name_or_none(key: bytes, lease_id: int) -> bytes | None:
