@@ -112,3 +112,22 @@ def test_a_queue_that_is_declared_without_its_expiry_stays(connect: Connect, sto
 def test_a_wrong_expiry_is_refused(connect: Connect) -> None:
     with pytest.raises(InvalidRequest, match="milliseconds"):
         declare(connect, queue_arguments={"x-expires": "soon"})
+
+
+def test_a_queue_with_many_bindings_expires(connect: Connect, store: Client) -> None:
+    topics = kombu.Exchange("topics", type="direct")
+    bindings = [kombu.binding(topics, f"key{number}") for number in range(130)]
+    with connect() as connection:
+        kombu.Queue("server", bindings=bindings, expires=600)(connection).declare()
+    store.delete(USED)
+    with connect() as connection:
+        connection.Producer(exchange=topics).publish("", routing_key="other")
+    assert keys_of(store) == []
+
+
+def test_a_queue_that_already_has_messages_gets_no_expiry(connect: Connect, store: Client) -> None:
+    store.queue("server").put("not for Celery")
+    declare(connect, expires=600)
+    store.delete(USED)
+    broadcast(connect)
+    assert store.queue("server").count() == 1

@@ -5,8 +5,10 @@
     _celery/expiring/<queue>           the index through which a sweep finds the queue
 
 A sender deletes an expired queue instead of routing a message to it. Processes that use expiring
-queues also sweep the index, to find queues that receive no more messages. The mark is stored with
-the queue's own keys, so a user who can only write to `_celery/` cannot cause a queue to be deleted.
+queues also sweep the index, to find queues that receive no more messages.
+The mark lies among the keys of its queue, so a forged binding cannot get a queue deleted. A control
+command can make a worker declare any queue with an expiry, so a queue that already has messages is
+not marked.
 """
 
 import math
@@ -21,11 +23,18 @@ from metastore.client import ops
 from metastore.client.arguments import TTL_MAX_S, prefix_range, to_name, to_queue_prefix
 from metastore.client.client import Client
 from metastore.client.comparisons import lease_of, version
-from metastore.client.errors import ClientClosed, InvalidRequest, OperationalError, PermissionDenied
+from metastore.client.errors import (
+    ClientClosed,
+    InvalidRequest,
+    OperationalError,
+    PermissionDenied,
+    RequestRefused,
+)
 from metastore.client.recipes.holder import with_headroom
 from metastore.client.results import RangeResult
 from metastore.integrations.celery.outages import LOG
 from metastore.integrations.celery.stores import KEYS
+from metastore.transport.protocol.queue_keys import BODIES
 
 INDEX = f"{KEYS}expiring/".encode()
 TICK_S = 1.0
@@ -56,14 +65,18 @@ def expiry_s_of(arguments: dict[str, object]) -> float | None:
     raise InvalidRequest(f"x-expires must be a positive number of milliseconds, not {given!r:.60}")
 
 
-def delete_if_expired(store: Client, queue: str, keys: Iterable[str] = ()) -> bool:
-    """Deletes an unused queue with its messages, and these further keys. Returns whether it has."""
+def delete_if_expired(store: Client, queue: str, bindings: str = "") -> bool:
+    """Deletes an unused queue with its messages, and the keys with the prefix `bindings`. Returns
+    whether the queue was unused."""
     own = _keys_of(queue)
     # A consumer that is late with its renewal still has its key under the lease of its messages.
     is_unused = [version(own.used) == 0, version(*prefix_range(own.prefix + CONSUMERS)) == 0]
     messages = ops.txn(version(own.mark) > 0, [ops.delete(own.prefix, prefix=True)])
-    deletions = [ops.delete(own.in_index), *(ops.delete(key) for key in keys)]
-    with suppress(PermissionDenied):
+    deletions = [
+        ops.delete(own.in_index),
+        *([ops.delete(bindings, prefix=True)] if bindings else []),
+    ]
+    with suppress(RequestRefused):  # a failed cleanup must not fail the sender of a message
         return store.txn(is_unused, [messages, *deletions]).succeeded
     return False
 
@@ -145,7 +158,9 @@ class ExpiringQueues:
             ops.put(keys.in_index, ""),
         ]
         is_kept_forever = [version(keys.used) > 0, lease_of(keys.used) == 0]
-        store.txn(is_kept_forever, [], [with_headroom(put) for put in puts])
+        marking = [with_headroom(put) for put in puts]
+        if_empty = ops.txn(version(*prefix_range(keys.prefix + BODIES)) == 0, marking)
+        store.txn(is_kept_forever, [], [ops.txn(version(keys.mark) > 0, marking, [if_empty])])
         self._bind_again(queue)
         self._renew_at[queue] = now + pause_s
 

@@ -108,12 +108,11 @@ class Exchange:
 
     def _delete_expired(self, bindings: list[Binding]) -> list[str]:
         """Deletes the expired queues with their bindings, and returns their names."""
-        keys: dict[str, list[str]] = {}
-        for queue, pattern, expires in bindings:
-            if queue and expires:
-                keys.setdefault(queue, []).append(self._key(queue, pattern))
-        unused = expiring.unused(self.store, list(keys))
-        return [one for one in unused if expiring.delete_if_expired(self.store, one, keys[one])]
+        queues = {
+            one.queue: self._key(one.queue, "") for one in bindings if one.queue and one.expires
+        }
+        unused = expiring.unused(self.store, list(queues))
+        return [one for one in unused if expiring.delete_if_expired(self.store, one, queues[one])]
 
     def broadcast(self, routing_key: str, message: bytes) -> None:
         key = f"{self.broadcasts}.{quote(routing_key, safe='')}"
