@@ -8,7 +8,7 @@ import enum
 import inspect
 import json
 import math
-from datetime import timedelta
+from datetime import date, time, timedelta
 from typing import Literal, TypeAlias
 
 import msgspec
@@ -21,6 +21,7 @@ from metastore.transport.protocol.operations import Operation, prefix_end
 INT64_MAX = (1 << 63) - 1  # the largest number that the protocol allows
 TTL_MAX_S = 9_000_000_000  # the longest time to live of a lease that the cluster accepts
 SHOWN_CHARACTERS_MAX = 60
+_MASKED = "*" * 10  # how pydantic shows a SecretStr or SecretBytes
 Level: TypeAlias = Literal["linearizable", "local"]
 LEVELS = {"linearizable": ReadLevel.LINEARIZABLE, "local": ReadLevel.LOCAL}
 _BINARY = (bytes, bytearray, memoryview)
@@ -70,14 +71,19 @@ def _to_plain(value: object) -> object:
     """Converts an object that the module `json` does not know, such as a dataclass."""
     if isinstance(value, _BINARY):  # as Base64, they would silently come back as other data
         raise TypeError("bytes are not JSON serializable; decode them, or pass them as the value")
-    return msgspec.to_builtins(value, builtin_types=_BINARY, str_keys=True, enc_hook=_dump_model)
+    return msgspec.to_builtins(value, builtin_types=_BINARY, str_keys=True, enc_hook=_convert_other)
 
 
-def _dump_model(value: object) -> object:
-    """Converts a pydantic model, without importing pydantic."""
+def _convert_other(value: object) -> object:
+    """Converts what msgspec does not know: subclasses of dates, and pydantic models."""
+    if isinstance(value, date | time):  # pendulum, pandas and freezegun have their own
+        return value.isoformat().replace("+00:00", "Z")
     if (dump := getattr(value, "model_dump", None)) is None:
         raise TypeError(f"the type {type(value).__name__} is not supported")
-    return dump(mode="json")
+    plain = dump(mode="json", by_alias=True, round_trip=True)  # so that model_validate accepts it
+    if _MASKED in repr(plain) and f"('{_MASKED}')" in repr(dump()).replace("(b'", "('"):
+        raise TypeError("pydantic would store a secret as asterisks; add a field_serializer for it")
+    return plain
 
 
 def to_name(name: str | bytes, argument: str = "name") -> bytes:

@@ -87,7 +87,10 @@ class HasValue:
         Raises:
             ValueError: The value is not valid JSON, or is not of type `kind`.
         """
-        found = json.loads(self.value)
+        try:
+            found = json.loads(self.value)
+        except RecursionError:
+            raise ValueError("the value is nested too deeply") from None
         kind = get_origin(kind) or kind
         if kind is float and type(found) is int:  # JSON has only one kind of number
             return float(found)

@@ -61,6 +61,21 @@ def test_json_takes_dataclasses_models_datetimes_and_uuids(simulated: SimulatedC
     assert client.get_json("a") == [plain, {"content": plain}, plain]
 
 
+def test_a_model_is_stored_so_that_it_can_be_validated_again() -> None:
+    class Moment(datetime):
+        pass
+
+    class Account(pydantic.BaseModel):
+        name: str = pydantic.Field(alias="userName")
+        password: pydantic.SecretStr | None = None
+
+    account = Account(userName="**********")
+    assert Account.model_validate_json(ops.put("a", json=account).value) == account
+    assert ops.put("a", json=Moment(2030, 1, 2, tzinfo=UTC)).value == b'"2030-01-02T00:00:00Z"'
+    with pytest.raises(InvalidRequest, match="secret"):
+        ops.put("a", json=Account(userName="ann", password="x"))
+
+
 def test_only_a_missing_key_gives_the_default(simulated: SimulatedCluster) -> None:
     client = simulated.client()
     client.batch([ops.put("empty", ""), ops.put("null", json=None), ops.put("zero", json=0)])
