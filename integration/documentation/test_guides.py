@@ -19,7 +19,7 @@ from integration.support.shared_cluster import SharedCluster
 from metastore.testing.waiting import eventually
 
 GUIDE = ROOT / "docs" / "python"
-ENDPOINTS = 'endpoints = ["127.0.0.1:7001"]'
+RUNNABLE_GUIDES = ["open", "client", "jobs", "queues", "locks", "leader-election", "configuration", "recipes", "state-machines"]
 
 
 def blocks(page: str, language: str) -> Iterator[tuple[int, str]]:
@@ -104,16 +104,15 @@ def test_the_status_script_prints_what_the_readme_shows(shared_cluster: SharedCl
     assert form(run(command, os.environ | {"METASTORE_PYTHON": sys.executable})) == form(shown)
 
 
-@pytest.mark.parametrize("page", ["open", "client", "recipes", "jobs", "queues", "state-machines"])
+@pytest.mark.parametrize("page", RUNNABLE_GUIDES)
 def test_the_examples_of_the_python_guides_run_without_an_error(
     page: str, shared_cluster: SharedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("METASTORE_URL", f"metastore://{shared_cluster.endpoints[0]}")
     names: dict[str, Any] = {}
     for number, text in blocks(f"{page}.md", "python"):
-        code = text.replace(ENDPOINTS, f"endpoints = {shared_cluster.endpoints[:1]}")
-        exec(compile("\n" * (number - 1) + code, f"{page}.md", "exec"), names)
-    names["store" if page == "open" else "client"].close()
+        exec(compile("\n" * (number - 1) + text, f"{page}.md", "exec"), names)
+    names["store"].close()
 
 
 @pytest.mark.long
