@@ -8,7 +8,7 @@ import re
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-BLOCK = re.compile(r"^(<!-- (examples/\S+) -->\n\n```python[^\n]*\n).*?^```", re.M | re.S)
+BLOCK = re.compile(r"^(<!-- (examples/\S+) -->\n\n```(?:python|yaml)[^\n]*\n).*?^```", re.M | re.S)
 
 
 def pages() -> list[Path]:

@@ -5,7 +5,7 @@ x-application: &application
   build:
     context: ../..
     dockerfile: examples/orders/Containerfile
-  init: true  # process 1 must reap the nodes that have ended
+  init: true  # reaps nodes that have exited
   restart: unless-stopped
   volumes:
     - store:/app/data

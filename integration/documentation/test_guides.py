@@ -115,6 +115,25 @@ def test_the_examples_of_the_python_guides_run_without_an_error(
     names["store"].close()
 
 
+CHAT_USERS = """
+from fastapi.testclient import TestClient
+
+with TestClient(app) as client, client.websocket_connect("/chat") as ann:
+    with client.websocket_connect("/chat") as bob:
+        bob.send_text("hello")
+        print(ann.receive_text(), bob.receive_text())
+    metastore.open("~/shop-store").put("channels/chat", "from a job")
+    print(ann.receive_text())
+"""
+
+
+def test_the_websocket_example_broadcasts_every_message(programs: Programs) -> None:
+    code = (ROOT / "examples/fastapi/chat.py").read_text("utf-8") + CHAT_USERS
+    process = programs.start(code.replace("~/shop-store", str(programs.folder)))
+    assert process.communicate(timeout=60)[0] == "hello hello\nfrom a job\n"
+    assert process.returncode == 0
+
+
 @pytest.mark.long
 def test_the_examples_of_the_commands_guide_print_the_documented_output(
     cluster: NodeProcesses, tmp_path: Path
