@@ -6,7 +6,7 @@ from fastapi import FastAPI, HTTPException
 
 import metastore
 
-store = metastore.aio.open("~/shop-store")  # outside of the code, which a release replaces
+store = metastore.aio.open("~/shop-store")  # outside the code, so it survives deployments
 
 
 async def fill_stock():

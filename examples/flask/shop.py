@@ -6,7 +6,7 @@ from flask import Flask, abort
 import metastore
 
 app = Flask(__name__)
-store = metastore.open("~/shop-store")  # outside of the code, which a release replaces
+store = metastore.open("~/shop-store")  # outside the code, so it survives deployments
 
 
 def fill_stock():

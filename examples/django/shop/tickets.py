@@ -5,7 +5,7 @@ from django.http import JsonResponse
 
 import metastore
 
-store = metastore.open("~/shop-store")  # outside of the code, which a release replaces
+store = metastore.open("~/shop-store")  # outside the code, so it survives deployments
 
 
 def fill_stock():
