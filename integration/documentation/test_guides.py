@@ -19,7 +19,17 @@ from integration.support.shared_cluster import SharedCluster
 from metastore.testing.waiting import eventually
 
 GUIDE = ROOT / "docs" / "python"
-RUNNABLE_GUIDES = ["open", "client", "jobs", "queues", "locks", "leader-election", "configuration", "recipes", "state-machines"]
+RUNNABLE_GUIDES = [
+    "open",
+    "client",
+    "jobs",
+    "queues",
+    "locks",
+    "leader-election",
+    "configuration",
+    "recipes",
+    "state-machines",
+]
 
 
 def blocks(page: str, language: str) -> Iterator[tuple[int, str]]:
