@@ -220,9 +220,9 @@ class Client(BaseClient):
         use_sessions: If True, the cluster deduplicates writes, so the client can safely retry a
             write until its timeout. If False, a write whose reply is lost raises OutcomeUnknown.
         secret_file: The file that contains the cluster's secret, which grants administrator access
-            (see docs/operations/security.md). It is read again for each new connection, and ignored
-            if the URL contains a token. Defaults to METASTORE_SECRET_FILE if neither `endpoints`
-            nor METASTORE_URL is set.
+            (see docs/operations/security.md). It is read again for each new connection, and
+            ignored if the URL contains a token. Defaults to METASTORE_SECRET_FILE if neither
+            `endpoints` nor METASTORE_URL is set.
         context: The ZeroMQ context to use. Defaults to the process's global context.
         environment: A replacement for sockets, clock and threads, used in simulations.
 
