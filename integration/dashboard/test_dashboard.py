@@ -32,7 +32,7 @@ from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 from metastore.transport.protocol.queue_keys import BODIES, DEAD
 
-ANSWER_S = 20
+STATUS_TIMEOUT_S = 20
 FAST = {"sync": "never", "heartbeat_ms": 100, "election_timeout_ms": 1000}
 WITHOUT_EXTRAS = """
 import sys
@@ -45,7 +45,9 @@ main()
 
 def ask(url: str, path: str, body: Any = None, **headers: str) -> tuple[int, Any]:
     """Sends a POST request with JSON, or a GET request without a body."""
-    with closing(http.client.HTTPConnection(urlsplit(url).netloc, timeout=ANSWER_S)) as connection:
+    with closing(
+        http.client.HTTPConnection(urlsplit(url).netloc, timeout=STATUS_TIMEOUT_S)
+    ) as connection:
         text = body if isinstance(body, bytes | None) else json.dumps(body)
         connection.request("GET" if body is None else "POST", path, text, headers)
         response = connection.getresponse()
@@ -219,7 +221,7 @@ def test_a_slow_search_for_namespaces_is_kept_for_a_minute_and_only_for_its_user
         async with AsyncExitStack() as stack:
             link = NodeClient(node.client, node.status)
             stack.push_async_callback(link.close)
-            await link.start(ANSWER_S)
+            await link.start(STATUS_TIMEOUT_S)
             searches = activity.NamespaceSearches()
 
             async def finds(token: str) -> bool:
@@ -357,5 +359,5 @@ def test_the_command_needs_no_gateway_and_no_extra_and_serves_only_holders_of_th
             assert "error" in overview["nodes"]["1"]
         finally:
             process.terminate()
-            assert process.wait(ANSWER_S) == 0
+            assert process.wait(STATUS_TIMEOUT_S) == 0
             process.stdout.close()

@@ -404,7 +404,7 @@ def test_dead_letters_are_requeued_at_once_and_discarded_after_a_confirmation(
         page = open_page(cluster.etcd_endpoints[0], "jobs?prefix=post/")
         shows(page, "queues", "^post/mails.*attention", "–", "^0", "^1$", "^0$", "^4$", "")
         api.expect(page.get_by_role("link", name="1 queue needs attention")).to_be_visible()
-        page.get_by_role("link", name="has 4 dead messages").click()
+        page.get_by_role("link", name="has 4 dead letters").click()
         api.expect(page.locator(".message .failure").first).to_contain_text(SCRIPT)
         assert page.locator("main img, main script").count() == 0
         press("second 17", "Discard")

@@ -19,7 +19,7 @@ from integration.support.etcd_tools import BINARIES
 from metastore.etcd.protocol.messages import lock as locks
 from metastore.etcd.protocol.messages import rpc
 
-ANSWER_S = 20.0
+STATUS_TIMEOUT_S = 20.0
 AGAIN_S = 0.05  # between two attempts to open a stream
 HAS_LEADER = (("hasleader", "true"),)
 NO_LEADER = ("UNAVAILABLE", "etcdserver: no leader")
@@ -39,7 +39,7 @@ class EtcdChannel:
         places = ",".join(url.removeprefix("http://") for url in endpoints)
         self._channel = grpc.insecure_channel(f"ipv4:{places}", CHANNEL_OPTIONS)
 
-    def call(self, method: str, request: Any, timeout_s: float | None = ANSWER_S) -> Any:
+    def call(self, method: str, request: Any, timeout_s: float | None = STATUS_TIMEOUT_S) -> Any:
         """Calls a unary method and returns its response. Raises grpc.RpcError."""
         return stub(self._channel, method.partition("/")[2])(request, timeout=timeout_s)
 
@@ -86,7 +86,7 @@ class Worker:
     def stop(self) -> None:
         self._stopped.set()
         self.channel.close()
-        self._thread.join(ANSWER_S)
+        self._thread.join(STATUS_TIMEOUT_S)
 
     def step(self) -> None:
         """Performs the task once. If it raises grpc.RpcError, the task is repeated."""

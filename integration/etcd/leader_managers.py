@@ -25,7 +25,7 @@ from metastore.testing.waiting import eventually
 
 TTL_S = 5
 LOOP_WAIT_S = 1.0
-ANSWER_S = 3.0
+STATUS_TIMEOUT_S = 3.0
 
 
 class Look(NamedTuple):
@@ -53,7 +53,7 @@ class GrpcStore:
     def renew(self, lease: int) -> bool:
         try:
             requests = iter([rpc.LeaseKeepAliveRequest(ID=lease)])
-            for answer in self._channel.stream("Lease/LeaseKeepAlive", requests, ANSWER_S):
+            for answer in self._channel.stream("Lease/LeaseKeepAlive", requests, STATUS_TIMEOUT_S):
                 return bool(answer.TTL)
         except grpc.RpcError as error:
             raise Unreachable from error
@@ -94,7 +94,7 @@ class GrpcStore:
 
     def _call(self, method: str, request: Any) -> Any:
         try:
-            return self._channel.call(method, request, ANSWER_S)
+            return self._channel.call(method, request, STATUS_TIMEOUT_S)
         except grpc.RpcError as error:
             raise Unreachable from error
 
@@ -145,7 +145,7 @@ class HttpStore:
                 raise Unreachable from error
 
     def _call(self, path: str, body: dict[str, Any]) -> dict[str, Any]:
-        with self._answer(path, body, ANSWER_S) as answer:
+        with self._answer(path, body, STATUS_TIMEOUT_S) as answer:
             try:
                 return dict(json.loads(answer.readline()))
             except (OSError, ValueError, http.client.HTTPException) as error:

@@ -28,7 +28,7 @@ from metastore.etcd.protocol.messages import pool, rpc
 from metastore.etcd.web.paths import PATHS
 from metastore.testing.waiting import eventually
 
-ANSWER_S = 20.0
+STATUS_TIMEOUT_S = 20.0
 MIB = 1 << 20
 PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
 WATCH = "/etcdserverpb.Watch/Watch"
@@ -59,7 +59,7 @@ class Target:
     def node_status(self) -> dict[str, Any]:
         return ask_status(self._cluster.address(1, "status"), "status", timeout_ms=5000)
 
-    def connect(self, first: bytes = b"", timeout_s: float = ANSWER_S) -> socket.socket:
+    def connect(self, first: bytes = b"", timeout_s: float = STATUS_TIMEOUT_S) -> socket.socket:
         return connect(self.port, first, timeout_s)
 
     def channel(self) -> grpc.Channel:
@@ -72,10 +72,10 @@ class Target:
         self._count += 1
         value = b"%d" % self._count
         with self.channel() as channel:
-            stub(channel, "Put")(rpc.PutRequest(key=b"well", value=value), ANSWER_S)
-            found = stub(channel, "Range")(rpc.RangeRequest(key=b"well"), ANSWER_S)
+            stub(channel, "Put")(rpc.PutRequest(key=b"well", value=value), STATUS_TIMEOUT_S)
+            found = stub(channel, "Range")(rpc.RangeRequest(key=b"well"), STATUS_TIMEOUT_S)
         assert [kv.value for kv in found.kvs] == [value]
-        assert get_json(self._cluster.urls[1], "/health", ANSWER_S)["health"] == "true"
+        assert get_json(self._cluster.urls[1], "/health", STATUS_TIMEOUT_S)["health"] == "true"
         assert self.node_status()["leader_id"] == 1
         assert self._cluster.gateway_pid(1) == self.pid
 
@@ -87,7 +87,7 @@ class Target:
 
 def fault_of(channel: grpc.Channel, path: str, data: bytes) -> tuple[str, str]:
     """Sends these bytes as a message. Returns ("CODE", text) of the error, or ("OK", "")."""
-    calls = channel.stream_stream(path)(iter((data,)), timeout=ANSWER_S)
+    calls = channel.stream_stream(path)(iter((data,)), timeout=STATUS_TIMEOUT_S)
     try:
         for _ in calls:
             pass
@@ -219,7 +219,7 @@ def test_a_thousand_watches_on_one_stream_each_receive_an_event(target: Target) 
             created = [await stream.read() for _ in range(1000)]
             assert {one.watch_id for one in created} == set(range(1000))
             data = rpc.PutRequest(key=b"many", value=b"1").SerializeToString()
-            await channel.unary_unary(PUT)(data, timeout=ANSWER_S)
+            await channel.unary_unary(PUT)(data, timeout=STATUS_TIMEOUT_S)
             reported = [await stream.read() for _ in range(1000)]
             assert {one.watch_id for one in reported} == set(range(1000))
             assert {len(one.events) for one in reported} == {1}
@@ -247,7 +247,7 @@ def test_100_mb_of_unread_watch_events_use_limited_memory_and_are_not_lost(targe
         put = writer.unary_unary(PUT)
         data = rpc.PutRequest(key=b"slow", value=bytes(MIB)).SerializeToString()
         for _ in range(100):
-            put(data, timeout=ANSWER_S)
+            put(data, timeout=STATUS_TIMEOUT_S)
         target.check_well()
         assert target.memory()[0] - before < GROWTH_BYTES_MAX
         count = 0
@@ -284,7 +284,7 @@ def test_a_thousand_concurrent_puts_on_one_connection_succeed(target: Target) ->
             put = channel.unary_unary(PUT)
             requests = [rpc.PutRequest(key=b"c%d" % n, value=b"1") for n in range(1000)]
             await asyncio.gather(
-                *(put(one.SerializeToString(), timeout=ANSWER_S) for one in requests)
+                *(put(one.SerializeToString(), timeout=STATUS_TIMEOUT_S) for one in requests)
             )
             count = rpc.RangeRequest(key=b"c", range_end=b"d", count_only=True)
             data = await channel.unary_unary(RANGE)(count.SerializeToString())

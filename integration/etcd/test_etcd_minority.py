@@ -13,7 +13,7 @@ from typing import Any
 import grpc
 import pytest
 
-from integration.etcd.failover_clients import ANSWER_S, EtcdChannel
+from integration.etcd.failover_clients import STATUS_TIMEOUT_S, EtcdChannel
 from integration.etcd.services.compared_systems import stub
 from integration.support.etcd_tools import all_keys, done
 from integration.support.gateways import GatewayCluster, get_json
@@ -49,7 +49,7 @@ def test_a_watch_can_start_without_a_majority_and_receives_events_after_a_majori
     requests: SimpleQueue[Any] = SimpleQueue()
     requests.put(rpc.WatchRequest(create_request=rpc.WatchCreateRequest(key=KEY)))
     with grpc.insecure_channel(url.removeprefix("http://")) as channel:
-        answers = stub(channel, "Watch")(iter(requests.get, None), timeout=4 * ANSWER_S)
+        answers = stub(channel, "Watch")(iter(requests.get, None), timeout=4 * STATUS_TIMEOUT_S)
         first = next(answers)
         assert (first.created, first.canceled, first.cancel_reason) == (True, False, "")
         ours.start(*(node_id for node_id in ours.node_ids if ours.urls[node_id] != url))

@@ -8,7 +8,7 @@ import aetcd
 from step_recorder import Recorder
 
 recorder = Recorder()
-ANSWER_S = 20
+STATUS_TIMEOUT_S = 20
 
 
 async def keys_and_values(client: Any) -> None:
@@ -55,7 +55,9 @@ async def leases(client: Any) -> None:
     )
     async with client.lock(b"resource", ttl=30) as lock:
         recorder.record("lock", [await lock.is_acquired(), (await lock.refresh()).TTL])
-        waiting = asyncio.ensure_future(client.lock(b"resource", ttl=30).acquire(timeout=ANSWER_S))
+        waiting = asyncio.ensure_future(
+            client.lock(b"resource", ttl=30).acquire(timeout=STATUS_TIMEOUT_S)
+        )
         recorder.record("second lock", await client.lock(b"resource").acquire(timeout=0))
     recorder.record("waited for the lock", await waiting)
     await client.delete(b"resource")
@@ -74,7 +76,7 @@ async def watches(client: Any) -> None:
     recorder.record("watch", [*seen, watch.watch_id >= 0])
     await watch.cancel()
     only = {"kind": aetcd.EventKind.PUT, "start_revision": put.header.revision}
-    once = asyncio.ensure_future(client.watch_once(b"w/3", timeout=ANSWER_S, **only))
+    once = asyncio.ensure_future(client.watch_once(b"w/3", timeout=STATUS_TIMEOUT_S, **only))
     await client.put(b"w/3", b"c")
     recorder.record("watch once", (await once).kv.value)
     try:
@@ -117,7 +119,7 @@ async def main() -> None:
     )
     if recorder.user:
         await wrong_password(host, port)
-    async with aetcd.Client(host, port, timeout=ANSWER_S, **credentials) as client:
+    async with aetcd.Client(host, port, timeout=STATUS_TIMEOUT_S, **credentials) as client:
         for part in (keys_and_values, transactions, leases, watches, cluster):
             await part(client)
     recorder.end()

@@ -12,7 +12,7 @@ from integration.support.etcd_process import EtcdProcess
 from integration.support.gateways import GatewayCluster
 from metastore.etcd.protocol.messages import pool
 
-ANSWER_S = 20.0
+STATUS_TIMEOUT_S = 20.0
 _METHODS = {
     method.name.lower(): method
     for symbol in ("etcdserverpb.KV", "v3lockpb.Lock", "v3electionpb.Election")
@@ -46,7 +46,9 @@ class Endpoint:
         call = stub(self._channel, method)
         takes_stream = isinstance(call, grpc.StreamStreamMultiCallable)
         try:
-            result = call(iter(requests) if takes_stream else requests[0], ANSWER_S, metadata)
+            result = call(
+                iter(requests) if takes_stream else requests[0], STATUS_TIMEOUT_S, metadata
+            )
             yield from result if isinstance(result, Iterator) else (result,)
         except grpc.RpcError as error:
             yield error.code().value[0], error.details()

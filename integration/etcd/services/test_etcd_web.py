@@ -16,7 +16,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from integration.etcd.services.compared_systems import both_systems
 from integration.etcd.services.web_requests import QUIRKS, REQUESTS, b64, key
 
-ANSWER_S = 10
+STATUS_TIMEOUT_S = 10
 
 
 class System:
@@ -28,7 +28,7 @@ class System:
         self, path: str, body: Any, method: str = "POST", **headers: str
     ) -> tuple[int, str, bytes]:
         text = body if isinstance(body, str) else json.dumps(body)
-        with closing(http.client.HTTPConnection(self.host, timeout=ANSWER_S)) as connection:
+        with closing(http.client.HTTPConnection(self.host, timeout=STATUS_TIMEOUT_S)) as connection:
             named = {name.replace("_", "-"): value for name, value in headers.items()}
             connection.request(method, path, text, named)
             answer = connection.getresponse()
@@ -149,7 +149,7 @@ def test_a_json_watch_sends_its_confirmation_and_each_event_immediately(
     systems: tuple[System, System],
 ) -> None:
     for system in systems:
-        connection = http.client.HTTPConnection(system.host, timeout=ANSWER_S)
+        connection = http.client.HTTPConnection(system.host, timeout=STATUS_TIMEOUT_S)
         create = {"create_request": {"key": b64("watched"), "start_revision": None}}
         connection.request("POST", "/v3/watch", json.dumps(create))
         answer = connection.getresponse()

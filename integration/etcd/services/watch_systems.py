@@ -18,7 +18,7 @@ from google.protobuf import json_format
 from integration.etcd.services.compared_systems import stub
 from metastore.etcd.protocol.messages import election, rpc
 
-ANSWER_S = 20.0
+STATUS_TIMEOUT_S = 20.0
 QUIET_S = 0.3  # if no response arrives for this time, none is expected
 
 _REVISIONS = ("revision", "mod_revision", "create_revision", "compact_revision", "rev")
@@ -59,7 +59,7 @@ class Talk:
 
     async def until(self, responses: int = 0, events: int = 0) -> None:
         """Waits until the stream has received this many responses and events in total."""
-        async with asyncio.timeout(ANSWER_S):
+        async with asyncio.timeout(STATUS_TIMEOUT_S):
             while len(self.heard) < responses or self._events_count() < events:
                 if self._task.done():
                     await self._task
@@ -82,7 +82,7 @@ class System:
         self.base = 0  # revision at the start of the test
         self.leases: dict[int, str] = {}
 
-    async def call(self, method: str, request: Any, timeout_s: float = ANSWER_S) -> Any:
+    async def call(self, method: str, request: Any, timeout_s: float = STATUS_TIMEOUT_S) -> Any:
         try:
             return await stub(self._channel, method)(request, timeout=timeout_s)
         except grpc.RpcError as error:

@@ -5,6 +5,7 @@ and --dir also override the variables, and METASTORE_URL overrides the other var
 """
 
 import json
+import threading
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -32,6 +33,7 @@ from metastore.transport.encryption.secret import read_secret_file
 from metastore.transport.encryption.tokens import Token, Url, format_url, is_url
 from metastore.transport.errors import SecretFileInvalid
 
+NOTICE_AFTER_S = 5.0  # the wait itself is longer, because a node with much data starts slowly
 CLUSTER_FILE = "cluster.json"
 
 
@@ -202,7 +204,14 @@ def reach_folder(ctx: click.Context) -> ReachedFolder:
         options.reached = ReachedFolder(False, addresses, last.address, last.secret_file)
         return options.reached
     # A command often runs in a container of its own, whose end would also end a new node.
-    attachment = Attachment(folder, {}, may_replace=False, wait_s=given_timeout(ctx))
+    text = f"waiting for the node for {folder}, which may be starting, paused or hanging"
+    notice = threading.Timer(NOTICE_AFTER_S, warn, [text])
+    notice.daemon = True
+    notice.start()
+    try:
+        attachment = Attachment(folder, {}, may_replace=False, wait_s=given_timeout(ctx))
+    finally:
+        notice.cancel()
     ctx.find_root().call_on_close(attachment.close)
     # The node names its members. The listed addresses can belong to another store.
     options.reached = ReachedFolder(True, [str(folder)], attachment.address, attachment.secret_file)

@@ -73,7 +73,8 @@ class Overview:
             if not self._addresses:
                 self._addresses = self._with_local(await self._first_addresses())
             found, read_ms = await asyncio.gather(
-                self._link.statuses(self._addresses.values(), ANSWER_S), self._measure_read()
+                self._link.statuses(self._addresses.values(), STATUS_TIMEOUT_S),
+                self._measure_read(),
             )
         finally:
             self._read_at = clock.now()
@@ -96,7 +97,7 @@ class Overview:
     async def _first_addresses(self) -> dict[int, str]:
         """Returns the status addresses. The own node may have failed before the first page asks."""
         try:
-            return _addresses_of((await self._link.status(ANSWER_S),))
+            return _addresses_of((await self._link.status(STATUS_TIMEOUT_S),))
         except ApiError:
             if members := self._link.known_members():
                 return {member.node_id: member.status for member in members}

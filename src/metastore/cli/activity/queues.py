@@ -169,8 +169,8 @@ def _show_one(queue: QueueInfo) -> None:
     write_rows(("consumer", "function", "concurrency", "since"), rows)
     _show_taken(queue.taken_messages)
     _show_messages("to be retried", queue.retried_messages)
-    _show_messages("dead letter", queue.dead_messages)
-    if (hidden := queue.dead_count - len(queue.dead_messages)) > 0:
+    _show_messages("dead letter", queue.dead_letters)
+    if (hidden := queue.dead_letter_count - len(queue.dead_letters)) > 0:
         click.echo(f"and {hidden} more; use --limit to show them")
     shown = set()  # many messages fail in the same way
     for message in (*queue.dead_letters, *queue.retried_messages, *queue.taken_messages):

@@ -49,7 +49,7 @@ def dashboard(ctx: click.Context, port: int, opens: bool) -> None:
 def _find_node(ctx: click.Context) -> tuple[str, str]:
     """Returns the client address and the status address of a node that replies. Raises
     Unavailable."""
-    timeout_s = given_timeout(ctx) or ANSWER_S
+    timeout_s = given_timeout(ctx) or STATUS_TIMEOUT_S
     with open_client(ctx) as client:
         nodes = [node for node in client.admin.known_nodes() if node.client]
     nodes.sort(key=lambda node: folder_or_none(node.client) is None)  # a folder's own node first

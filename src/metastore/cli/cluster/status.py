@@ -84,7 +84,7 @@ def view_cluster(ctx: click.Context, previous: ClusterView | None = None) -> Clu
 
 def reply_timeout_s(ctx: click.Context) -> float:
     """Returns how long to wait for a node's reply, in seconds."""
-    return given_timeout(ctx) or ANSWER_S
+    return given_timeout(ctx) or STATUS_TIMEOUT_S
 
 
 def _find_nodes(ctx: click.Context) -> tuple[dict[int, str], str | None]:

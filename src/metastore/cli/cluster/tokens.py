@@ -125,7 +125,7 @@ def create(
 def _secrets_of_nodes(client: Client, security: ClientSecurity | None) -> list[Sequence[str]]:
     """Returns the fingerprints in the secret file of each node that answers, the newest last."""
     addresses = [node.status for node in client.admin.known_nodes()]
-    statuses = ask_statuses(zmq.Context.instance(), addresses, ANSWER_S, security)
+    statuses = ask_statuses(zmq.Context.instance(), addresses, STATUS_TIMEOUT_S, security)
     return [status["secrets"] for status in statuses.values() if status.get("secrets")]
 
 

@@ -231,7 +231,7 @@ class Waiters:
         ranges = [(previous.key, b""), (position.key, b"")]
         try:
             async with LinkWatch(self._link, ranges, position.seen_revision + 1) as watch:
-                while position.queue.is_entry((await watch.get()).item):
+                while position.queue.is_participant((await watch.get()).item):
                     continue  # only the value has changed
         except errors.Compacted:
             return
