@@ -442,7 +442,7 @@ def test_a_worker_runs_tasks_and_their_successors_in_a_full_store(tmp_path: Path
                 app.send_task("add")
             with app.connection() as connection:
                 kombu.Queue("own", kombu.Exchange("news"), expires=60)(connection).declare()
-            workers.wait_for_log(workers.start("-c", "1", *ALONE), "STARTED of the task")
+            workers.wait_for_log(workers.start("-c", "1", *ALONE), "state=STARTED")
             runs(workers, 1)
 
 

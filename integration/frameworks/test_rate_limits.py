@@ -131,7 +131,7 @@ def test_options_for_redis_are_accepted_and_misspelled_ones_are_not(
     assert storage.get("k") == 2
     assert caplog.text.count("max_connections, socket_timeout") == 1
     for scheme in ("metastore://", "async+metastore://"):
-        with pytest.raises(SettingsInvalid, match="use 'namespace'"):
+        with pytest.raises(SettingsInvalid, match="did you mean 'namespace'"):
             storage_from_string(scheme, namspace="shop")
 
 
