@@ -183,7 +183,9 @@ def check_order(
             )
         term = term or terms.term_or_none(entry.index - 1) or 0
         if entry.term < term:
-            raise ValueError(f"entry {entry.index} has term {entry.term} after {term}")
+            raise ValueError(
+                f"entry {entry.index} has term {entry.term}, lower than the previous term {term}"
+            )
         if len(entry.data) > ENTRY_BYTES_MAX:
             raise ValueError(f"entry {entry.index} has {len(entry.data)} bytes")
         last, term = entry.index, entry.term

@@ -363,7 +363,7 @@ def parse_listen_url(text: str) -> HttpUrl:
     if parts.scheme not in SCHEMES or not host or port is None or after_scheme != parts.netloc:
         raise BadAddress(f"URL {text!r}: {_EXPECTED}")
     if "@" in after_scheme:
-        raise BadAddress(f"URL {text!r}: {_EXPECTED}, without a user")
+        raise BadAddress(f"URL {text!r}: {_EXPECTED}, without a user name or password")
     address = parse_bind_address(str(Address(host, port)))
     return HttpUrl(parts.scheme, address.host, address.port)
 

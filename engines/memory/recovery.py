@@ -82,7 +82,10 @@ class Replay:
         if entry.index <= self.last_index:
             self._truncate_from(entry.index)
         if entry.term < self.last_term:
-            raise InvalidLog(f"entry {entry.index} has term {entry.term} after {self.last_term}")
+            raise InvalidLog(
+                f"entry {entry.index} has term {entry.term}, "
+                f"lower than the previous term {self.last_term}"
+            )
         self.entries.append(entry)
         self.highest_index = max(self.highest_index, entry.index)
 

@@ -113,7 +113,7 @@ class MemoryStore(Store):
         try:
             self._load()
         except OSError as error:
-            raise StorageFailed(f"loading the snapshot in {directory}: {error}") from error
+            raise StorageFailed(f"cannot load the snapshot in {directory}: {error}") from error
 
     def _frozen_versions(self) -> Iterator[KeyValue]:
         return self._records.freeze(self.revision).versions()
@@ -176,7 +176,7 @@ class MemoryStore(Store):
             self._snapshots.adopt(meta, received)
             self._snapshots.on_durable(meta)
         except OSError as error:
-            raise StorageFailed(f"installing the snapshot {received}: {error}") from error
+            raise StorageFailed(f"cannot install the snapshot {received}: {error}") from error
         self._prepared = None
         self._replace(loaded)
 
@@ -191,7 +191,7 @@ class MemoryStore(Store):
         if found := self._snapshots.open():
             loaded = load_state(found[-1], self._files)
             if snapshot_name(loaded.meta) != found[-1].name:
-                raise StorageDamaged(f"{found[-1]}: contains {loaded.meta}")
+                raise StorageDamaged(f"{found[-1]}: is misnamed; it contains {loaded.meta}")
             self._snapshots.latest = loaded.meta
             self._replace(loaded)
 
@@ -200,7 +200,7 @@ class MemoryStore(Store):
             self._files.sync_file(received)
             loaded = load_state(received, self._files)
         except OSError as error:
-            raise StorageFailed(f"preparing the snapshot {received}: {error}") from error
+            raise StorageFailed(f"cannot prepare the snapshot {received}: {error}") from error
         if loaded.meta != meta:
             raise StorageDamaged(f"{received}: contains {loaded.meta}, expected {meta}")
         return loaded

@@ -62,7 +62,7 @@ class WriteAheadLog(DurableLog):
                 self._terms.append(entry.index, entry.term)
             self._descriptor = self._files.open_append(segments[-1].path)
         except OSError as error:
-            raise StorageFailed(f"recovering the log in {self._directory}: {error}") from error
+            raise StorageFailed(f"cannot recover the log in {self._directory}: {error}") from error
         self._synced = segments[-1].size_bytes
         self._failure = None
         return recovered

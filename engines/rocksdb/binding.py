@@ -215,7 +215,7 @@ def _check_wals(path: Path) -> None:
         try:
             lost = find_lost_record_or_none(wal)
         except OSError as error:
-            raise StorageFailed(f"reading {wal}: {error}") from error
+            raise StorageFailed(f"cannot read {wal}: {error}") from error
         if lost is not None:
             raise StorageDamaged(
                 f"{wal} is damaged at byte {lost[0]}: a valid record follows at byte {lost[1]}"

@@ -177,7 +177,9 @@ class RocksLog(DurableLog):
                 raise StorageDamaged(f"entry {index} of the log follows entry {last_index}")
             last_term = self._terms.term_or_none(last_index) or 0
             if term < last_term:
-                raise StorageDamaged(f"entry {index} has term {term} after {last_term}")
+                raise StorageDamaged(
+                    f"entry {index} has term {term}, lower than the previous term {last_term}"
+                )
             entries.append(LogRecord(term, index, type_, payload[_ENTRY.size :]))
             self._remember(index, term, len(payload))
         return entries

@@ -53,7 +53,7 @@ class Checkpoints(SnapshotDirectory):
             with SnapshotReader(path if path.suffix else path / _FROZEN, self._files) as reader:
                 self.latest = reader.header.meta
             if path.stem != self.file_of(self.latest).stem:
-                raise StorageDamaged(f"{path}: contains {self.latest}")
+                raise StorageDamaged(f"{path}: is misnamed; it contains {self.latest}")
 
     def save(
         self, header: SnapshotHeader, meta_rows: Iterator[Row], outdated: Callable[[], bool]
@@ -122,7 +122,7 @@ class Checkpoints(SnapshotDirectory):
             with closing(self._binding.open_checkpoint(folder / _DATABASE)) as checkpoint:
                 self._write_file(folder, checkpoint, path)
         except (OSError, WritingStopped) as failure:
-            raise StorageFailed(f"writing the snapshot {path}: {failure}") from failure
+            raise StorageFailed(f"cannot write the snapshot {path}: {failure}") from failure
 
     def _write_file(self, folder: Path, checkpoint: Binding, path: Path) -> None:
         generation = stored_generation(checkpoint)

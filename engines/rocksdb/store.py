@@ -102,7 +102,7 @@ class RocksStore(Store):
             if binding is not None:
                 binding.close()
             if isinstance(error, OSError):
-                raise StorageFailed(f"opening the store in {directory}: {error}") from error
+                raise StorageFailed(f"cannot open the store in {directory}: {error}") from error
             raise
 
     def _load(self, binding: Binding, node_id: int, raft: RaftNode | None) -> None:
@@ -210,7 +210,9 @@ class RocksStore(Store):
                 with suppress(StorageFailed):
                     self._generations.drop(generation)
                 if isinstance(error, OSError | WritingStopped):
-                    raise StorageFailed(f"preparing {received}: {error}") from error
+                    raise StorageFailed(
+                        f"cannot prepare the snapshot {received}: {error}"
+                    ) from error
                 raise
 
     def discard_prepared(self) -> None:

@@ -180,5 +180,7 @@ def _check(path: Path, files: ReadingFiles) -> SnapshotHeader:
     header = verify(path, files)
     if path.name != snapshot_name(header.meta):
         index = header.meta.index
-        raise StorageDamaged(f"{path}: contains snapshot {index} of term {header.meta.term}")
+        raise StorageDamaged(
+            f"{path}: is misnamed; it contains snapshot {index} of term {header.meta.term}"
+        )
     return header

@@ -142,7 +142,9 @@ class RocksContents:
         header = verify(path / "frozen" if is_folder else path, self._files)
         if path.with_suffix(".state").name != snapshot_name(header.meta):
             index = header.meta.index
-            raise StorageDamaged(f"{path}: contains snapshot {index} of term {header.meta.term}")
+            raise StorageDamaged(
+                f"{path}: is misnamed; it contains snapshot {index} of term {header.meta.term}"
+            )
         if is_folder:
             with _open_copy(path / "database") as binding:
                 for _ in _read_state(binding).state.keys.records.versions():

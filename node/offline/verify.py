@@ -316,7 +316,9 @@ class _Walk:
             key, revision = record[KEY], record[MOD]
             if key != last_key:
                 if last_key is not None and key < last_key:
-                    raise StorageDamaged(f"the key {key!r} comes after {last_key!r}")
+                    raise StorageDamaged(
+                        f"keys are out of order: the key {key!r} comes after {last_key!r}"
+                    )
                 last_key, last_revision = key, 0
                 if count % _PROGRESS_KEYS == 0:
                     self._progress("keys", count, len(keys.records))

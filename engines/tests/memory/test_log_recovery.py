@@ -179,8 +179,8 @@ def test_an_outdated_snapshot_or_compaction_changes_nothing(disk: Any) -> None:
         ([entry(7)], "cannot append"),
         ([entry(2)], "cannot append"),
         ([entry(6, 2), entry(8, 2)], "cannot append"),
-        ([entry(6, 1)], "has term 1 after 2"),
-        ([entry(6, 3), entry(7, 2)], "has term 2 after 3"),
+        ([entry(6, 1)], "1, lower than the previous term 2"),
+        ([entry(6, 3), entry(7, 2)], "2, lower than the previous term 3"),
     ],
 )
 def test_entries_that_do_not_continue_the_log_are_refused_before_they_are_written(
@@ -210,7 +210,7 @@ def test_compaction_keeps_every_segment_that_holds_an_entry_after_the_snapshot(d
 def test_an_entry_with_a_lower_term_than_the_snapshot_before_is_refused(disk: Any) -> None:
     log, _ = open_log(disk)
     log.append([entry(index, 3) for index in range(1, 4)], None, None)
-    with pytest.raises(ValueError, match="has term 4 after 5"):
+    with pytest.raises(ValueError, match="4, lower than the previous term 5"):
         log.append([entry(4, 4)], None, SnapshotMeta(3, 5))
 
 

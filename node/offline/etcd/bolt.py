@@ -303,7 +303,9 @@ class BoltWriter:
         last = b""
         for key, value in items:
             if key <= last:
-                raise ValueError(f"the key {key!r} of bucket {name!r} comes after {last!r}")
+                raise ValueError(
+                    f"bucket {name!r} is out of order: the key {key!r} comes after {last!r}"
+                )
             leaves.add(key, value)
             last = key
         self._buckets[name] = leaves.finish()

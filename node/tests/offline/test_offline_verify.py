@@ -287,7 +287,7 @@ def test_a_snapshot_file_with_a_wrong_name_is_reported(tmp_path: Path) -> None:
     path = make_directory(tmp_path / "data", "memory", snapshot_after=4)
     (snapshot,) = (path / "snapshots").iterdir()
     snapshot.rename(snapshot.with_name(f"snapshot-{9:016x}-{2:016x}.state"))
-    assert ("snapshot", "contains snapshot 5 of term 2") in [
+    assert ("snapshot", "is misnamed; it contains snapshot 5 of term 2") in [
         (part, sentence.partition(": ")[2]) for part, sentence in damages(path)
     ]
 

@@ -107,8 +107,9 @@ def reach(folder: str | os.PathLike[str], **arguments: object) -> tuple[Target, 
         )
     if folder == ":memory:":  # as in SQLite
         raise SettingsInvalid(
-            "a store needs a folder, such as tempfile.mkdtemp(); in tests, the pytest plugin "
-            "gives each test an empty store (docs/python/testing.md)"
+            "there is no in-memory store; pass a folder, for example from tempfile.mkdtemp(); "
+            "in tests, the pytest plugin gives each test an empty store "
+            "(docs/python/testing.md)"
         )
     if redirection.active or os.environ.get(URL_VARIABLE):
         return find_target(None, None), SocketEnvironment()
@@ -144,7 +145,7 @@ def _warn_of_another_secret(folder: Path, given: str) -> None:
         last = files.read_last_start(folder).secret_file
         if last and not filecmp.cmp(last, given, shallow=False):
             text = (
-                f"the secret {given} differs from the one that {folder} has used so far, so "
+                f"the secret {given} differs from the secret that {folder} has used so far, so "
                 "existing tokens will stop working"
             )
             warnings.warn(f"{text}; to switch back, pass secret_file={last!r}", stacklevel=4)

@@ -109,7 +109,10 @@ class Call:
         """Raises LeaseLost if the function must end."""
         self.leased.check()
         if self.stop.is_set():
-            raise LeaseLost(self.leased.lease.id, "the run was told to stop")
+            raise LeaseLost(
+                self.leased.lease.id,
+                "the job was stopped, or this run was canceled or exceeded its time limit",
+            )
 
     def interrupt(self, *, cancels: bool = False) -> None:
         """Asks the function to end. With `cancels`, also cancels a coroutine."""

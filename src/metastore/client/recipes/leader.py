@@ -62,7 +62,7 @@ class BaseLeadership(Generic[Lost]):
         """
         self._leased.check()
         if self._must_stop:
-            raise LeaseLost(self._leased.lease.id, "the leader was told to stop")
+            raise LeaseLost(self._leased.lease.id, "this process is giving up its leadership")
 
 
 class Leadership(BaseLeadership[Signal]):

@@ -122,8 +122,9 @@ class BaseLock(ProcessBound, Generic[Held]):
         candidates = [one for one in blocks if one.caller == caller] or blocks
         if len(candidates) != 1:
             raise ClientMisused(
-                f"cannot tell which block ends, because {self!r} has {len(blocks)} open blocks; "
-                "use acquire() and release(), or a new lock object for each block"
+                f"cannot tell which `with` block is exiting, because {self!r} has "
+                f"{len(blocks)} open blocks; use acquire() and release(), or a new lock object "
+                "for each block"
             )
         return candidates[0]
 
