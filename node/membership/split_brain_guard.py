@@ -245,8 +245,8 @@ class SplitBrainGuard:
                 raise OtherBootstrap(
                     f"this node has its own data, but the store at {_shown(address)} has a "
                     "majority of the nodes in `members`, and two stores cannot be merged. To "
-                    "join that store, start this node with an empty data_dir. To read its data "
-                    "first, start it at another address and without `members`"
+                    "join that store, start this node with an empty data_dir. To save this "
+                    "node's data first, start it at another address and without `members`"
                 )
 
     def _describe_wait(self) -> str:

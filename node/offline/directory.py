@@ -81,7 +81,7 @@ def identity_of(path: Path) -> Identity:
             )
     log = log_of(path, identity)
     if identity.has_log and not (log.is_dir() and any(log.iterdir())):
-        raise DataDirectoryForeign(f"{file} requires a log, but {log} is missing or empty")
+        raise DataDirectoryForeign(f"{file} records a Raft log, but {log} is missing or empty")
     return identity
 
 

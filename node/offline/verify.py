@@ -343,7 +343,7 @@ class _Walk:
         attached = sum(len(found.keys) for lease in leases.ids() if (found := leases.get(lease)))
         if attached != self._leased_count:
             raise StorageDamaged(
-                f"the leases list {attached} keys, but {self._leased_count} keys refer to a lease"
+                f"the lease table has {attached} keys, but {self._leased_count} keys have a lease"
             )
         changes = sum(1 for _ in keys.records.changes(keys.compacted_revision + 1, keys.revision))
         if changes != self._change_count:

@@ -225,7 +225,7 @@ class BoltReader:
         for element in self._elements(data, self._meta.root):
             if element.page != _INLINE or (last is not None and element.key <= last):
                 raise self.damaged(
-                    f"bucket {name!r} does not contain a sorted leaf", self._meta.root
+                    f"bucket {name!r} is not a leaf page with sorted keys", self._meta.root
                 )
             last = element.key
             yield element.key, (element.flags, element.value)

@@ -70,5 +70,5 @@ def test_a_lease_with_a_key_that_does_not_exist_is_reported() -> None:
     wrong = held(MemoryRecords([A, B]))
     wrong.state.leases.add(7, 100)
     wrong.state.leases.attach(7, b"gone")
-    with pytest.raises(StorageDamaged, match="the leases list 1 keys, but 0"):
+    with pytest.raises(StorageDamaged, match="lease table has 1 keys, but 0"):
         check_state(wrong, quiet)

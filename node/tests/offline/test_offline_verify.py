@@ -214,7 +214,7 @@ def test_a_missing_log_is_reported(tmp_path: Path) -> None:
     segment_of(path).unlink()
     ((part, sentence),) = damages(path)
     assert part == "identity"
-    assert "requires a log" in sentence
+    assert "is missing or empty" in sentence
 
 
 def test_a_node_that_is_no_member_is_a_warning(tmp_path: Path) -> None:

@@ -130,7 +130,7 @@ def test_a_node_with_snapshots_but_without_its_database_is_refused(
         start(settings, path, "rocksdb")
     ((part, sentence),) = damages(path)
     assert part == "identity"
-    assert "requires a log" in sentence
+    assert "is missing or empty" in sentence
 
 
 @pytest.mark.parametrize("names_families", [False, True])

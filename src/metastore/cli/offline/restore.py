@@ -328,8 +328,8 @@ def recover(ctx: click.Context, data_dir: Path, node_id: int, force: bool, yes: 
             running = _running_members(recovery.plan)
             if running and not force:
                 raise RecoveryRefused(
-                    f"still running: node {', '.join(map(str, running))}; recovering now could "
-                    "cause a split brain. Stop those nodes first, or use --force"
+                    f"other nodes are still running ({', '.join(map(str, running))}); recovering "
+                    "now could cause a split brain. Stop them first, or use --force"
                 )
             if not yes and not _is_confirmed():
                 raise RecoveryRefused("not confirmed")

@@ -120,7 +120,7 @@ class BaseReplicatedMachine(ProcessBound, ForkAware):
         if outcome is None:  # after any other error, the caller could repeat the command
             reason = failure or "it was skipped, or this process had fallen too far behind"
             raise OutcomeUnknown(
-                f"the command was stored, but its result is unavailable: {reason}"
+                f"the state machine command was stored, but its result is unavailable: {reason}"
             ) from failure
         await follower.maybe_save()
         if outcome.rejection is not None:

@@ -164,11 +164,11 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
             )
         ttl_s = self._options["result_ttl_s"]
         if type(ttl_s) not in (int, float) or not 1 <= ttl_s <= 3650 * DAY_S:
-            raise ImproperlyConfigured(f"result_ttl_s of {where} must be from 1 s to 10 years")
+            raise ImproperlyConfigured(f"{where}: result_ttl_s must be from 1 s to 10 years")
         if type(self._options["enqueue_on_commit"]) is not bool:
-            raise ImproperlyConfigured(f"enqueue_on_commit of {where} must be True or False")
+            raise ImproperlyConfigured(f"{where}: enqueue_on_commit must be True or False")
         if not self.queues:
-            raise ImproperlyConfigured(f"the QUEUES of {where} must not be empty; list all queues")
+            raise ImproperlyConfigured(f"{where}: QUEUES must not be empty; list all queues")
 
     def enqueue(self, task: Any, args: Sequence[object], kwargs: dict[str, object]) -> Any:
         """Adds the task to its queue, and returns its TaskResult.

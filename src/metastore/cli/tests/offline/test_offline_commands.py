@@ -254,7 +254,7 @@ def test_recover_is_refused_while_a_process_listens_at_another_voters_address(
         restore(backup, path, "--members", f"1,127.0.0.1:{server.getsockname()[1] - 1}")
         refused = run("recover", path, "--node-id", 1, "--yes")
         assert refused.exit_code == 1
-        assert "still running: node 2;" in refused.stderr
+        assert "still running (2)" in refused.stderr
         assert run("recover", path, "--node-id", 1, "--yes", "--force").exit_code == 0
 
 
