@@ -110,7 +110,7 @@ def test_the_end_of_a_certificate_is_a_metric_and_a_finding(
     board = Board(replace(settings, etcd_cert_file=file))
     with MetricsServer([URL], None, board, logs.get_logger()) as server:
         text = ask(server, "/metrics")[2].decode()
-        (shown,) = re.findall(r'end_timestamp_seconds\{setting="etcd_cert_file"} (\S+)', text)
+        (shown,) = re.findall(r'expiry_timestamp_seconds\{setting="etcd_cert_file"} (\S+)', text)
         assert float(shown) == end.timestamp()
         assert 'rule="certificate_expires"' in text
         Authority(tmp_path).issue(tmp_path, "node")  # ends in the next century
