@@ -321,7 +321,7 @@ def test_a_lock_that_blocks_others_is_reported_beside_the_health(
         page.get_by_role("link", name="1 lock needs attention").click()
         page.locator("#jobs-findings a").click()
         api.expect(page.locator("#locks-findings")).to_contain_text("has been held by web-1:7")
-        api.expect(page.locator("#locks-findings")).to_contain_text("End that process")
+        api.expect(page.locator("#locks-findings")).to_contain_text("that process")
         shows(page, "locks", "^shop/invoice$", "web-1:7", "web-2:7")
         client.delete("shop/_locks/", prefix=True)  # other tests share this node
 

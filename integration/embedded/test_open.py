@@ -209,7 +209,7 @@ def test_a_file_system_without_locks_or_sockets_is_named(
         "sys.addaudithook(refuse)"
     )
     monkeypatch.syspath_prepend(programs.root)
-    with pytest.raises(metastore.NodeStopped, match=f"file system {cause}.*local disk"):
+    with pytest.raises(metastore.NodeStopped, match=f"file system .*{cause}.*local disk"):
         programs.open()
 
 

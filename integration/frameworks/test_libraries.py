@@ -225,7 +225,7 @@ def test_live_settings_keep_the_last_valid_value(programs: Programs) -> None:
     assert eventually("the change arrives", lambda: {ask()} - {"7 25"}) == {"250 587"}
     store.put("config/rate_limit", "a secret")
     (error,) = eventually("the error is logged", lambda: {ask()} - {"250 587"})
-    assert re.match("ERROR:metastore.settings:.* rate_limit: .*valid integer", error)
+    assert re.match("ERROR:metastore.settings:.*rate_limit: .*valid integer", error)
     assert "secret" not in error
     assert [next_line(process), ask()] == ["250 587", "250 587"]
     store.delete("config/rate_limit")

@@ -166,6 +166,7 @@ FRAMES: dict[Kind, Rule] = {
     Kind.CREDIT: Rule(envelope.Credit(1, 1).encode(), USERS),
     Kind.CANCEL: Rule(envelope.Cancel(1).encode(), USERS),
     Kind.PROGRESS: Rule(envelope.ProgressRequest(1).encode(), USERS),
+    Kind.CONFIRM: Rule(envelope.Confirm(1).encode(), USERS),
     Kind.BACKUP: Rule(envelope.BackupRequest(1).encode(), NOBODY),
     Kind.FETCH: Rule(envelope.Fetch(1, 1, 0, 1).encode(), NOBODY),
 }
@@ -210,7 +211,7 @@ def tenants() -> Iterator[Tenants]:
 
 def test_every_operation_and_frame_has_a_rule() -> None:
     assert set(OPERATIONS) == {*get_args(StoreOperation), *get_args(MemberOperation)}
-    assert set(FRAMES) == set(Kind) - {Kind.ERROR}
+    assert set(FRAMES) == set(Kind) - {Kind.ERROR, Kind.PROVISIONAL}
     frames = {type(envelope.decode_client_frame(rule.request)) for rule in FRAMES.values()}
     assert frames == set(get_args(envelope.ClientFrame))
 

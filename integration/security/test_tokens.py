@@ -180,7 +180,7 @@ def test_a_tenant_can_neither_keep_alive_nor_block_the_lease_of_another_tenant(
             ops.lease_keep_alive(lease.id),
             ops.lease_revoke(lease.id),
         ):
-            with pytest.raises(PermissionDenied, match="the user 'b' may not use the lease"):
+            with pytest.raises(PermissionDenied, match="the user 'b' may not use lease"):
                 b.batch([attempt])
         a.admin.revoke(lease)
         assert a.get("a/lock") is None

@@ -14,6 +14,7 @@ from metastore.transport.encryption.tokens import Token, format_url
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import (
     Error,
+    ProvisionalResults,
     ReadLevel,
     Request,
     Results,
@@ -76,5 +77,5 @@ class RawConnection:
         reply = self.receive()
         if isinstance(reply, Error):
             return reply.code
-        assert isinstance(reply, Results)
+        assert isinstance(reply, Results | ProvisionalResults)
         return unpack(reply.results)

@@ -13,4 +13,6 @@ def test_every_program_is_on_a_page_or_has_its_own_readme() -> None:
     included = {block[2] for page in pages() for block in BLOCK.finditer(page.read_text("utf-8"))}
     programs = ROOT.glob("examples/**/*.py")
     without_readme = (path for path in programs if not path.with_name("README.md").exists())
-    assert {str(path.relative_to(ROOT)) for path in without_readme} == included
+    assert {str(path.relative_to(ROOT)) for path in without_readme} == {
+        path for path in included if path.endswith(".py")
+    }

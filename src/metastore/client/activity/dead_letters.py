@@ -47,10 +47,12 @@ async def end_dead_letters(
     """Requeues or discards these dead letters, or all for None. Returns how many there were."""
     prefix = queue_prefix(namespace, name)
     if ids is not None:
-        starts = (prefix + DEAD + b"%020d" % one for one in ids)  # the priority follows the ID
+        starts = [prefix + DEAD + b"%020d" % one for one in ids]  # the priority follows the ID
         reads = [first_keys(start, prefix_end(start), 1, keys_only=True) for start in starts]
         pages = await RequestReader(requests).read(reads)
-        keys = [item.key for page in pages for item in page.items]
+        # A missing ID is also sent, so that a caller without write permission is always refused.
+        found = zip(starts, pages, strict=True)
+        keys = [page.items[0].key if page.items else start for start, page in found]
         return await _end(requests, prefix, keys, is_requeued)
     start, end, count = prefix + DEAD, prefix_end(prefix + DEAD), 0
     while True:
