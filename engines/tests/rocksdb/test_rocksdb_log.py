@@ -212,7 +212,7 @@ def test_terms_that_go_down_are_refused(tmp_path: Path, monkeypatch: pytest.Monk
     with opened(tmp_path) as binding:
         log, _ = recovered(binding)
         log.append([entry(1, term=3), entry(2, term=2)], None, None)
-        with pytest.raises(StorageDamaged, match="term 2 after 3"):
+        with pytest.raises(StorageDamaged, match="term 2, lower"):
             RocksLog(binding).recover()
 
 
